@@ -12,6 +12,7 @@ use claviger_core::decide::{self, IdempotencyKey};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{NodeId, RequestId};
 use claviger_core::policy::Operation;
+use claviger_server::unsealer::{AddSlotRequest, RemoveSlotRequest, RequireSlotsRequest};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +44,10 @@ pub async fn run_hsm_workload(sim: Arc<Simulation>) {
 pub async fn add_hsm_slot(sim: &Arc<Simulation>, node: NodeId, prng: &Prng) -> bool {
     let call = ApiCall::as_root(sim, Operation::AddSlot, prng);
     let added = call.run_on_node(node, move |process, ctx| {
-        Box::pin(async move { process.node.unsealer().add_slot_for_own_hsm(ctx, (node, None)).await })
+        Box::pin(async move {
+            let req = AddSlotRequest { node, idempotency_key: None };
+            process.node.unsealer().add_slot_for_own_hsm(ctx, req).await
+        })
     });
     let answer = added.await.answer;
     check_and_log_slot_change_answer(sim, node, "added slot", answer.map(|answer| answer.map(|(slot, _)| slot)))
@@ -71,10 +75,13 @@ pub async fn remove_random_hsm_slot(sim: &Arc<Simulation>, node: NodeId, prng: &
         SlotKind::Custodians { .. } | SlotKind::Static => None,
     };
     let hsm_slots: Vec<(u32, NodeId)> = slots.iter().filter_map(as_hsm_slot).collect();
-    let Some(slot) = prng.pick(&hsm_slots).copied() else { return false };
+    let Some((slot, owner)) = prng.pick(&hsm_slots).copied() else { return false };
     let call = ApiCall::as_root(sim, Operation::RemoveSlot, prng);
     let removed = call.run_on_node(node, move |process, ctx| {
-        Box::pin(async move { process.node.unsealer().remove_hsm_slot_and_rotate_root(ctx, (slot, None)).await })
+        Box::pin(async move {
+            let req = RemoveSlotRequest { slot, node: owner, idempotency_key: None };
+            process.node.unsealer().remove_hsm_slot_and_rotate_root(ctx, req).await
+        })
     });
     let answer = removed.await.answer;
     let gone =
@@ -92,7 +99,8 @@ pub async fn set_unseal_needs_custodians_and_hsm(sim: &Arc<Simulation>, node: No
         let call = ApiCall::as_root(sim, Operation::RequireSlots, prng);
         let response = call.run_on_node(node, move |process, ctx| {
             Box::pin(async move {
-                process.node.unsealer().set_whether_both_slot_kinds_needed(ctx, (both, Some(idempotency_key))).await
+                let req = RequireSlotsRequest { both, idempotency_key: Some(idempotency_key) };
+                process.node.unsealer().set_whether_both_slot_kinds_needed(ctx, req).await
             })
         });
         answer = response.await.answer;

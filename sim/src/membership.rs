@@ -23,6 +23,7 @@ use claviger_core::secret::Secret32;
 use claviger_core::txn::{Effect, Precondition, Put, Txn, TxnBatch};
 use claviger_ledger::LedgerStatus;
 use claviger_proto::peer::v1 as pb;
+use claviger_server::unsealer::RetireMemberRequest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -266,7 +267,10 @@ impl MembershipChange<'_> {
             let before = self.incarnations_of_running_nodes();
             let call = ApiCall::as_root(self.sim, Operation::RetireMember, self.prng);
             let retired = call.run_on_node(self.random_voter(), move |process, ctx| {
-                Box::pin(async move { process.node.unsealer().retire_member(ctx, (node, None)).await })
+                Box::pin(async move {
+                    let req = RetireMemberRequest { node, idempotency_key: None };
+                    process.node.unsealer().retire_member(ctx, req).await
+                })
             });
             if let Some(Ok(retired)) = self.check_no_internal_error("a retirement", retired.await.answer) {
                 self.check_retired_node_rejected(&before, &retired.unconfirmed);

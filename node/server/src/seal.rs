@@ -254,7 +254,7 @@ impl Seal {
 
     /// True if a peer has proven that it has this node's root key or a recent earlier one: several may have been replaced while the peer
     /// was away.
-    pub(crate) fn is_valid_possession_proof(&self, key: &OneTimeKey, (number, proof): (u32, &[u8])) -> bool {
+    pub(crate) fn is_valid_possession_proof(&self, key: &OneTimeKey, number: u32, proof: &[u8]) -> bool {
         let secrets = self.secrets.read();
         let present = secrets.opened.as_ref().map(|opened| RootKeyProver::new(&opened.root, &opened.lineage));
         let mut known = present.iter().chain(&secrets.previous_root_proofs);

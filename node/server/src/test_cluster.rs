@@ -3,7 +3,7 @@
 use crate::config::{NodeConfig, UnsealMethod};
 use crate::hsm::NodeHsm;
 use crate::node::Node;
-use crate::unsealer::{InitRequest, SealStatus, ShareOffer};
+use crate::unsealer::{InitRequest, RetireMemberRequest, SealStatus, ShareOffer};
 use age::x25519;
 use claviger_core::cluster::member_list::{CustodianKeys, MemberRole};
 use claviger_core::crypto::{SigningKey, sign};
@@ -309,7 +309,8 @@ impl TestCluster {
         node.membership().set_member_role(&ctx(Operation::SetMemberRole), (req, None)).await.unwrap();
         // Until Raft's membership has followed.
         let until = runtime::now() + 10 * TEST_TIMEOUT;
-        while let Err(error) = node.unsealer().retire_member(&ctx(Operation::RetireMember), (out, None)).await {
+        let req = || RetireMemberRequest { node: out, idempotency_key: None };
+        while let Err(error) = node.unsealer().retire_member(&ctx(Operation::RetireMember), req()).await {
             assert!(
                 error == UnavailableReason::MembersChanging.into() && until.remaining() > Duration::ZERO,
                 "{error:?}"

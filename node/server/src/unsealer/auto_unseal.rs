@@ -52,6 +52,7 @@ impl AutoUnseal {
     pub fn load_from_manual_seal_marker(disk: &dyn Disk, requires_custodians: Arc<Mutex<bool>>) -> Self {
         let noted = disk.read(Space::Node, SEALED_BY_HAND).map_or(true, |noted| noted.is_some());
         *requires_custodians.lock() = noted;
+
         AutoUnseal {
             probe_history: Mutex::default(),
             blocked_reason: Mutex::default(),
@@ -88,6 +89,7 @@ impl AutoUnseal {
             }
             Ok(()) | Err(_) => {}
         }
+
         all.failed_in_a_row = if probed.is_ok() { 0 } else { all.failed_in_a_row.saturating_add(1) };
         all.last = Some(probed);
     }
@@ -147,16 +149,19 @@ pub(crate) async fn probe_hsm_loop(unsealer: Weak<Unsealer>) {
         // A late answer may have come during the last pause.
         let pause = if is_late && answer.is_some() { Duration::ZERO } else { PROBE_EVERY };
         let probed = answer.unwrap_or_else(|| Err(no_answer_in_time()));
+
         if probed.is_err() {
             // It may come back with another key.
             findings.attempts.lock().clear();
         }
         *findings.is_up.lock() = Some(probed.is_ok());
         unsealer.auto_unseal.record_probe_result(probed);
+
         if unsealer.service.seal.is_open() && unsealer.is_required_hsm_lost() {
             tracing::error!("the node seals itself until its HSM answers again, as its configuration says");
             unsealer.seal_for_lost_hsm().await;
         }
+
         drop(unsealer);
         runtime::sleep(pause).await;
     }
@@ -170,6 +175,7 @@ pub(crate) async fn auto_unseal_loop(unsealer: Weak<Unsealer>) {
         let Some(unsealer) = unsealer.upgrade() else { return };
         unsealer.try_unseal_by_hsm_or_peers().await;
         drop(unsealer);
+
         // Wakes at once after an opening: its results must be stored before a possible power failure.
         if let Ok(Err(_)) = runtime::timeout(PROBE_EVERY, open.changed()).await {
             return;
@@ -182,18 +188,19 @@ impl Unsealer {
         if self.service.seal.is_open() {
             return self.clear_seal_marker_and_arm_hsm_slots().await;
         }
+
         if let Some(module) = &self.service.config.hsm
             && module.hsm.has_slot_key()
             && self.auto_unseal.last_hsm_probe_succeeded() == Some(true)
+            && let Err(AutoUnsealBlocked(why)) = self.open_by_hsm(module).await
         {
-            match self.open_by_hsm(module).await {
-                Ok(()) => {}
-                Err(AutoUnsealBlocked(why)) => self.auto_unseal.set_blocked_reason(why),
-            }
+            self.auto_unseal.set_blocked_reason(why);
         }
+
         // No peer is asked before the first probe: the HSM may still open the node.
-        let by_hsm = self.service.config.hsm.is_some() && self.auto_unseal.last_hsm_probe_succeeded().is_none();
-        if !self.service.seal.is_open() && self.service.config.by_peers && !by_hsm {
+        let awaits_first_probe =
+            self.service.config.hsm.is_some() && self.auto_unseal.last_hsm_probe_succeeded().is_none();
+        if !self.service.seal.is_open() && self.service.config.by_peers && !awaits_first_probe {
             self.request_unseal_from_peers().await;
         }
     }
@@ -207,6 +214,7 @@ impl Unsealer {
     /// Once a node is open, deletes the note that an operator sealed it, and lets HSMs open nodes again after a seal-all.
     async fn clear_seal_marker_and_arm_hsm_slots(&self) {
         self.auto_unseal.blocked_reason.lock().clear();
+
         let done = match self.clear_manual_seal_marker().await {
             Ok(()) => self.rearm_hsm_slots_after_seal_all().await,
             Err(_) => Err(DISK_FAILED),
@@ -220,15 +228,18 @@ impl Unsealer {
         let txn = {
             let opened = self.service.seal.unsealed_keys()?;
             let view = self.service.ledger.view();
+
             // A seal-all may be applied that has not sealed this node yet. This node's opening says nothing about the new seal epoch.
             let is_same_epoch =
                 view.newest_config().is_some_and(|signed_config| signed_config.config.seal_epoch == opened.seal_epoch);
             if !is_same_epoch || !decide::has_hsm_slots_disarmed_by_seal_all(&view)? {
                 return Ok(());
             }
+
             let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
             decide::rearm_hsm_slots_after_seal_all(&opened.txn_ctx(&view, self.service.env.clock.now()), &mut drbg)?
         };
+
         if let Some(txn) = txn {
             self.service.try_commit_once(txn).await?;
         }
@@ -238,25 +249,28 @@ impl Unsealer {
     /// Opens the node with a slot of its HSM, unless there is nothing to open yet, or only custodians may open it.
     async fn open_by_hsm(&self, module: &NodeHsm) -> Result<(), AutoUnsealBlocked> {
         // Read first: a seal increments this count before it wipes the keys.
-        let seal_history = self.seal_history.lock().seals_since_start();
+        let seal_count = self.seal_history.lock().seals_since_start();
         let mandate = self.service.ledger.pending_mandate().map(|signed| signed.mandate);
         // A restored snapshot needs custodians' shares.
         let restored = mandate.as_ref().is_some_and(|mandate| !matches!(mandate.source, RecoverySource::Survivor(_)));
-        let nothing = self.service.ledger.view().newest_config().is_none() || restored;
-        if nothing || *self.service.stopping.borrow() {
+        let has_nothing_to_open = self.service.ledger.view().newest_config().is_none() || restored;
+        if has_nothing_to_open || *self.service.stopping.borrow() {
             return Ok(());
         }
+
         if self.auto_unseal.requires_custodians() {
             // Keep the earlier message: it names the node that was in the way.
             let has_reason = mandate.is_some() && !self.auto_unseal.blocked_reason().is_empty();
             let why = if mandate.is_some() { BLOCKED_DURING_RECOVERY } else { BLOCKED_BY_MANUAL_SEAL };
             return if has_reason { Ok(()) } else { Err(AutoUnsealBlocked(why.into())) };
         }
+
         // The node does not act on an old mandate without custodians, because the other nodes may be back.
         let now = self.service.env.clock.now();
         if mandate.as_ref().is_some_and(|mandate| now > mandate.expires.plus_ms(MANDATE_MS)) {
             return Err(AutoUnsealBlocked(BLOCKED_BY_OLD_MANDATE.into()));
         }
+
         let view = self.service.await_read_view(ReadOptions::default()).await?.ledger;
         let slots = decide::hsm_slots_allowed_to_unseal(&view, self.service.config.node)?;
         if slots.is_empty() && decide::requires_custodians_and_hsm(&decide::read_slots(&view)?) {
@@ -265,6 +279,7 @@ impl Unsealer {
         if slots.is_empty() && decide::has_hsm_slots_disarmed_by_seal_all(&view)? {
             return Err(AutoUnsealBlocked(BLOCKED_BY_SEAL_ALL.into()));
         }
+
         self.check_ready_to_open().await?;
         let config = view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config.clone();
         let lineage = &config.lineage;
@@ -273,6 +288,7 @@ impl Unsealer {
             slot.unlock_root_key_with_seed(seed, lineage, commitment)
         })
         .await?;
+
         let view = match mandate {
             None => view,
             // Custodians have signed a mandate for this node.
@@ -284,6 +300,7 @@ impl Unsealer {
                     }
                     return Err(why.into());
                 }
+
                 let begun = self.service.ledger.view();
                 if begun
                     .newest_config()
@@ -294,7 +311,8 @@ impl Unsealer {
                 begun
             }
         };
-        self.open_unless_sealed_since(root, &view, (seal_history, ShareAge::NEVER), OpenedBy::Hsm)?;
+
+        self.open_unless_sealed_since(root, &view, seal_count, ShareAge::NEVER, OpenedBy::Hsm)?;
         tracing::info!("its HSM has opened the node");
         Ok(())
     }
@@ -321,11 +339,13 @@ impl Unsealer {
         if slots.is_empty() {
             return Ok(None);
         }
+
         let module = self.service.config.hsm.as_ref().ok_or(UnavailableReason::WithoutHsm)?;
         let half = read_first_slot_the_hsm_unlocks(self, module, &slots, &lineage, |slot, seed| {
             slot.unlock_half_with_seed(seed, &lineage)
         })
         .await;
+
         match half {
             Ok(half) => Ok(Some(half)),
             Err(UnavailableReason::NoSlot) => Err(UnavailableReason::WithoutHsm.into()),
@@ -342,12 +362,16 @@ impl Unsealer {
         let (Some(module), Some(lineage)) = (&self.service.config.hsm, self.service.ledger.lineage()) else {
             return Ok(Vec::new());
         };
+
         let mut unlocked = Vec::new();
         let all = decide::read_slots(&self.service.ledger.view())?;
         for slot in all.iter().filter(|slot| matches!(slot.kind, SlotKind::Hsm { .. })) {
             let seed = self.unlock_slot(module, slot, &lineage).await.map_err(|_| UnavailableReason::HsmUnavailable)?;
-            unlocked.extend(seed.map(|_| slot.number));
+            if seed.is_some() {
+                unlocked.push(slot.number);
+            }
         }
+
         Ok(unlocked)
     }
 
@@ -366,17 +390,21 @@ impl Unsealer {
             let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
             (UnfinishedSlot::generate(decide::next_slot_number(&view)?, kind, &mut drbg), opened.lineage)
         };
+
         let seed = SecretBytes::from_vec(new.seed().expose().to_vec());
         let context = new.lock_context_bytes(&lineage);
         let locked = module.lock(seed, context.clone()).await.map_err(log_and_hide_hsm_error)?;
         if locked.len() > HSM_LOCKED_BYTES_MAX {
             return Err(InternalError("the HSM's ciphertext is too long for a slot").into());
         }
+
         let seed = module.unlock(locked.clone(), context).await.map_err(log_and_hide_hsm_error)?;
+
         // Read only now, so that the root key is not held while the HSM works.
         let opened = self.service.seal.unsealed_keys()?;
         let slot =
             new.into_key_slot(locked, &opened.root, &lineage, &mut entropy::new_drbg(&*self.service.env.entropy));
+
         let opens =
             slot.unlock_root_key_with_seed(seed.expose(), &lineage, &opened.root.commitment(&lineage)).is_some();
         if opens { Ok(slot) } else { Err(InternalError("the HSM cannot decrypt what it has encrypted").into()) }
@@ -392,6 +420,7 @@ impl Unsealer {
         let wiped = self.seal_this_node_only(*by_hand);
         let noted = self.write_or_delete_manual_seal_marker(true);
         *by_hand = true;
+
         async move {
             wiped.await;
             noted.await.map_err(|_| UnavailableReason::Stopping.into()) // the process ends when its disk fails
@@ -414,16 +443,18 @@ impl Unsealer {
         if !*by_hand || !self.service.seal.is_open() {
             return Box::pin(async { Ok(()) });
         }
+
         *by_hand = false;
         self.write_or_delete_manual_seal_marker(false)
     }
 
     fn write_or_delete_manual_seal_marker(&self, sealed: bool) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let mut batch = Batch::default();
-        match sealed {
-            true => batch.put(Space::Node, SEALED_BY_HAND, &[][..]),
-            false => batch.delete(Space::Node, SEALED_BY_HAND),
-        };
+        if sealed {
+            batch.put(Space::Node, SEALED_BY_HAND, &[][..]);
+        } else {
+            batch.delete(Space::Node, SEALED_BY_HAND);
+        }
         self.service.env.disk.write(batch)
     }
 }

@@ -40,21 +40,25 @@ pub(crate) async fn maintain_barrier_terms_loop(unsealer: Weak<Unsealer>) {
     let mut pass = None;
     let often = buggify!("a node looks at its barrier terms all the time");
     let check_every = if often { STEP_PAUSE } else { TERM_CHECK_EVERY };
+
     loop {
         runtime::sleep(if pass.is_some() { STEP_PAUSE } else { check_every }).await;
         let Some(unsealer) = unsealer.upgrade() else { return };
-        pass = match unsealer.is_responsible_for_barrier_terms().await {
-            true => unsealer.run_reencryption_step(pass).await.unwrap_or_else(|why| {
-                match why {
-                    Error::Internal(_) => tracing::error!(
-                        %why,
-                        "records could not be encrypted under the newest barrier term"
-                    ),
-                    _ => tracing::debug!(%why, "records wait to follow the newest barrier term"),
-                }
+        if !unsealer.is_responsible_for_barrier_terms().await {
+            pass = None;
+            continue;
+        }
+
+        pass = match unsealer.run_reencryption_step(pass).await {
+            Ok(pass) => pass,
+            Err(why @ Error::Internal(_)) => {
+                tracing::error!(%why, "records could not be encrypted under the newest barrier term");
                 None
-            }),
-            false => None,
+            }
+            Err(why) => {
+                tracing::debug!(%why, "records wait to follow the newest barrier term");
+                None
+            }
         };
     }
 }
@@ -73,6 +77,7 @@ impl Unsealer {
         let mut others: Vec<NodeId> = self.other_active_members().iter().map(|member| member.node).collect();
         let leader = self.service.ledger.status().leader;
         others.retain(|node| Some(*node) == leader || *node < self.service.config.node);
+
         if !self.service.seal.is_open() || leader == Some(self.service.config.node) {
             return self.service.seal.is_open();
         }
@@ -99,14 +104,17 @@ impl Unsealer {
         let config_number = view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config.number;
         let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
         let drbg = &mut entropy::new_drbg(&*self.service.env.entropy);
+
         // The ledger may have a newer keyring than this node has opened, with a term that this node does not know.
         if txn_ctx.keyring_version != view.version(&RecordKey::singleton(Table::Keyring)) {
             return Ok(None);
         }
+
         if opened.keyring.barrier_term_count() == 1 {
             let txn = decide::rotate_barrier_if_due(&txn_ctx, &opened.root, drbg)?;
             return Ok(txn.map(|txn| ReencryptionStep { txn: Some(txn), last: false, pass: None }));
         }
+
         let pass = pass.filter(|pass| pass.config_number == config_number).unwrap_or(ReencryptionPass {
             config_number,
             after: None,
@@ -114,6 +122,7 @@ impl Unsealer {
         });
         let ResealStep { txn, next, unreadable } =
             self.reseal_next_records(&opened, &view, pass.after.as_ref(), drbg)?;
+
         let mut clean = pass.clean && txn.is_none();
         for (key, record) in &unreadable {
             opened.unreadable_records.on_unreadable_record(key, record.version);
@@ -123,10 +132,12 @@ impl Unsealer {
                 clean = false;
             }
         }
+
         if (next.is_none() && clean) || mutation!(TermForgottenEarly) {
             let txn = decide::delete_older_terms(&txn_ctx, &opened.root, config_number, drbg)?;
             return Ok(Some(ReencryptionStep { txn, last: true, pass: None }));
         }
+
         let pass = next.map(|next| ReencryptionPass { config_number, after: Some(next), clean });
         Ok(Some(ReencryptionStep { txn, last: false, pass }))
     }
@@ -145,6 +156,7 @@ impl Unsealer {
         if step.unreadable.is_empty() {
             return Ok(step);
         }
+
         let reopened = UnsealedKeys::decrypt_for_temporary_use(opened.root.copy(), view)?;
         Ok(decide::reseal_next_records(&reopened.txn_ctx(view, clock), after, drbg))
     }

@@ -1,7 +1,7 @@
 //! The unseal ceremony that this node hosts: its one-time key, the accepted shares, and the opening once there are enough.
 
-use super::Unsealer;
 use super::handover::{HELLO_WAIT, ShareAge, TRANSFER_RETRY_WINDOW, TransferReason};
+use super::{OfferShareOutcome, Unsealer};
 use claviger_core::audit::OpenedBy;
 use claviger_core::cluster::config::ClusterConfig;
 use claviger_core::cluster::member_list::Custodians;
@@ -16,7 +16,7 @@ use claviger_core::custody::share::{Share, ShareContext};
 use claviger_core::custody::transcript::{PresentedShare, Transcript};
 use claviger_core::decide;
 use claviger_core::error::{Error, InternalError, InvalidRequest, ShareRefusalReason, UnavailableReason};
-use claviger_core::name::{CeremonyId, Identity, NodeId};
+use claviger_core::name::{CeremonyId, Identity};
 use claviger_core::secret::Secret32;
 use claviger_core::time::UnixMs;
 use claviger_env::{entropy, runtime};
@@ -120,9 +120,10 @@ impl HostedCeremony {
     /// new shares end every earlier ceremony.
     pub fn is_valid_for_config(&self, config: &ClusterConfig) -> bool {
         let key = &self.signed_key.key;
-        let same =
-            (key.lineage, key.generation, key.seal_epoch) == (config.lineage, config.generation, config.seal_epoch);
-        same && key.custodians == config.custodians
+        key.lineage == config.lineage
+            && key.generation == config.generation
+            && key.seal_epoch == config.seal_epoch
+            && key.custodians == config.custodians
     }
 
     /// The list of custodians that took part, signed by this node.
@@ -139,6 +140,7 @@ impl HostedCeremony {
         let index = offer.index;
         let bearer = &offer.bearer;
         self.ceremony.precheck_offer(now, &offer.ceremony, bearer, index)?;
+
         let unreadable = || self.ceremony.build_refusal(index, bearer, ShareRefusalReason::Unreadable);
         let share = key_transport::open_share(&self.signed_key.key, &self.secret, bearer, index, &offer.sealed_share);
         let share = share.ok_or_else(unreadable)?;
@@ -157,6 +159,7 @@ impl Unsealer {
             open.stuck = false;
             return Ok(());
         }
+
         let custodians =
             self.service.read_custodians_record(view).ok_or(InternalError("there is no record of custodians"))?;
         let secret = KemSecret::from_seed(Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
@@ -172,6 +175,7 @@ impl Unsealer {
             expires: now.plus_ms(CEREMONY_MS),
             public: secret.public_key(),
         };
+
         let ceremony = Ceremony::for_custodians(key.clone(), &custodians)
             .map_err(|_| InternalError("the custodians record speaks of no possible sharing"))?;
         let signed_key = key.sign(&self.service.config.identity);
@@ -186,33 +190,40 @@ impl Unsealer {
         self: &Arc<Self>,
         offer: &ShareOffer,
         view: &LedgerView,
-    ) -> Result<(CeremonyProgress, Vec<NodeId>), Error> {
+    ) -> Result<OfferShareOutcome, Error> {
         // Checked before the share is accepted, so that the custodian can offer it again, here or to another node.
         let by_hsm = self.check_openable_and_unlock_hsm_half(view).await?;
-        let seal_history = self.seal_history.lock().seals_since_start();
+        let seal_count = self.seal_history.lock().seals_since_start();
+
         let AcceptedShareOutcome { progress, complete, seal_epoch, share_age } = self.add_share_to_ceremony(offer)?;
         *self.initialized.lock() = None;
         tracing::info!(index = offer.index, bearer = %offer.bearer, "a share was accepted");
-        let Some((unsealing, transcript)) = complete else { return Ok((progress, Vec::new())) };
+
+        let Some((unsealing, transcript)) = complete else {
+            return Ok(OfferShareOutcome { progress, opened_nodes: Vec::new() });
+        };
         let root = self.unlock_newest_root(&unsealing, by_hsm, view).await?;
         drop(unsealing);
+
         // The shares are used up, so the opening must continue even if the caller of the last one disconnects.
         let unsealer = self.clone();
-        let since = (seal_history, share_age);
         let opening = runtime::spawn(
-            async move { unsealer.finish_any_recovery_and_open(root, seal_epoch, since).await }.in_current_span(),
+            async move { unsealer.finish_any_recovery_and_open(root, seal_epoch, seal_count, share_age).await }
+                .in_current_span(),
         );
         opening.await.map_err(|_| UnavailableReason::Stopping)??;
+
         let unsealer = self.clone();
         let handing = runtime::spawn(async move {
             unsealer.send_root_to_all_members(TransferReason::Ceremony, share_age, TRANSFER_RETRY_WINDOW).await
         });
         let unsealer = Arc::downgrade(self);
         drop(runtime::spawn(Unsealer::store_transcript_with_retries(unsealer, transcript)));
-        let mut opened = handing.await.unwrap_or_default();
-        opened.push(self.service.config.node);
-        opened.sort_unstable();
-        Ok((progress, opened))
+
+        let mut opened_nodes = handing.await.unwrap_or_default();
+        opened_nodes.push(self.service.config.node);
+        opened_nodes.sort_unstable();
+        Ok(OfferShareOutcome { progress, opened_nodes })
     }
 
     /// Checks that this node could be opened with enough shares, and returns the HSM's half of the root key if one is needed. On failure,
@@ -227,6 +238,7 @@ impl Unsealer {
             self.unlock_hsm_half_of_root_if_needed(view).await
         };
         let able = able.await;
+
         if let Some(open) = self.ceremony.lock().as_mut() {
             open.stuck = able.is_err();
         }
@@ -237,7 +249,8 @@ impl Unsealer {
         &self,
         root: RootKey,
         seal_epoch: u64,
-        since: (u64, ShareAge),
+        seal_count: u64,
+        share_age: ShareAge,
     ) -> Result<(), Error> {
         self.begin_generation_if_mandate_pending(&root).await?;
         let view = self.service.ledger.view();
@@ -247,18 +260,21 @@ impl Unsealer {
         if !is_same_epoch {
             return Err(UnavailableReason::Sealed.into());
         }
-        self.open_unless_sealed_since(root, &view, since, OpenedBy::Custodians)
+
+        self.open_unless_sealed_since(root, &view, seal_count, share_age, OpenedBy::Custodians)
     }
 
     fn add_share_to_ceremony(&self, offer: &ShareOffer) -> Result<AcceptedShareOutcome, Error> {
         let now = self.service.env.clock.now();
         let mut hosted = self.ceremony.lock();
+
         // The current records: a seal-all may have been applied since the share was sent.
         let view = self.service.ledger.view();
         let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
         if hosted.as_ref().is_some_and(|open| !open.is_valid_for_config(config)) {
             *hosted = None;
         }
+
         let ceremony = hosted.as_mut().ok_or(InvalidRequest::NoCeremony)?;
         let stopwatch = self.service.env.clock.boottime();
         let share_age = ShareAge::with_added_share(ceremony.share_age, offer.passed_on, stopwatch)
@@ -269,17 +285,15 @@ impl Unsealer {
         if sealed_since {
             return Err(InvalidRequest::NoCeremony.into());
         }
+
         let progress = ceremony.decrypt_and_add_share(now, offer)?;
         ceremony.share_age = Some(share_age);
+
         let unsealing = ceremony.ceremony.combine_shares().transpose();
         let unsealing = unsealing.map_err(|_| InternalError("checked shares did not combine"))?;
-        let transcript = |unsealing| (unsealing, ceremony.signed_transcript(&self.service.config.identity));
-        Ok(AcceptedShareOutcome {
-            progress,
-            complete: unsealing.map(transcript),
-            seal_epoch: config.seal_epoch,
-            share_age,
-        })
+        let complete =
+            unsealing.map(|unsealing| (unsealing, ceremony.signed_transcript(&self.service.config.identity)));
+        Ok(AcceptedShareOutcome { progress, complete, seal_epoch: config.seal_epoch, share_age })
     }
 
     /// Unlocks the newest root key. If it was replaced after `view`, asks the HSM for its half again.
@@ -308,11 +322,13 @@ impl Unsealer {
             self.service.read_custodians_record(view).ok_or(InternalError("there is no record of custodians"))?;
         let context = ShareContext::from_custodians(config.lineage, &custodians)
             .map_err(|_| InternalError("the custodians record speaks of no possible sharing"))?;
+
         let kind = SlotKind::Custodians { epoch: custodians.epoch };
         let slot = decide::read_slots(view)?
             .into_iter()
             .find(|s| s.kind == kind)
             .ok_or(InternalError("no slot is locked by these shares"))?;
+
         let slot_kek = SlotKek::from_unsealing_secret(unsealing, &context, slot.number);
         let root = match by_hsm {
             None => slot.unlock_root_key(&slot_kek, &config.lineage, &config.root_commitment),
@@ -328,6 +344,7 @@ impl Unsealer {
     pub(crate) fn open_with_key_file(&self, key: Secret32) -> Result<(), Error> {
         let view = self.service.ledger.view();
         let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
+
         let slot = decide::read_slots(&view)?.into_iter().find(|s| s.kind == SlotKind::Static);
         let slot = slot.ok_or(InternalError("the cluster has no static slot"))?;
         let root = slot.unlock_root_key(&SlotKek::from_static_key(key), &config.lineage, &config.root_commitment);
@@ -338,21 +355,23 @@ impl Unsealer {
         )
     }
 
-    /// Opens this node with a root key, unless it was sealed since `seal_history` was read. A seal first increments that count and then
+    /// Opens this node with a root key, unless it was sealed since `seal_count` was read. A seal first increments that count and then
     /// wipes the keys, so either the opening notices the seal, or the seal wipes the opened keys.
     pub(crate) fn open_unless_sealed_since(
         &self,
         root: RootKey,
         view: &LedgerView,
-        (seal_history, share_age): (u64, ShareAge),
+        seal_count: u64,
+        share_age: ShareAge,
         by: OpenedBy,
     ) -> Result<(), Error> {
-        let mut counted = self.seal_history.lock();
-        if counted.seals_since_start() != seal_history {
+        let mut seal_history = self.seal_history.lock();
+        if seal_history.seals_since_start() != seal_count {
             return Err(UnavailableReason::Sealed.into());
         }
+
         self.open_with_root(root, view, by)?;
-        counted.record_opening(share_age);
+        seal_history.record_opening(share_age);
         Ok(())
     }
 
@@ -375,6 +394,7 @@ impl Unsealer {
         if !self.service.ledger.is_state_trusted() || alone {
             return Err(UnavailableReason::Unproven.into());
         }
+
         self.audit.check_log_against_ledger_head(view)?;
         self.service.seal.open(root, view)?;
         *self.initialized.lock() = None;

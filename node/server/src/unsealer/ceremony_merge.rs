@@ -25,9 +25,11 @@ pub(crate) async fn merge_ceremonies_loop(unsealer: Weak<Unsealer>) {
         let Some(unsealer) = unsealer.upgrade() else { return };
         unsealer.drop_ended_ceremony();
         unsealer.recheck_stuck_ceremony().await;
+
         let own = unsealer.ceremony.lock().as_ref().map(|open| (open.progress(), open.stuck));
-        if let Some(own) = own.filter(|(own, _)| has_some_but_not_enough_shares(own))
-            && let Err(why) = unsealer.forward_shares_to_preferred_ceremony(&own).await
+        if let Some((own, stuck)) = own
+            && has_some_but_not_enough_shares(&own)
+            && let Err(why) = unsealer.forward_shares_to_preferred_ceremony(&own, stuck).await
         {
             tracing::debug!(%why, "the shares that came stay here, and are passed on later");
         }
@@ -40,8 +42,16 @@ fn has_some_but_not_enough_shares(progress: &CeremonyProgress) -> bool {
 
 /// Orders ceremonies by preference: first those with shares that must stay there, then by time of begin. All hosts compute the same order,
 /// so two hosts never pass shares to each other.
-fn merge_priority(progress: &CeremonyProgress) -> (bool, UnixMs, CeremonyId) {
-    (!progress.accepted.iter().any(|one| one.no_forwarding), progress.opened, progress.id)
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MergePriority {
+    can_forward_all_shares: bool,
+    opened: UnixMs,
+    id: CeremonyId,
+}
+
+fn merge_priority(progress: &CeremonyProgress) -> MergePriority {
+    let can_forward_all_shares = !progress.accepted.iter().any(|one| one.no_forwarding);
+    MergePriority { can_forward_all_shares, opened: progress.opened, id: progress.id }
 }
 
 impl Unsealer {
@@ -75,7 +85,8 @@ impl Unsealer {
     /// open, any other ceremony is better.
     async fn forward_shares_to_preferred_ceremony(
         self: &Arc<Self>,
-        (own, stuck): &(CeremonyProgress, bool),
+        own: &CeremonyProgress,
+        stuck: bool,
     ) -> Result<(), Error> {
         let others = |ceremony: &RunningCeremony| {
             has_some_but_not_enough_shares(&ceremony.progress) && ceremony.progress.id != own.id
@@ -86,9 +97,11 @@ impl Unsealer {
         else {
             return Ok(());
         };
+
         if !stuck && merge_priority(&first) >= merge_priority(own) {
             return Ok(());
         }
+
         let started = self.service.env.clock.boottime();
         let offers = self.reencrypt_shares_for_other_ceremony(&own.id, &signed_key.key);
         let mut spare = offers.len();
@@ -106,9 +119,11 @@ impl Unsealer {
                 Err(why) => return Err(why),
             }
         }
+
         if passed > 0 {
             tracing::info!(ceremony = %first.id, node = first.host.0, passed, "shares were passed on to another ceremony");
         }
+
         let mut hosted = self.ceremony.lock();
         // A share that arrived meanwhile is passed on next time.
         if hosted.as_ref().is_some_and(|open| open.has_id(&own.id) && open.progress().accepted.len() == spare) {
@@ -122,6 +137,7 @@ impl Unsealer {
         let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
         let hosted = self.ceremony.lock();
         let Some(open) = hosted.as_ref().filter(|open| open.has_id(id)) else { return Vec::new() };
+
         let own = &open.signed_key().key;
         let age = open.first_share_age(self.service.env.clock.boottime());
         let kept = open.shares().filter(|(.., presence)| presence.can_forward(own, key));

@@ -139,12 +139,9 @@ impl SealHistory {
 
     /// Counts a requested seal. `alone`: the time, if only this node is sealed and not the whole region.
     pub fn record_requested_seal(&mut self, alone: Option<Duration>) {
-        *self = SealHistory {
-            count: self.count + 1,
-            requested: true,
-            last_node_seal: alone.or(self.last_node_seal),
-            ..*self
-        };
+        self.count += 1;
+        self.requested = true;
+        self.last_node_seal = alone.or(self.last_node_seal);
     }
 
     /// Counts a seal caused by a missing root key or HSM.
@@ -164,7 +161,9 @@ impl SealHistory {
 
     /// The node was opened by shares offered after its last seal, so earlier seals no longer matter.
     pub fn record_opening(&mut self, by: ShareAge) {
-        (self.last_node_seal, self.started, self.opening_share_age) = (None, None, by);
+        self.last_node_seal = None;
+        self.started = None;
+        self.opening_share_age = by;
     }
 
     /// When the shares were offered that last opened the node; its start if there were none.
@@ -194,21 +193,18 @@ impl Unsealer {
         retry_window: Duration,
     ) -> Vec<NodeId> {
         let until = self.service.env.clock.boottime() + retry_window;
+
         let given = self.other_active_members().into_iter().map(|member| async move {
             let node = member.node;
             let unsealer = self.clone();
             let mut giving = runtime::spawn(async move {
                 unsealer.send_root_with_retries(&member, share_age, reason).await.unwrap_or_else(|why| {
                     tracing::warn!(node = node.0, why, "another node is not open yet; trying again");
-                    spawn_detached(retry_send_root_until(
-                        Arc::downgrade(&unsealer),
-                        member,
-                        (reason, share_age),
-                        until,
-                    ));
+                    spawn_detached(retry_send_root_until(Arc::downgrade(&unsealer), member, reason, share_age, until));
                     false
                 })
             });
+
             loop {
                 match runtime::timeout(SILENT_MEMBER_WAIT, &mut giving).await {
                     Ok(open) => return open.is_ok_and(|open| open).then_some(node),
@@ -217,6 +213,7 @@ impl Unsealer {
                 }
             }
         });
+
         futures_util::future::join_all(given).await.into_iter().flatten().collect()
     }
 
@@ -252,11 +249,16 @@ impl Unsealer {
         share_age: ShareAge,
         reason: TransferReason<'_>,
     ) -> Result<bool, String> {
-        let (lineage, seal_epoch) = self.lineage_and_seal_epoch_while_open()?;
+        let (lineage, seal_epoch) = {
+            let opened = self.service.seal.unsealed_keys().map_err(|e| e.to_string())?;
+            (opened.lineage, opened.seal_epoch)
+        };
         let asked_for = matches!(reason, TransferReason::PeerRequest);
+
         let nonce: [u8; 32] = entropy::draw_fresh(&*self.service.env.entropy).into_bytes();
         let now = self.service.env.clock.boottime();
-        let [first_age_ms, age_ms] = [share_age.first_share_age(now), share_age.last_share_age(now)].map(to_wire_ms);
+        let first_age_ms = to_wire_ms(share_age.first_share_age(now));
+        let age_ms = to_wire_ms(share_age.last_share_age(now));
         let nonce_bytes = nonce.to_vec().into();
         let hello = root_request::Step::Hello(peer::Hello { nonce: nonce_bytes, age_ms, asked_for, first_age_ms });
         let root_response::Step::Key(response) =
@@ -264,19 +266,22 @@ impl Unsealer {
         else {
             return Err("it answered with something else".into());
         };
+
         let key = verify_one_time_key(&response, lineage, seal_epoch, member, nonce)
             .ok_or("its one-time key is not signed by it")?;
         if reason.requires_possession_proof()
-            && !self.service.seal.is_valid_possession_proof(&key, (response.root, &response.holding))
+            && !self.service.seal.is_valid_possession_proof(&key, response.root, &response.holding)
         {
             return Err("it has not shown that it had the root key before".into());
         }
+
         if matches!(reason, TransferReason::MissedRoot)
             && response.root == self.service.seal.unsealed_keys().map_err(|e| e.to_string())?.root.number()
         {
             // It has the present root key already. Returning ends the attempts, which could disturb the transfer of the next one.
             return Ok(true);
         }
+
         let sealed = self.encrypt_root_for_member(member, &key, reason)?;
         let give = root_request::Step::Give(peer::Give { sealed_root: sealed.into() });
         if asked_for {
@@ -288,6 +293,7 @@ impl Unsealer {
             );
             self.reopening.record_root_sent(member.node, self.service.env.clock.boottime());
         }
+
         match self.call_peer_with_root_protocol_step(member, give, ANSWER_WAIT).await? {
             root_response::Step::Opened(response) => Ok(response.open),
             root_response::Step::Key(_)
@@ -297,15 +303,9 @@ impl Unsealer {
         }
     }
 
-    /// The cluster and the seal epoch that this node is open in.
-    fn lineage_and_seal_epoch_while_open(&self) -> Result<(Lineage, u64), String> {
-        let opened = self.service.seal.unsealed_keys().map_err(|e| e.to_string())?;
-        Ok((opened.lineage, opened.seal_epoch))
-    }
-
     /// True if the member still belongs to the cluster with the same key.
     fn is_still_member(&self, member: &Member) -> bool {
-        self.other_active_members().iter().any(|there| (there.node, there.key) == (member.node, member.key))
+        self.other_active_members().iter().any(|there| there.node == member.node && there.key == member.key)
     }
 
     /// The root key, encrypted for a peer, if this node is still open in the seal epoch of the peer's key.
@@ -324,6 +324,7 @@ impl Unsealer {
         if opened.seal_epoch != key.seal_epoch {
             return Err("the region was sealed meanwhile".into());
         }
+
         let root = if let TransferReason::NextRoot(next) = reason { next } else { &opened.root };
         let sealed =
             key_transport::seal_root_to_one_time_key(root, key, &mut entropy::new_drbg(&*self.service.env.entropy));
@@ -340,6 +341,7 @@ impl Unsealer {
         let result =
             self.service.call_peer::<_, peer::RootResponse>(member.node, FrameKind::Root, &request, wait).await;
         let (from, response) = result.map_err(|e| e.to_string())?;
+
         if from.key != member.key {
             return Err("its certificate is not that of the member".into());
         }
@@ -349,6 +351,7 @@ impl Unsealer {
     /// Answers a peer's message about the root key.
     pub(crate) async fn handle_root_protocol_step(&self, from: NodeId, body: Bytes) -> Result<Bytes, String> {
         let step = decode_body::<peer::RootRequest>(body)?.step.ok_or("the frame is empty")?;
+
         let answer = match step {
             root_request::Step::Hello(hello) => {
                 root_response::Step::Key(self.issue_one_time_key_for_root_transfer(from, &hello)?)
@@ -378,6 +381,7 @@ impl Unsealer {
                 root_response::Step::HsmGenerates(notice)
             }
         };
+
         Ok(peer::RootResponse { step: Some(answer) }.encode_to_vec().into())
     }
 
@@ -387,29 +391,33 @@ impl Unsealer {
         hello: &peer::Hello,
     ) -> Result<peer::OneTimeKey, String> {
         // Read under one lock, so that a seal after this is noticed when the root key arrives.
-        let (seal_history, open) = {
+        let (seal_count, open) = {
             let seal_history = self.seal_history.lock();
             (seal_history.seals_since_start(), self.service.seal.is_open())
         };
         let lineage = self.service.ledger.lineage().ok_or("this node belongs to no cluster yet")?;
         let nonce: [u8; 32] = hello.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
+
         let now = self.service.env.clock.boottime();
         // The ages are those when the sender asked. The message may have travelled for up to its deadline.
         let age = |ms| Duration::from_millis(ms).saturating_add(HELLO_WAIT);
         let first = age(hello.first_age_ms.max(hello.age_ms));
         let last = age(hello.age_ms);
         let share_age = ShareAge { first, last, moment: now };
+
         let asked = hello.asked_for.then(|| self.reopening.seal_count_before_request_to(from)).flatten();
         let late =
             !open && asked.is_none() && self.seal_history.lock().was_sealed_or_started_after_shares(share_age, now);
         if late {
             return Err("this node was sealed, or started, after those shares were brought".into());
         }
+
         let secret = KemSecret::from_seed(Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
         let seal_epoch =
             self.service.ledger.view().newest_config().ok_or("this node has not caught up")?.config.seal_epoch;
         let key = OneTimeKey { lineage, to: self.service.config.node, seal_epoch, nonce, public: secret.public_key() };
         let signature = key.sign(&self.service.config.identity);
+
         let (root, holding) = self
             .service
             .seal
@@ -418,7 +426,8 @@ impl Unsealer {
         let public = key.public.0.to_vec().into();
         let signature = signature.0.to_vec().into();
         let response = peer::OneTimeKey { public, signature, root, holding: holding.into() };
-        let seal_count = asked.unwrap_or(seal_history);
+
+        let seal_count = asked.unwrap_or(seal_count);
         let requested = asked.is_some();
         self.pending_transfer.lock().insert(from, PendingTransfer { key, secret, share_age, seal_count, requested });
         Ok(response)
@@ -433,6 +442,7 @@ impl Unsealer {
         if signed_config.config.seal_epoch != pending_transfer.key.seal_epoch {
             return Err("the region was sealed meanwhile".into());
         }
+
         let root = key_transport::open_root(&give.sealed_root, &pending_transfer.key, &pending_transfer.secret);
         let root = root.ok_or("the root key was sealed for another moment")?;
         if !pending_transfer.requested
@@ -440,13 +450,15 @@ impl Unsealer {
         {
             self.drop_superseded_ceremony(pending_transfer.share_age);
         }
+
         self.check_ready_to_open().await.map_err(|e| e.to_string())?;
         if root.number() > signed_config.config.root {
             return Ok(self.service.seal.add_next_root_candidate(from, root));
         }
-        let since = (pending_transfer.seal_count, pending_transfer.share_age);
-        let by = if pending_transfer.requested { OpenedBy::Peers } else { OpenedBy::Custodians };
-        self.open_unless_sealed_since(root, &read_view.ledger, since, by).map_err(|e| e.to_string())?;
+
+        let PendingTransfer { seal_count, share_age, requested, .. } = pending_transfer;
+        let by = if requested { OpenedBy::Peers } else { OpenedBy::Custodians };
+        self.open_unless_sealed_since(root, &read_view.ledger, seal_count, share_age, by).map_err(|e| e.to_string())?;
         Ok(true)
     }
 }
@@ -455,15 +467,18 @@ impl Unsealer {
 async fn retry_send_root_until(
     unsealer: Weak<Unsealer>,
     member: Member,
-    (reason, share_age): (TransferReason<'static>, ShareAge),
+    reason: TransferReason<'static>,
+    share_age: ShareAge,
     until: Duration,
 ) {
     let node = member.node.0;
     let mut wait = RETRY_DELAY;
+
     loop {
         runtime::sleep(wait).await;
         wait = (wait * 5 / 4).min(RETRY_DELAY_MAX);
         let Some(unsealer) = unsealer.upgrade().filter(|unsealer| unsealer.is_still_member(&member)) else { return };
+
         let late = unsealer.service.env.clock.boottime() > until;
         match unsealer.try_send_root_key_once(&member, share_age, reason).await {
             Ok(_) => return tracing::info!(node, "another node is open now"),

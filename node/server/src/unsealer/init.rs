@@ -99,6 +99,7 @@ impl Unsealer {
         let _alone = self.initializing.try_lock().map_err(|_| UnavailableReason::Contended)?;
         // Keys generated here are used for the whole life of the cluster.
         run_known_answer_tests()?;
+
         if self.service.ledger.view().newest_config().is_some() {
             return Err(InvalidRequest::AlreadyInitialized.into());
         }
@@ -109,6 +110,7 @@ impl Unsealer {
             .into());
         }
         self.check_init_request(&req)?;
+
         let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
         let keyring = Keyring::generate(&mut drbg);
         let genesis = self.enrol_peers_and_build_genesis(&req, &keyring, &mut drbg).await?;
@@ -119,6 +121,7 @@ impl Unsealer {
     fn check_init_request(&self, req: &InitRequest) -> Result<(), Error> {
         let count = req.custodians.len();
         let by_custodians = self.service.config.unseal.is_by_custodians();
+
         // Checked first: later, all nodes would already have stored the genesis.
         decide::validate_administrators_and_grants(&req.administrators, &req.grants)?;
         if !by_custodians && (count > 0 || req.threshold > 0) {
@@ -145,6 +148,7 @@ impl Unsealer {
             members.push(self.request_enrolment(node, &nonce).await?);
         }
         members.sort_unstable_by_key(|m| m.node);
+
         Ok(Genesis {
             cluster: self.service.config.cluster.clone(),
             region: self.service.config.region.clone(),
@@ -176,6 +180,7 @@ impl Unsealer {
         let request = peer::FoundRequest { step: Some(step) };
         let result =
             self.service.call_peer::<_, peer::FoundResponse>(node, FrameKind::Init, &request, ANSWER_WAIT).await;
+
         match result {
             Ok((from, peer::FoundResponse { step: Some(step) })) => Ok((from, step)),
             Ok(_) => Err(UNEXPECTED_RESPONSE),
@@ -202,12 +207,14 @@ impl Unsealer {
         let bytes = genesis.signed_bytes();
         let own = crypto::sign(&self.service.config.identity, &bytes);
         self.service.ledger.pin_genesis(&genesis).await.map_err(|_| INIT_UNFINISHED)?;
+
         let step = peer::Genesis { genesis: genesis.to_bytes().into(), signature: own.0.to_vec().into() };
         let mut countersignatures = Vec::with_capacity(genesis.member_list.members.len());
         for member in &genesis.member_list.members {
-            let signature = match member.node == self.service.config.node {
-                true => own,
-                false => self.request_countersignature(member, &step, &bytes).await?,
+            let signature = if member.node == self.service.config.node {
+                own
+            } else {
+                self.request_countersignature(member, &step, &bytes).await?
             };
             countersignatures.push(Countersignature { node: member.node, signature });
         }
@@ -248,10 +255,12 @@ impl Unsealer {
         };
         let found = decide::build_init_txn_and_deal_shares(parts, &mut keyring, &mut drbg)?;
         let shares = found.shares.iter().map(encrypt_share_file).collect::<Result<Vec<_>, _>>()?;
+
         let id = found.txn.id;
         let batch =
             TxnBatch { lineage, generation: 1, author: self.service.config.node, signer: 1, txns: vec![found.txn] };
         let signed = keyring.sign_batch(batch);
+
         self.service.ledger.initialize_raft(&voters).await.map_err(|_| INIT_UNFINISHED)?;
         match self.propose_until_decided(id, signed).await {
             TxnOutcome::Accepted(revision) => Ok(InitOutcome { lineage, shares, revision }),
@@ -280,6 +289,7 @@ impl Unsealer {
         if self.service.ledger.has_init_begun() {
             return Err(InvalidRequest::AlreadyInitialized.into());
         }
+
         for check_only in [true, false] {
             for node in self.service.configured_peers() {
                 let step = peer::Abandon { lineage: lineage.0.to_vec().into(), ask: check_only };
@@ -294,6 +304,7 @@ impl Unsealer {
         if !self.service.config.addresses.contains_key(&from.claimed_id) {
             return Err("the founder is not in this node's configuration".into());
         }
+
         let step = decode_body::<peer::FoundRequest>(body)?.step.ok_or("the frame is empty")?;
         let answer = match step {
             found_request::Step::Enrol(enrol) => found_response::Step::Enrolment(self.handle_enrol(&enrol)?),
@@ -320,6 +331,7 @@ impl Unsealer {
         {
             return Err("this node is configured for another cluster or region".into());
         }
+
         let nonce: [u8; 32] = enrol.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
         let member = self.service.own_member_entry();
         let signature = crypto::sign(&self.service.config.identity, &enrolment_bytes_to_sign(&nonce, &member));
@@ -339,14 +351,19 @@ impl Unsealer {
         let genesis = Genesis::from_bytes(&request.genesis).map_err(|e| e.to_string())?;
         let bytes = genesis.signed_bytes();
         let signature = request.signature.as_ref().try_into().map(Signature).map_err(|_| "the signature is cut")?;
+
         let own = self.service.own_member_entry();
-        let ours = genesis.member_list.member(own.node) == Some(&own);
-        let theirs = genesis.member_list.member(from.claimed_id).is_some_and(|m| m.key == from.key);
-        let configured = genesis.cluster == self.service.config.cluster && genesis.region == self.service.config.region;
-        let nodes = genesis.member_list.members.iter().map(|m| &m.node).eq(self.service.config.addresses.keys());
-        if !(ours && theirs && configured && nodes && crypto::verify(&from.key, &bytes, &signature)) {
+        let names_this_node = genesis.member_list.member(own.node) == Some(&own);
+        let names_sender = genesis.member_list.member(from.claimed_id).is_some_and(|m| m.key == from.key);
+        let is_same_cluster =
+            genesis.cluster == self.service.config.cluster && genesis.region == self.service.config.region;
+        let has_same_nodes =
+            genesis.member_list.members.iter().map(|m| &m.node).eq(self.service.config.addresses.keys());
+        let fits_config = names_this_node && names_sender && is_same_cluster && has_same_nodes;
+        if !fits_config || !crypto::verify(&from.key, &bytes, &signature) {
             return Err("the genesis does not say what this node's configuration says".into());
         }
+
         self.service.ledger.pin_genesis(&genesis).await.map_err(|e| e.to_string())?;
         let own = crypto::sign(&self.service.config.identity, &bytes);
         Ok(peer::Countersignature { node: self.service.config.node.0, signature: own.0.to_vec().into() })
@@ -378,6 +395,7 @@ pub(crate) fn validate_custodian_keys(custodians: &[CustodianKeys]) -> Result<()
         )
         .into());
     }
+
     let mut names: Vec<_> = custodians.iter().map(|c| &c.identity).collect();
     let mut keys: Vec<_> = custodians.iter().map(|c| &c.recipient).collect();
     names.sort_unstable();
@@ -403,6 +421,7 @@ pub(crate) fn encrypt_share_file(dealt: &DealtShare) -> Result<(Identity, String
     let payload = dealt.share.to_payload();
     let armor =
         age::encrypt_and_armor(&recipient, payload.expose()).map_err(|_| InternalError("age does not encrypt"))?;
+
     let file = ShareFile {
         cluster: dealt.cluster.clone(),
         context: dealt.share.context().clone(),
@@ -423,6 +442,7 @@ fn verify_enrolment(enrolment: &peer::Enrolment, from: &PeerCertificate, nonce: 
         disk: enrolment.disk.as_ref().try_into().ok().map(DiskId)?,
         role: MemberRole::Voter,
     };
+
     let signature = enrolment.signature.as_ref().try_into().ok().map(Signature)?;
     let good = member.node == from.claimed_id
         && member.key == from.key

@@ -17,6 +17,25 @@ use claviger_proto::peer::v1 as peer;
 use claviger_proto::peer::v1::{root_request, root_response};
 use futures_util::future::join_all;
 
+pub struct AddSlotRequest {
+    /// The node whose HSM locks the slot.
+    pub node: NodeId,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+pub struct RemoveSlotRequest {
+    pub slot: u32,
+    /// The node whose HSM locks the slot.
+    pub node: NodeId,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+pub struct RequireSlotsRequest {
+    /// True if opening needs custodians and an HSM together; false if either is enough.
+    pub both: bool,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
 pub struct SlotView {
     pub number: u32,
     pub kind: SlotKind,
@@ -48,6 +67,7 @@ impl Unsealer {
     ) -> Result<(u64, Version), Error> {
         // Authorise first: only then may nodes be given new keys.
         self.service.refuse_early_if_approvals_are_missing::<A>(ctx, &request).await?;
+
         let _rotation_guard = self.root_rotation_lock.lock().await;
         let next = self.generate_and_distribute_next_root(leaving).await?;
         let decide =
@@ -59,28 +79,32 @@ impl Unsealer {
     pub async fn add_slot_for_own_hsm(
         &self,
         ctx: &RequestContext,
-        (node, request): (NodeId, OptionalIdempotencyKey),
+        req: AddSlotRequest,
     ) -> Result<(u64, Version), Error> {
+        let AddSlotRequest { node, idempotency_key } = req;
         ctx.set_audit_subject(subject::for_node(node));
         drop(self.service.await_view_and_authorize_cluster_call::<AddSlot>(ctx).await?);
         if node != self.service.config.node {
             return Err(InvalidRequest::BadRequest("the node whose HSM it is; another one was asked").into());
         }
+
         // Tested before custodians are asked to approve: a broken HSM, or one with a slot, needs no approval.
         let module = self.service.config.hsm.as_ref().ok_or(InvalidRequest::BadRequest(WITHOUT_HSM))?;
         let _rotation_guard = self.root_rotation_lock.lock().await;
         let slot = self.build_and_test_hsm_slot(module).await?;
-        if let Some(there) = self.existing_slot_of_own_hsm().await? {
-            ctx.mark_as_replay_of_earlier_result(there.1);
-            return Ok(there);
+        if let Some((number, version)) = self.existing_slot_of_own_hsm().await? {
+            ctx.mark_as_replay_of_earlier_result(version);
+            return Ok((number, version));
         }
-        self.service.refuse_early_if_approvals_are_missing::<AddSlot>(ctx, &request).await?;
+
+        self.service.refuse_early_if_approvals_are_missing::<AddSlot>(ctx, &idempotency_key).await?;
         let added = self
             .service
-            .commit_change::<AddSlot, u64>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
+            .commit_change::<AddSlot, u64>(ctx, Cluster, idempotency_key, |txn_ctx, permit, stamp, drbg| {
                 decide::add_hsm_slot(txn_ctx, permit, &slot, &self.service.seal.unsealed_keys()?.root, stamp, drbg)
             })
             .await?;
+
         if let Some(lineage) = self.service.ledger.lineage() {
             self.record_unlock_attempt(slot.locked_seed_and_context(&lineage).0, true);
         }
@@ -106,6 +130,7 @@ impl Unsealer {
             SlotKind::Custodians { .. } | SlotKind::Static => true,
             SlotKind::Hsm { .. } => slot.holds_half || armed.iter().any(|one| one.number == slot.number),
         };
+
         let lineage = self.service.ledger.lineage().ok_or(UnavailableReason::NotInitialized)?;
         let shown = |slot: &KeySlot| SlotView {
             number: slot.number,
@@ -121,11 +146,15 @@ impl Unsealer {
     pub async fn set_whether_both_slot_kinds_needed(
         &self,
         ctx: &RequestContext,
-        (both, request): (bool, OptionalIdempotencyKey),
+        req: RequireSlotsRequest,
     ) -> Result<(u64, Version), Error> {
-        if let Some(done) = self.service.find_result_by_idempotency_key::<RequireSlots, u64>(ctx, &request).await? {
+        let RequireSlotsRequest { both, idempotency_key } = req;
+        if let Some(done) =
+            self.service.find_result_by_idempotency_key::<RequireSlots, u64>(ctx, &idempotency_key).await?
+        {
             return Ok(done);
         }
+
         // Checked before custodians are asked to approve.
         let slots =
             decide::read_slots(&self.service.await_view_and_authorize_cluster_call::<RequireSlots>(ctx).await?.ledger)?;
@@ -135,7 +164,8 @@ impl Unsealer {
         if both {
             self.check_two_hsms_can_unlock(&slots).await?;
         }
-        self.commit_with_new_root::<RequireSlots>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
+
+        self.commit_with_new_root::<RequireSlots>(ctx, idempotency_key, None, |txn_ctx, permit, next, stamp, drbg| {
             decide::set_custodians_and_hsm_required(txn_ctx, permit, both, next, stamp, drbg)
         })
         .await
@@ -157,6 +187,7 @@ impl Unsealer {
         if !gone.iter().any(|slot| slot.holds_half) {
             return Ok(());
         }
+
         let mut unlocked = self.slots_unlockable_by_peers(Some(node)).await;
         unlocked.push((self.service.config.node, self.slots_unlockable_by_hsm().await.unwrap_or_default()));
         let opens = |slot: &KeySlot| unlocked.iter().any(|(_, numbers)| numbers.contains(&slot.number));
@@ -167,10 +198,8 @@ impl Unsealer {
     async fn slots_unlockable_by_peers(&self, without: Option<NodeId>) -> Vec<(NodeId, Vec<u32>)> {
         let others = self.other_active_members().into_iter().filter(|member| Some(member.node) != without);
         let calls = others.map(|member| async move {
-            match self
-                .call_peer_with_root_protocol_step(&member, root_request::Step::Unlocks(peer::Unlocks {}), ANSWER_WAIT)
-                .await
-            {
+            let step = root_request::Step::Unlocks(peer::Unlocks {});
+            match self.call_peer_with_root_protocol_step(&member, step, ANSWER_WAIT).await {
                 Ok(root_response::Step::Unlocked(response)) => Some((member.node, response.slots)),
                 Ok(_) | Err(_) => None,
             }
@@ -195,27 +224,33 @@ impl Unsealer {
     pub async fn remove_hsm_slot_and_rotate_root(
         &self,
         ctx: &RequestContext,
-        (slot, request): ((u32, NodeId), OptionalIdempotencyKey),
+        req: RemoveSlotRequest,
     ) -> Result<(u64, Version), Error> {
-        ctx.set_audit_subject(subject::for_node(slot.1));
-        if let Some(done) = self.service.find_result_by_idempotency_key::<RemoveSlot, u64>(ctx, &request).await? {
+        let RemoveSlotRequest { slot, node, idempotency_key } = req;
+        ctx.set_audit_subject(subject::for_node(node));
+        if let Some(done) =
+            self.service.find_result_by_idempotency_key::<RemoveSlot, u64>(ctx, &idempotency_key).await?
+        {
             return Ok(done);
         }
+
         // Checked before custodians are asked to approve.
         let view = self.service.await_view_and_authorize_cluster_call::<RemoveSlot>(ctx).await?.ledger.clone();
-        let gone = decide::find_hsm_slot(&view, slot.0, slot.1)?;
+        let gone = decide::find_hsm_slot(&view, slot, node)?;
         let mut left = decide::read_slots(&view)?;
         left.retain(|slot| slot.number != gone.number);
+
         let belongs = self
             .service
             .ledger
             .member_list()
-            .is_some_and(|member_list| member_list.voters_and_learners().contains(&slot.1));
+            .is_some_and(|member_list| member_list.voters_and_learners().contains(&node));
         if gone.holds_half && belongs {
             self.check_two_hsms_can_unlock(&left).await?;
         }
-        self.commit_with_new_root::<RemoveSlot>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::remove_hsm_slot_and_rotate_root(txn_ctx, permit, slot.0, slot.1, next, stamp, drbg)
+
+        self.commit_with_new_root::<RemoveSlot>(ctx, idempotency_key, None, |txn_ctx, permit, next, stamp, drbg| {
+            decide::remove_hsm_slot_and_rotate_root(txn_ctx, permit, slot, node, next, stamp, drbg)
         })
         .await
     }

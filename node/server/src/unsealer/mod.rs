@@ -25,12 +25,12 @@ pub use ceremony::{HostedCeremony, ShareOffer};
 pub(crate) use ceremony_merge::merge_ceremonies_loop;
 pub use handover::{PendingTransfer, SealHistory};
 pub use init::{InitOutcome, InitRequest};
-pub use key_slots::SlotView;
+pub use key_slots::{AddSlotRequest, RemoveSlotRequest, RequireSlotsRequest, SlotView};
 pub use peer_unseal::PeerUnsealState;
 pub use recovery::{DataRecency, RecoveryConsentRequest, RecoveryRequest, RecoveryStatus};
 pub use resharing::{NewShares, PendingReshare, ReshareConsent, ReshareProgress};
-pub use retirement::RetireOutcome;
-pub use share_verification::ShareListing;
+pub use retirement::{RetireMemberRequest, RetireOutcome};
+pub use share_verification::{ShareListing, TranscriptListing};
 pub(crate) use slot_check::check_slots_loop;
 pub use status::SealStatus;
 pub use unseal::{OfferShareOutcome, OfferShareRequest, RunningCeremony};
@@ -77,6 +77,7 @@ impl Unsealer {
             service.hsm_findings.requires_custodians.clone(),
         );
         let seal_history = SealHistory::new(service.boottime(), auto_unseal.requires_custodians());
+
         Arc::new(Unsealer {
             service,
             audit,

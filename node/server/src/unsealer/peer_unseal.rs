@@ -46,14 +46,23 @@ pub struct PeerUnsealState {
 struct PeerOpening {
     /// By this node's monotonic clock.
     at: Duration,
-    /// The node's number of starts and the root key's number at that time; none if the node may not have received the key.
-    got: Option<(u64, u32)>,
+    /// None if the node may not have received the key.
+    got: Option<PeerRun>,
+}
+
+/// One run of a peer's process, under one root key.
+#[derive(Clone, Copy)]
+struct PeerRun {
+    /// How often the peer has started.
+    starts: u64,
+    /// The root key's number.
+    root: u32,
 }
 
 impl PeerUnsealState {
     /// This node's seal count from before it asked that peer; none if it is not asking it.
     pub fn seal_count_before_request_to(&self, peer: NodeId) -> Option<u64> {
-        self.pending_request.lock().filter(|(asked, _)| *asked == peer).map(|(_, seal_history)| seal_history)
+        self.pending_request.lock().filter(|(asked, _)| *asked == peer).map(|(_, seal_count)| seal_count)
     }
 
     /// Notes that a node is given the root key. Called before the key is sent, because an attacker in its place might not answer
@@ -62,19 +71,20 @@ impl PeerUnsealState {
         self.opened.lock().insert(node, PeerOpening { at: now, got: None });
     }
 
-    /// Notes that the node has received this root key, after this number of starts.
-    fn record_root_received(&self, node: NodeId, starts: u64, root: u32) {
+    fn record_root_received(&self, node: NodeId, run: PeerRun) {
         if let Some(opening) = self.opened.lock().get_mut(&node) {
-            opening.got = Some((starts, root));
+            opening.got = Some(run);
         }
     }
 
     /// Refuses a node that was opened within the last ten minutes, or that has not restarted since. The latter is allowed if the root key
     /// was replaced, because a node that missed that has sealed itself.
-    fn check_reopen_limit(&self, node: NodeId, now: Duration, (starts, root): (u64, u32)) -> Result<(), &'static str> {
+    fn check_reopen_limit(&self, node: NodeId, now: Duration, run: PeerRun) -> Result<(), &'static str> {
         match self.opened.lock().get(&node) {
             Some(last) if now.saturating_sub(last.at) < REOPEN_INTERVAL_MIN => Err(OPENED_RECENTLY),
-            Some(last) if last.got.is_some_and(|got| got.0 >= starts && got.1 == root) => Err(NOT_RESTARTED_SINCE),
+            Some(last) if last.got.is_some_and(|got| got.starts >= run.starts && got.root == run.root) => {
+                Err(NOT_RESTARTED_SINCE)
+            }
             Some(_) | None => Ok(()),
         }
     }
@@ -84,18 +94,20 @@ impl Unsealer {
     /// Asks the peers one after the other to open this node, unless an operator has sealed it.
     pub(super) async fn request_unseal_from_peers(&self) {
         // Read first: a seal increments this count before it wipes the keys.
-        let seal_history = self.seal_history.lock().seals_since_start();
+        let seal_count = self.seal_history.lock().seals_since_start();
         if !self.can_request_peer_unseal().await {
             return;
         }
+
         let mut last_error = None;
         for member in &self.other_active_members() {
             let peer = member.node;
-            *self.reopening.pending_request.lock() = Some((peer, seal_history));
+            *self.reopening.pending_request.lock() = Some((peer, seal_count));
             let result = self
                 .call_peer_with_root_protocol_step(member, root_request::Step::Reopen(peer::Reopen {}), ANSWER_WAIT)
                 .await;
             *self.reopening.pending_request.lock() = None;
+
             if self.service.seal.is_open() {
                 return tracing::warn!(peer = peer.0, "other nodes have opened this node, without custodians");
             }
@@ -104,6 +116,7 @@ impl Unsealer {
                 last_error = Some(why);
             }
         }
+
         // On a node with an HSM, the message about the HSM is kept.
         if let Some(why) = last_error.filter(|_| self.service.config.hsm.is_none()) {
             let why: String = why.chars().filter(|c| !c.is_control()).take(PEER_MESSAGE_CHARS_MAX).collect();
@@ -117,12 +130,14 @@ impl Unsealer {
             self.auto_unseal.set_blocked_reason(BLOCKED_BY_MANUAL_SEAL.into());
             return false;
         }
-        let nothing =
+
+        let has_nothing_to_open =
             self.service.ledger.view().newest_config().is_none() || self.service.ledger.pending_mandate().is_some();
-        let wanted = !nothing && !*self.service.stopping.borrow();
-        wanted
-            && self.service.await_read_view(ReadOptions::default()).await.is_ok()
-            && self.check_ready_to_open().await.is_ok()
+        if has_nothing_to_open || *self.service.stopping.borrow() {
+            return false;
+        }
+
+        self.service.await_read_view(ReadOptions::default()).await.is_ok() && self.check_ready_to_open().await.is_ok()
     }
 
     /// Opens a peer that asks for it, if another open node agrees, and informs the others.
@@ -131,21 +146,24 @@ impl Unsealer {
         let (members, others): (Vec<Member>, _) =
             self.other_active_members().into_iter().partition(|member| member.node == node);
         let member = members.first().ok_or("it does not belong to the cluster")?;
-        let each = |step: root_request::Step| {
+
+        let ask_others = |step: root_request::Step| {
             join_all(
                 others.iter().map(move |other| self.call_peer_with_root_protocol_step(other, step.clone(), HELLO_WAIT)),
             )
         };
-        let agreed = each(root_request::Step::Agree(peer::Agree { node: node.0 })).await;
+        let agreed = ask_others(root_request::Step::Agree(peer::Agree { node: node.0 })).await;
         if !agreed.iter().any(|said| matches!(said, Ok(root_response::Step::Opened(said)) if said.open)) {
             return Err("no other open node agrees".into());
         }
+
         let open = self.try_send_root_key_once(member, ShareAge::NEVER, TransferReason::PeerRequest).await;
         if open == Ok(true) {
             self.record_peer_received_root(node);
         }
+
         if self.check_peer_reopen_limit(node).is_err() {
-            each(root_request::Step::Reopened(peer::Reopened { node: node.0, open: open == Ok(true) })).await;
+            ask_others(root_request::Step::Reopened(peer::Reopened { node: node.0, open: open == Ok(true) })).await;
         }
         open
     }
@@ -164,6 +182,7 @@ impl Unsealer {
         let agreed = self.reopening.agreed.lock().remove(&(from, node));
         let now = self.service.env.clock.boottime();
         let lately = agreed.is_some_and(|at| now.saturating_sub(at) < AGREEMENT_VALID_FOR);
+
         if lately {
             self.reopening.record_root_sent(node, now);
         }
@@ -174,23 +193,17 @@ impl Unsealer {
     }
 
     fn record_peer_received_root(&self, node: NodeId) {
-        let (starts, root) = self.start_count_and_root_number(node);
-        self.reopening.record_root_received(node, starts, root);
+        self.reopening.record_root_received(node, self.current_run_of_peer(node));
     }
 
-    fn start_count_and_root_number(&self, node: NodeId) -> (u64, u32) {
-        (
-            self.service.ledger.known_start_count_of_peer(node),
-            self.service.ledger.view().newest_config().map_or(0, |signed_config| signed_config.config.root),
-        )
+    fn current_run_of_peer(&self, node: NodeId) -> PeerRun {
+        let starts = self.service.ledger.known_start_count_of_peer(node);
+        let root = self.service.ledger.view().newest_config().map_or(0, |signed_config| signed_config.config.root);
+        PeerRun { starts, root }
     }
 
     fn check_peer_reopen_limit(&self, node: NodeId) -> Result<(), &'static str> {
-        self.reopening.check_reopen_limit(
-            node,
-            self.service.env.clock.boottime(),
-            self.start_count_and_root_number(node),
-        )
+        self.reopening.check_reopen_limit(node, self.service.env.clock.boottime(), self.current_run_of_peer(node))
     }
 
     /// Checks everything that this node knows before it opens `node`, or agrees to that.
@@ -201,6 +214,7 @@ impl Unsealer {
         if !self.service.seal.is_open() {
             return Err("this node is sealed itself".into());
         }
+
         let view = self.service.ledger.view();
         let member = view.member_list().and_then(|member_list| member_list.member(node).cloned());
         // A node that was open before has an audit head in the ledger. A node that has just joined waits for custodians.
@@ -208,9 +222,11 @@ impl Unsealer {
         if !was_open || member.is_none_or(|member| member.role == MemberRole::Retired) {
             return Err("it has never been open, or has left".into());
         }
+
         if decide::requires_custodians_and_hsm(&decide::read_slots(&view).map_err(|e| e.to_string())?) {
             return Err("only custodians and an HSM together open this cluster".into());
         }
+
         self.check_peer_reopen_limit(node)?;
         if self.service.is_peer_unsealed_at_any_address(node).await {
             return Err("it is open already: another process may use a copy of its key".into());

@@ -15,7 +15,7 @@ use claviger_core::crypto::sha256;
 use claviger_core::custody::consent::Consent;
 use claviger_core::custody::mandate::{MANDATE_MS, Mandate, PendingMandate, RecoverySource, SignedMandate};
 use claviger_core::decide;
-use claviger_core::error::{Error, InternalError, InvalidRequest, ShareRefused, UnavailableReason};
+use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Digest, Identity, NodeId};
 use claviger_core::policy::Cluster;
@@ -91,19 +91,22 @@ pub(crate) struct PendingRecovery {
 
 impl PendingRecovery {
     fn to_status(&self, ledger: &Ledger) -> RecoveryStatus {
-        let gathering = self.gathering.clone();
-        let proof = self.proof.clone();
-        let snapshot = self.snapshot.clone();
         RecoveryStatus {
-            gathering,
+            gathering: self.gathering.clone(),
             is_complete: false,
-            proof,
-            snapshot,
+            proof: self.proof.clone(),
+            snapshot: self.snapshot.clone(),
             confirmed_lost: self.confirmed_lost.clone(),
             recency: self.recency,
             answers: ledger.member_answers_of_recovery_check(),
         }
     }
+}
+
+struct ConsentOutcome {
+    status: RecoveryStatus,
+    /// Set once enough custodians have signed.
+    signed_mandate: Option<SignedMandate>,
 }
 
 /// The state from which a mandate would recover the cluster.
@@ -125,6 +128,7 @@ impl Unsealer {
         if req.rehearsal {
             return self.begin_restore_rehearsal(ctx).await;
         }
+
         let opener = self.authorize_mandate_request(ctx)?;
         self.check_named_members_can_stay(&req.stay)?;
         let state = self.find_recoverable_state(&req.stay).await?;
@@ -136,6 +140,7 @@ impl Unsealer {
         let opener = self.authorize_mandate_request(ctx)?;
         let restored = self.restored_snapshot().ok_or(InvalidRequest::FailedPrecondition(NOTHING_TO_REHEARSE))?;
         self.check_real_cluster_unreachable(restored.header.lineage).await?;
+
         let state = self.find_recoverable_state(&BTreeSet::new()).await?;
         let RecoverySource::Restored(image) = state.source else {
             return Err(InvalidRequest::FailedPrecondition(NOTHING_TO_REHEARSE).into());
@@ -150,6 +155,7 @@ impl Unsealer {
         let view = self.service.ledger.view();
         let opened = self.service.seal.unsealed_keys().ok();
         let _permit = self.service.authorizer.authorize::<BeginRecovery>(caller, Cluster, &view, opened.as_deref())?;
+
         if self
             .service
             .ledger
@@ -170,6 +176,7 @@ impl Unsealer {
     ) -> Result<RecoveryStatus, Error> {
         let mandate = self.build_mandate(&state, opener, req.stay)?;
         let without_address = self.snapshot_members_without_address(&state);
+
         let mut pending = self.recovery.lock();
         let before = pending.as_ref().map(|pending| pending.gathering.mandate().is_rehearsal());
         if before.is_some_and(|before| before != mandate.is_rehearsal()) {
@@ -180,11 +187,12 @@ impl Unsealer {
             })
             .into());
         }
+
         // An equal request keeps the signatures, unless the node's state has changed meanwhile.
-        if !pending
+        let is_current = pending
             .as_ref()
-            .is_some_and(|pending| is_pending_mandate_current(pending, &mandate, self.service.env.clock.now()))
-        {
+            .is_some_and(|pending| is_pending_mandate_current(pending, &mandate, self.service.env.clock.now()));
+        if !is_current {
             if !without_address.is_subset(&req.confirmed_lost) {
                 return Err(InvalidRequest::MissingPeerAddresses(without_address).into());
             }
@@ -193,6 +201,7 @@ impl Unsealer {
             }) {
                 return Err(InvalidRequest::FailedPrecondition(OTHERS_STAY).into());
             }
+
             let RecoverableState { custodians, proof, snapshot, .. } = state;
             let recency = snapshot.is_none().then(|| self.data_recency());
             *pending = Some(PendingRecovery {
@@ -203,6 +212,7 @@ impl Unsealer {
                 recency,
             });
         }
+
         Ok(pending.as_ref().map(|pending| pending.to_status(&self.service.ledger)).ok_or(InvalidRequest::NoCeremony)?)
     }
 
@@ -217,6 +227,7 @@ impl Unsealer {
         if FeatureLevel::from_view(&self.service.ledger.view()) < FeatureLevel::MANDATE_WITH_OTHERS {
             return Err(InvalidRequest::FailedPrecondition(OLD_RELEASES).into());
         }
+
         let present =
             self.service.ledger.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         let other = |node: &&NodeId| **node == self.service.config.node || !present.contains(node);
@@ -260,6 +271,7 @@ impl Unsealer {
         let view = self.service.ledger.view();
         let opened = self.service.seal.unsealed_keys().ok();
         let _permit = self.service.authorizer.authorize::<GetRecovery>(caller, Cluster, &view, opened.as_deref())?;
+
         let status = self.recovery.lock().as_ref().map(|pending| pending.to_status(&self.service.ledger));
         let mut status = status.ok_or(InvalidRequest::NoCeremony)?;
         // The answers hold the nodes' addresses, which workloads do not see.
@@ -281,14 +293,17 @@ impl Unsealer {
         let opened = self.service.seal.unsealed_keys().ok();
         let _permit =
             self.service.authorizer.authorize::<ConsentToRecovery>(caller, Cluster, &view, opened.as_deref())?;
-        drop((view, opened));
+        drop(view);
+        drop(opened);
+
         self.check_recovery_possible_or_discard_it().await?;
-        let (recovery, signed_mandate) = self.add_recovery_consent(caller.identity()?, req)?;
+        let ConsentOutcome { status, signed_mandate } = self.add_recovery_consent(caller.identity()?, req)?;
         tracing::info!(
             bearer = %caller.id(),
-            mandate = %recovery.gathering.mandate().digest(),
+            mandate = %status.gathering.mandate().digest(),
             "a custodian has signed the mandate"
         );
+
         if let Some(signed_mandate) = signed_mandate {
             tracing::warn!(
                 "enough custodians have signed the mandate: this node ends, and continues alone when it is started \
@@ -300,24 +315,19 @@ impl Unsealer {
                 .await
                 .map_err(|_| InternalError("the mandate could not be kept"))?;
         }
-        Ok(recovery)
+        Ok(status)
     }
 
-    fn add_recovery_consent(
-        &self,
-        bearer: &Identity,
-        req: RecoveryConsentRequest,
-    ) -> Result<(RecoveryStatus, Option<SignedMandate>), Error> {
+    fn add_recovery_consent(&self, bearer: &Identity, req: RecoveryConsentRequest) -> Result<ConsentOutcome, Error> {
         let now = self.service.env.clock.now();
         let mut pending = self.recovery.lock();
         let pending = pending.as_mut().filter(|pending| pending.gathering.mandate().digest() == req.mandate);
         let pending = pending.ok_or(InvalidRequest::NoCeremony)?;
-        let signed_mandate = pending.gathering.add_consent(now, bearer, req.consent);
-        let signed_mandate = signed_mandate.map_err(|why: ShareRefused| why)?.cloned();
-        Ok((
-            RecoveryStatus { is_complete: signed_mandate.is_some(), ..pending.to_status(&self.service.ledger) },
-            signed_mandate,
-        ))
+
+        let signed_mandate = pending.gathering.add_consent(now, bearer, req.consent)?.cloned();
+        let status =
+            RecoveryStatus { is_complete: signed_mandate.is_some(), ..pending.to_status(&self.service.ledger) };
+        Ok(ConsentOutcome { status, signed_mandate })
     }
 
     fn build_mandate(
@@ -329,6 +339,7 @@ impl Unsealer {
         let signed_config = state.chain.newest_config().ok_or(UnavailableReason::NotInitialized)?;
         let survivor = Member { role: MemberRole::Voter, ..self.service.own_member_entry() };
         decide::member_list_after_recovery(&state.chain, &survivor, &stay)?;
+
         Ok(Mandate {
             lineage: signed_config.config.lineage,
             generation: signed_config.config.generation + 1,

@@ -77,6 +77,7 @@ impl Unsealer {
                 decide::begin_resharing(txn_ctx, permit, &req, stamp, drbg)
             })
             .await?;
+
         let shares = shares.iter().map(encrypt_share_file).collect::<Result<_, _>>()?;
         Ok((NewShares { underway: pending, shares }, version))
     }
@@ -89,6 +90,7 @@ impl Unsealer {
             &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now()),
         )?;
         drop(read_view);
+
         let theirs = |underway: &PendingResharing| {
             let who = permit.caller().id();
             permit.has_cluster_role() || underway.resharing().next.holders.iter().any(|h| *who == h.keys.identity)
@@ -108,12 +110,13 @@ impl Unsealer {
     ) -> Result<(Option<ReshareProgress>, Version), Error> {
         match consent {
             ReshareConsent::Holder(req) => {
-                self.consent_to_resharing(ctx, req).await.map(|(agreed, version)| (Some(agreed), version))
+                let (progress, version) = self.consent_to_resharing(ctx, req).await?;
+                Ok((Some(progress), version))
             }
-            ReshareConsent::Administrator(req, request) => self
-                .finish_resharing_with_unproven_shares(ctx, (&req, request))
-                .await
-                .map(|(_, version)| (None, version)),
+            ReshareConsent::Administrator(req, request) => {
+                let (_, version) = self.finish_resharing_with_unproven_shares(ctx, &req, request).await?;
+                Ok((None, version))
+            }
         }
     }
 
@@ -129,6 +132,7 @@ impl Unsealer {
                 decide::add_resharing_proof_or_consent(txn_ctx, permit, &req, stamp, drbg)
             })
             .await?;
+
         let in_place = || {
             self.service.read_custodians_record(&self.service.ledger.view()).as_ref()
                 == Some(&underway.resharing().next)
@@ -139,6 +143,7 @@ impl Unsealer {
             // An unreachable node may delay this. The change then completes after this call has returned.
             let _ = runtime::timeout(ACTIVATION_WAIT, position.wait_for(|_| in_place().then_some(()))).await;
         }
+
         let done = in_place();
         Ok((ReshareProgress { underway, done }, version))
     }
@@ -147,19 +152,22 @@ impl Unsealer {
     pub async fn finish_resharing_with_unproven_shares(
         &self,
         ctx: &RequestContext,
-        (req, request): (&UnprovenSharesRequest, OptionalIdempotencyKey),
+        req: &UnprovenSharesRequest,
+        request: OptionalIdempotencyKey,
     ) -> Result<(u64, Version), Error> {
         if let Some(done) =
             self.service.find_result_by_idempotency_key::<ConsentToResharing, u64>(ctx, &request).await?
         {
             return Ok(done);
         }
+
         // Checked before custodians are asked to approve.
         {
             let read_view = self.service.await_view_and_authorize_cluster_call::<ConsentToResharing>(ctx).await?;
             let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
             decide::check_can_finish_with_unproven_shares(&txn_ctx, ctx.caller()?.identity()?, req)?;
         }
+
         self.commit_with_new_root::<ConsentToResharing>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
             decide::finish_resharing_with_unproven_shares(txn_ctx, permit, req, next, stamp, drbg)
         })
@@ -182,6 +190,7 @@ impl Unsealer {
         if !self.is_resharing_agreed().await? {
             return Ok(());
         }
+
         let next = self.generate_and_distribute_next_root(None).await?;
         let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let txn = {
@@ -189,6 +198,7 @@ impl Unsealer {
             decide::finish_resharing_if_complete(&txn_ctx, &next, &mut entropy::new_drbg(&*self.service.env.entropy))?
         };
         drop(read_view);
+
         if let Some(txn) = txn
             && self.service.try_commit_once(txn).await?
         {

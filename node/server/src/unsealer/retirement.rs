@@ -8,6 +8,11 @@ use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::NodeId;
 use claviger_core::policy::action::RetireMember;
 
+pub struct RetireMemberRequest {
+    pub node: NodeId,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
 pub struct RetireOutcome {
     /// The new epoch of the member list.
     pub epoch: u64,
@@ -20,30 +25,27 @@ pub struct RetireOutcome {
 impl Unsealer {
     /// Retires a learner for good, with a new root key for the remaining members. A node cannot retire itself, because it could not learn
     /// afterwards which members have confirmed.
-    pub async fn retire_member(
-        &self,
-        ctx: &RequestContext,
-        (node, request): (NodeId, OptionalIdempotencyKey),
-    ) -> Result<RetireOutcome, Error> {
+    pub async fn retire_member(&self, ctx: &RequestContext, req: RetireMemberRequest) -> Result<RetireOutcome, Error> {
+        let RetireMemberRequest { node, idempotency_key } = req;
         ctx.set_audit_subject(subject::for_node(node));
         drop(self.service.await_view_and_authorize_cluster_call::<RetireMember>(ctx).await?);
+
         if node == self.service.config.node {
             return Err(UnavailableReason::CannotRetireSelf.into());
         }
         self.check_other_hsm_remains(node).await?;
+
         let retired = self.commit_with_new_root::<RetireMember>(
             ctx,
-            request,
+            idempotency_key,
             Some(node),
             |txn_ctx, permit, next, stamp, drbg| {
                 decide::retire_learner_and_rotate_root(txn_ctx, permit, node, next, stamp, drbg)
             },
         );
         let (epoch, revision) = retired.await?;
-        Ok(RetireOutcome {
-            epoch,
-            unconfirmed: self.membership.await_config_spread_and_list_laggards().await,
-            revision,
-        })
+
+        let unconfirmed = self.membership.await_config_spread_and_list_laggards().await;
+        Ok(RetireOutcome { epoch, unconfirmed, revision })
     }
 }

@@ -28,6 +28,7 @@ impl Unsealer {
         if !self.service.seal.add_next_root_candidate(self.service.config.node, next.copy()) {
             return Err(UnavailableReason::Contended.into());
         }
+
         let share_age = self.seal_history.lock().opening_share_age();
         let mut others = self.other_active_members();
         others.retain(|member| Some(member.node) != leaving);
@@ -42,6 +43,7 @@ impl Unsealer {
         if let Some((refuses, _)) = remains_open_without_key.iter().find(|(_, is_open)| *is_open == Some(true)) {
             return Err(UnavailableReason::RootKeyNotAccepted(*refuses).into());
         }
+
         // If this node is cut off, it could still commit the change when the partition heals. Most voters would then lack the key, and
         // seal themselves. If this node failed at that moment, only custodians could open the cluster.
         let voters = self.service.ledger.member_list().map(|members| members.voters()).unwrap_or_default();
@@ -50,6 +52,7 @@ impl Unsealer {
         if silent.count() * 2 >= voters.len().max(1) {
             return Err(UnavailableReason::NoQuorum.into());
         }
+
         let holders = others.iter().map(|member| member.node).chain([self.service.config.node]).collect();
         Ok(NextRootKey { root: next, holders })
     }

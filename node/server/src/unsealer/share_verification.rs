@@ -29,6 +29,12 @@ pub struct ShareListing {
     pub proof: ClusterProof,
 }
 
+pub struct TranscriptListing {
+    pub transcripts: Vec<Transcript>,
+    /// Proves the cluster config.
+    pub proof: ClusterProof,
+}
+
 impl ReplayableResult for ShareStatus {
     /// Verifying a share again is recorded again, so no answer is kept.
     fn from_stored_bytes(_: &[u8]) -> Option<Self> {
@@ -71,17 +77,11 @@ impl Unsealer {
         custodians.holders.iter().map(|holder| (holder.index, proven.last_proven_at(holder.index))).collect()
     }
 
-    /// The stored transcripts of ceremonies, with the proof of the cluster config.
-    pub async fn list_transcripts(
-        &self,
-        ctx: &RequestContext,
-        (): (),
-    ) -> Result<(Vec<Transcript>, ClusterProof), Error> {
+    pub async fn list_transcripts(&self, ctx: &RequestContext, (): ()) -> Result<TranscriptListing, Error> {
         let read_view = self.service.await_view_and_authorize_cluster_call::<ListTranscripts>(ctx).await?;
-        Ok((
-            decide::read_transcripts(&read_view.ledger),
-            self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?,
-        ))
+        let transcripts = decide::read_transcripts(&read_view.ledger);
+        let proof = self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?;
+        Ok(TranscriptListing { transcripts, proof })
     }
 
     /// Stores the transcript of a ceremony. This may have to wait for a quorum.
@@ -111,6 +111,7 @@ impl Unsealer {
     async fn try_store_transcript(&self, opening: &Transcript) -> Result<bool, Error> {
         self.service.sync_cluster_time_with_voter_clocks().await;
         let read_view = self.service.await_read_view(ReadOptions::default()).await?;
+
         let txn = {
             let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
             decide::store_transcript_and_mark_shares(
@@ -120,6 +121,7 @@ impl Unsealer {
             )?
         };
         drop(read_view);
+
         match txn {
             Some(txn) => self.service.try_commit_once(txn).await,
             None => Ok(true),

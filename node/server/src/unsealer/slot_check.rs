@@ -34,6 +34,7 @@ impl Unsealer {
         let slots = self.service.hsm_slots_with_locked_seeds();
         let attempts = &self.service.hsm_findings.attempts;
         attempts.lock().retain(|tried, _| slots.iter().any(|(_, locked)| locked == tried));
+
         for (slot, locked) in &slots {
             let (last, has_fitting_slot) = {
                 let attempts = attempts.lock();
@@ -42,6 +43,7 @@ impl Unsealer {
             let is_own = self.service.is_own_hsm_slot(slot);
             let age = last.map_or(Duration::MAX, |last| self.service.boottime().saturating_sub(last.at));
             let is_by_program = locked.starts_with(NodeHsm::LOCKED_BY_PROGRAM);
+
             let is_due = match last.map(|last| last.has_unlocked) {
                 // A program's probe fails when its key changes. If the new key fits another slot, unlocking that ends the failure.
                 _ if self.auto_unseal.last_hsm_probe_needs_operator() => is_by_program && is_own,
@@ -51,6 +53,7 @@ impl Unsealer {
                 Some(true) => age >= RETRY_AFTER && !is_by_program,
                 Some(false) => !has_fitting_slot && age >= if is_own { RETRY_AFTER } else { RETRY_FOREIGN_AFTER },
             };
+
             // A seed gives the root key, so a sealed node unlocks one only to open.
             if is_due && self.service.seal.is_open() && self.unlock_slot(module, slot, &lineage).await.is_err() {
                 return;

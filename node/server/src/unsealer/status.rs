@@ -65,11 +65,13 @@ impl Unsealer {
         let opened = self.service.seal.unsealed_keys().ok();
         let caller = ctx.caller()?;
         let _permit = self.service.authorizer.authorize::<GetSealStatus>(caller, Cluster, &view, opened.as_deref())?;
+
         // The list of present and missing custodians would tell a thief whom to target next.
         let may_see_ceremony =
             self.service.authorizer.authorize::<GetCeremony>(caller, Cluster, &view, opened.as_deref()).is_ok();
         let has_role =
             self.service.authorizer.authorize::<ListSlots>(caller, Cluster, &view, opened.as_deref()).is_ok();
+
         let resharing = opened.as_ref().filter(|_| has_role).and_then(|keys| {
             decide::pending_or_agreed_resharing(&keys.txn_ctx(&view, self.service.env.clock.now())).ok()
         });
@@ -80,6 +82,7 @@ impl Unsealer {
                 Ok(_) => self.service.certificate_status.lock().caller_certificates.clone(),
                 Err(_) => BTreeMap::new(),
             };
+
         let custodians = self.service.read_custodians_record(&view);
         let config = view.newest_config().map(|signed_config| &signed_config.config);
         Ok(SealStatus {

@@ -5,6 +5,7 @@ use crate::service::peer_calls::{ANSWER_WAIT, decode_body, to_wire_ms};
 use crate::service::{ReadOptions, RequestContext};
 use crate::unsealer::{HostedCeremony, InitOutcome, InitRequest, ShareOffer};
 use bytes::Bytes;
+use claviger_core::cluster::config::SignedConfig;
 use claviger_core::cluster::member_list::Custodians;
 use claviger_core::codec::Canonical;
 use claviger_core::custody::ceremony::{CeremonyProgress, PossessionProof, SignedCeremonyKey};
@@ -55,6 +56,7 @@ pub struct OfferShareRequest {
 }
 
 /// The result of an accepted share.
+#[derive(Debug)]
 pub struct OfferShareOutcome {
     pub progress: CeremonyProgress,
     /// The nodes that this share opened; empty before the last share.
@@ -70,6 +72,7 @@ impl Unsealer {
         if let Some(outcome) = self.cached_init_outcome(ctx.caller()?.identity()?, &req) {
             return Ok(outcome);
         }
+
         let _permit = self.service.authorizer.authorize::<Initialize>(
             ctx.caller()?,
             Cluster,
@@ -98,12 +101,15 @@ impl Unsealer {
         if !self.service.config.unseal.is_by_custodians() {
             return Err(InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot").into());
         }
+
         let view = read_view.ledger.clone();
         let opener = caller.identity()?.clone();
         drop(read_view);
+
         if let Some(running_ceremony) = self.find_waiting_ceremony().await? {
             return Ok(running_ceremony);
         }
+
         self.check_ready_to_open().await?;
         // Custodians must not offer shares to a node that could not open with them.
         drop(self.unlock_hsm_half_of_root_if_needed(&view).await?);
@@ -114,13 +120,10 @@ impl Unsealer {
     /// The progress of a ceremony on any node.
     pub async fn get_ceremony(&self, ctx: &RequestContext, id: CeremonyId) -> Result<CeremonyProgress, Error> {
         drop(self.service.await_view_and_authorize_cluster_call::<GetCeremony>(ctx).await?);
-        let progress = self
-            .query_ceremonies_of_reachable_nodes()
-            .await
-            .into_iter()
-            .map(|running_ceremony| running_ceremony.progress)
-            .find(|p| p.id == id);
-        Ok(progress.ok_or(InvalidRequest::NoCeremony)?)
+
+        let running = self.query_ceremonies_of_reachable_nodes().await;
+        let found = running.into_iter().find(|running| running.progress.id == id);
+        Ok(found.ok_or(InvalidRequest::NoCeremony)?.progress)
     }
 
     /// Offers a share to a ceremony on this node, or relays it to the host.
@@ -134,20 +137,17 @@ impl Unsealer {
         let bearer = caller.identity()?.clone();
         let view = read_view.ledger.clone();
         drop(read_view);
+
         let OfferShareRequest { ceremony, index, sealed_share, proofs } = req;
         let offer = ShareOffer { ceremony, index, sealed_share, proofs, bearer, passed_on: None };
-        match self
-            .query_ceremonies_of_reachable_nodes()
-            .await
-            .into_iter()
-            .find(|running_ceremony| running_ceremony.progress.id == ceremony)
-        {
-            None => Err(InvalidRequest::NoCeremony.into()),
-            Some(running_ceremony) if running_ceremony.progress.host == self.service.config.node => {
-                let (progress, opened_nodes) = self.accept_share_and_try_open(&offer, &view).await?;
-                Ok(OfferShareOutcome { progress, opened_nodes })
-            }
-            Some(running_ceremony) => self.relay_share_offer_to_host(running_ceremony.progress.host, offer).await,
+
+        let running = self.query_ceremonies_of_reachable_nodes().await;
+        let found = running.into_iter().find(|running| running.progress.id == ceremony);
+        let host = found.ok_or(InvalidRequest::NoCeremony)?.progress.host;
+        if host == self.service.config.node {
+            self.accept_share_and_try_open(&offer, &view).await
+        } else {
+            self.relay_share_offer_to_host(host, offer).await
         }
     }
 
@@ -188,16 +188,18 @@ impl Unsealer {
     /// As [`Unsealer::end_ceremony_and_seal_on_request`], for this node instead of the whole region. If it was sealed
     /// by an operator before, and still is (`again`), the running ceremony continues.
     pub(crate) fn seal_this_node_only(&self, again: bool) -> impl Future<Output = ()> + Send + 'static {
-        let sealed = {
+        let earlier_seal = {
             // An opening takes the same lock.
             let mut seal_history = self.seal_history.lock();
-            let sealed = again && !self.service.seal.is_open();
-            sealed.then(|| {
+            if again && !self.service.seal.is_open() {
                 seal_history.record_repeated_seal_request();
-                self.service.seal.wipe_waiter_of_last_sealing()
-            })
+                Some(self.service.seal.wipe_waiter_of_last_sealing())
+            } else {
+                None
+            }
         };
-        match sealed {
+
+        match earlier_seal {
             None => Either::Left(self.end_ceremony_and_seal(Some(self.service.env.clock.boottime()))),
             Some(wiped) => Either::Right(wiped.wait_until_wiped()),
         }
@@ -208,6 +210,7 @@ impl Unsealer {
     fn end_ceremony_and_seal(&self, alone: Option<Duration>) -> impl Future<Output = ()> + Send + 'static {
         *self.ceremony.lock() = None;
         self.pending_transfer.lock().clear();
+
         // After the ceremony has ended. An opening takes the same lock: it either comes before this, or notices the seal.
         let mut seal_history = self.seal_history.lock();
         seal_history.record_requested_seal(alone);
@@ -226,6 +229,7 @@ impl Unsealer {
         let hosted =
             self.with_hosted_ceremony(|open| (!open.stuck).then(|| (open.progress(), open.signed_key().clone())));
         let Some((progress, signed_key)) = hosted.flatten() else { return Ok(None) };
+
         let proof = self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?;
         let host_key = self.service.config.identity.public_key();
         let mandate = self.service.ledger.pending_mandate();
@@ -272,18 +276,22 @@ impl Unsealer {
                     self.service.call_peer::<_, peer::CeremonyResponse>(node, FrameKind::Ceremony, &find, limit).await
                 }
             });
+
         let mut all: Vec<RunningCeremony> = self.hosted_ceremony_with_proof().ok().flatten().into_iter().collect();
         let answers = join_all(calls).await;
+
         let view = self.service.ledger.view();
         let known = self.service.ledger.cluster_proof().zip(self.service.read_custodians_record(&view));
         for (from, message) in answers.into_iter().flatten() {
-            if let Some(ceremony_response::Step::Found(found)) = message.step {
-                let running_ceremony = known.as_ref().and_then(|known| ceremony_from_proto(&found, known));
-                all.extend(
-                    running_ceremony.filter(|running_ceremony| is_authentic_ceremony(running_ceremony, &from, &view)),
-                );
+            if let Some(ceremony_response::Step::Found(found)) = message.step
+                && let Some((proof, custodians)) = &known
+                && let Some(running) = ceremony_from_proto(&found, proof, custodians)
+                && is_authentic_ceremony(&running, &from, &view)
+            {
+                all.push(running);
             }
         }
+
         all
     }
 
@@ -301,6 +309,7 @@ impl Unsealer {
             passed_on: offer.passed_on.is_some(),
             age_ms: offer.passed_on.map_or(0, to_wire_ms),
         });
+
         let request = peer::CeremonyRequest { step: Some(step) };
         let result =
             self.service.call_peer::<_, peer::CeremonyResponse>(host, FrameKind::Ceremony, &request, ANSWER_WAIT).await;
@@ -308,6 +317,7 @@ impl Unsealer {
             PeerCallFailed::Unreachable | PeerCallFailed::TimedOut => Error::Unavailable(UnavailableReason::NoQuorum),
             PeerCallFailed::Refused(_) => Error::InvalidRequest(InvalidRequest::NoCeremony),
         })?;
+
         match message.step {
             Some(ceremony_response::Step::Offered(offered)) => {
                 let progress = progress_from_proto(&offered.progress).ok_or(UNEXPECTED_RESPONSE)?;
@@ -317,14 +327,11 @@ impl Unsealer {
             Some(ceremony_response::Step::Refused(refused)) => {
                 Err(share_refusal_from_proto(&refused, offer.bearer).ok_or(UNEXPECTED_RESPONSE)?)
             }
+            Some(ceremony_response::Step::NotOpened(message)) if message.why.is_empty() => Err(HOST_BROKEN),
             Some(ceremony_response::Step::NotOpened(message)) => {
                 // An unknown reason from a newer release: the caller may try again.
-                let why = || {
-                    UnavailableReason::from_unseal_failure_code(&message.why)
-                        .unwrap_or(UnavailableReason::Contended)
-                        .into()
-                };
-                Err(if message.why.is_empty() { HOST_BROKEN } else { why() })
+                let why = UnavailableReason::from_unseal_failure_code(&message.why);
+                Err(why.unwrap_or(UnavailableReason::Contended).into())
             }
             Some(ceremony_response::Step::Found(_)) | None => Err(UNEXPECTED_RESPONSE),
         }
@@ -359,16 +366,19 @@ impl Unsealer {
             bearer: message.bearer.parse().map_err(|_| "the bearer is no identity")?,
             passed_on: message.passed_on.then(|| Duration::from_millis(message.age_ms)),
         };
+
         // The relaying node has authorised the bearer. The proof shows that the share is theirs.
         let read_view = self.service.await_read_view(ReadOptions::default()).await.map_err(|e| e.to_string())?;
         let view = read_view.ledger.clone();
         drop(read_view);
+
         let taken = self.accept_share_and_try_open(&offer, &view).await;
         self.service.audit_relayed_share(&offer.bearer, &taken).map_err(|e| e.to_string())?;
+
         match taken {
-            Ok((progress, opened)) => Ok(ceremony_response::Step::Offered(peer::Offered {
+            Ok(OfferShareOutcome { progress, opened_nodes }) => Ok(ceremony_response::Step::Offered(peer::Offered {
                 progress: Some(progress_to_proto(&progress)),
-                opened_nodes: opened.into_iter().map(|n| n.0).collect(),
+                opened_nodes: opened_nodes.into_iter().map(|n| n.0).collect(),
             })),
             Err(Error::InvalidRequest(InvalidRequest::Share(refused))) => {
                 Ok(ceremony_response::Step::Refused(peer::ShareRefused {
@@ -390,18 +400,18 @@ impl Unsealer {
 /// True if the ceremony is hosted by the member that reports it, is signed by that member's key, and belongs to the current generation and
 /// seal epoch.
 fn is_authentic_ceremony(running_ceremony: &RunningCeremony, from: &PeerCertificate, view: &LedgerView) -> bool {
-    let (Some(config), Some(member_list)) =
-        (view.newest_config().map(|signed_config| &signed_config.config), view.member_list())
-    else {
-        return false;
-    };
-    let key = &running_ceremony.signed_key.key;
-    let host = member_list.member(from.claimed_id).filter(|m| m.key == from.key);
-    host.is_some_and(|m| running_ceremony.signed_key.is_signed_by(&m.key) && running_ceremony.host_key == m.key)
-        && (key.host, running_ceremony.progress.host, running_ceremony.progress.id)
-            == (from.claimed_id, from.claimed_id, key.ceremony_id())
-        && (key.lineage, key.generation) == (config.lineage, config.generation)
-        && key.seal_epoch == config.seal_epoch
+    let Some(SignedConfig { config, .. }) = view.newest_config() else { return false };
+    let Some(member_list) = view.member_list() else { return false };
+    let Some(host) = member_list.member(from.claimed_id).filter(|m| m.key == from.key) else { return false };
+
+    let RunningCeremony { progress, signed_key, host_key, .. } = running_ceremony;
+    let key = &signed_key.key;
+    let is_signed_by_host = signed_key.is_signed_by(&host.key) && *host_key == host.key;
+    let is_hosted_by_sender = key.host == from.claimed_id && progress.host == from.claimed_id;
+    let is_current =
+        key.lineage == config.lineage && key.generation == config.generation && key.seal_epoch == config.seal_epoch;
+
+    is_signed_by_host && is_hosted_by_sender && progress.id == key.ceremony_id() && is_current
 }
 
 const UNEXPECTED_RESPONSE: Error = Error::Internal(InternalError("the ceremony's host answered with something else"));
@@ -421,14 +431,12 @@ fn ceremony_to_proto(open: &HostedCeremony) -> peer::Found {
 }
 
 /// Parses the ceremony in an answer. None if there is none, or a listed custodian has not signed their presence.
-fn ceremony_from_proto(
-    found: &peer::Found,
-    (proof, custodians): &(ClusterProof, Custodians),
-) -> Option<RunningCeremony> {
+fn ceremony_from_proto(found: &peer::Found, proof: &ClusterProof, custodians: &Custodians) -> Option<RunningCeremony> {
     let (key, signature) = found.signed_key.split_last_chunk::<64>()?;
     let key = claviger_core::custody::ceremony::CeremonyKey::from_bytes(key).ok()?;
     let presented =
         found.presented.iter().map(|one| PresentedShare::from_bytes(one).ok()).collect::<Option<Vec<_>>>()?;
+
     Some(RunningCeremony {
         progress: CeremonyProgress::from_reported_shares(&key, custodians, &presented)?,
         signed_key: SignedCeremonyKey { key, signature: Signature(*signature) },

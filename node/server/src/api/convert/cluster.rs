@@ -4,7 +4,7 @@ use super::{ConvertResult, bad_request, take_idempotency_key};
 use crate::audit_manager::DiskBudget;
 use crate::membership::ClusterView;
 use crate::service::{BackupStatus, NodeStatusView, OptionalIdempotencyKey, SnapshotConfirmation};
-use crate::unsealer::RetireOutcome;
+use crate::unsealer::{RetireMemberRequest, RetireOutcome};
 use bytes::Bytes;
 use claviger_core::cluster::member_list::MemberRole;
 use claviger_core::cluster::ticket::JoinTicket;
@@ -205,11 +205,9 @@ pub(in crate::api) fn set_member_role_response((member_list_epoch, revision): (u
     v1::SetMemberRoleResponse { roster_epoch: member_list_epoch, revision }
 }
 
-pub(in crate::api) fn parse_retire_member(
-    mut req: v1::RetireMemberRequest,
-) -> ConvertResult<(NodeId, OptionalIdempotencyKey)> {
+pub(in crate::api) fn parse_retire_member(mut req: v1::RetireMemberRequest) -> ConvertResult<RetireMemberRequest> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
-    Ok((NodeId(req.node), idempotency_key))
+    Ok(RetireMemberRequest { node: NodeId(req.node), idempotency_key })
 }
 
 pub(in crate::api) fn retire_member_response(retired: RetireOutcome) -> v1::RetireMemberResponse {

@@ -7,8 +7,8 @@ use super::{
 };
 use crate::service::{AutoUnsealState, OptionalIdempotencyKey};
 use crate::unsealer::{
-    InitOutcome, InitRequest, OfferShareOutcome, OfferShareRequest, RecoveryConsentRequest, RecoveryRequest,
-    RecoveryStatus, RunningCeremony, SealStatus, SlotView,
+    AddSlotRequest, InitOutcome, InitRequest, OfferShareOutcome, OfferShareRequest, RecoveryConsentRequest,
+    RecoveryRequest, RecoveryStatus, RemoveSlotRequest, RequireSlotsRequest, RunningCeremony, SealStatus, SlotView,
 };
 use claviger_core::approval::ApprovalPolicy;
 use claviger_core::cluster::member_list::{ACTIVE_MEMBERS_MAX, CustodianKeys, HOLDERS_MAX, ShareHolder};
@@ -320,8 +320,9 @@ pub(in crate::api) fn rotate_root_response((root, revision): (u64, u64)) -> v1::
     v1::RotateRootResponse { root: root.try_into().unwrap_or(u32::MAX), revision }
 }
 
-pub(in crate::api) fn parse_add_slot(mut req: v1::AddSlotRequest) -> ConvertResult<(NodeId, OptionalIdempotencyKey)> {
-    Ok((NodeId(req.node), take_idempotency_key(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_add_slot(mut req: v1::AddSlotRequest) -> ConvertResult<AddSlotRequest> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(AddSlotRequest { node: NodeId(req.node), idempotency_key })
 }
 
 pub(in crate::api) fn add_slot_response((slot, revision): (u64, u64)) -> v1::AddSlotResponse {
@@ -343,19 +344,16 @@ fn slot_to_proto(slot: SlotView) -> v1::Slot {
     v1::Slot { number: slot.number, kind: kind.into(), node, opens, share_epoch, together }
 }
 
-pub(in crate::api) fn parse_remove_slot(
-    mut req: v1::RemoveSlotRequest,
-) -> ConvertResult<((u32, NodeId), OptionalIdempotencyKey)> {
-    Ok(((req.slot, NodeId(req.node)), take_idempotency_key(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_remove_slot(mut req: v1::RemoveSlotRequest) -> ConvertResult<RemoveSlotRequest> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(RemoveSlotRequest { slot: req.slot, node: NodeId(req.node), idempotency_key })
 }
 
 pub(in crate::api) fn remove_slot_response((_, revision): (u64, u64)) -> v1::RemoveSlotResponse {
     v1::RemoveSlotResponse { revision }
 }
 
-pub(in crate::api) fn parse_require_slots(
-    mut req: v1::RequireSlotsRequest,
-) -> ConvertResult<(bool, OptionalIdempotencyKey)> {
+pub(in crate::api) fn parse_require_slots(mut req: v1::RequireSlotsRequest) -> ConvertResult<RequireSlotsRequest> {
     let both = match req.required() {
         v1::SlotsRequired::Unspecified => {
             return Err(bad_request("whether both kinds of slots are required, or either"));
@@ -363,7 +361,8 @@ pub(in crate::api) fn parse_require_slots(
         v1::SlotsRequired::Either => false,
         v1::SlotsRequired::Both => true,
     };
-    Ok((both, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(RequireSlotsRequest { both, idempotency_key })
 }
 
 pub(in crate::api) fn require_slots_response((root, revision): (u64, u64)) -> v1::RequireSlotsResponse {

@@ -2,11 +2,11 @@
 
 use super::resharing::parse_share_signature;
 use super::{ConvertResult, bad_request, proof_to_proto, timestamp_to_proto};
-use crate::unsealer::ShareListing;
+use crate::unsealer::{ShareListing, TranscriptListing};
 use claviger_core::cluster::member_list::ShareHolder;
 use claviger_core::codec::Canonical;
 use claviger_core::custody::duties::DUTIES;
-use claviger_core::custody::transcript::{Transcript, TranscriptFile};
+use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::decide::{ProveShareRequest, ShareStatus};
 use claviger_core::time::UnixMs;
 use claviger_ledger::ClusterProof;
@@ -25,7 +25,7 @@ pub(in crate::api) fn list_shares_response(
 }
 
 pub(in crate::api) fn list_transcripts_response(
-    (transcripts, proof): (Vec<Transcript>, ClusterProof),
+    TranscriptListing { transcripts, proof }: TranscriptListing,
 ) -> v1::ListTranscriptsResponse {
     let ClusterProof { signed_genesis, configs: config_chain, member_list, .. } = proof;
     v1::ListTranscriptsResponse {

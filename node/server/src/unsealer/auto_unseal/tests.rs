@@ -3,6 +3,7 @@
 use super::*;
 use crate::service::AutoUnsealState;
 use crate::test_cluster::{TEST_TIMEOUT, TestCluster, run_with_paused_clock, unseal_with_shares};
+use crate::unsealer::{AddSlotRequest, RequireSlotsRequest, RetireMemberRequest};
 use claviger_core::approval::ApprovalPolicy;
 use claviger_core::decide::IdempotencyKey;
 use claviger_core::error::InvalidRequest;
@@ -17,7 +18,10 @@ const AUTO_UNSEAL_WAIT: Duration = Duration::from_secs(60);
 async fn add_hsm_slot(cluster: &TestCluster, n: u64) -> Result<u64, Error> {
     let node = cluster.node(n);
     let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::AddSlot);
-    node.unsealer().add_slot_for_own_hsm(&ctx, (node.ledger().node_id(), None)).await.map(|(slot, _)| slot)
+    node.unsealer()
+        .add_slot_for_own_hsm(&ctx, AddSlotRequest { node: node.ledger().node_id(), idempotency_key: None })
+        .await
+        .map(|(slot, _)| slot)
 }
 
 async fn seal_all(cluster: &TestCluster) {
@@ -139,7 +143,8 @@ fn no_custodian_is_asked_to_approve_a_slot_for_an_hsm_that_does_not_work() {
         let add_slot = || {
             let idempotency_key =
                 IdempotencyKey::new(RequestId(entropy::draw_fresh(&*node.service().env.entropy).into_bytes()), &[1]);
-            node.unsealer().add_slot_for_own_hsm(&ctx, (NodeId(1), Some(idempotency_key)))
+            node.unsealer()
+                .add_slot_for_own_hsm(&ctx, AddSlotRequest { node: NodeId(1), idempotency_key: Some(idempotency_key) })
         };
         cluster.hsms[&1].set_disconnected(true);
         assert_eq!(add_slot().await.err(), Some(UnavailableReason::HsmUnavailable.into()));
@@ -238,7 +243,10 @@ async fn set_require_both_slots(cluster: &TestCluster, both: bool) -> Result<u64
     let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::RequireSlots);
     let idempotency_key =
         IdempotencyKey::new(RequestId(entropy::draw_fresh(&*node.service().env.entropy).into_bytes()), &[both.into()]);
-    node.unsealer().set_whether_both_slot_kinds_needed(&ctx, (both, Some(idempotency_key))).await.map(|(root, _)| root)
+    node.unsealer()
+        .set_whether_both_slot_kinds_needed(&ctx, RequireSlotsRequest { both, idempotency_key: Some(idempotency_key) })
+        .await
+        .map(|(root, _)| root)
 }
 
 /// The same, with the approval of as many custodians as open the cluster.
@@ -286,7 +294,8 @@ fn with_both_slots_required_last_node_with_working_hsm_cannot_be_retired() {
         [1, 2].iter().for_each(|n| cluster.hsms[n].set_disconnected(true));
         let node = cluster.node(1);
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::RetireMember);
-        let retire = || node.unsealer().retire_member(&ctx, (NodeId(3), None));
+        let retire =
+            || node.unsealer().retire_member(&ctx, RetireMemberRequest { node: NodeId(3), idempotency_key: None });
         assert_eq!(retire().await.err(), Some(InvalidRequest::LastHsm.into()));
         cluster.hsms[&2].set_disconnected(false);
         // With another working HSM it can be retired: the node may be stolen.

@@ -56,6 +56,7 @@ impl Unsealer {
     pub(super) async fn check_recovery_possible_or_discard_it(&self) -> Result<(), Error> {
         let pending = self.recovery.lock().as_ref().map(|pending| pending.gathering.mandate().clone());
         let mandate = pending.ok_or(InvalidRequest::NoCeremony)?;
+
         let result = match &mandate.source {
             RecoverySource::Survivor(end) => self.check_majority_lost(end, &mandate.stay).await,
             RecoverySource::Restored(image) => match self.restored_snapshot() {
@@ -71,6 +72,7 @@ impl Unsealer {
                 Some(_) | None => Err(InvalidRequest::NoCeremony.into()),
             },
         };
+
         // A node that stays may be unreachable only for a moment: keep the signatures.
         let is_temporary =
             matches!(result, Err(Error::InvalidRequest(InvalidRequest::BlockedByNode(_, SILENT | STILL_HAS_LEADER))));
@@ -88,6 +90,7 @@ impl Unsealer {
             // Custodians must not sign for a snapshot that this node could not open.
             drop(self.unlock_hsm_half_from_slots(slots, header.lineage).await?);
             self.check_no_recovery_blocker(&chain, None, &BTreeSet::new()).await?;
+
             let signed_genesis = chain.signed_genesis().cloned().ok_or(UnavailableReason::NotInitialized)?;
             let member_list = chain.member_list().cloned().ok_or(UnavailableReason::NotInitialized)?;
             let proof = ClusterProof { signed_genesis, configs, member_list, audit_heads };
@@ -99,19 +102,23 @@ impl Unsealer {
                 snapshot: Some(header),
             });
         }
+
         if self.service.ledger.is_behind_config_chain() {
             return Err(InvalidRequest::FailedPrecondition(if stay.is_empty() { BEHIND } else { ALL_BEHIND }).into());
         }
+
         let view = self.service.ledger.view();
         // Checked first: otherwise the node could not be opened after its generation has begun.
         self.audit.check_log_against_ledger_head(&view)?;
         drop(self.unlock_hsm_half_of_root_if_needed(&view).await?);
+
         let proof = self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?;
         let end = self.service.ledger.log_end().ok_or(UnavailableReason::NotInitialized)?;
         let no_custodians = InvalidRequest::FailedPrecondition(
             "this cluster has no custodians, and only custodians can let one node continue alone",
         );
         let custodians = self.service.read_custodians_record(&view).ok_or(no_custodians)?;
+
         self.check_majority_lost_with_retries(&end, stay).await?;
         let chain = (*self.service.ledger.config_chain()).clone();
         Ok(RecoverableState { source: RecoverySource::Survivor(end), chain, custodians, proof, snapshot: None })
@@ -130,6 +137,7 @@ impl Unsealer {
             .find_recovery_blocker(chain, self.service.config.identity.public_key(), end, stay)
             .await;
         let Some(recovery_blocker) = recovery_blocker.filter(|_| !mutation!(OthersNotLookedFor)) else { return Ok(()) };
+
         tracing::warn!(?recovery_blocker, "this node must not continue alone");
         let (why, node) = match recovery_blocker {
             RecoveryBlocker::MajorityReachable => return Err(InvalidRequest::FailedPrecondition(NOT_LOST).into()),
@@ -157,8 +165,10 @@ impl Unsealer {
 
     /// Refuses to rehearse a restore if any node of that cluster is reachable.
     pub(super) async fn check_real_cluster_unreachable(&self, lineage: Lineage) -> Result<(), Error> {
-        let real = self.service.ledger.find_reachable_node(lineage).await;
-        real.map_or(Ok(()), |node| Err(InvalidRequest::BlockedByNode(node, REAL_CLUSTER_REACHABLE).into()))
+        match self.service.ledger.find_reachable_node(lineage).await {
+            Some(node) => Err(InvalidRequest::BlockedByNode(node, REAL_CLUSTER_REACHABLE).into()),
+            None => Ok(()),
+        }
     }
 
     /// Refuses if a majority of voters is still reachable, or if another survivor has a longer log or a mandate.
@@ -169,12 +179,14 @@ impl Unsealer {
         let mut reached: BTreeSet<NodeId> =
             statuses.iter().filter(|n| n.is_reachable_and_not_wiped()).map(|n| n.node).collect();
         reached.insert(self.service.config.node);
+
         // With a mandate, this node is the only voter, and so always a majority.
         if self.service.ledger.pending_mandate().is_none()
             && is_majority_of_every_voter_set(&self.service.ledger.status().voter_sets, &reached)
         {
             return Err(InvalidRequest::FailedPrecondition(NOT_LOST).into());
         }
+
         // A survivor that led may have written more entries meanwhile, and others may have received them.
         let end = self.service.ledger.log_end().map_or(*end, |now| now.max(*end));
         let further = |status: &peer::StatusResponse| {
@@ -188,6 +200,7 @@ impl Unsealer {
         if let Some(longer) = statuses.iter().find(|node| node.report.as_ref().is_some_and(further)) {
             return Err(InvalidRequest::BlockedByNode(longer.node, HAS_LONGER_LOG).into());
         }
+
         self.check_no_recovery_blocker(&self.service.ledger.config_chain(), Some(end), stay).await
     }
 

@@ -18,6 +18,7 @@ impl Unsealer {
     pub(crate) async fn check_lost_nodes_not_back_if_recovering(&self) -> Result<(), Error> {
         let Some(SignedMandate { mandate, .. }) = self.service.ledger.pending_mandate() else { return Ok(()) };
         self.audit.check_log_against_ledger_head(&self.service.ledger.view())?;
+
         if mandate.is_rehearsal() {
             return self.check_real_cluster_unreachable(mandate.lineage).await;
         }
@@ -40,6 +41,7 @@ impl Unsealer {
         let Some(mandate) = self.service.ledger.pending_mandate() else { return Ok(()) };
         self.check_openable_after_recovery().await?;
         self.check_lost_nodes_not_back_if_recovering().await?;
+
         let signed = {
             let view = self.service.ledger.view();
             let chain = self.service.ledger.config_chain();
@@ -54,6 +56,7 @@ impl Unsealer {
                 &opened.root,
                 &mut drbg,
             )?;
+
             let generation = chain.newest_config().map_or(0, |signed_config| signed_config.config.generation);
             let signer = opened.keyring.public_txn_key().number;
             opened.keyring.sign_batch(TxnBatch {
@@ -64,6 +67,7 @@ impl Unsealer {
                 txns: vec![txn],
             })
         };
+
         match self.service.ledger.propose_signed(signed, BEGIN_WAIT).await {
             Ok(TxnOutcome::Accepted(_)) if self.service.ledger.is_restore_rehearsal() => {
                 tracing::info!("the restore was rehearsed; this does not affect the real cluster");

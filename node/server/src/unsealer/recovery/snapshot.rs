@@ -49,20 +49,24 @@ impl Unsealer {
     ) -> Result<RestoredSnapshot, Error> {
         let view = self.service.ledger.view();
         let permit = self.service.authorizer.authorize::<RestoreSnapshot>(ctx.caller()?, Cluster, &view, None);
-        drop((permit.map_err(reword_initialized_error_for_restore)?, view));
-        (*self.restored.lock(), *self.recovery.lock()) = (None, None);
+        drop(permit.map_err(reword_initialized_error_for_restore)?);
+        drop(view);
+
+        *self.restored.lock() = None;
+        *self.recovery.lock() = None;
+
         let mut restoring: SnapshotRestore =
             self.service.ledger.begin_restore().await.map_err(restore_failure_to_error)?;
         while let Some(piece) = pieces.next().await {
             restoring.verify_and_stage_bytes(&piece?).await.map_err(restore_failure_to_error)?;
         }
         let restored = restoring.verify_and_finish_staging().await.map_err(restore_failure_to_error)?;
+
         let genesis = restored.chain.signed_genesis().map(|founding| &founding.genesis);
-        if genesis
-            .is_none_or(|g| (&g.cluster, &g.region) != (&self.service.config.cluster, &self.service.config.region))
-        {
+        if genesis.is_none_or(|g| g.cluster != self.service.config.cluster || g.region != self.service.config.region) {
             return Err(restore_failure_to_error(RestoreFailed::OtherCluster));
         }
+
         *self.restored.lock() = Some(restored.clone());
         Ok(restored)
     }

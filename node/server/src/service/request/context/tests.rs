@@ -2,6 +2,7 @@
 
 use crate::config::NodeConfig;
 use crate::test_cluster::{TEST_TIMEOUT, TestCluster, run_with_paused_clock, unseal_with_shares};
+use crate::unsealer::{RemoveSlotRequest, RequireSlotsRequest};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::{NodeId, TxnId};
 use claviger_core::policy::Operation;
@@ -52,8 +53,18 @@ fn refuses_cluster_operations_at_once_before_initialization() {
         let ctx = |operation| node.service().begin_request_for_certificate(Some(&cluster.admin.der), operation);
         for refused in [
             node.unsealer().rotate_root(&ctx(Operation::RotateRoot), None).await,
-            node.unsealer().remove_hsm_slot_and_rotate_root(&ctx(Operation::RemoveSlot), ((1, NodeId(1)), None)).await,
-            node.unsealer().set_whether_both_slot_kinds_needed(&ctx(Operation::RequireSlots), (true, None)).await,
+            node.unsealer()
+                .remove_hsm_slot_and_rotate_root(
+                    &ctx(Operation::RemoveSlot),
+                    RemoveSlotRequest { slot: 1, node: NodeId(1), idempotency_key: None },
+                )
+                .await,
+            node.unsealer()
+                .set_whether_both_slot_kinds_needed(
+                    &ctx(Operation::RequireSlots),
+                    RequireSlotsRequest { both: true, idempotency_key: None },
+                )
+                .await,
         ] {
             assert_eq!(refused, Err(UnavailableReason::NotInitialized.into()));
         }

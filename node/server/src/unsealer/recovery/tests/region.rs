@@ -1,6 +1,7 @@
 //! The only voter is lost, and the two nodes that followed it recover together.
 
 use super::*;
+use crate::unsealer::AddSlotRequest;
 use claviger_core::cluster::member_list::MemberRole;
 use claviger_core::decide::MemberRoleRequest;
 use claviger_core::feature_level::FeatureLevel;
@@ -24,7 +25,10 @@ async fn open_cluster_with_hsm_slots() -> TestCluster {
     for n in 1..=3 {
         let node = cluster.node(n);
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::AddSlot);
-        node.unsealer().add_slot_for_own_hsm(&ctx, (NodeId(n), None)).await.unwrap();
+        node.unsealer()
+            .add_slot_for_own_hsm(&ctx, AddSlotRequest { node: NodeId(n), idempotency_key: None })
+            .await
+            .unwrap();
     }
     cluster
 }
