@@ -4,7 +4,7 @@ use crate::corruption_checker::{CorruptionChecker, StateVerdict};
 use crate::propose::Proposer;
 use crate::raft::Raft;
 use crate::raft::store::SharedState;
-use crate::types::{LedgerEnv, LedgerTimings};
+use crate::types::{ClusterTimeReading, LedgerEnv, LedgerTimings};
 use crate::{FatalError, ProposeFailed};
 use claviger_core::mutation;
 use claviger_core::name::TxnId;
@@ -45,6 +45,7 @@ impl BackgroundTasks {
             if !self.proposer.can_sign() {
                 continue;
             }
+
             let timeout = Duration::from_millis(PROPOSAL_TIMEOUT_MS);
             // Followers wait a little longer than the leader, because one proposal is enough.
             let lag = if self.raft.is_leader() { 0 } else { 1 };
@@ -54,15 +55,16 @@ impl BackgroundTasks {
         }
     }
 
-    /// Cluster time, and for how long this node has seen that value, by `Clock::boottime`.
-    pub fn cluster_time_and_age(&self) -> (UnixMs, Duration) {
+    pub fn cluster_time_and_age(&self) -> ClusterTimeReading {
         let mut seen = self.last_seen_time.lock();
         let time = self.shared_state.view.read().applied_position().cluster_time;
         let now = self.env.clock.boottime();
+
         if seen.0 != time {
             *seen = (time, now);
         }
-        (time, now.saturating_sub(seen.1))
+
+        ClusterTimeReading { time, age: now.saturating_sub(seen.1) }
     }
 
     /// Advances cluster time to `to`, however far that is.
@@ -71,6 +73,7 @@ impl BackgroundTasks {
         if to <= before {
             return None;
         }
+
         let back = before.0.is_multiple_of(2) && mutation!(TimeGoesBack);
         let now = if back { UnixMs(before.0.saturating_sub(TIME_GOES_BACK_MS).max(1)) } else { to };
         Some(self.proposer.propose(self.effect_only_txn(Effect::Tick { before, now }), limit).await)
@@ -87,10 +90,12 @@ impl BackgroundTasks {
         if !self.proposer.can_sign() {
             return Err(ProposeFailed::CannotSign);
         }
+
         let Some(checkpoint) = self.corruption_checker.checkpoint_of_applied_state() else {
             return Err(ProposeFailed::NoQuorum);
         };
         self.require_majority_agreement(&checkpoint, limit).await?;
+
         *self.last_checkpoint_index.lock() = checkpoint.index;
         self.proposer.propose(self.effect_only_txn(Effect::Checkpoint(checkpoint)), limit).await
     }
@@ -118,15 +123,14 @@ impl BackgroundTasks {
             return;
         }
         *next_index = own.index + self.timings.checkpoint_entries;
-        let index = own.index;
-        let shared = own.shared;
-        let local = own.local;
+
         tracing::error!(
-            index,
-            %shared,
-            %local,
+            index = own.index,
+            shared = %own.shared,
+            local = %own.local,
             "nodes have different states as of this entry, and no majority agrees on one: this node checks its own data"
         );
+
         if let Some(what) = self.corruption_checker.scan_for_damage() {
             self.shared_state.halt.halt(FatalError::Damaged(what));
         }

@@ -64,6 +64,12 @@ struct LeadHistory {
     lost: BTreeSet<NodeId>,
 }
 
+/// The voters, and the members that have nearly all of the log, as the leader sees them.
+struct SuccessorCandidates {
+    voters: BTreeSet<NodeId>,
+    caught_up: BTreeSet<NodeId>,
+}
+
 /// The first and the last call in a series without a long pause.
 #[derive(Clone, Copy)]
 struct CallStreak {
@@ -97,6 +103,7 @@ impl Connectivity {
         if let Some(connection) = self.connections.lock().get_mut(&from) {
             connection.inbound.record_call(now);
         }
+
         let steady = self.connected_members(|streak| streak.is_steady(now));
         pb::ConnectivityReply { envelope: None, connected: steady.iter().map(|node| node.0).collect() }
     }
@@ -117,6 +124,7 @@ impl Connectivity {
             let reports = self.ping_members().await;
             self.update_lead_history(&mut history);
             self.transfer_lead_if_poorly_connected(reports, &mut history).await;
+
             runtime::sleep(next_round.remaining()).await;
         }
     }
@@ -124,6 +132,7 @@ impl Connectivity {
     async fn ping_members(&self) -> Reports {
         let members = self.peers.other_members();
         self.sync_tracked_members(&members);
+
         let call = async |node: NodeId| {
             let reply = self.peers.call_member(node, pb::ConnectivityRequest::default(), ROUND).await;
             if let Some(connection) = self.connections.lock().get_mut(&node) {
@@ -133,11 +142,13 @@ impl Connectivity {
                     Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => {}
                 }
             }
+
             let reply: pb::ConnectivityReply = reply.ok()?;
             let is_member =
                 |other: &NodeId| *other != node && (members.contains(other) || *other == self.peers.own_node_id());
             Some((node, reply.connected.into_iter().map(NodeId).filter(is_member).collect()))
         };
+
         join_all(members.iter().copied().map(call)).await.into_iter().flatten().collect()
     }
 
@@ -145,6 +156,7 @@ impl Connectivity {
     fn sync_tracked_members(&self, members: &BTreeSet<NodeId>) {
         let now = runtime::now();
         let new = CallStreak { first: now, last: now };
+
         let mut connections = self.connections.lock();
         connections.retain(|node, _| members.contains(node));
         for node in members {
@@ -162,6 +174,7 @@ impl Connectivity {
     fn update_lead_history(&self, history: &mut LeadHistory) {
         let now = runtime::now();
         history.leading_since = self.raft.is_leader().then(|| history.leading_since.unwrap_or(now));
+
         if history.leading_since.is_some_and(|since| now - since >= RECOVERED_AFTER) {
             let steady = self.connected_members(|streak| streak.is_steady(now));
             if history.lost.iter().any(|node| steady.contains(node)) {
@@ -176,36 +189,50 @@ impl Connectivity {
         let is_called = self.connections.lock().values().any(|both| now - both.inbound.last <= UNCALLED_AFTER);
         let own = self.connected_members(|streak| is_called && (!streak.is_lost(now) || mutation!(CutLeaderStays)));
         let lost: BTreeSet<NodeId> = self.peers.other_members().difference(&own).copied().collect();
+
         let is_repeat = is_called && !lost.is_disjoint(&history.lost);
-        if history.transferred_at.is_some_and(|at| now - at < if is_repeat { REPEAT_PAUSE } else { TRANSFER_PAUSE }) {
+        let pause = if is_repeat { REPEAT_PAUSE } else { TRANSFER_PAUSE };
+        if history.transferred_at.is_some_and(|at| now - at < pause) {
             return;
         }
+
         if !is_called {
-            reports.values_mut().for_each(|connected| _ = connected.remove(&self.peers.own_node_id()));
+            for connected in reports.values_mut() {
+                connected.remove(&self.peers.own_node_id());
+            }
         }
-        let Some((voters, caught_up)) = self.voters_and_caught_up_if_leading() else { return };
+        let Some(SuccessorCandidates { voters, caught_up }) = self.successor_candidates() else { return };
         let Some(successor) = choose_successor(own.len(), &reports, &voters, &caught_up) else { return };
+
         tracing::warn!(
             lost = ?lost.iter().map(|node| node.0).collect::<Vec<_>>(),
             successor = successor.0,
             "this leader cannot call these members, or they cannot call it: it transfers the lead to a better connected node"
         );
-        (history.transferred_at, history.lost) = (Some(now), if is_called { lost } else { BTreeSet::new() });
+
+        history.transferred_at = Some(now);
+        history.lost = if is_called { lost } else { BTreeSet::new() };
         // Fails only if Raft has stopped.
         let _ = self.raft.trigger().transfer_leader(successor.0).await;
     }
 
-    /// The voters, and the members that have nearly all of the log. `None` unless this node leads, and while the voters change.
-    fn voters_and_caught_up_if_leading(&self) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {
+    /// `None` unless this node leads, and while the voters change.
+    fn successor_candidates(&self) -> Option<SuccessorCandidates> {
         let wanted = self.peers.member_list()?.voters();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index?;
+
         let matched = metrics.replication.as_ref()?.iter();
         let caught_up = matched.filter(|(_, at)| at.is_some_and(|at| at.index + CAUGHT_UP_WITHIN >= last));
+
         let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else { return None };
         let voters: BTreeSet<NodeId> = voters.iter().copied().map(NodeId).collect();
-        (voters == wanted).then(|| (voters, caught_up.map(|(node, _)| NodeId(*node)).collect()))
+        if voters != wanted {
+            return None;
+        }
+
+        Some(SuccessorCandidates { voters, caught_up: caught_up.map(|(node, _)| NodeId(*node)).collect() })
     }
 }
 
@@ -219,6 +246,7 @@ fn choose_successor(
     let can_win = |(node, connected): &(&NodeId, &BTreeSet<NodeId>)| {
         voters.contains(node) && caught_up.contains(node) && connected.intersection(voters).count() >= voters.len() / 2
     };
+
     let best = reports.iter().filter(can_win).max_by_key(|(_, connected)| connected.len());
     best.filter(|(_, connected)| connected.len() > own_count).map(|(node, _)| *node)
 }

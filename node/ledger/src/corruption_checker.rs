@@ -63,6 +63,7 @@ impl CorruptionChecker {
         if voters.contains(&self.peers.own_node_id()) {
             tally.responses.push(PeerStateHash { state: own.clone(), proven });
         }
+
         let others = voters.into_iter().filter(|voter| *voter != self.peers.own_node_id());
         let mut requests: FuturesUnordered<_> =
             others.map(|voter| self.fetch_state_hash(voter, own.index, limit)).collect();
@@ -73,6 +74,7 @@ impl CorruptionChecker {
                 None => all_answered = true,
             }
         }
+
         if tally.has_dissent() {
             self.shared_state.counters.count_state_dispute();
         }
@@ -86,9 +88,11 @@ impl CorruptionChecker {
             index <= self.shared_state.view.read().applied_position().index.saturating_add(RECENT_ENTRIES as u64);
         let mut position = self.shared_state.applied_position.subscribe();
         let applied = position.wait_for(|r| (r.index >= index).then_some(()));
+
         if !near || !matches!(runtime::timeout(APPLY_WAIT, applied).await, Ok(Ok(()))) {
             return pb::CompareReply::default();
         }
+
         let machine = self.shared_state.machine.lock();
         let state = machine.checkpoint_at(index).map(|state| state.to_bytes().into()).unwrap_or_default();
         pb::CompareReply { envelope: None, state, proven: machine.state_verification().is_proven() }
@@ -112,6 +116,7 @@ impl CorruptionChecker {
     async fn fetch_state_hash(&self, voter: NodeId, index: u64, limit: Duration) -> Option<PeerStateHash> {
         let request = pb::CompareRequest { envelope: None, index };
         let reply: pb::CompareReply = self.peers.call_member(voter, request, limit).await.ok()?;
+
         let state = Checkpoint::from_bytes(&reply.state).ok().filter(|state| state.index == index)?;
         Some(PeerStateHash { state, proven: reply.proven })
     }
@@ -136,15 +141,13 @@ impl StateTally {
     /// could never write a checkpoint again.
     fn verdict(&self, all_answered: bool) -> StateVerdict {
         let has_majority = |state: &Checkpoint, count_unproven: bool| {
-            self.responses
-                .iter()
-                .filter(|response| response.state == *state && (count_unproven || response.proven))
-                .count()
-                >= self.majority
+            let counted = self.responses.iter().filter(|response| count_unproven || response.proven);
+            counted.filter(|response| response.state == *state).count() >= self.majority
         };
         let others: Vec<&Checkpoint> =
             self.responses.iter().map(|response| &response.state).filter(|s| **s != self.own).collect();
         let undisputed = all_answered && others.is_empty();
+
         if has_majority(&self.own, self.proven || undisputed) {
             StateVerdict::Agreed
         } else if others.iter().any(|state| has_majority(state, false)) {

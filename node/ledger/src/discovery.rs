@@ -4,7 +4,7 @@
 use crate::leader_tracker::LeaderTracker;
 use crate::machine::{ConfigChain, compute_lineage};
 use crate::node_files::NodeFiles;
-use crate::peers::{FrameRejection, NewerChain, Peers};
+use crate::peers::{FrameRejection, NewerChain, PeerReply, Peers};
 use crate::raft::Raft;
 use crate::raft::log::RaftLog;
 use crate::raft::snapshot::log_id_to_header_form;
@@ -68,21 +68,39 @@ struct PeerReport {
     announced: Vec<AddressAnnouncement>,
 }
 
+/// What a node tells others about its config chain and its log.
+pub(crate) struct NodeStanding {
+    pub chain: Arc<ConfigChain>,
+    /// The generation that it has a mandate for but has not begun, or 0.
+    pub mandated: u64,
+    pub log_end: SnapshotLogId,
+}
+
+/// The leader that a node heard last, as it tells others.
+pub(crate) struct LeaderSighting {
+    /// The node itself while it leads. 0 if it has heard no leader since its start.
+    pub leader: u64,
+    pub ms_ago: u64,
+}
+
 impl Discovery {
     /// Asks the other nodes in turn.
     pub async fn sync_from_peers_forever(self: Arc<Self>) {
         let mut last = self.peers.own_node_id();
         let mut stored = self.peers.announcements_to_persist();
         let mut silent = BTreeSet::new();
+
         loop {
             runtime::sleep(POLL_INTERVAL).await;
             if self.peers.lineage().is_none() {
                 continue;
             }
+
             let others = self.peers.discovery_targets();
             let next = others.range(NodeId(last.0 + 1)..).next().or(others.first()).copied();
             let Some(next) = next else { continue };
             last = next;
+
             // A node that cannot be reached is asked again in its turn.
             let answer = self.sync_from_node(next).await;
             self.log_reachability_change(&mut silent, next, &answer);
@@ -114,6 +132,7 @@ impl Discovery {
         if announced == *stored {
             return;
         }
+
         if let Err(failed) = self.files.store_announcements(&announced).await {
             self.halt.halt(FatalError::Disk(failed));
         }
@@ -139,6 +158,7 @@ impl Discovery {
                 break;
             }
         }
+
         result
     }
 
@@ -153,6 +173,7 @@ impl Discovery {
         if self.peers.is_restore_rehearsal() {
             return self.halt_rehearsal_if_original_answers(address, lineage).await;
         }
+
         let base = (*self.peers.newest_chain()).clone();
         let mut report = PeerReport::default();
         match self.fetch_configs_after(address, lineage, base, &mut report).await {
@@ -164,10 +185,10 @@ impl Discovery {
             }
             Err(failed) => return Err(failed),
         }
-        report
-            .announced
-            .into_iter()
-            .for_each(|announcement| self.peers.store_announcement_if_from_member(announcement));
+
+        for announcement in report.announced {
+            self.peers.store_announcement_if_from_member(announcement);
+        }
         self.halt_if_retired();
         Ok(report.responder)
     }
@@ -189,9 +210,11 @@ impl Discovery {
     /// must choose a cluster: then this node tells the other one before it halts.
     async fn halt_if_chains_diverged(&self, address: &str, lineage: Lineage) -> Result<(), PeerCallFailed> {
         let Some(fatal) = self.fetch_divergence_reason(address, lineage).await? else { return Ok(()) };
+
         if matches!(fatal, FatalError::SplitBrain { .. }) {
             self.report_split_brain_to_peer(address, lineage).await;
         }
+
         self.halt.halt(fatal);
         Ok(())
     }
@@ -209,16 +232,12 @@ impl Discovery {
 
     /// Asks the other node to check this node's chain. This node halts whether that succeeds or not.
     async fn report_split_brain_to_peer(&self, address: &str, lineage: Lineage) {
-        let announcements = self
-            .peers
-            .active_member_announcements()
-            .iter()
-            .map(|announcement| announcement.to_bytes().into())
-            .collect();
+        let announcements = self.encode_announcements();
         let chain_length = self.peers.newest_chain().config_count();
         let request =
             pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: chain_length, announcements, torn: true };
-        let result: Result<(_, pb::AcquaintReply), _> =
+
+        let result: Result<PeerReply<pb::AcquaintReply>, _> =
             self.peers.call_without_envelope(address, FrameKind::Discovery, &request, ANSWER_WAIT).await;
         if let Err(failed) = result {
             tracing::warn!(%failed, address, "the other node that continues alone could not be told about this one");
@@ -231,12 +250,15 @@ impl Discovery {
         let Some(lineage) = self.peers.lineage().filter(|ours| request.torn && request.lineage[..] == ours.0) else {
             return;
         };
+
         let announcement = decode_announcements(&request.announcements)
             .into_iter()
             .find(|announcement| self.is_announcement_signed_by(announcement, from));
         let address =
             announcement.map(|announcement| announcement.address).or_else(|| self.peers.address(from.claimed_id));
-        let Some((address, _guard)) = address.zip(self.split_check_lock.try_lock().ok()) else { return };
+        let Some(address) = address else { return };
+        let Ok(_guard) = self.split_check_lock.try_lock() else { return };
+
         // A slow node blocks other checks meanwhile, so there is a limit.
         let result = runtime::timeout(SYNC_TIMEOUT, self.fetch_divergence_reason(&address, lineage)).await;
         if let Ok(Ok(Some(fatal))) = result {
@@ -252,10 +274,14 @@ impl Discovery {
         // A recovery check sends `u64::MAX`, which is not the length of a chain.
         let further = request.links > self.peers.newest_chain().config_count() && request.links < u64::MAX;
         let stranger = self.peers.member(from.claimed_id).is_none() && self.peers.pending_mandate().is_none();
-        let announcement = decode_announcements(&request.announcements)
-            .into_iter()
-            .find(|announcement| announcement.node == from.claimed_id);
-        announcement.filter(|_| ours && further && stranger && !request.torn).map(|announcement| announcement.address)
+
+        if !ours || !further || !stranger || request.torn {
+            return None;
+        }
+
+        let mut announcements = decode_announcements(&request.announcements).into_iter();
+        let own = announcements.find(|announcement| announcement.node == from.claimed_id)?;
+        Some(own.address)
     }
 
     /// Learns from the node at `address`. Only what it proves counts.
@@ -295,13 +321,15 @@ impl Discovery {
     ) -> Result<Option<NewerChain>, PeerCallFailed> {
         let mut chain = base.clone();
         let mut fetched = Vec::new();
+
         for _ in 0..PAGES_MAX {
-            let (from, reply) =
-                self.fetch_config_page(address, lineage, base.config_count() + fetched.len() as u64).await?;
+            let first_config = base.config_count() + fetched.len() as u64;
+            let PeerReply { from, reply } = self.fetch_config_page(address, lineage, first_config).await?;
             *report = PeerReport { responder: Some(from), announced: decode_announcements(&reply.announcements) };
             if self.is_certificate_of(from.claimed_id, &from) {
                 self.peers.set_location(from.claimed_id, reply.location.parse().ok());
             }
+
             let mut configs = decode_all::<SignedConfig>(&reply.links)?;
             if configs.is_empty() {
                 return if self.is_consistent_with_chain(&reply, &base) {
@@ -310,11 +338,13 @@ impl Discovery {
                     Err(diverged_chain_error())
                 };
             }
+
             fetched.extend(configs.iter().cloned());
             if chain.signed_genesis().is_none() {
                 chain = chain_from_genesis(&reply.founding, configs.remove(0), lineage)?;
             }
             chain = chain.with_configs(configs).ok_or_else(unreadable_reply_error)?;
+
             if !reply.roster.is_empty() {
                 let member_list = MemberList::from_bytes(&reply.roster).map_err(|_| unreadable_reply_error())?;
                 let chain = Arc::new(chain.with_member_list(member_list).ok_or_else(unreadable_reply_error)?);
@@ -322,11 +352,13 @@ impl Discovery {
                 if chain.is_rehearsal() {
                     return Err(PeerCallFailed::Refused(REHEARSAL.into()));
                 }
+
                 let mut configs = self.configs_in_range(0, base.config_count());
                 configs.extend(fetched);
                 return Ok(Some(NewerChain { chain, configs }));
             }
         }
+
         Err(unreadable_reply_error())
     }
 
@@ -336,6 +368,7 @@ impl Discovery {
         let Some(last) = reply.length.checked_sub(1).filter(|_| reply.length <= base.config_count()) else {
             return true;
         };
+
         let own = self.configs_in_range(last, reply.length).pop();
         let same = own.is_none_or(|signed_config| sha256(&[&signed_config.to_bytes()]).0[..] == reply.head[..]);
         same && reply.generation <= base.generation()
@@ -346,16 +379,16 @@ impl Discovery {
         address: &str,
         lineage: Lineage,
         first_config: u64,
-    ) -> Result<(PeerCertificate, pb::AcquaintReply), PeerCallFailed> {
-        let announcements = self
-            .peers
-            .active_member_announcements()
-            .iter()
-            .map(|announcement| announcement.to_bytes().into())
-            .collect();
+    ) -> Result<PeerReply<pb::AcquaintReply>, PeerCallFailed> {
+        let announcements = self.encode_announcements();
         let request =
             pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: first_config, announcements, torn: false };
         self.peers.call_without_envelope(address, FrameKind::Discovery, &request, ANSWER_WAIT).await
+    }
+
+    fn encode_announcements(&self) -> Vec<Bytes> {
+        let announcements = self.peers.active_member_announcements();
+        announcements.iter().map(|announcement| announcement.to_bytes().into()).collect()
     }
 
     /// Uses a verified chain from now on, and stores it if the records do not hold one yet.
@@ -388,60 +421,65 @@ impl Discovery {
         if request.lineage[..] != lineage.0 {
             return Err(FrameRejection::OtherCluster);
         }
-        decode_announcements(&request.announcements)
-            .into_iter()
-            .for_each(|announcement| self.peers.store_announcement_if_from_member(announcement));
-        let (chain, mandated, end) = self.chain_mandate_and_log_end();
-        let (leader, leader_ms_ago) = self.last_heard_leader();
-        let configs = self
-            .configs_in_range(request.links, chain.config_count().min(request.links.saturating_add(CONFIGS_PER_PAGE)));
+
+        for announcement in decode_announcements(&request.announcements) {
+            self.peers.store_announcement_if_from_member(announcement);
+        }
+
+        let NodeStanding { chain, mandated, log_end } = self.own_standing();
+        let sighting = self.last_heard_leader();
+
+        let page_end = chain.config_count().min(request.links.saturating_add(CONFIGS_PER_PAGE));
+        let configs = self.configs_in_range(request.links, page_end);
         let whole = request.links + configs.len() as u64 >= chain.config_count();
         let first = request.links == 0 && !configs.is_empty();
+
         let bytes = |value: Option<Vec<u8>>| value.unwrap_or_default().into();
         let reply = pb::AcquaintReply {
             founding: bytes(chain.signed_genesis().filter(|_| first).map(Canonical::to_bytes)),
             roster: bytes(chain.member_list().filter(|_| whole && !configs.is_empty()).map(Canonical::to_bytes)),
             links: configs.iter().map(|signed_config| signed_config.to_bytes().into()).collect(),
-            announcements: self
-                .peers
-                .active_member_announcements()
-                .iter()
-                .map(|announcement| announcement.to_bytes().into())
-                .collect(),
+            announcements: self.encode_announcements(),
             generation: chain.generation(),
             length: chain.config_count(),
             head: bytes(chain.newest_config_digest().map(|head| head.0.to_vec())),
             mandated,
-            last_log_term: end.term,
-            last_log_leader: end.leader,
-            last_log_index: end.index,
+            last_log_term: log_end.term,
+            last_log_leader: log_end.leader,
+            last_log_index: log_end.index,
             location: self
                 .peers
                 .location(self.peers.own_node_id())
                 .map_or_else(String::new, |location| location.to_string()),
-            leader,
-            leader_ms_ago,
+            leader: sighting.leader,
+            leader_ms_ago: sighting.ms_ago,
             committed_index: self.leaders.committed_index(),
         };
         Ok(reply.encode_to_vec().into())
     }
 
-    /// This node's config chain, the generation that it has a mandate for but has not begun (or 0), and the end of its
-    /// log.
-    pub(crate) fn chain_mandate_and_log_end(&self) -> (Arc<ConfigChain>, u64, SnapshotLogId) {
-        let nothing = SnapshotLogId { term: 0, leader: 0, index: 0 };
+    pub(crate) fn own_standing(&self) -> NodeStanding {
         let mandated = self.peers.pending_mandate().map_or(0, |signed| signed.mandate.generation);
-        (self.peers.newest_chain(), mandated, self.log.last_log_id().as_ref().map_or(nothing, log_id_to_header_form))
+        let chain = self.peers.newest_chain();
+        let log_end = match self.log.last_log_id() {
+            Some(last) => log_id_to_header_form(&last),
+            None => SnapshotLogId { term: 0, leader: 0, index: 0 },
+        };
+
+        NodeStanding { chain, mandated, log_end }
     }
 
-    /// The leader that this node heard last, and how many milliseconds ago. The node itself while it leads. Node 0 if it has heard none since
-    /// its start.
-    pub(crate) fn last_heard_leader(&self) -> (u64, u64) {
+    pub(crate) fn last_heard_leader(&self) -> LeaderSighting {
         if self.raft.is_leader() {
-            return (self.peers.own_node_id().0, 0);
+            return LeaderSighting { leader: self.peers.own_node_id().0, ms_ago: 0 };
         }
-        let (leader, ago) = self.leaders.last_leader_and_age();
-        (leader.map_or(0, |node| node.0), ago.as_millis().try_into().unwrap_or(u64::MAX))
+
+        let heard = self.leaders.last_heard();
+        let age = runtime::now() - heard.at;
+        LeaderSighting {
+            leader: heard.leader.map_or(0, |node| node.0),
+            ms_ago: age.as_millis().try_into().unwrap_or(u64::MAX),
+        }
     }
 
     /// Proves the cluster's config, as far as this node has verified it.
@@ -449,20 +487,21 @@ impl Discovery {
         let chain = self.peers.newest_chain();
         let signed_genesis = chain.signed_genesis()?.clone();
         let member_list = chain.member_list()?.clone();
+
         let configs = self.configs_in_range(0, chain.config_count());
         let audit_heads = self.audit_heads(&member_list);
-        (configs.len() as u64 == chain.config_count()).then_some(ClusterProof {
-            signed_genesis,
-            configs,
-            member_list,
-            audit_heads,
-        })
+        if configs.len() as u64 != chain.config_count() {
+            return None;
+        }
+
+        Some(ClusterProof { signed_genesis, configs, member_list, audit_heads })
     }
 
     /// Audit log heads of all present members.
     fn audit_heads(&self, member_list: &MemberList) -> Vec<SignedHead> {
         let view: LedgerView = self.shared_state.view.read().clone();
         let head = |node: NodeId| view.record(&RecordKey::from_number(Table::AuditHead, node.0));
+
         let all = member_list.voters_and_learners().into_iter().filter_map(head);
         all.filter_map(|record| SignedHead::from_bytes(&record.value).ok()).collect()
     }
@@ -473,6 +512,7 @@ impl Discovery {
             let range = usize::try_from(from).ok().zip(usize::try_from(to).ok());
             return range.and_then(|(from, to)| newer_chain.configs.get(from..to)).unwrap_or_default().to_vec();
         }
+
         let view: LedgerView = self.shared_state.view.read().clone();
         let read = |number| {
             let record = view.record(&RecordKey::from_number(Table::ClusterConfig, number))?;
@@ -508,11 +548,13 @@ pub(crate) fn divergence_reason(node: NodeId, own: &ConfigChain, theirs: &NewerC
     if let Some(generation) = own.first_forked_generation(&theirs.chain) {
         return Some(FatalError::SplitBrain { generation });
     }
+
     let last = own.config_count().checked_sub(1).and_then(|last| theirs.configs.get(usize::try_from(last).ok()?));
     let within = last.map(|signed_config| sha256(&[&signed_config.to_bytes()])) == own.newest_config_digest();
     if within || theirs.chain.generation() <= own.generation() {
         return None;
     }
+
     let mut mandates = theirs.configs.iter().filter_map(|signed_config| signed_config.config.mandate.as_ref());
     let next_mandate = mandates.find(|signed| signed.mandate.generation == own.generation() + 1);
     // The custodians have signed with older shares than those that this node knows. Either the survivor had not heard of the new shares, or
@@ -520,6 +562,7 @@ pub(crate) fn divergence_reason(node: NodeId, own: &ConfigChain, theirs: &NewerC
     if next_mandate.is_some_and(|signed| signed.custodians.epoch < own.share_epoch()) {
         return Some(FatalError::Forked { generation: own.generation() + 1 });
     }
+
     let member = theirs.chain.member_list().and_then(|member_list| member_list.member(node));
     // Every node except the survivor has been left behind, even one that was listed to stay but has followed other nodes since. If this node is
     // the survivor, a copy of it has continued too.

@@ -82,6 +82,7 @@ impl DivergenceSigns {
         if mutation!(GenerationsMatched) {
             return;
         }
+
         self.own.modify_and_notify_if_changed(|own| {
             let before = own.unwrap_or(sign);
             let merged = DivergenceSign {
@@ -105,6 +106,7 @@ impl DivergenceSigns {
     pub fn record_diverged_member(&self, node: NodeId) {
         let was_known = self.is_member_diverged(node);
         self.diverged_members.lock().insert(node, runtime::now() + DIVERGED_MEMBER_EXPIRY);
+
         if !was_known {
             tracing::error!(
                 node = node.0,
@@ -130,16 +132,16 @@ impl DivergenceCheck {
         let shared_state = &self.discovery.shared_state;
         let mut signs = shared_state.divergence.own.subscribe();
         let mut is_retry = false;
+
         while let Ok(sign) = signs.wait_for(|own| *own).await {
             if !is_retry {
-                let index = sign.index;
-                let witness = sign.witness.map(|node| node.0);
                 tracing::warn!(
-                    index,
-                    witness,
+                    index = sign.index,
+                    witness = sign.witness.map(|node| node.0),
                     "this node may have missed a change, and answers no calls until it has checked"
                 );
             }
+
             is_retry = match self.explain_sign(sign).await {
                 Ok(is_cleared) => !is_cleared,
                 Err(fatal) => return shared_state.halt.halt(fatal),
@@ -156,10 +158,12 @@ impl DivergenceCheck {
         if sign.suggests_later_generation {
             self.check_generation(sign.witness).await?;
         }
+
         let Some(own) = self.corruption_checker.checkpoint_of_applied_state().filter(|own| own.index >= sign.index)
         else {
             return Ok(false);
         };
+
         match self.corruption_checker.compare_with_voters(&own, ANSWER_WAIT).await {
             StateVerdict::Agreed => {
                 // The witness is wrong then, and its next claims must not stop this node's reads again and again. But voters of
@@ -167,11 +171,10 @@ impl DivergenceCheck {
                 if let Some(witness) = sign.witness.filter(|_| !sign.suggests_later_generation) {
                     shared_state.divergence.record_diverged_member(witness);
                 }
+
                 // A sign that came meanwhile needs a check of its own.
-                Ok(shared_state
-                    .divergence
-                    .own
-                    .modify_and_notify_if_changed(|now| now.take_if(|now| *now == sign).is_some()))
+                let signs = &shared_state.divergence.own;
+                Ok(signs.modify_and_notify_if_changed(|now| now.take_if(|now| *now == sign).is_some()))
             }
             StateVerdict::Outvoted => Err(FatalError::Outvoted { index: own.index }),
             StateVerdict::Disputed | StateVerdict::Unclear => Ok(false),
@@ -185,19 +188,22 @@ impl DivergenceCheck {
             // If this fails, the next attempt or the regular discovery brings the chain.
             let _ = runtime::timeout(ANSWER_WAIT, discovery.sync_from_node(witness)).await;
         }
+
         let generation = discovery.shared_state.view.read().0.chain.generation() + 1;
         let configs = discovery.peers.chain_if_newer_than_records().map(|newer| newer.configs).unwrap_or_default();
         let applied = discovery.log.last_applied().as_ref().map(log_id_to_header_form);
+
         // A node that only lags, or that replays the log after it has joined, must not halt because of a false sign.
         let is_missed = |mandate: &Mandate| {
             let is_ahead = matches!(mandate.source, RecoverySource::Survivor(end) if applied > Some(end));
             mandate.generation == generation && mandate.stay.contains(&discovery.peers.own_node_id()) && is_ahead
         };
         let mut mandates = configs.iter().filter_map(|signed| signed.config.mandate.as_ref());
-        match mandates.any(|signed| is_missed(&signed.mandate)) {
-            true => Err(FatalError::MissedRecovery { generation }),
-            false => Ok(()),
+        if mandates.any(|signed| is_missed(&signed.mandate)) {
+            return Err(FatalError::MissedRecovery { generation });
         }
+
+        Ok(())
     }
 }
 

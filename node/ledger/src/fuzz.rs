@@ -31,12 +31,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
     };
     let vote = VoteRequest::<Types>::new(Vote::new(4, 1), Some(sample_log_id(9)));
     let stored = StoredMembership::new(Some(sample_log_id(9)), sample_membership());
+
     let leads = Some(Vote::new_committed(3, 2).to_wire());
     let offer = pb::SnapshotOffer { vote: leads, header: vec![1; 300].into(), anew: true };
     let image = vec![2; 32].into();
     let part = vec![3; 40].into();
     let digest = vec![4; 32].into();
     let part = pb::SnapshotPart { vote: leads, image, part, digest };
+
     let frame = |body| pb::RaftRequest { envelope: Some(sample_envelope()), body: Some(body) }.encode_to_vec();
     vec![
         encode(&append).to_vec(),
@@ -88,6 +90,7 @@ fn fuzz_raft_wire(bytes: &[u8]) {
     check_wire_round_trip::<LogId>(bytes);
     check_wire_round_trip::<Vote>(bytes);
     check_wire_round_trip::<Entry>(bytes);
+
     if let Ok(append) = decode::<AppendEntriesRequest<Types>>(Bytes::copy_from_slice(bytes)) {
         let indices: Vec<u64> = append.entries.iter().map(|entry| entry.log_id.index).collect();
         assert!(indices.windows(2).all(|two| two[1] == two[0] + 1), "entries with a hole");
@@ -124,11 +127,8 @@ fn fuzz_ledger_frames(bytes: &[u8]) {
 
 /// Checks the round trip of the facts that are known about a node's disk.
 fn check_disk_facts_round_trip(bytes: &[u8]) {
-    let Ok((node, known)) =
-        pb::Known::decode(bytes).map_err(|_| ()).and_then(|m| DiskFacts::from_wire(m).map_err(drop))
-    else {
-        return;
-    };
+    let Ok(message) = pb::Known::decode(bytes) else { return };
+    let Ok((node, known)) = DiskFacts::from_wire(message) else { return };
     assert!(
         DiskFacts::from_wire(known.to_wire(node)).is_ok_and(|again| again == (node, known)),
         "disk facts change in a round trip"

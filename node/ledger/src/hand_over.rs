@@ -58,6 +58,7 @@ impl HandOver {
         if !self.has_other_voters() {
             return Err(LedgerUnavailable::NoQuorum);
         }
+
         let deadline = runtime::now() + limit;
         let mut changes = self.raft.server_metrics();
         let mut has_begun = false;
@@ -65,6 +66,7 @@ impl HandOver {
             if deadline.remaining().is_zero() {
                 return Err(LedgerUnavailable::NoQuorum);
             }
+
             if !has_begun && let Some(successor) = self.find_successor(deadline.remaining()).await {
                 self.raft.trigger().transfer_leader(successor).await.map_err(|_| LedgerUnavailable::Stopped)?;
                 has_begun = true;
@@ -73,6 +75,7 @@ impl HandOver {
                 return Err(LedgerUnavailable::Stopped);
             }
         }
+
         Ok(())
     }
 
@@ -82,6 +85,7 @@ impl HandOver {
             if !self.leads() || !self.has_other_voters() {
                 continue;
             }
+
             let mut batch = Batch::default();
             batch.delete(Space::Node, PROBE_KEY);
             // If this write fails, so does the next write to the log, which halts the node.
@@ -114,12 +118,14 @@ impl HandOver {
         let mut metrics = self.raft.metrics();
         let index = metrics.borrow_watched().last_log_index? + 1;
         let stored = metrics.wait_until(move |now| !now.state.is_leader() || choose_successor(now, index).is_some());
+
         // Success would mean that this node has applied the entry, which a disk that hangs prevents. Only a refusal matters.
         let refused = async {
             if self.raft.write_blank().await.is_ok() {
                 pending::<()>().await;
             }
         };
+
         match runtime::timeout(limit, select(pin!(stored), pin!(refused))).await {
             Ok(Either::Left((now, _))) => choose_successor(&now.ok()?, index),
             Ok(Either::Right(_)) | Err(_) => None,
@@ -150,10 +156,12 @@ fn choose_successor(metrics: &RaftMetrics<Types>, index: u64) -> Option<u64> {
     let matched = metrics.replication.as_ref()?;
     let log_end = |voter: u64| matched.get(&voter).copied().flatten().map(|last| last.index);
     let has_stored = |voter: &u64| log_end(*voter) >= Some(index);
+
     let sets = metrics.membership_config.membership().get_joint_config();
     if !sets.iter().all(|set| set.iter().copied().filter(has_stored).count() > set.len() / 2) {
         return None;
     }
+
     let others = sets.last()?.iter().copied().filter(|voter| *voter != metrics.id);
     others.filter(has_stored).max_by_key(|voter| log_end(*voter))
 }

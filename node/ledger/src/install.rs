@@ -77,6 +77,7 @@ impl SnapshotInstaller {
         if request.entries.is_empty() {
             return raft.append_entries(request).await.map_err(to_stopped_rejection);
         }
+
         let guard = self.0.order.read().await;
         // The first poll puts the request into Raft's queue. `unconstrained`: tokio's budget for this task must not prevent that.
         let mut appending = pin!(unconstrained(raft.append_entries(request)));
@@ -100,12 +101,10 @@ impl SnapshotInstaller {
 
     /// True if the content of this leader's snapshot is already durable on this node: the earlier answer was lost, or the log has it.
     pub async fn is_snapshot_already_durable(&self, vote: Vote, last: LogId) -> Result<bool, FrameRejection> {
-        let held = self
-            .0
-            .query_raft_state(move |state| {
-                matches!(classify_snapshot(state, &vote, &last), SnapshotRelation::AlreadyContained)
-            })
-            .await?;
+        let is_contained = move |state: &RaftState<Types>| {
+            matches!(classify_snapshot(state, &vote, &last), SnapshotRelation::AlreadyContained)
+        };
+        let held = self.0.query_raft_state(is_contained).await?;
         if held {
             self.0.wait_until_durable(last).await?;
         }
@@ -117,6 +116,7 @@ impl SnapshotInstaller {
     pub async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, FrameRejection> {
         let guard = self.0.install_lock.clone().try_lock_owned().map_err(|_| FrameRejection::BusyWithSnapshot)?;
         let shared = self.0.clone();
+
         let installing = runtime::spawn(async move {
             let answer = shared.submit_and_wait_until_durable(vote, snapshot).await;
             drop(guard);
@@ -155,6 +155,7 @@ impl InstallerState {
             SnapshotRelation::Contradicts => return Err(FrameRejection::Unreadable),
             SnapshotRelation::New => (),
         }
+
         let installing = pin!(self.raft.install_full_snapshot(vote, snapshot));
         let response = match select(installing, pin!(self.wait_until_raft_took_snapshot(vote, last))).await {
             Either::Left((response, _)) => response,
@@ -187,6 +188,7 @@ fn classify_snapshot(state: &RaftState<Types>, vote: &Vote, last: &LogId) -> Sna
     if committed < Some(last) && committed.is_some_and(|committed| committed.index >= last.index) {
         return SnapshotRelation::Contradicts;
     }
+
     let known = committed >= Some(last) || state.log_ids.get(last.index) == Some(*last);
     if known && state.vote_ref() == vote { SnapshotRelation::AlreadyContained } else { SnapshotRelation::New }
 }

@@ -62,6 +62,7 @@ impl LeaderExitWatch {
             let vote = metrics.borrow_and_update().vote;
             let replaced = pin!(metrics.wait_until(move |now| now.vote != vote));
             let watch = pin!(self.watch(vote));
+
             if select(replaced, watch).await.factor_first().0.is_err() {
                 return;
             }
@@ -74,6 +75,7 @@ impl LeaderExitWatch {
         if !vote.committed || leader == self.peers.own_node_id() {
             return std::future::pending().await;
         }
+
         loop {
             if let Some(address) = self.peers.address(leader) {
                 self.peers.wait_until_disconnected(&address).await;
@@ -96,6 +98,7 @@ impl LeaderExitWatch {
                 PortState::Silent | PortState::NoTls => {}
             }
         }
+
         false
     }
 
@@ -105,9 +108,11 @@ impl LeaderExitWatch {
         let sets =
             self.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
         let voters: BTreeSet<u64> = sets.iter().flatten().copied().filter(|voter| *voter != leader).collect();
+
         // The highest number goes first: within one term, openraft prefers its vote.
         let Some(turn) = voters.iter().rev().position(|voter| *voter == me) else { return };
         runtime::sleep(TURN * turn as u32).await;
+
         for _ in 0..ROUNDS {
             if self.rollback_check.may_stand_for_election()
                 && (mutation!(CampaignWithoutPreVote) || self.wins_pre_vote(vote, &voters, &sets).await)
@@ -126,6 +131,7 @@ impl LeaderExitWatch {
         let me = self.peers.own_node_id().0;
         let request = VoteRequest::<Types>::new(Vote::new(vote.leader_id.term + 1, me), self.log.last_log_id());
         let request = pb::RaftRequest { envelope: None, body: Some(raft_request::Body::PreVote(request.to_wire())) };
+
         let ask = async |voter: u64| {
             let reply: pb::RaftReply =
                 self.peers.call_member(NodeId(voter), request.clone(), CALL_TIMEOUT).await.ok()?;
@@ -136,11 +142,13 @@ impl LeaderExitWatch {
         for voter in voters.iter().filter(|voter| **voter != me) {
             answers.push(ask(*voter));
         }
+
         let mut granted = BTreeSet::from([me]);
         while !sets.iter().all(|set| set.intersection(&granted).count() > set.len() / 2) {
             let Some(answer) = answers.next().await else { return false };
             granted.extend(answer);
         }
+
         self.rollback_check.may_stand_for_election()
     }
 }

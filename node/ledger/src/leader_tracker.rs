@@ -10,11 +10,12 @@ pub const LEADER_SILENCE: Duration = Duration::from_secs(10);
 
 pub(crate) struct LeaderTracker(Mutex<LastHeardLeader>);
 
-struct LastHeardLeader {
+#[derive(Clone, Copy)]
+pub(crate) struct LastHeardLeader {
     /// `None` until a leader was heard.
-    leader: Option<NodeId>,
+    pub leader: Option<NodeId>,
     /// When the leader was heard. Before the first one: when the node started.
-    at: Instant,
+    pub at: Instant,
     /// The highest log index that was reported as committed.
     committed: u64,
 }
@@ -37,10 +38,8 @@ impl LeaderTracker {
         heard.committed = heard.committed.max(committed);
     }
 
-    /// The leader that was heard last, and how long ago. Before the first one: `None`, and how long ago the node started.
-    pub fn last_leader_and_age(&self) -> (Option<NodeId>, Duration) {
-        let heard = self.0.lock();
-        (heard.leader, runtime::now() - heard.at)
+    pub fn last_heard(&self) -> LastHeardLeader {
+        *self.0.lock()
     }
 
     /// The highest log index that is known to be committed.
@@ -56,10 +55,13 @@ mod tests {
     #[test]
     fn committed_index_is_kept_across_leader_changes() {
         let leaders = LeaderTracker::new();
-        assert_eq!(leaders.last_leader_and_age().0, None);
+        assert_eq!(leaders.last_heard().leader, None);
+
         leaders.record_leader_message(NodeId(1), Some(7));
         leaders.record_leader_message(NodeId(2), None);
-        assert_eq!((leaders.last_leader_and_age().0, leaders.committed_index()), (Some(NodeId(2)), 7));
+        assert_eq!(leaders.last_heard().leader, Some(NodeId(2)));
+        assert_eq!(leaders.committed_index(), 7);
+
         leaders.record_committed_index(5);
         leaders.record_committed_index(9);
         assert_eq!(leaders.committed_index(), 9);

@@ -22,7 +22,8 @@ use crate::raft::{Raft, quorum_answer_age};
 use crate::read_index::ReadIndex;
 use crate::rollback_check::RollbackCheck;
 use crate::types::{
-    AppliedPosition, InDoubtTxn, LedgerConfig, LedgerStatus, LedgerUnavailable, ProposeFailed, RaftRole, TxnSigner,
+    AppliedPosition, ClusterTimeReading, InDoubtTxn, LedgerConfig, LedgerStatus, LedgerUnavailable, ProposeFailed,
+    RaftRole, TxnSigner,
 };
 use crate::write_behind::WriteBehindDisk;
 use crate::{HaltHandle, LedgerView};
@@ -128,6 +129,7 @@ impl Ledger {
             // The original count makes the cancellation fail as too old once the outcome may have been forgotten. Otherwise a
             // transaction that was applied could be reported as cancelled.
             txn.txn_count = unknown.txn_count;
+
             match self.0.proposer.propose(txn, deadline.remaining()).await? {
                 TxnOutcome::Accepted(_) => return Ok(TxnOutcome::Refused(Conflict::Cancelled)),
                 TxnOutcome::Refused(Conflict::Decided) => {
@@ -158,6 +160,7 @@ impl Ledger {
             | Conflict::Unlawful
             | Conflict::Moving => true,
         };
+
         let shared_state = &self.0.shared_state;
         self.wait_for_position(runtime::now() + deadline, |_| seen(&shared_state.view.read()).then_some(())).await
     }
@@ -177,6 +180,7 @@ impl Ledger {
     ) -> Result<AppliedPosition, LedgerUnavailable> {
         let leader = runtime::now() + stall.min(deadline);
         let deadline = runtime::now() + deadline;
+
         let mut pause = RETRY_PAUSE_MIN;
         let confirmed = loop {
             let mut changes = match runtime::timeout_at(leader, self.0.read_index.join_and_await_next_round()).await {
@@ -190,21 +194,25 @@ impl Ledger {
                 Err(_) => (pause * 2).min(RETRY_PAUSE_MAX),
             };
         };
+
         let mut position = *self.0.shared_state.applied_position.borrow();
         while position.index < confirmed.index {
             let applied = position.index;
             let stalled_at = runtime::now() + stall + self.slow_disk_allowance().min(stall * 2);
             position = self.wait_for_position(deadline.min(stalled_at), |r| (r.index > applied).then_some(*r)).await?;
         }
+
         let divergence = &self.0.shared_state.divergence;
         if divergence.is_state_in_doubt() {
             let cleared = runtime::timeout_at(deadline.min(runtime::now() + stall), divergence.wait_until_cleared());
             cleared.await.map_err(|_| self.stopped_if_halted_or(LedgerUnavailable::Behind))?;
         }
+
         // A halted node may have a wrong state, so it must not serve reads.
         if self.0.halt.is_halted() {
             return Err(LedgerUnavailable::Stopped);
         }
+
         self.0.read_index.mark_caught_up(&confirmed);
         Ok(AppliedPosition { started_at: confirmed.started_at, ..position })
     }
@@ -269,21 +277,25 @@ impl Ledger {
     /// The outcome of a transaction, as long as it is remembered. `None` until this node's view shows the result: the caller may
     /// then read it from any node, and read index rounds rely on that.
     pub fn txn_outcome(&self, id: &TxnId) -> Option<TxnOutcome> {
-        let (outcome, txn_count) = {
-            let machine = self.0.shared_state.machine.lock();
-            (machine.txn_outcome(id)?.clone(), machine.applied_state().txn_count)
-        };
+        let machine = self.0.shared_state.machine.lock();
+        let outcome = machine.txn_outcome(id)?.clone();
+        let txn_count = machine.applied_state().txn_count;
+        drop(machine);
+
         (self.view().applied_position().txn_count >= txn_count).then_some(outcome)
     }
 
     pub fn status(&self) -> LedgerStatus {
         let metrics = self.raft_metrics_with_newest_leader();
-        let (soundness, state) = {
-            let machine = self.0.shared_state.machine.lock();
-            (machine.state_verification(), machine.latest_checkpoint())
-        };
+
+        let machine = self.0.shared_state.machine.lock();
+        let soundness = machine.state_verification();
+        let state = machine.latest_checkpoint();
+        drop(machine);
+
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
+
         LedgerStatus {
             node: self.node_id(),
             disk: self.disk_id(),
@@ -318,6 +330,7 @@ impl Ledger {
         let view = self.view();
         let applied = view.applied_position().index;
         let initialized = view.newest_config().is_some();
+
         LedgerMetrics::from_raft_metrics(&raft, &self.0.shared_state.counters, applied, initialized, |index| {
             self.0.log.entry_age(index)
         })
@@ -343,11 +356,11 @@ impl Ledger {
         {
             self.0.shared_state.machine.lock().mark_confirmed_by_voters(own.index);
         }
+
         self.is_state_trusted()
     }
 
-    /// Cluster time, and the time since this method first returned that value, or since the node started with it.
-    pub fn cluster_time_and_age(&self) -> (UnixMs, Duration) {
+    pub fn cluster_time_and_age(&self) -> ClusterTimeReading {
         self.0.background_tasks.cluster_time_and_age()
     }
 
@@ -383,7 +396,7 @@ impl Ledger {
 
     /// How often another node has started on its disk, as far as this node knows. 0 if unknown.
     pub fn known_start_count_of_peer(&self, node: NodeId) -> u64 {
-        self.0.rollback_check.memory.facts_about(node).start.map_or(0, |(number, _)| number)
+        self.0.rollback_check.memory.facts_about(node).start.map_or(0, |start| start.number)
     }
 
     /// If this node leads, transfers leadership to a voter that stores new entries, and waits until another node leads. This works
@@ -397,23 +410,23 @@ impl Ledger {
         let newest = self.0.hand_over.unreported_leader();
         let mut metrics = self.0.raft.metrics().borrow_watched().clone();
         if let Some(leader) = newest {
-            (metrics.current_leader, metrics.replication) = (Some(leader.0), None);
+            metrics.current_leader = Some(leader.0);
+            metrics.replication = None;
             if metrics.state.is_leader() {
                 metrics.state = ServerState::Follower;
             }
         }
-        metrics
-    }
 
-    /// Makes Raft take a snapshot now, so that the log before it can be purged.
-    pub async fn trigger_snapshot(&self) -> Result<(), LedgerUnavailable> {
-        self.0.raft.trigger().snapshot().await.map_err(|_| LedgerUnavailable::Stopped)
+        metrics
     }
 
     /// Stops Raft. Acknowledged writes are already durable.
     pub async fn shutdown(&self) {
         let tasks = std::mem::take(&mut *self.0.tasks.lock());
-        tasks.iter().for_each(|task| task.abort());
+        for task in &tasks {
+            task.abort();
+        }
+
         if let Err(failed) = self.0.raft.shutdown().await {
             tracing::warn!(%failed, "Raft did not stop cleanly");
         }

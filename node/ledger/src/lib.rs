@@ -52,7 +52,7 @@ pub use rolled_back::{DiskRollback, RollbackLoss};
 pub use snapshot_export::SnapshotExport;
 pub(crate) use types::HaltHandle;
 pub use types::{
-    AppliedPosition, ClusterProof, FatalError, InDoubtTxn, InitializeFailed, LedgerConfig, LedgerEnv,
-    LedgerEventObserver, LedgerStatus, LedgerTimings, LedgerUnavailable, PinRefused, ProposeFailed, RaftRole,
-    StartFailed, TxnSigner,
+    AppliedPosition, ClusterProof, ClusterTimeReading, FatalError, InDoubtTxn, InitializeFailed, LedgerConfig,
+    LedgerEnv, LedgerEventObserver, LedgerStatus, LedgerTimings, LedgerUnavailable, PinRefused, ProposeFailed,
+    RaftRole, StartFailed, TxnSigner,
 };

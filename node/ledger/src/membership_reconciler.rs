@@ -84,11 +84,12 @@ impl MembershipReconciler {
         }
 
         let member_list = self.shared_state.view.read().member_list().cloned();
-        let Some(step) = member_list.and_then(|member_list| {
-            next_membership_step(&member_list, &self.current_membership(), self.peers.own_node_id())
-        }) else {
+        let Some(member_list) = member_list else { return Ok(None) };
+        let Some(step) = next_membership_step(&member_list, &self.current_membership(), self.peers.own_node_id())
+        else {
             return Ok(None);
         };
+
         tracing::info!(?step, "changing Raft's membership to match the member list");
         let taken = runtime::timeout(STEP_TIMEOUT, self.execute_step(step.clone(), lead)).await;
         taken.map_err(|_| "it has not been confirmed yet")?.map(|()| Some(step))
@@ -98,18 +99,17 @@ impl MembershipReconciler {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let last = metrics.last_log_index.unwrap_or(0);
         let membership = metrics.membership_config.membership();
-        let set = |ids: &BTreeSet<u64>| ids.iter().copied().map(NodeId).collect();
-        let near = |(node, matched): (u64, Option<u64>)| {
-            matched.filter(|at| at + CAUGHT_UP_WITHIN >= last).map(|_| NodeId(node))
-        };
+
         let matched: BTreeMap<u64, _> = metrics.replication.unwrap_or_default();
+        let caught_up = matched.iter().filter(|(_, at)| at.is_some_and(|at| at.index + CAUGHT_UP_WITHIN >= last));
         let mut by_log: Vec<u64> = matched.keys().copied().filter(|node| *node != self.peers.own_node_id().0).collect();
         by_log.sort_by_key(|node| std::cmp::Reverse(matched[node]));
+
         CurrentMembership {
-            voters: membership.get_joint_config().iter().map(set).collect(),
+            voters: membership.get_joint_config().iter().map(|ids| ids.iter().copied().map(NodeId).collect()).collect(),
             nodes: membership.nodes().map(|(id, _)| NodeId(*id)).collect(),
             by_log_length: by_log.into_iter().map(NodeId).collect(),
-            caught_up: matched.iter().filter_map(|(node, at)| near((*node, at.map(|at| at.index)))).collect(),
+            caught_up: caught_up.map(|(node, _)| NodeId(*node)).collect(),
         }
     }
 
@@ -125,6 +125,7 @@ impl MembershipReconciler {
                 return handed.map_err(|why| why.to_string());
             }
         };
+
         let still = [Precondition::CommittedLeaderId { committed_leader_id: lead }];
         self.raft.change_membership_if(change, true, still).await.map(drop).map_err(|why| why.to_string())
     }
@@ -141,6 +142,7 @@ fn next_membership_step(
     if let Some(node) = present.difference(&current.nodes).next() {
         return Some(MembershipStep::Add(*node));
     }
+
     let voters_match = current.voters.iter().all(|voters| *voters == wanted);
     if !voters_match {
         let old = current.voters.iter().flatten().collect::<BTreeSet<_>>();
@@ -151,17 +153,20 @@ fn next_membership_step(
                 && current.voters.iter().chain([&wanted]).all(|voters| voters.contains(node))
         };
         let successor = current.by_log_length.iter().find(may_lead);
+
         return match successor {
             // A leader that will not be a voter any more hands over first, so that writes need not wait for an election.
             Some(successor) if !wanted.contains(&leader) => Some(MembershipStep::HandOver(*successor)),
             Some(_) | None => ready.then_some(MembershipStep::Vote(wanted)),
         };
     }
+
     // All voters were replaced in one step, the leader too. openraft would let it continue to lead as a learner.
     let voter = current.by_log_length.iter().find(|node| wanted.contains(node)).filter(|_| !wanted.contains(&leader));
     if let Some(successor) = voter {
         return Some(MembershipStep::HandOver(*successor));
     }
+
     let gone: BTreeSet<NodeId> = current.nodes.difference(&present).copied().collect();
     (!gone.is_empty()).then_some(MembershipStep::Drop(gone))
 }

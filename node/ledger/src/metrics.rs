@@ -95,6 +95,7 @@ impl LedgerMetrics {
         let last_log_index = raft.last_log_index.unwrap_or(0);
         let peers = raft.replication.iter().flatten().filter(|(node, _)| **node != raft.id);
         let peers = peers.map(|(node, matched)| (NodeId(*node), matched.map_or(0, |matched| matched.index)));
+
         LedgerMetrics {
             leader: raft.current_leader.map(NodeId),
             is_leader: raft.state.is_leader(),

@@ -28,10 +28,11 @@ const FORMAT: u16 = 1;
 const CONFIGS_MAX: usize = 1 << 20;
 
 /// The value at `IDENTITY_KEY`: to which node and disk the folder belongs.
-struct FolderIdentity {
+pub(crate) struct FolderIdentity {
     node: NodeId,
-    disk: DiskId,
-    incarnation: u64,
+    pub disk: DiskId,
+    /// How often the node has started on this disk.
+    pub incarnation: u64,
 }
 
 impl Canonical for FolderIdentity {
@@ -60,18 +61,20 @@ impl FolderContents {
         let read = |key| disk.read(Space::Node, key).map_err(StartFailed::Disk);
         let identity = read(IDENTITY_KEY)?.map(|b| FolderIdentity::from_bytes(&b)).transpose().map_err(damaged)?;
         let genesis = read(GENESIS_KEY)?.map(|b| Genesis::from_bytes(&b)).transpose().map_err(damaged)?;
+
         if let Some(found) = identity.as_ref().map(|identity| identity.node).filter(|found| *found != config.node) {
             return Err(StartFailed::OtherNode { found });
         }
         if let Some(found) = genesis.as_ref().map(|g| &g.cluster).filter(|found| **found != config.cluster) {
             return Err(StartFailed::OtherCluster { found: found.clone() });
         }
+
         Ok(FolderContents { identity, genesis, abandoned: read(ABANDONED_KEY)?.is_some() })
     }
 
-    /// The disk's id, and how often the node has started on it. `None` if the folder is new.
-    pub fn disk_id_and_start_count(&self) -> Option<(DiskId, u64)> {
-        self.identity.as_ref().map(|identity| (identity.disk, identity.incarnation))
+    /// `None` if the folder is new.
+    pub fn identity(&self) -> Option<&FolderIdentity> {
+        self.identity.as_ref()
     }
 
     pub fn pinned_lineage(&self) -> Option<Lineage> {
@@ -102,14 +105,18 @@ impl NodeFiles {
         new: DiskId,
         disk: Arc<dyn Disk>,
     ) -> Result<NodeFiles, DiskFailed> {
-        let (id, starts) = contents.disk_id_and_start_count().unwrap_or((new, 0));
-        let identity = FolderIdentity { node, disk: id, incarnation: starts + 1 };
+        let identity = match contents.identity() {
+            Some(before) => FolderIdentity { node, disk: before.disk, incarnation: before.incarnation + 1 },
+            None => FolderIdentity { node, disk: new, incarnation: 1 },
+        };
+
         let mut batch = Batch::default();
         if contents.abandoned {
             clear_all_but_identity(&mut batch);
         }
         batch.put(Space::Node, IDENTITY_KEY, identity.to_bytes());
         disk.write(batch).await?;
+
         Ok(NodeFiles { disk, identity, genesis: Mutex::new(contents.genesis), abandoned: AtomicBool::new(false) })
     }
 
@@ -140,6 +147,7 @@ impl NodeFiles {
         if genesis.member_list.member(self.identity.node).is_none_or(|me| me.disk != self.identity.disk) {
             return Err(PinRefused::NotMember);
         }
+
         let mut batch = Batch::default();
         batch.put(Space::Node, GENESIS_KEY, genesis.to_bytes());
         self.disk.write(batch).await.map_err(PinRefused::Disk)?;
@@ -161,14 +169,17 @@ impl NodeFiles {
         if genesis.cluster != cluster.cluster {
             return Err(PinRefused::OtherCluster);
         }
+
         let member = newer_chain.chain.member_list().and_then(|member_list| member_list.member(self.identity.node));
         if member.is_none_or(|me| me.disk != self.identity.disk || me.role == MemberRole::Retired) {
             return Err(PinRefused::NotMember);
         }
+
         let mut batch = Batch::default();
         batch.put(Space::Node, GENESIS_KEY, genesis.to_bytes()).put(Space::Node, CHAIN_KEY, encode_chain(newer_chain));
         batch.put(Space::Node, ANNOUNCEMENTS_KEY, encode_announcements(announced));
         self.disk.write(batch).await.map_err(PinRefused::Disk)?;
+
         *self.genesis.lock() = Some(genesis.clone());
         Ok(genesis.clone())
     }
@@ -192,6 +203,7 @@ impl NodeFiles {
         let Some(bytes) = self.disk.read(Space::Node, ANNOUNCEMENTS_KEY).map_err(StartFailed::Disk)? else {
             return Ok(Vec::new());
         };
+
         let mut r = Reader::new(&bytes);
         let read = r.list(ACTIVE_MEMBERS_MAX).and_then(|announced| r.expect_end().map(|()| announced));
         read.map_err(|_| StartFailed::Damaged("the addresses of the other nodes"))
@@ -199,19 +211,20 @@ impl NodeFiles {
 
     /// The stored config chain, verified again from the pinned genesis.
     pub fn load_chain(&self) -> Result<Option<NewerChain>, StartFailed> {
-        let (Some(genesis), Some(bytes)) =
-            (self.pinned_genesis(), self.disk.read(Space::Node, CHAIN_KEY).map_err(StartFailed::Disk)?)
-        else {
-            return Ok(None);
-        };
+        let genesis = self.pinned_genesis();
+        let bytes = self.disk.read(Space::Node, CHAIN_KEY).map_err(StartFailed::Disk)?;
+        let (Some(genesis), Some(bytes)) = (genesis, bytes) else { return Ok(None) };
+
         let damaged = StartFailed::Damaged("the config chain that this node joined with");
-        let read = |r: &mut Reader<'_>| Ok((SignedGenesis::read(r)?, r.list(CONFIGS_MAX)?, MemberList::read(r)?));
         let mut reader = Reader::new(&bytes);
-        let kept: Result<(SignedGenesis, Vec<SignedConfig>, MemberList), Malformed> = read(&mut reader);
-        let (signed_genesis, configs, member_list) = kept.map_err(|_| damaged.clone())?;
+        let signed_genesis = SignedGenesis::read(&mut reader).map_err(|_| damaged.clone())?;
+        let configs: Vec<SignedConfig> = reader.list(CONFIGS_MAX).map_err(|_| damaged.clone())?;
+        let member_list = MemberList::read(&mut reader).map_err(|_| damaged.clone())?;
+
         if signed_genesis.genesis != genesis || reader.expect_end().is_err() {
             return Err(damaged);
         }
+
         let chain =
             ConfigChain::verify_from_genesis(signed_genesis, configs.clone(), member_list).map_err(|_| damaged)?;
         Ok(Some(NewerChain { chain: Arc::new(chain), configs }))
@@ -252,6 +265,7 @@ fn encode_chain(newer_chain: &NewerChain) -> Vec<u8> {
     let member_list = newer_chain.chain.member_list();
     let (signed_genesis, member_list) =
         signed_genesis.zip(member_list).expect("a chain that was proven begins and ends");
+
     let mut w = Writer::default();
     signed_genesis.write(&mut w);
     w.list(&newer_chain.configs);
@@ -264,6 +278,7 @@ fn clear_all_but_identity(batch: &mut Batch) {
     for space in Space::ALL.into_iter().filter(|space| *space != Space::Node) {
         batch.delete_range(space, &[][..], &AFTER_ALL_KEYS[..]);
     }
+
     batch
         .delete(Space::Node, GENESIS_KEY)
         .delete(Space::Node, ABANDONED_KEY)

@@ -68,38 +68,43 @@ impl OldKeyRemover {
 
     async fn remove_old_keys_forever(&self) -> Result<(), RemovalStopped> {
         let mut position = self.shared_state.applied_position.subscribe();
-        let mut done = (
-            self.read_stored_number(REMOVED_UP_TO_CONFIG_KEY)?,
-            self.read_stored_number(REMOVED_UP_TO_DESTRUCTION_KEY)?.unwrap_or(0),
-        );
+        let mut done_config = self.read_stored_number(REMOVED_UP_TO_CONFIG_KEY)?;
+        let mut done_destruction = self.read_stored_number(REMOVED_UP_TO_DESTRUCTION_KEY)?.unwrap_or(0);
+
         loop {
             let newest = self.newest_config_number();
-            if newest.is_none() || (newest, self.last_destruction_revision()) == done {
+            if newest.is_none() || (newest, self.last_destruction_revision()) == (done_config, done_destruction) {
                 position.changed().await?;
                 continue;
             }
+
             runtime::sleep(self.quiet_period).await;
             if self.newest_config_number() != newest {
                 continue;
             }
+
             let destruction = self.last_destruction_revision();
             self.purge_applied_log().await?;
             // The purge may only be queued. The disk keeps the order, so it is done when this repetition of a part of it is.
             let mut batch = Batch::default();
             batch.delete(Space::Log, 0_u64.to_be_bytes().to_vec());
             self.disk.write(batch).await?;
+
             self.wait_until_pinned_views_are_released().await?;
             self.wait_for_own_turn().await;
             self.compact_until_it_succeeds().await;
+
             let mut batch = Batch::default();
             batch.put(Space::Node, REMOVED_UP_TO_CONFIG_KEY, newest.unwrap_or_default().to_be_bytes().to_vec());
             if destruction > 0 {
                 batch.put(Space::Node, REMOVED_UP_TO_DESTRUCTION_KEY, destruction.to_be_bytes().to_vec());
             }
             self.disk.write(batch).await?;
+
             self.shared_state.counters.set_old_keys_removal_blocked(false);
             tracing::info!("old keys were removed from this disk");
-            done = (newest, destruction);
+            done_config = newest;
+            done_destruction = destruction;
         }
     }
 
@@ -109,6 +114,7 @@ impl OldKeyRemover {
         let views = self.disk.take_pinned_views();
         // The node's own view is replaced when it applies the next entry.
         position.changed().await?;
+
         let mut next_warning = runtime::now() + WARN_EVERY;
         while !views.are_released() {
             // A transfer that is in flight goes on. After an interruption it begins again with a new snapshot.
@@ -134,6 +140,7 @@ impl OldKeyRemover {
             if mutation!(CompactionFailureIgnored) {
                 return;
             }
+
             self.warn_if_due(&mut next_warning, &failed.to_string());
             match failed {
                 CompactionFailed::NoRoom { .. } => runtime::sleep(POLL_INTERVAL).await,
@@ -173,12 +180,11 @@ impl OldKeyRemover {
         while self.has_follower_behind(upto) && runtime::now() - since < FOLLOWERS_WAIT {
             position.changed().await?;
         }
+
         while self.log.last_purged().is_none_or(|purged| purged.index < upto) {
             let covered = self.raft.metrics().borrow_watched().snapshot.is_some_and(|last| last.index >= upto);
-            let result = match covered {
-                true => self.raft.trigger().purge_log(upto).await,
-                false => self.raft.trigger().snapshot().await,
-            };
+            let result =
+                if covered { self.raft.trigger().purge_log(upto).await } else { self.raft.trigger().snapshot().await };
             result.map_err(|_| RemovalStopped::Raft)?;
             position.changed().await?;
         }

@@ -8,7 +8,7 @@ use crate::install::SnapshotInstaller;
 use crate::leader_exit::LeaderExitWatch;
 use crate::peers::{FrameRejection, Peers};
 use crate::raft::network::last_log_id_of_request;
-use crate::raft::snapshot_receiver::{ReceiveOutcome, SnapshotReceiver, offered_last_log_id};
+use crate::raft::snapshot_receiver::{ReceiveOutcome, SnapshotReceiver, TransferPosition, offered_last_log_id};
 use crate::raft::wire::{AppendReply, InvalidMessage, WireFormat, decode_required};
 use crate::raft::{LogId, Membership, Proposal, Raft, Snapshot, SnapshotMeta, Types, Vote, vote_to_ballot};
 use crate::read_index::ReadIndex;
@@ -25,6 +25,7 @@ use claviger_proto::peer::v1::{barrier_reply, propose_reply, raft_reply, raft_re
 use openraft::entry::EntryPayload;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
+use openraft_rt::WatchReceiver;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -70,6 +71,7 @@ impl LedgerFrameHandler {
         if !always && !self.rollback_check.has_passed() {
             return Err(FrameRejection::RollbackCheckPending.to_string());
         }
+
         let answer = match frame.kind {
             FrameKind::RollbackCheck => self.handle_rollback_check(from, frame.body).await,
             FrameKind::Raft => self.handle_raft_frame(from, frame.body).await,
@@ -89,6 +91,7 @@ impl LedgerFrameHandler {
                 Err(FrameRejection::Unreadable)
             }
         };
+
         answer.map_err(|rejection| rejection.to_string())
     }
 
@@ -96,6 +99,7 @@ impl LedgerFrameHandler {
         let sender = from.claimed_id;
         let opened = self.peers.verify_envelope_and_decode::<pb::RaftRequest>(from, body);
         let (from, request) = opened.inspect_err(|rejection| self.log_if_disk_seems_wiped(sender, rejection))?;
+
         let body = match request.body.ok_or(FrameRejection::Unreadable)? {
             raft_request::Body::Append(append) => raft_reply::Body::Append(self.handle_append(from, append).await?),
             raft_request::Body::Vote(vote) => {
@@ -114,6 +118,7 @@ impl LedgerFrameHandler {
                 raft_reply::Body::Transfer(self.handle_leader_transfer(from, transfer).await?)
             }
         };
+
         self.peers.encode_enveloped(from, pb::RaftReply { envelope: None, body: Some(body) })
     }
 
@@ -132,6 +137,7 @@ impl LedgerFrameHandler {
         self.check_vote_is_plausible(from, &request.vote)?;
         let entries = request.entries.iter().map(|entry| entry.log_id);
         self.check_against_committed(from, &request.vote, request.leader_commit, entries.chain(request.prev_log_id))?;
+
         self.discovery.leaders.record_leader_message(from, request.leader_commit.map(|last| last.index));
         if let Some(commit) = request.leader_commit {
             self.discovery.log.election_backoff().record_commit(commit);
@@ -150,6 +156,7 @@ impl LedgerFrameHandler {
                 }
             }
         }
+
         if mutation!(TruncationKeepsApplied) {
             request.leader_commit = request.leader_commit.max(request.entries.last().map(|entry| entry.log_id));
         }
@@ -175,19 +182,20 @@ impl LedgerFrameHandler {
         leader_commit: Option<LogId>,
         entries: impl Iterator<Item = LogId>,
     ) -> Result<(), FrameRejection> {
-        use openraft_rt::WatchReceiver;
         let (own_vote, committed) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.vote, metrics.local_committed)
         };
         let Some(committed) = committed else { return Ok(()) };
+
         // The vote in the metrics is the one on disk, which can be older than the entries that are committed.
         let is_current = vote.leader_id >= own_vote.leader_id.max(committed.leader_id);
         let mut named = entries.filter(|_| is_current).chain(leader_commit);
         if !named.any(|entry| contradicts(&entry, &committed)) || mutation!(GenerationsMatched) {
             return Ok(());
         }
+
         let sign = DivergenceSign { index: committed.index, witness: Some(from), suggests_later_generation: true };
         self.discovery.shared_state.divergence.record(sign);
         Err(FrameRejection::OtherHistory)
@@ -205,11 +213,15 @@ impl LedgerFrameHandler {
         if let Err(failed) = self.discovery.sync_from_node(from).await {
             tracing::debug!(%failed, from = from.0, "a node that speaks of another membership does not say why");
         }
-        self.peers.is_membership_allowed(membership, decided).then_some(()).ok_or(FrameRejection::UnexpectedMembership)
+
+        if !self.peers.is_membership_allowed(membership, decided) {
+            return Err(FrameRejection::UnexpectedMembership);
+        }
+        Ok(())
     }
 
     fn check_vote_is_plausible(&self, from: NodeId, vote: &Vote) -> Result<(), FrameRejection> {
-        is_plausible_vote(from, vote, &self.own_vote()).then_some(()).ok_or(FrameRejection::ImplausibleVote)
+        if is_plausible_vote(from, vote, &self.own_vote()) { Ok(()) } else { Err(FrameRejection::ImplausibleVote) }
     }
 
     async fn handle_vote_request(
@@ -243,15 +255,17 @@ impl LedgerFrameHandler {
         if !self.is_current_leaders_vote(from, &vote)? {
             return Ok(self.newer_vote_reply());
         }
+
         let last = offered_last_log_id(&offer)?;
         let lineage = self.peers.lineage();
         self.check_against_committed(from, &vote, Some(last), std::iter::empty())?;
+
         if self.installer.is_snapshot_already_durable(vote, last).await? {
             return Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), held: true, ..Default::default() });
         }
-        let (next, digest) = self.snapshot_receiver.handle_offer(offer, lineage).await?;
-        let digest = Bytes::copy_from_slice(&digest.0);
-        Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), next, digest, held: false })
+
+        let position = self.snapshot_receiver.handle_offer(offer, lineage).await?;
+        Ok(more_parts_reply(&vote, position))
     }
 
     /// True if this node follows that leader, false if a newer one has overtaken it. A leader that this node does not know yet must send a
@@ -273,11 +287,12 @@ impl LedgerFrameHandler {
         if !self.is_current_leaders_vote(from, &vote)? {
             return Ok(self.newer_vote_reply());
         }
+
         let handler = self.clone();
         let span = tracing::error_span!("peer", node = from.0, kind = %"Snapshot");
-        runtime::spawn(async move { handler.receive_part_and_install(vote, part).await }.instrument(span))
-            .await
-            .map_err(|_| FrameRejection::Stopped)?
+        let receiving =
+            runtime::spawn(async move { handler.receive_part_and_install(vote, part).await }.instrument(span));
+        receiving.await.map_err(|_| FrameRejection::Stopped)?
     }
 
     async fn receive_part_and_install(
@@ -286,10 +301,7 @@ impl LedgerFrameHandler {
         part: pb::SnapshotPart,
     ) -> Result<pb::SnapshotReply, FrameRejection> {
         let vote = match self.snapshot_receiver.receive_part(part, self.peers.lineage()).await? {
-            ReceiveOutcome::NeedsMore(next, digest) => {
-                let digest = Bytes::copy_from_slice(&digest.0);
-                return Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), next, digest, held: false });
-            }
+            ReceiveOutcome::NeedsMore(position) => return Ok(more_parts_reply(&vote, position)),
             ReceiveOutcome::Complete { vote, .. } if vote < self.own_vote() => self.own_vote(),
             ReceiveOutcome::Complete { vote, meta, image } => {
                 check_snapshot_term(&vote, &meta)?;
@@ -297,6 +309,7 @@ impl LedgerFrameHandler {
                 self.installer.install(vote, snapshot).await?
             }
         };
+
         Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), ..Default::default() })
     }
 
@@ -306,7 +319,6 @@ impl LedgerFrameHandler {
     }
 
     fn own_vote(&self) -> Vote {
-        use openraft_rt::WatchReceiver;
         self.raft.server_metrics().borrow_watched().vote
     }
 
@@ -317,6 +329,7 @@ impl LedgerFrameHandler {
     ) -> Result<pb::RaftTransferReply, FrameRejection> {
         let request = TransferLeaderRequest::<Types>::from_wire(transfer).map_err(to_unreadable_rejection)?;
         self.check_vote_is_plausible(from, request.from_leader())?;
+
         let accepted = self.raft.handle_transfer_leader(request).await.map_err(to_stopped_rejection)?.is_ok();
         Ok(pb::RaftTransferReply { accepted })
     }
@@ -326,6 +339,7 @@ impl LedgerFrameHandler {
         if request.batch.len() > BATCH_BYTES_MAX {
             return Err(FrameRejection::Unreadable);
         }
+
         let signed = SignedBatch::from_bytes(&request.batch).map_err(|_| FrameRejection::Unreadable)?;
         if !self.peers.is_batch_admissible(&signed) {
             return Err(FrameRejection::Unsigned);
@@ -338,6 +352,7 @@ impl LedgerFrameHandler {
             WriteOutcome::NotLeader(leader) => (propose_reply::Verdict::NotLeader, leader),
             WriteOutcome::Unknown => (propose_reply::Verdict::Unknown, None),
         };
+
         let leader = leader.map_or(0, |node| node.0);
         self.peers.encode_enveloped(from, pb::ProposeReply { envelope: None, verdict: verdict.into(), leader })
     }
@@ -354,10 +369,9 @@ impl LedgerFrameHandler {
 
     async fn handle_rollback_check(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
         let (from, request) = self.peers.verify_envelope_and_decode::<pb::RecallRequest>(from, body)?;
-        let reply = self
-            .rollback_check
-            .handle_query_or_broadcast(from, request.body.ok_or(FrameRejection::Unreadable)?)
-            .await?;
+        let body = request.body.ok_or(FrameRejection::Unreadable)?;
+
+        let reply = self.rollback_check.handle_query_or_broadcast(from, body).await?;
         self.peers.encode_enveloped(from, reply)
     }
 
@@ -379,6 +393,7 @@ impl LedgerFrameHandler {
                 Err(_) => (barrier_reply::Verdict::NoQuorum, 0),
             }
         };
+
         let leader = leader.map_or(0, |node| node.0);
         self.peers.encode_enveloped(from, pb::BarrierReply { envelope: None, verdict: verdict.into(), index, leader })
     }
@@ -387,10 +402,17 @@ impl LedgerFrameHandler {
     fn answer_whether_following_leader(&self, from: NodeId, leads: pb::RaftVote) -> Result<Bytes, FrameRejection> {
         let vote = Vote::from_wire(leads).map_err(to_unreadable_rejection)?;
         self.check_vote_is_plausible(from, &vote)?;
+
         let follows = self.read_index.is_stored_vote_for_leader(&vote);
         let verdict = if follows { barrier_reply::Verdict::Follows } else { barrier_reply::Verdict::NotLeader };
         self.peers.encode_enveloped(from, pb::BarrierReply { verdict: verdict.into(), ..Default::default() })
     }
+}
+
+/// Tells a leader where the transfer of its snapshot continues.
+fn more_parts_reply(vote: &Vote, position: TransferPosition) -> pb::SnapshotReply {
+    let digest = Bytes::copy_from_slice(&position.digest.0);
+    pb::SnapshotReply { vote: Some(vote.to_wire()), next: position.chunks, digest, held: false }
 }
 
 /// A node may lead or stand for election only in its own name, and only in a term that honest elections can reach: after the highest

@@ -102,10 +102,7 @@ enveloped!(
 );
 
 pub(crate) struct Peers {
-    node: NodeId,
-    disk: DiskId,
-    /// The highest feature level that this node reports to read.
-    supported_level: FeatureLevel,
+    own: LocalMember,
     network: Arc<dyn Network>,
     /// Configured addresses, for nodes that have not announced one.
     addresses: BTreeMap<NodeId, String>,
@@ -129,29 +126,39 @@ pub(crate) struct NewerChain {
     pub configs: Vec<SignedConfig>,
 }
 
+/// What this node says about itself in each envelope.
+pub(crate) struct LocalMember {
+    pub node: NodeId,
+    pub disk: DiskId,
+    /// The highest feature level that this node reports to read.
+    pub supported_level: FeatureLevel,
+}
+
+/// An answer without an envelope, and the certificate of the node that sent it.
+pub(crate) struct PeerReply<A> {
+    pub from: PeerCertificate,
+    pub reply: A,
+}
+
 impl Peers {
     pub fn new(
-        (node, disk, supported_level): (NodeId, DiskId, FeatureLevel),
+        own: LocalMember,
         network: Arc<dyn Network>,
         addresses: BTreeMap<NodeId, String>,
         genesis: Option<Genesis>,
         mandate: Option<SignedMandate>,
         shared_state: Arc<SharedState>,
     ) -> Peers {
-        let genesis = RwLock::new(genesis.map(|g| (compute_lineage(&g), g)));
-        let (announced, own_announcement, locations, newer_chain) = Default::default();
         Peers {
-            node,
-            disk,
-            supported_level,
+            own,
             network,
             addresses,
-            announced,
-            own_announcement,
-            locations,
-            genesis,
+            announced: RwLock::default(),
+            own_announcement: RwLock::default(),
+            locations: RwLock::default(),
+            genesis: RwLock::new(genesis.map(|genesis| (compute_lineage(&genesis), genesis))),
             mandate,
-            newer_chain,
+            newer_chain: RwLock::default(),
             shared_state,
         }
     }
@@ -170,7 +177,7 @@ impl Peers {
     }
 
     pub fn own_node_id(&self) -> NodeId {
-        self.node
+        self.own.node
     }
 
     pub fn lineage(&self) -> Option<Lineage> {
@@ -194,31 +201,35 @@ impl Peers {
         if self.member(to).is_none_or(|member| member.role == MemberRole::Retired) {
             return Err(PeerCallFailed::Refused(FrameRejection::Retired.to_string()));
         }
+
         let address = self.address(to).ok_or(PeerCallFailed::Unreachable)?;
         *request.envelope() = Some(self.envelope_for(to).ok_or(PeerCallFailed::Unreachable)?);
         let frame = Frame { kind: Q::KIND, body: Bytes::from(request.encode_to_vec()) };
+
         let answer = runtime::timeout(deadline, self.network.call(&address, frame, deadline)).await;
         let answer = answer.map_err(|_| PeerCallFailed::TimedOut)??;
+
         let (from, reply) = self
             .verify_envelope_and_decode::<A>(answer.from, answer.body)
             .map_err(|t| PeerCallFailed::Refused(t.to_string()))?;
         if from == to { Ok(reply) } else { Err(PeerCallFailed::Refused(FrameRejection::OtherNumber.to_string())) }
     }
 
-    /// Calls the node at `address` without an envelope, for content that proves itself. Also returns the certificate of the node that answered.
+    /// Calls the node at `address` without an envelope, for content that proves itself.
     pub async fn call_without_envelope<Q: Message, A: Message + Default>(
         &self,
         address: &str,
         kind: FrameKind,
         request: &Q,
         deadline: Duration,
-    ) -> Result<(PeerCertificate, A), PeerCallFailed> {
+    ) -> Result<PeerReply<A>, PeerCallFailed> {
         let frame = Frame { kind, body: Bytes::from(request.encode_to_vec()) };
         let answer = runtime::timeout(deadline, self.network.call(address, frame, deadline)).await;
         let answer = answer.map_err(|_| PeerCallFailed::TimedOut)??;
+
         let reply =
             A::decode(answer.body).map_err(|_| PeerCallFailed::Refused(FrameRejection::Unreadable.to_string()))?;
-        Ok((answer.from, reply))
+        Ok(PeerReply { from: answer.from, reply })
     }
 
     /// The address where a node listens: as it announced, else as configured.
@@ -279,9 +290,10 @@ impl Peers {
     }
 
     fn store_announcement_if_newer(&self, announcement: AddressAnnouncement, member: &Member) {
-        if announcement.node == self.node {
+        if announcement.node == self.own.node {
             return;
         }
+
         let mut announced = self.announced.write();
         let newer = announced.get(&announcement.node).is_none_or(|old| old.incarnation < announcement.incarnation);
         if newer && announcement.is_signed_by(member) {
@@ -321,20 +333,22 @@ impl Peers {
         if self.pending_mandate().is_some() || self.is_restore_rehearsal() {
             return BTreeSet::new();
         }
+
         let mut all: BTreeSet<NodeId> = self.addresses.keys().copied().collect();
         if let Some(member_list) = self.member_list() {
             let gone = |node: &NodeId| member_list.member(*node).is_some_and(|m| m.role == MemberRole::Retired);
             all.retain(|node| !gone(node));
             all.extend(member_list.voters_and_learners());
         }
-        all.remove(&self.node);
+
+        all.remove(&self.own.node);
         all
     }
 
     /// All nodes that are configured or have announced themselves, even retired ones. Without this node.
     pub fn nodes_with_known_address(&self) -> BTreeSet<NodeId> {
         let announced = self.announced.read();
-        self.addresses.keys().chain(announced.keys()).filter(|node| **node != self.node).copied().collect()
+        self.addresses.keys().chain(announced.keys()).filter(|node| **node != self.own.node).copied().collect()
     }
 
     /// As [`Peers::other_members_and_configured_nodes`]. After a recovery also the nodes that were left behind, if their addresses are known:
@@ -352,8 +366,9 @@ impl Peers {
         if self.pending_mandate().is_some() {
             return BTreeSet::new();
         }
+
         let mut members = self.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
-        members.remove(&self.node);
+        members.remove(&self.own.node);
         members
     }
 
@@ -396,9 +411,11 @@ impl Peers {
         if body.len() > FRAME_BYTES_MAX {
             return Err(FrameRejection::Unreadable);
         }
+
         let mut message = M::decode(body).map_err(|_| FrameRejection::Unreadable)?;
         let envelope = message.envelope().take().ok_or(FrameRejection::Unreadable)?;
         let sender = self.verify_envelope(from, &envelope)?;
+
         self.compare_progress(sender, ReplicaProgress { index: envelope.applied_index, revision: envelope.revision });
         Ok((sender, message))
     }
@@ -448,6 +465,7 @@ impl Peers {
         let is_allowed = |voters: &BTreeSet<u64>| {
             member_list.is_current_or_previous_voter_set(&voters.iter().copied().map(NodeId).collect())
         };
+
         membership.nodes().all(|(node, _)| known(node))
             && (decided || membership.get_joint_config().iter().all(is_allowed))
     }
@@ -458,31 +476,40 @@ impl Peers {
             applied_index: index,
             revision,
             lineage: Bytes::copy_from_slice(&self.lineage()?.0),
-            sender: self.node.0,
-            sender_disk: Bytes::copy_from_slice(&self.disk.0),
+            sender: self.own.node.0,
+            sender_disk: Bytes::copy_from_slice(&self.own.disk.0),
             target: target.0,
-            feature_level: self.supported_level.0,
+            feature_level: self.own.supported_level.0,
         })
     }
 
     fn verify_envelope(&self, from: PeerCertificate, envelope: &pb::Envelope) -> Result<NodeId, FrameRejection> {
         let lineage = self.lineage().ok_or(FrameRejection::NotInitialized)?;
         let sender = NodeId(envelope.sender);
-        let checks = [
-            (envelope.lineage[..] == lineage.0, FrameRejection::OtherCluster),
-            (envelope.target == self.node.0, FrameRejection::OtherTarget),
-            (from.claimed_id == sender, FrameRejection::OtherNumber),
-        ];
-        checks.into_iter().try_for_each(|(good, rejection)| if good { Ok(()) } else { Err(rejection) })?;
+        if envelope.lineage[..] != lineage.0 {
+            return Err(FrameRejection::OtherCluster);
+        }
+        if envelope.target != self.own.node.0 {
+            return Err(FrameRejection::OtherTarget);
+        }
+        if from.claimed_id != sender {
+            return Err(FrameRejection::OtherNumber);
+        }
+
         let member = self.member(sender).ok_or(FrameRejection::NotMember)?;
-        let same_disk = envelope.sender_disk[..] == member.disk.0;
-        let checks = [
-            (member.role != MemberRole::Retired || mutation!(RetiredStillHeard), FrameRejection::Retired),
-            (member.key == from.key, FrameRejection::OtherKey),
-            (same_disk, FrameRejection::OtherDisk),
-            (self.is_peer_feature_level_sufficient(envelope.feature_level), FrameRejection::OlderRelease),
-        ];
-        checks.into_iter().try_for_each(|(good, rejection)| if good { Ok(()) } else { Err(rejection) })?;
+        if member.role == MemberRole::Retired && !mutation!(RetiredStillHeard) {
+            return Err(FrameRejection::Retired);
+        }
+        if member.key != from.key {
+            return Err(FrameRejection::OtherKey);
+        }
+        if envelope.sender_disk[..] != member.disk.0 {
+            return Err(FrameRejection::OtherDisk);
+        }
+        if !self.is_peer_feature_level_sufficient(envelope.feature_level) {
+            return Err(FrameRejection::OlderRelease);
+        }
+
         Ok(sender)
     }
 

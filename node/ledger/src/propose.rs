@@ -122,6 +122,18 @@ impl Drop for ProposalWait<'_> {
     }
 }
 
+/// An outcome that the state machine remembers. A view shows it once it has reached `txn_count`.
+struct KnownOutcome {
+    outcome: TxnOutcome,
+    txn_count: u64,
+}
+
+/// A signed batch, and the transactions in it.
+struct OutgoingBatch {
+    bytes: Bytes,
+    txns: Vec<QueuedTxn>,
+}
+
 #[derive(PartialEq, Eq)]
 enum OfferOutcome {
     /// Done: the transactions are in the log, no proposer waits any more, or the outcome is unknown.
@@ -173,6 +185,7 @@ impl Proposer {
         if bytes > BATCH_BYTES_MAX - BATCH_MARGIN_BYTES {
             return Err(ProposeFailed::TooLarge);
         }
+
         let unknown = InDoubtTxn { id: txn.id, txn_count: txn.txn_count };
         let deadline = runtime::now() + limit;
         let handle = self.new_handle();
@@ -194,10 +207,12 @@ impl Proposer {
         if !self.peers.is_batch_admissible(&signed) {
             return Err(ProposeFailed::CannotSign);
         }
+
         let unknown = InDoubtTxn { id: first.id, txn_count: first.txn_count };
         let deadline = runtime::now() + limit;
         let handle = self.new_handle();
         let waiting = QueuedTxn { bytes: bytes.len(), txn: first.clone(), deadline, handle: handle.clone() };
+
         let me = self.clone();
         self.send_and_await_outcome(unknown, deadline, handle, || {
             runtime::spawn(async move { me.offer_to_leader_until_accepted(Bytes::from(bytes), &[waiting]).await });
@@ -215,18 +230,21 @@ impl Proposer {
     ) -> ProposalResult {
         let outcome = self.shared_state.waiters.register(unknown.id);
         let mut wait = ProposalWait { proposer: self, id: unknown.id, handle, outcome };
-        if let Some((known, txn_count)) = self.known_outcome(&unknown) {
+
+        if let Some(KnownOutcome { outcome, txn_count }) = self.known_outcome(&unknown) {
             let mut position = self.shared_state.applied_position.subscribe();
             let seen = position.wait_for(|r| (r.txn_count >= txn_count).then_some(()));
             return match runtime::timeout_at(deadline, seen).await {
-                Ok(Ok(())) => Ok(known),
+                Ok(Ok(())) => Ok(outcome),
                 Ok(Err(_)) | Err(_) => Err(ProposeFailed::Unknown(unknown)),
             };
         }
+
         send();
         if let Ok(result) = runtime::timeout_at(deadline, &mut wait.outcome).await {
             return result.unwrap_or(Err(ProposeFailed::Stopped));
         }
+
         Err(if wait.handle.give_up() { ProposeFailed::NoQuorum } else { ProposeFailed::Unknown(unknown) })
     }
 
@@ -234,9 +252,10 @@ impl Proposer {
         ProposalHandle::new(self.next_queue_position.fetch_add(1, Ordering::Relaxed))
     }
 
-    fn known_outcome(&self, unknown: &InDoubtTxn) -> Option<(TxnOutcome, u64)> {
+    fn known_outcome(&self, unknown: &InDoubtTxn) -> Option<KnownOutcome> {
         let machine = self.shared_state.machine.lock();
-        machine.txn_outcome(&unknown.id).map(|outcome| (outcome.clone(), machine.applied_state().txn_count))
+        let outcome = machine.txn_outcome(&unknown.id)?.clone();
+        Some(KnownOutcome { outcome, txn_count: machine.applied_state().txn_count })
     }
 
     pub async fn batch_and_offer_forever(self: Arc<Self>) {
@@ -245,11 +264,12 @@ impl Proposer {
             while !self.queue.lock().is_empty() {
                 let Ok(permit) = self.in_flight_permits.clone().acquire_owned().await else { return };
                 self.yield_while_queue_grows().await;
-                let Some((batch, waiting)) = self.dequeue_and_sign_batch() else { continue };
+                let Some(OutgoingBatch { bytes, txns }) = self.dequeue_and_sign_batch() else { continue };
+
                 let me = self.clone();
                 runtime::spawn(async move {
-                    if me.offer_to_leader_until_accepted(batch, &waiting).await == OfferOutcome::NeedsRequeue {
-                        me.requeue_unless_given_up(waiting);
+                    if me.offer_to_leader_until_accepted(bytes, &txns).await == OfferOutcome::NeedsRequeue {
+                        me.requeue_unless_given_up(txns);
                     }
                     drop(permit);
                 });
@@ -265,23 +285,28 @@ impl Proposer {
             if now == waiting || now >= BATCH_TXNS_MAX {
                 return;
             }
+
             waiting = now;
             runtime::yield_now().await;
         }
     }
 
     /// Takes transactions from the queue and signs them as one batch.
-    fn dequeue_and_sign_batch(&self) -> Option<(Bytes, Vec<QueuedTxn>)> {
+    fn dequeue_and_sign_batch(&self) -> Option<OutgoingBatch> {
         let taken = self.dequeue_txns_for_batch();
         if taken.is_empty() {
             return None;
         }
+
         let Some(signed) = self.sign_batch(taken.iter().map(|w| w.txn.clone()).collect()) else {
             let sealed = Err(ProposeFailed::CannotSign);
-            taken.iter().for_each(|w| self.shared_state.waiters.notify(&w.txn.id, &sealed));
+            for queued in &taken {
+                self.shared_state.waiters.notify(&queued.txn.id, &sealed);
+            }
             return None;
         };
-        Some((Bytes::from(signed.to_bytes()), taken))
+
+        Some(OutgoingBatch { bytes: Bytes::from(signed.to_bytes()), txns: taken })
     }
 
     /// Returns transactions to the queue that no leader has accepted, except those that were given up.
@@ -306,6 +331,7 @@ impl Proposer {
                 break;
             }
         }
+
         taken
     }
 
@@ -313,10 +339,14 @@ impl Proposer {
         let txn_signer = self.signer.read().clone()?;
         let view = self.shared_state.view.read().clone();
         let head = &view.newest_config()?.config;
-        let lineage = head.lineage;
-        let generation = head.generation;
-        let signer = head.txn_key.number;
-        txn_signer.sign(TxnBatch { lineage, generation, author: self.peers.own_node_id(), signer, txns })
+
+        txn_signer.sign(TxnBatch {
+            lineage: head.lineage,
+            generation: head.generation,
+            author: self.peers.own_node_id(),
+            signer: head.txn_key.number,
+            txns,
+        })
     }
 
     /// Offers the same bytes to the current leader until one has accepted them, or no proposer waits any more.
@@ -324,6 +354,7 @@ impl Proposer {
         let Some(deadline) = waiting.iter().map(|w| w.deadline).max() else { return OfferOutcome::Finished };
         let mut may_be_in_log = false;
         let mut metrics = self.raft.server_metrics();
+
         while deadline.remaining() > Duration::ZERO && !waiting.iter().all(|w| w.handle.is_given_up()) {
             let leader = metrics.borrow_and_update().current_leader.map(NodeId);
             // One signature covers the whole batch, so a batch with an abandoned transaction must not be offered.
@@ -332,23 +363,27 @@ impl Proposer {
                 waiting.iter().for_each(|w| w.handle.withdraw_offer());
                 return OfferOutcome::NeedsRequeue;
             }
+
             match self.offer_to_leader_once(leader, &batch, deadline).await {
                 WriteOutcome::Applied => return OfferOutcome::Finished,
                 WriteOutcome::NotLeader(_) if may_be_in_log => (),
                 WriteOutcome::NotLeader(_) => waiting.iter().for_each(|w| w.handle.withdraw_offer()),
                 WriteOutcome::Unknown => may_be_in_log = true,
             }
+
             // Try again when the leader changes, or after `RETRY_MS`.
             if let Ok(Err(_)) = runtime::timeout(Duration::from_millis(RETRY_MS), metrics.changed()).await {
                 return OfferOutcome::Finished;
             }
         }
+
         OfferOutcome::Finished
     }
 
     async fn offer_to_leader_once(&self, leader: Option<NodeId>, batch: &Bytes, deadline: Instant) -> WriteOutcome {
         let limit = deadline.remaining().min(Duration::from_millis(OFFER_MS_MAX));
         let Some(leader) = leader else { return WriteOutcome::NotLeader(None) };
+
         let offer = async {
             if leader == self.peers.own_node_id() {
                 propose_batch_to_local_raft(&self.raft, batch.clone(), limit).await
@@ -356,6 +391,7 @@ impl Proposer {
                 self.forward_to_leader(leader, batch.clone(), limit).await
             }
         };
+
         run_unless_leader_changes(&self.raft, leader, offer).await.unwrap_or(WriteOutcome::Unknown)
     }
 
@@ -365,6 +401,7 @@ impl Proposer {
         if buggify!("the leader's answer is lost") {
             return WriteOutcome::Unknown;
         }
+
         reply_to_write_outcome(reply.as_ref().map(pb::ProposeReply::verdict))
     }
 }
@@ -383,11 +420,21 @@ fn reply_to_write_outcome(reply: Result<propose_reply::Verdict, &PeerCallFailed>
 }
 
 #[cfg(test)]
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PendingCounts {
+    pub queued_txns: usize,
+    pub batches_in_flight: usize,
+    pub awaited_txns: usize,
+}
+
+#[cfg(test)]
 impl Proposer {
-    /// Numbers of queued transactions, of batches in flight, and of ids with a waiter.
-    pub fn pending_counts(&self) -> (usize, usize, usize) {
-        let batches = BATCHES_IN_FLIGHT - self.in_flight_permits.available_permits();
-        (self.queue.lock().len(), batches, self.shared_state.waiters.awaited_txn_ids().len())
+    pub fn pending_counts(&self) -> PendingCounts {
+        PendingCounts {
+            queued_txns: self.queue.lock().len(),
+            batches_in_flight: BATCHES_IN_FLIGHT - self.in_flight_permits.available_permits(),
+            awaited_txns: self.shared_state.waiters.awaited_txn_ids().len(),
+        }
     }
 }
 

@@ -62,6 +62,7 @@ impl PurgeBounds {
     fn first_index_to_keep(&self, log_size: &LogSize, needs: &[LogNeed]) -> u64 {
         let usual = log_size.first_index_that_fits(self.usual);
         let most = log_size.first_index_that_fits(self.most);
+
         let worth =
             |need: &LogNeed| log_size.first_index_that_fits(LogExtent { entries: u64::MAX, bytes: need.sent_bytes });
         let near = needs.iter().filter(|need| need.index >= most.min(worth(need)));
@@ -74,16 +75,21 @@ impl Purger {
     pub async fn purge_log_forever(self) {
         let mut position = self.shared_state.applied_position.subscribe();
         let mut purged_below = 0;
+
         while position.changed().await.is_ok() {
             self.snapshot_receiver.delete_staged_snapshot_if_outdated().await;
             // Only the leader sends snapshots. One that is not needed keeps old versions of the data on the disk.
             if !self.raft.is_leader() {
                 *self.shared_state.outgoing_snapshot.lock() = None;
             }
+
             let Some(first) = self.first_index_to_keep_if_purge_due() else { continue };
-            if first > purged_below && first > 0 {
-                let Ok(done) = self.purge_or_trigger_snapshot(first - 1).await else { return };
-                purged_below = if done { first } else { purged_below };
+            if first > purged_below {
+                match self.purge_or_trigger_snapshot(first - 1).await {
+                    Ok(true) => purged_below = first,
+                    Ok(false) => {}
+                    Err(RaftStopped) => return,
+                }
             }
         }
     }
@@ -94,6 +100,7 @@ impl Purger {
         if !self.log.with_log_size(|log_size| self.bounds.is_exceeded_by(log_size.size())) {
             return None;
         }
+
         let needs = self.peer_log_needs();
         Some(self.log.with_log_size(|log_size| self.bounds.first_index_to_keep(log_size, &needs)))
     }
@@ -102,10 +109,8 @@ impl Purger {
     /// after a later batch. Fails if Raft has stopped.
     async fn purge_or_trigger_snapshot(&self, upto: u64) -> Result<bool, RaftStopped> {
         let covered = self.raft.metrics().borrow_watched().snapshot.is_some_and(|last| last.index >= upto);
-        let result = match covered {
-            true => self.raft.trigger().purge_log(upto).await,
-            false => self.raft.trigger().snapshot().await,
-        };
+        let result =
+            if covered { self.raft.trigger().purge_log(upto).await } else { self.raft.trigger().snapshot().await };
         result.map(|()| covered).map_err(|_| RaftStopped)
     }
 
@@ -119,6 +124,7 @@ impl Purger {
                 sent_bytes: snapshot_sender.bytes_chunked(),
             })
         });
+
         matched.map(|index| LogNeed { index, sent_bytes: 0 }).chain(sending).collect()
     }
 }

@@ -93,7 +93,10 @@ pub(crate) struct ReadIndex {
 impl ReadIndex {
     /// `round_limit`: longest duration of a round before its requests fail.
     pub fn new(
-        (peers, raft, log, shared_state): (Arc<Peers>, Raft, RaftLog, Arc<SharedState>),
+        peers: Arc<Peers>,
+        raft: Raft,
+        log: RaftLog,
+        shared_state: Arc<SharedState>,
         clock: Arc<dyn Clock>,
         round_limit: Duration,
     ) -> ReadIndex {
@@ -141,9 +144,11 @@ impl ReadIndex {
             forming.push(tx);
             forming.len()
         };
+
         if waiting == 1 || waiting == self.wanted.load(Ordering::Relaxed) {
             self.round_notify.notify_one();
         }
+
         rx.await.unwrap_or_else(|_| Err(self.subscribe_leader_changes()))
     }
 
@@ -162,6 +167,7 @@ impl ReadIndex {
             if now == waiting {
                 return;
             }
+
             waiting = now;
             runtime::yield_now().await;
         }
@@ -174,6 +180,7 @@ impl ReadIndex {
         if self.forming.lock().len() >= wanted || self.elapsed_since(previous.ended) > RECENT_ROUND_WINDOW {
             return;
         }
+
         self.wanted.store(wanted, Ordering::Relaxed);
         let enough = async {
             while self.forming.lock().len() < wanted {
@@ -191,12 +198,14 @@ impl ReadIndex {
 
     pub async fn run_rounds_forever(self: Arc<Self>) {
         let mut previous = FinishedRound::default();
+
         loop {
             self.round_notify.notified().await;
             self.yield_while_round_grows().await;
             if self.forming.lock().is_empty() {
                 continue;
             }
+
             self.wait_for_more_requests(&previous).await;
             // Requests from here on go into the next round.
             let waiting = std::mem::take(&mut *self.forming.lock());
@@ -205,6 +214,7 @@ impl ReadIndex {
             if runtime::timeout(OVERLAP_AFTER, &mut round).await.is_err() {
                 drop(runtime::spawn(round));
             }
+
             previous = FinishedRound { waiting: count, ended: self.clock.boottime() };
         }
     }
@@ -215,10 +225,14 @@ impl ReadIndex {
         let started_at = self.clock.boottime();
         let index = runtime::timeout(self.round_limit, self.fetch_read_index()).await.ok().flatten();
         self.last_round_failed.store(index.is_none(), Ordering::Relaxed);
+
         for waiter in waiting {
+            let result = match index {
+                Some(index) => Ok(ConfirmedRound { index, started_at }),
+                None => Err(leader_changes.clone()),
+            };
             // Fails if the caller gave up meanwhile, which does not matter.
-            let _ = waiter
-                .send(index.map(|index| ConfirmedRound { index, started_at }).ok_or_else(|| leader_changes.clone()));
+            let _ = waiter.send(result);
         }
     }
 
@@ -226,15 +240,17 @@ impl ReadIndex {
         if buggify!("a barrier round fails") {
             return None;
         }
+
         let leader = self.leader()?;
         if leader != self.peers.own_node_id() {
-            return run_unless_leader_changes(&self.raft, leader, self.request_read_index_from_leader(leader))
-                .await
-                .flatten();
+            let request = self.request_read_index_from_leader(leader);
+            return run_unless_leader_changes(&self.raft, leader, request).await.flatten();
         }
+
         if let Some(index) = self.read_index_confirmed_by_voters().await {
             return Some(index);
         }
+
         let (read, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
         Some(read.index())
     }
@@ -245,10 +261,12 @@ impl ReadIndex {
         if buggify!("followers are not asked one by one") {
             return None;
         }
+
         let vote = self.own_leader_vote()?;
         let read = self.highest_visible_index(&vote)?;
         let me = self.peers.own_node_id();
         let sets = self.voter_sets();
+
         let followed = match &sets[..] {
             [voters] if voters.contains(&me) => {
                 let others = voters.iter().copied().filter(|voter| *voter != me).collect();
@@ -256,6 +274,7 @@ impl ReadIndex {
             }
             _ => self.is_followed_by_majority_of_each_set(&sets, vote).await,
         };
+
         (followed && self.own_leader_vote() == Some(vote)).then_some(read)
     }
 
@@ -263,12 +282,14 @@ impl ReadIndex {
     async fn do_enough_voters_follow(&self, mut voters: Vec<NodeId>, needed: usize, vote: Vote) -> bool {
         let ask_all_rounds_left = self.ask_all_rounds_left.load(Ordering::Relaxed);
         let rounds = self.rounds.fetch_add(1, Ordering::Relaxed);
+
         if ask_all_rounds_left == 0 && !voters.is_empty() {
             let first = (rounds / ROUNDS_PER_FIRST_VOTER) % voters.len();
             voters.rotate_left(first);
             voters.truncate(needed);
         }
         self.ask_all_rounds_left.store(ask_all_rounds_left.saturating_sub(1), Ordering::Relaxed);
+
         let mut asked: FuturesUnordered<_> =
             voters.iter().map(|node| self.ask_if_node_follows(*node, vote, CONFIRMATION_WAIT)).collect();
         let mut follow = 0;
@@ -278,6 +299,7 @@ impl ReadIndex {
                 None => break,
             }
         }
+
         if follow < needed {
             self.ask_all_rounds_left.store(ASK_ALL_ROUNDS, Ordering::Relaxed);
         }
@@ -291,10 +313,12 @@ impl ReadIndex {
             sets.iter().flatten().copied().filter(|node| !following.contains(node)).collect();
         let ask = async |node| self.ask_if_node_follows(node, vote, self.round_limit / 2).await.then_some(node);
         let mut answers: FuturesUnordered<_> = others.into_iter().map(ask).collect();
+
         while !sets.iter().all(|set| set.intersection(&following).count() > set.len() / 2) {
             let Some(answer) = answers.next().await else { return false };
             following.extend(answer);
         }
+
         !sets.is_empty()
     }
 

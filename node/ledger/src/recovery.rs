@@ -46,10 +46,9 @@ impl Canonical for StoredMandate {
 /// node continues to vote alone, under the new mandate. A mandate for an earlier generation has no effect any more.
 pub(crate) async fn store_mandate(disk: &dyn Disk, signed: SignedMandate) -> Result<(), DiskFailed> {
     let before = disk.read(Space::Node, MANDATE_KEY)?.and_then(|stored| StoredMandate::from_bytes(&stored).ok());
-    let same = |stored_mandate: StoredMandate| {
-        stored_mandate.carried_out && stored_mandate.signed.mandate.generation == signed.mandate.generation
-    };
-    let carried_out = before.is_some_and(same);
+    let carried_out = before
+        .is_some_and(|before| before.carried_out && before.signed.mandate.generation == signed.mandate.generation);
+
     let mut batch = Batch::default();
     put_mandate(&StoredMandate { carried_out, signed }, &mut batch);
     disk.write(batch).await
@@ -58,23 +57,32 @@ pub(crate) async fn store_mandate(disk: &dyn Disk, signed: SignedMandate) -> Res
 /// A mandate is still carried out this long after it has expired, in milliseconds, because a host takes time to start.
 const GRACE_MS: u64 = 3_600_000;
 
-/// Returns the mandate that this disk has carried out, and whether that happened in this call. Deletes a mandate that
-/// has expired or whose recovery source no longer exists, because the cluster may have continued meanwhile.
+/// Whether a disk has carried out a mandate, and when.
+pub(crate) enum MandateProgress {
+    /// There is no mandate, or it was just deleted.
+    Absent,
+    CarriedOutBefore(SignedMandate),
+    CarriedOutNow(SignedMandate),
+}
+
+/// Deletes a mandate that has expired or whose recovery source no longer exists, because the cluster may have continued
+/// meanwhile. Carries out any other one, once.
 pub(crate) async fn carry_out_stored_mandate(
     disk: &Arc<dyn Disk>,
     node: NodeId,
     pinned: Option<Lineage>,
     log: &RaftLog,
     now: UnixMs,
-) -> Result<(Option<SignedMandate>, bool), StartFailed> {
+) -> Result<MandateProgress, StartFailed> {
     let Some(stored) = disk.read(Space::Node, MANDATE_KEY).map_err(StartFailed::Disk)? else {
-        return Ok((None, false));
+        return Ok(MandateProgress::Absent);
     };
     let stored_mandate =
         StoredMandate::from_bytes(&stored).map_err(|_| StartFailed::Damaged("the custodians' mandate"))?;
     if stored_mandate.carried_out {
-        return Ok((Some(stored_mandate.signed), false));
+        return Ok(MandateProgress::CarriedOutBefore(stored_mandate.signed));
     }
+
     let mut batch = Batch::default();
     let in_time = now <= stored_mandate.signed.mandate.expires.plus_ms(GRACE_MS);
     if !in_time || !add_recovery_writes_if_source_exists(disk, node, log, pinned, &stored_mandate.signed, &mut batch)? {
@@ -85,14 +93,16 @@ pub(crate) async fn carry_out_stored_mandate(
         let mut batch = Batch::default();
         delete_mandate(&mut batch);
         disk.write(batch).await.map_err(StartFailed::Disk)?;
-        return Ok((None, false));
+        return Ok(MandateProgress::Absent);
     }
+
     // The rollback check's data about the disks of former members is no longer needed.
     rollback_check::delete_disk_facts(&mut batch);
     let stored_mandate = StoredMandate { carried_out: true, ..stored_mandate };
     put_mandate(&stored_mandate, &mut batch);
     disk.write(batch).await.map_err(StartFailed::Disk)?;
-    Ok((Some(stored_mandate.signed), true))
+
+    Ok(MandateProgress::CarriedOutNow(stored_mandate.signed))
 }
 
 /// Adds the writes of a mandate to `batch`. Returns true if its recovery source exists: a log of that cluster that is
@@ -124,6 +134,7 @@ fn add_recovery_writes_if_source_exists(
             RaftLog::force_single_voter(last, false, None, node, batch);
         }
     }
+
     Ok(true)
 }
 

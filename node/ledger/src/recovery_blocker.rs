@@ -2,8 +2,9 @@
 //! state of the cluster, even if it has no contact with others. The answers are not proven, but they can only prevent a
 //! recovery.
 
-use crate::discovery::{ANSWER_WAIT, Discovery};
+use crate::discovery::{ANSWER_WAIT, Discovery, LeaderSighting, NodeStanding};
 use crate::leader_tracker::LEADER_SILENCE;
+use crate::peers::PeerReply;
 use crate::raft::snapshot::log_id_from_header_form;
 use claviger_core::cluster::config_chain::ConfigChain;
 use claviger_core::cluster::member_list::{MemberList, MemberRole};
@@ -77,6 +78,12 @@ struct ClusterStateReport {
     leader: Option<NodeId>,
 }
 
+/// What came back from one address of a node.
+struct MemberProbe {
+    answer: MemberAnswer,
+    report: Option<ClusterStateReport>,
+}
+
 /// The node that wants to continue, and what it knows.
 struct RecoveryCandidate<'a> {
     node: NodeId,
@@ -105,54 +112,57 @@ impl Discovery {
     ) -> Option<RecoveryBlocker> {
         let lineage = chain.lineage()?;
         let before = self.own_cluster_state_report(own);
-        let addresses = self
-            .peers
-            .nodes_with_known_address()
-            .into_iter()
-            .flat_map(|node| self.peers.candidate_addresses(node).into_iter().map(move |at| (node, at)));
-        let (reports, mut answers): (Vec<_>, Vec<_>) =
-            join_all(addresses.map(|place| self.probe_member(place, lineage))).await.into_iter().unzip();
-        let present = chain.member_list()?.voters_and_learners();
+
+        let probes = self.peers.nodes_with_known_address().into_iter().flat_map(|node| {
+            let addresses = self.peers.candidate_addresses(node).into_iter();
+            addresses.map(move |address| self.probe_member(node, address, lineage))
+        });
+        let mut answers = Vec::new();
+        let mut reports = Vec::new();
+        for probe in join_all(probes).await {
+            answers.push(probe.answer);
+            reports.extend(probe.report);
+        }
+
+        let member_list = chain.member_list()?;
+        let present = member_list.voters_and_learners();
         answers.retain(|answer| present.contains(&answer.node));
         let unasked = answers
             .iter()
             .find(|answer| answer.found == MemberProbeResult::NoAnswer(PortState::Tls))
             .map(|answer| answer.node);
         *self.member_answers.lock() = answers;
+
         let active_mandate = self.peers.pending_mandate().map(|signed| &signed.mandate);
-        let generation = chain.generation();
-        let length = chain.config_count();
-        let node = self.peers.own_node_id();
-        let own = [before, self.own_cluster_state_report(own)];
         let candidate = RecoveryCandidate {
-            node,
-            own,
-            generation,
-            length,
+            node: self.peers.own_node_id(),
+            own: [before, self.own_cluster_state_report(own)],
+            generation: chain.generation(),
+            length: chain.config_count(),
             end,
-            member_list: chain.member_list()?,
+            member_list,
             active_mandate,
             stay,
         };
+        if let Some(blocker) = find_blocker_in_reports(&candidate, reports) {
+            return Some(blocker);
+        }
+
         // Once custodians have signed, another program at an old address must not keep the cluster down.
-        find_blocker_in_reports(&candidate, reports.into_iter().flatten().collect())
-            .or(unasked.filter(|_| active_mandate.is_none()).map(RecoveryBlocker::UnverifiedTlsListener))
+        unasked.filter(|_| active_mandate.is_none()).map(RecoveryBlocker::UnverifiedTlsListener)
     }
 
-    async fn probe_member(
-        &self,
-        (node, address): (NodeId, String),
-        lineage: Lineage,
-    ) -> (Option<ClusterStateReport>, MemberAnswer) {
+    async fn probe_member(&self, node: NodeId, address: String, lineage: Lineage) -> MemberProbe {
         let (report, port) =
             join(self.fetch_cluster_state_report(&address, lineage), self.peers.probe_port(&address, ANSWER_WAIT))
                 .await;
+
         let found = match &report {
             Ok(report) => MemberProbeResult::Node(report.from.claimed_id),
             Err(PeerCallFailed::Refused(_)) => MemberProbeResult::ForeignNode,
             Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => MemberProbeResult::NoAnswer(port),
         };
-        (report.ok(), MemberAnswer { node, address, found })
+        MemberProbe { answer: MemberAnswer { node, address, found }, report: report.ok() }
     }
 
     /// A reachable node of this cluster, if there is one. In that case no restore can be rehearsed.
@@ -170,10 +180,11 @@ impl Discovery {
 
     /// This node's own answer to the question that it asks others. `own`: its identity key.
     fn own_cluster_state_report(&self, own: VerifyingKey) -> ClusterStateReport {
-        let (chain, mandated, log_end) = self.chain_mandate_and_log_end();
+        let NodeStanding { chain, mandated, log_end } = self.own_standing();
         let from = PeerCertificate { key: own, claimed_id: self.peers.own_node_id() };
         let held = self.log.contains_entry(&log_id_from_header_form(&log_end));
         let leader = recently_heard_leader(self.last_heard_leader());
+
         ClusterStateReport {
             from,
             generation: chain.generation(),
@@ -192,31 +203,33 @@ impl Discovery {
     ) -> Result<ClusterStateReport, PeerCallFailed> {
         // With `u64::MAX`, the other node sends no configs, as if this node had them all.
         let request = pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: u64::MAX, ..Default::default() };
-        let answer: Result<(_, pb::AcquaintReply), _> =
-            self.peers.call_without_envelope(address, FrameKind::Discovery, &request, ANSWER_WAIT).await;
-        let (from, reply) = answer?;
+        let PeerReply { from, reply }: PeerReply<pb::AcquaintReply> =
+            self.peers.call_without_envelope(address, FrameKind::Discovery, &request, ANSWER_WAIT).await?;
+
         let log_end =
             SnapshotLogId { term: reply.last_log_term, leader: reply.last_log_leader, index: reply.last_log_index };
         let pb::AcquaintReply { generation, mandated, length, leader, leader_ms_ago, committed_index, .. } = reply;
         if self.peers.member(from.claimed_id).is_some_and(|member| member.key == from.key) {
             self.leaders.record_committed_index(committed_index);
         }
+
         let held = self.log.contains_entry(&log_id_from_header_form(&log_end));
-        let leader = recently_heard_leader((leader, leader_ms_ago));
+        let leader = recently_heard_leader(LeaderSighting { leader, ms_ago: leader_ms_ago });
         Ok(ClusterStateReport { from, generation, mandated, length, log_end, held, leader })
     }
 }
 
 /// The leader, if it was heard less than `LEADER_SILENCE` ago, so that it may still lead.
-fn recently_heard_leader((leader, ms_ago): (u64, u64)) -> Option<NodeId> {
-    (Duration::from_millis(ms_ago) < LEADER_SILENCE).then_some(NodeId(leader))
+fn recently_heard_leader(sighting: LeaderSighting) -> Option<NodeId> {
+    (Duration::from_millis(sighting.ms_ago) < LEADER_SILENCE).then_some(NodeId(sighting.leader))
 }
 
 fn find_blocker_in_reports(
     candidate: &RecoveryCandidate<'_>,
     mut reports: Vec<ClusterStateReport>,
 ) -> Option<RecoveryBlocker> {
-    let RecoveryCandidate { node, generation, length, member_list, active_mandate, .. } = *candidate;
+    let generation = candidate.generation;
+
     // This node may now listen at the former address of another one. Its own answer does not count. A copy of this node may answer differently,
     // and then counts.
     reports.retain(|report| !candidate.own.contains(report));
@@ -226,12 +239,24 @@ fn find_blocker_in_reports(
     if let Some(survivor) = reports.iter().find(|report| report.mandated > generation) {
         return Some(RecoveryBlocker::OtherMandate(survivor.from.claimed_id));
     }
-    if !candidate.stay.is_empty() {
-        return find_blocker_with_staying_nodes(candidate, &reports);
+
+    if candidate.stay.is_empty() {
+        find_blocker_for_lone_survivor(candidate, &reports)
+    } else {
+        find_blocker_with_staying_nodes(candidate, &reports)
     }
+}
+
+/// The checks for a node that would continue without any other member.
+fn find_blocker_for_lone_survivor(
+    candidate: &RecoveryCandidate<'_>,
+    reports: &[ClusterStateReport],
+) -> Option<RecoveryBlocker> {
+    let RecoveryCandidate { node, length, member_list, active_mandate, .. } = *candidate;
     let is_verified_member = |report: &&ClusterStateReport| {
         member_list.member(report.from.claimed_id).is_some_and(|member| member.key == report.from.key)
     };
+
     let voters = member_list.voters();
     let reached = reports.iter().filter(is_verified_member).map(|report| report.from.claimed_id);
     let reached: BTreeSet<NodeId> = voters.intersection(&reached.collect()).copied().filter(|n| *n != node).collect();
@@ -240,12 +265,14 @@ fn find_blocker_in_reports(
     if is_most(reached.len()) {
         return Some(RecoveryBlocker::MajorityReachable);
     }
+
     let newer = reports.iter().find(|report| report.length > length).map(|report| report.from.claimed_id);
     let end = active_mandate.map_or(candidate.end, survivor_log_end);
     // Of a voter and a learner, the one with the longer log continues. If both are equal, the voter does.
     let has_as_much = |report: &&ClusterStateReport| end.is_none_or(|end| report.log_end >= end);
     let survivor =
         reports.iter().filter(has_as_much).map(|report| report.from.claimed_id).find(|from| reached.contains(from));
+
     // A node that was restored from a snapshot gives way to every member that still has its disk, even to a learner.
     let present = member_list.voters_and_learners();
     let mut stores =
@@ -254,10 +281,12 @@ fn find_blocker_in_reports(
     if let Some(survivor) = survivor.or(newer).or(stores).filter(|_| !voters.contains(&node)) {
         return Some(RecoveryBlocker::BetterSurvivor(survivor));
     }
+
     // A node that has carried out its recovery grant votes alone, so it no longer counts towards a majority.
     if active_mandate.is_none() && is_most(with_this_one) {
         return Some(RecoveryBlocker::MajorityReachable);
     }
+
     let longer = |end| reports.iter().filter(is_verified_member).find(|report| report.log_end > end);
     if let Some(longer) = end.and_then(longer) {
         return Some(RecoveryBlocker::LongerLog(longer.from.claimed_id));
@@ -265,6 +294,7 @@ fn find_blocker_in_reports(
     if let Some(back) = reached.first().filter(|_| is_most(with_this_one)) {
         return Some(RecoveryBlocker::VoterReturned(*back));
     }
+
     // The cluster is alive, and this node is cut off from it. A leader that answers, or this node itself, does not count: it has lost its majority.
     let answers = |node: NodeId| reports.iter().any(|report| report.from.claimed_id == node);
     let leads_on = |leader: NodeId| leader != NodeId(0) && leader != node && !answers(leader);
@@ -285,10 +315,12 @@ fn find_blocker_with_staying_nodes(
     };
     let reports: Vec<&ClusterStateReport> = reports.iter().filter(is_member).collect();
     let answers = |node: NodeId| reports.iter().any(|report| report.from.claimed_id == node);
+
     // A node that is lost after custodians have signed must not prevent the others from continuing.
     if let Some(silent) = stay.iter().find(|node| active_mandate.is_none() && !answers(**node)) {
         return Some(RecoveryBlocker::StayingNodeSilent(*silent));
     }
+
     // After custodians have signed, only voters that come back count. These include the previous voters, because Raft may still be changing
     // from them to the current ones.
     let votes = |node: &NodeId| member_list.voters().contains(node) || member_list.previous_voters.contains(node);
@@ -300,11 +332,13 @@ fn find_blocker_with_staying_nodes(
             RecoveryBlocker::UnlistedMember(unnamed)
         });
     }
+
     // A leader that answers is asked itself.
     let leads_on = |leader: NodeId| leader != node && !answers(leader);
     if active_mandate.is_none() && candidate.own[1].leader.is_some_and(leads_on) {
         return Some(RecoveryBlocker::LeaderAlive(node));
     }
+
     let end = active_mandate.map_or(candidate.end, survivor_log_end);
     // An entry of a later term proves that this leader was replaced. If it was transferring the lead then, it sends no more
     // heartbeats, and without a new leader it never learns of that term.
@@ -312,21 +346,23 @@ fn find_blocker_with_staying_nodes(
     let has_leader = |report: &&&ClusterStateReport| {
         // A node that has just started does not know of a leader. That counts only before custodians have signed.
         let leader = report.leader.filter(|leader| *leader != NodeId(0) || active_mandate.is_none());
-        leader.is_some_and(
-            |leader| if leader == report.from.claimed_id { !is_replaced(report) } else { leads_on(leader) },
-        )
+        match leader {
+            Some(leader) if leader == report.from.claimed_id => !is_replaced(report),
+            Some(leader) => leads_on(leader),
+            None => false,
+        }
     };
     if let Some(led) = reports.iter().find(has_leader) {
         return Some(RecoveryBlocker::LeaderAlive(led.from.claimed_id));
     }
+
     let longer = |report: &&&ClusterStateReport| end.is_some_and(|end| report.log_end > end) && !report.held;
     if let Some(longer) = reports.iter().find(longer) {
         return Some(RecoveryBlocker::LongerLog(longer.from.claimed_id));
     }
-    reports
-        .iter()
-        .find(|report| report.length > length)
-        .map(|report| RecoveryBlocker::LongerChain(report.from.claimed_id))
+
+    let longer_chain = reports.iter().find(|report| report.length > length)?;
+    Some(RecoveryBlocker::LongerChain(longer_chain.from.claimed_id))
 }
 
 /// The end of the survivor's log. `None` if the mandate is for a snapshot.

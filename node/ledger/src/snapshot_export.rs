@@ -37,6 +37,7 @@ impl Ledger {
         let view = self.view().0;
         let describe = |failed: LoadFailed| format!("{failed:?}");
         let meta = StoredLogPosition::read(&*view.pinned_disk).map_err(describe)?.to_snapshot_meta();
+
         let snapshot_sender = SnapshotSender::from_view(view, meta, CHUNK_BYTES).map_err(describe)?.map(Arc::new);
         Ok(snapshot_sender.map(|snapshot_sender| SnapshotExport {
             header: snapshot_sender.header().clone(),

@@ -2,6 +2,7 @@
 
 use crate::machine::compute_lineage;
 use crate::machine::tests::{init_txn, signing_key, test_genesis};
+use crate::propose::PendingCounts;
 use crate::{
     AppliedPosition, DiskRollback, FatalError, Ledger, LedgerConfig, LedgerEnv, LedgerEventObserver, LedgerTimings,
     PinRefused, ProposeFailed, RollbackLoss, StartFailed, TxnSigner,
@@ -381,7 +382,7 @@ fn timed_out_txn_is_dropped_from_a_shared_batch() {
         assert_eq!((impatient, patient), (Err(ProposeFailed::NoQuorum), Ok(TxnOutcome::Accepted(2))));
         assert_eq!(ledger.txn_outcome(&TxnId([0xa1; 16])), None);
         assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().txn_count, 2);
-        assert_eq!(ledger.proposer().pending_counts(), (0, 0, 0));
+        assert_eq!(ledger.proposer().pending_counts(), PendingCounts::default());
     });
 }
 
@@ -392,15 +393,16 @@ fn dropped_proposals_leave_no_state_behind() {
         let ledger = rig.start_initialized().await;
         let ledger = rig.restart_with_slow_election(ledger).await;
         let proposals = (0..20).map(|n| {
-            let (ledger, txn) = (ledger.clone(), empty_txn(&ledger, 0xb0 + n));
+            let txn = empty_txn(&ledger, 0xb0 + n);
+            let ledger = ledger.clone();
             runtime::spawn(async move { ledger.propose(txn, LIMIT * 100).await })
         });
         let proposals: Vec<_> = proposals.collect();
         runtime::sleep(Duration::from_millis(10)).await;
-        assert_eq!((ledger.proposer().pending_counts().2, ledger.status().leader), (20, None));
+        assert_eq!((ledger.proposer().pending_counts().awaited_txns, ledger.status().leader), (20, None));
         proposals.iter().for_each(|proposal| proposal.abort());
         runtime::sleep(Duration::from_millis(100)).await;
-        assert_eq!(ledger.proposer().pending_counts(), (0, 0, 0));
+        assert_eq!(ledger.proposer().pending_counts(), PendingCounts::default());
         assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().txn_count, 1, "and nothing of it happens");
     });
 }

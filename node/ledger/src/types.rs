@@ -120,6 +120,14 @@ pub struct AppliedPosition {
     pub started_at: Duration,
 }
 
+/// Cluster time, as one node sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterTimeReading {
+    pub time: UnixMs,
+    /// The time since the node first read that value, or since it started with it. By `Clock::boottime`.
+    pub age: Duration,
+}
+
 /// A transaction with an unknown outcome: it may have been applied, or may still be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InDoubtTxn {

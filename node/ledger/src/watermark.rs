@@ -6,6 +6,7 @@
 //! Only one watermark at a time is written and synced. So a crash can damage only the last one: if another one cannot
 //! be read, the file is damaged.
 
+use crate::node_files::FolderIdentity;
 use crate::rolled_back::{find_log_loss, find_vote_loss};
 use crate::{DiskRollback, RollbackLoss, StartFailed};
 use claviger_core::cluster::watermark::{Ballot, DurableWatermark, WATERMARK_BYTES, WatermarkPosition};
@@ -24,7 +25,17 @@ const FILE_BYTES_MAX: usize = 600 * WATERMARK_BYTES;
 const FILE_NAMES: [&str; 2] = ["mark-1", "mark-2"];
 
 /// The vote and the last log position of a watermark.
-pub(crate) type LogProgress = (Option<Ballot>, Option<WatermarkPosition>);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogProgress {
+    pub vote: Option<Ballot>,
+    pub last: Option<WatermarkPosition>,
+}
+
+impl LogProgress {
+    fn of_watermark(mark: &DurableWatermark) -> LogProgress {
+        LogProgress { vote: mark.vote, last: mark.last }
+    }
+}
 
 /// How urgent a watermark is.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,6 +68,12 @@ struct WatermarkFile {
     length: usize,
 }
 
+/// The complete watermarks in a file.
+struct WatermarkScan {
+    last: Option<DurableWatermark>,
+    count: usize,
+}
+
 impl WatermarkWriter {
     /// Reads the files, and writes nothing.
     pub fn open(disk: Arc<dyn Disk>) -> Result<WatermarkWriter, StartFailed> {
@@ -66,12 +83,16 @@ impl WatermarkWriter {
             if !names.iter().any(|name| name == mine) {
                 continue;
             }
-            let (mark, watermark_file) = read_watermark_file(&*disk, file_index)?;
+
+            let file = disk.open_file(mine).map_err(StartFailed::Disk)?;
+            let scan = read_watermark_file(&*file)?;
+
             let number = newest.as_ref().map(|(mark, _)| mark.number);
-            if let Some(mark) = mark.filter(|mark| Some(mark.number) > number) {
-                newest = Some((mark, watermark_file));
+            if let Some(mark) = scan.last.filter(|mark| Some(mark.number) > number) {
+                newest = Some((mark, WatermarkFile { file_index, file, length: scan.count * WATERMARK_BYTES }));
             }
         }
+
         let (last_before_start, watermark_file) = newest.unzip();
         Ok(WatermarkWriter {
             disk,
@@ -92,11 +113,13 @@ impl WatermarkWriter {
             Some(watermark_file) => watermark_file.file.truncate(watermark_file.length as u64)?,
             None => written_marks.watermark_file = Some(self.create_empty_file(0)?),
         }
+
         let other =
             FILE_NAMES[1 - written_marks.watermark_file.as_ref().map_or(0, |watermark_file| watermark_file.file_index)];
         if self.disk.list_files()?.iter().any(|name| name == other) {
             self.disk.remove_file(other)?;
         }
+
         if blank {
             self.append_watermark(&mut written_marks, DurableWatermark::blank(disk))?;
         }
@@ -107,10 +130,8 @@ impl WatermarkWriter {
     pub async fn record_start(&self, incarnation: u64, progress: LogProgress) -> Result<(), DiskFailed> {
         let mut written_marks = self.written_marks.lock().await;
         if let Some(mark) = written_marks.mark {
-            self.append_watermark(
-                &mut written_marks,
-                DurableWatermark { incarnation, vote: progress.0, last: progress.1, ..mark },
-            )?;
+            let mark = DurableWatermark { incarnation, vote: progress.vote, last: progress.last, ..mark };
+            self.append_watermark(&mut written_marks, mark)?;
         }
         self.sync_and_remove_old_file(&mut written_marks).await
     }
@@ -124,9 +145,11 @@ impl WatermarkWriter {
     ) -> Result<(), DiskFailed> {
         let mut written_marks = self.written_marks.lock().await;
         let Some(mark) = written_marks.mark else { return Ok(()) };
-        let (vote, last) = progress();
-        if (vote, last) != (mark.vote, mark.last) {
-            let written = self.append_watermark(&mut written_marks, DurableWatermark { vote, last, ..mark });
+
+        let progress = progress();
+        if progress != LogProgress::of_watermark(&mark) {
+            let mark = DurableWatermark { vote: progress.vote, last: progress.last, ..mark };
+            let written = self.append_watermark(&mut written_marks, mark);
             match (written, urgency) {
                 (Ok(()), _) => {}
                 (Err(failed), WatermarkUrgency::Now) => return Err(failed),
@@ -136,6 +159,7 @@ impl WatermarkWriter {
                 }
             }
         }
+
         self.sync_and_remove_old_file(&mut written_marks).await
     }
 
@@ -156,6 +180,7 @@ impl WatermarkWriter {
         else {
             return Ok(());
         };
+
         written_marks.watermark_file = Some(self.create_empty_file(1 - watermark_file.file_index)?);
         Ok(())
     }
@@ -186,7 +211,8 @@ impl WrittenMarks {
         if let Some(watermark_file) = &mut self.watermark_file {
             watermark_file.file.append(&mark.to_bytes())?;
             watermark_file.length += WATERMARK_BYTES;
-            (self.mark, self.synced) = (Some(mark), false);
+            self.mark = Some(mark);
+            self.synced = false;
         }
         Ok(())
     }
@@ -200,60 +226,65 @@ impl WrittenMarks {
     }
 }
 
-/// Compares what a start has found with the watermark. `disk`: the disk's id, and how often the node has started on it.
+/// Compares what a start has found with the watermark. `identity` is `None` if the folder is new.
 pub(crate) fn check_disk_against_watermark(
-    disk: Option<(DiskId, u64)>,
+    identity: Option<&FolderIdentity>,
     mark: Option<DurableWatermark>,
     held: LogProgress,
 ) -> Result<(), StartFailed> {
     if mutation!(MarkNotRead) {
         return Ok(());
     }
-    let (mark, starts) = match (disk, mark) {
+
+    let (mark, starts) = match (identity, mark) {
         (None, None) => return Ok(()),
         (None, Some(mark)) if mark.is_blank() => return Ok(()), // the first start was interrupted
         (None, Some(_)) => return Err(StartFailed::Damaged("its tables are missing, but their mark exists")),
         (Some(_), None) => return Err(StartFailed::Damaged("the mark of the log is gone")),
-        (Some((disk, _)), Some(mark)) if mark.disk != disk => {
+        (Some(identity), Some(mark)) if mark.disk != identity.disk => {
             return Err(StartFailed::Damaged("the mark belongs to another disk"));
         }
-        (Some((_, starts)), Some(mark)) => (mark, starts),
+        (Some(identity), Some(mark)) => (mark, identity.incarnation),
     };
+
     let start = (mark.incarnation > starts).then_some(RollbackLoss::Start { held: starts, known: mark.incarnation });
-    let lost = start.or(find_vote_loss(held.0, mark.vote)).or(find_log_loss(held.1, mark.last));
-    lost.map_or(Ok(()), |lost| Err(StartFailed::RolledBack(DiskRollback { known_by: None, lost })))
+    match start.or(find_vote_loss(held.vote, mark.vote)).or(find_log_loss(held.last, mark.last)) {
+        Some(lost) => Err(StartFailed::RolledBack(DiskRollback { known_by: None, lost })),
+        None => Ok(()),
+    }
 }
 
-fn read_watermark_file(
-    disk: &dyn Disk,
-    file_index: usize,
-) -> Result<(Option<DurableWatermark>, WatermarkFile), StartFailed> {
-    let file = disk.open_file(FILE_NAMES[file_index]).map_err(StartFailed::Disk)?;
+fn read_watermark_file(file: &dyn AppendFile) -> Result<WatermarkScan, StartFailed> {
     let bytes = file.read_at(0, FILE_BYTES_MAX + 2 * WATERMARK_BYTES).map_err(StartFailed::Disk)?;
-    let (mark, whole) = parse_last_watermark(&bytes).ok_or(StartFailed::Damaged("the marks of the log"))?;
-    Ok((mark, WatermarkFile { file_index, file, length: whole * WATERMARK_BYTES }))
+    parse_watermarks(&bytes).ok_or(StartFailed::Damaged("the marks of the log"))
 }
 
-/// The last watermark, and how many there are. `None` if one is damaged: all except the last must be readable, with consecutive numbers.
-fn parse_last_watermark(bytes: &[u8]) -> Option<(Option<DurableWatermark>, usize)> {
+/// `None` if a watermark is damaged: all except the last must be readable, with consecutive numbers.
+fn parse_watermarks(bytes: &[u8]) -> Option<WatermarkScan> {
     if bytes.len() > FILE_BYTES_MAX + WATERMARK_BYTES {
         return None;
     }
+
     let mut last = None::<DurableWatermark>;
     let mut whole = 0;
     for piece in bytes.chunks(WATERMARK_BYTES) {
-        let mark = DurableWatermark::from_bytes(piece).ok();
-        let follows = |mark: &DurableWatermark| last.is_none_or(|last| last.number + 1 == mark.number);
-        match mark.filter(follows) {
-            Some(mark) => (last, whole) = (Some(mark), whole + 1),
-            None => break,
+        let Ok(mark) = DurableWatermark::from_bytes(piece) else { break };
+        if last.is_some_and(|last| last.number + 1 != mark.number) {
+            break;
         }
+        last = Some(mark);
+        whole += 1;
     }
+
     let torn = bytes.len() - whole * WATERMARK_BYTES;
-    if torn > 0 && torn <= WATERMARK_BYTES {
+    if torn > WATERMARK_BYTES {
+        return None;
+    }
+    if torn > 0 {
         tracing::warn!(torn, "the last mark of the log was written only in part, and is ignored");
     }
-    (torn <= WATERMARK_BYTES).then_some((last, whole))
+
+    Some(WatermarkScan { last, count: whole })
 }
 
 #[cfg(test)]

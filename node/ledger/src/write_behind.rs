@@ -73,6 +73,7 @@ impl WriteBehindDisk {
         if self.layers.lock().unconfirmed.len() >= LAYERS_MAX {
             return Err(batch);
         }
+
         let mut layer = Layer::new();
         for change in batch.0 {
             match change {
@@ -81,6 +82,7 @@ impl WriteBehindDisk {
                 DiskChange::DeleteRange(..) => panic!("the state machine deletes no ranges"),
             };
         }
+
         let mut layers = self.layers.lock();
         layers.unconfirmed.push(Arc::new(layer));
         layers.held_since.get_or_insert_with(runtime::now);
@@ -121,6 +123,7 @@ impl Disk for WriteBehindDisk {
         if layers.unconfirmed.is_empty() {
             return self.disk.write(batch);
         }
+
         let held = &layers.unconfirmed[layers.first_held - layers.first..];
         let dropped = if held.len() > 1 && mutation!(HeldBatchDropped) { held.len() - 1 } else { 0 };
         let held = held[dropped..].iter().flat_map(|layer| layer.iter());
@@ -129,9 +132,12 @@ impl Disk for WriteBehindDisk {
             None => DiskChange::Delete(*space, key.clone()),
         };
         let written = self.disk.write(Batch(held.map(to_change).chain(batch.0).collect()));
+
         let end = layers.first + layers.unconfirmed.len();
         let shared = self.layers.clone();
-        (layers.first_held, layers.held_since) = (end, None);
+        layers.first_held = end;
+        layers.held_since = None;
+
         Box::pin(async move {
             written.await?;
             let mut layers = shared.lock();
@@ -213,12 +219,14 @@ impl DiskReader for LayeredView {
             let inside = after.take_while(|((found, key), _)| *found == space && to.is_none_or(|to| key[..] < *to));
             changes.extend(inside.map(|((_, key), value)| (key.clone(), value.clone())));
         }
+
         // With this many pairs, `limit` of them remain after all deletions. So no change beyond the last one is returned.
         let deletions = changes.values().filter(|value| value.is_none()).count();
         let stored = self.below.scan(space, from, to, limit.saturating_add(deletions))?;
         if changes.is_empty() {
             return Ok(stored);
         }
+
         let mut merged: BTreeMap<_, _> = stored.into_iter().map(|(key, value)| (key, Some(value))).collect();
         merged.append(&mut changes);
         Ok(merged.into_iter().filter_map(|(key, value)| Some((key, value?))).take(limit).collect())

@@ -129,6 +129,7 @@ impl Ledger {
         if self.lineage().is_none() || !self.0.peers.are_all_members(voters.iter().map(|v| v.0)) {
             return Err(InitializeFailed::NotInitialized);
         }
+
         self.wait_for_rollback_check().await?;
         let members: BTreeMap<u64, EmptyNode> = voters.iter().map(|v| (v.0, EmptyNode {})).collect();
         self.0.raft.initialize(members).await.map_err(|failed| match failed.api_error() {
@@ -157,6 +158,7 @@ impl Ledger {
         if parts.files.pinned_genesis().is_some() || self.has_init_begun() || !parts.log.is_empty() {
             return Err(RestoreFailed::NotEmpty);
         }
+
         let staging = parts.snapshot_receiver.try_lock_staging().map_err(|_| RestoreFailed::NotEmpty)?;
         SnapshotRestore::begin(parts.disk.clone(), parts.shared_state.clone(), staging).await
     }
@@ -177,6 +179,7 @@ impl Ledger {
             });
             stored
         });
+
         let ended = || DiskFailed { operation: "keeping the custodians' mandate", cause: "the node is ending".into() };
         storing.await.unwrap_or_else(|_| Err(ended()))
     }
@@ -246,6 +249,7 @@ impl LedgerParts {
         let _guard = self.genesis_lock.lock().await;
         self.files.pin_genesis(&self.config, &genesis).await?;
         let lineage = compute_lineage(&genesis);
+
         self.reset_disk_facts_if_other_lineage(lineage).await?;
         self.peers.set_pinned_genesis(Some(genesis));
         Ok(lineage)
@@ -256,29 +260,30 @@ impl LedgerParts {
         if self.peers.lineage() == Some(lineage) {
             return Ok(());
         }
-        self.rollback_check
-            .memory
-            .clear_and_set_lineage(Some(lineage))
-            .await
-            .map_err(PinRefused::Disk)
-            .inspect_err(|failed| self.halt_on_disk_error(failed))
+
+        let cleared = self.rollback_check.memory.clear_and_set_lineage(Some(lineage)).await;
+        cleared.map_err(PinRefused::Disk).inspect_err(|failed| self.halt_on_disk_error(failed))
     }
 
-    async fn join_cluster(
-        &self,
-        JoinableCluster(DiscoveredCluster { newer_chain, announced }): JoinableCluster,
-    ) -> Result<Lineage, PinRefused> {
+    async fn join_cluster(&self, cluster: JoinableCluster) -> Result<Lineage, PinRefused> {
+        let DiscoveredCluster { newer_chain, announced } = cluster.0;
+
         let _guard = self.genesis_lock.lock().await;
         let genesis = self.files.pin_genesis_for_join(&self.config, &newer_chain, &announced).await?;
         let lineage = compute_lineage(&genesis);
         self.reset_disk_facts_if_other_lineage(lineage).await?;
+
         let needs_rollback_check = self.peers.lineage() != Some(lineage);
         if needs_rollback_check {
             self.rollback_check.suspend_participation();
         }
+
         self.peers.set_pinned_genesis(Some(genesis));
         self.peers.set_chain_if_newer(newer_chain);
-        announced.into_iter().for_each(|announcement| self.peers.store_announcement_if_from_member(announcement));
+        for announcement in announced {
+            self.peers.store_announcement_if_from_member(announcement);
+        }
+
         if needs_rollback_check {
             self.tasks.lock().push(runtime::spawn(self.rollback_check.clone().query_members_and_check_own_disk()));
         }
@@ -291,6 +296,7 @@ impl LedgerParts {
         if self.files.pinned_genesis().is_none() && self.log.is_closed_for_appends() {
             return Ok(());
         }
+
         if !self.log.close_for_appends_unless_has_batch() {
             return Err(PinRefused::InitBegun);
         }
@@ -298,6 +304,7 @@ impl LedgerParts {
             self.log.reopen_for_appends();
             return Err(PinRefused::InitBegun);
         }
+
         if self.log.is_empty() { self.unpin_genesis().await } else { self.abandon_init_and_halt().await }
     }
 

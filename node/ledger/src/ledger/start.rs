@@ -15,7 +15,7 @@ use crate::membership_reconciler::MembershipReconciler;
 use crate::node_files::{FolderContents, NodeFiles};
 use crate::old_keys::OldKeyRemover;
 use crate::peer_handler::LedgerFrameHandler;
-use crate::peers::Peers;
+use crate::peers::{LocalMember, Peers};
 use crate::propose::Proposer;
 use crate::purge::{PurgeBounds, Purger};
 use crate::raft::Raft;
@@ -24,7 +24,8 @@ use crate::raft::network::RaftClientFactory;
 use crate::raft::snapshot_receiver::SnapshotReceiver;
 use crate::raft::store::{SharedState, StateMachineStore};
 use crate::read_index::ReadIndex;
-use crate::rollback_check::{DiskFactsStore, RollbackCheck};
+use crate::recovery::MandateProgress;
+use crate::rollback_check::{DiskFactsStore, NodeStart, RollbackCheck};
 use crate::state_copy::StateCopy;
 use crate::types::{FatalError, LedgerConfig, LedgerEnv, LedgerEventObserver, LedgerTimings, StartFailed};
 use crate::watermark::{WatermarkWriter, check_disk_against_watermark};
@@ -53,10 +54,12 @@ impl Ledger {
         let halt = HaltHandle::new(observer.clone());
         let write_behind = Arc::new(WriteBehindDisk::new(env.disk));
         let env = LedgerEnv { disk: write_behind.clone(), ..env };
+
         // Check the feature level first: everything else may have formats that this release does not know.
         let state_copy = StateCopy::read_current_from_disk(&*env.disk).map_err(load_error_to_start_error)?;
         read_supported_feature_level(&state_copy.reader(env.disk.clone())).map_err(load_error_to_start_error)?;
-        let (files, log, mandate) = open_data_folder_and_log(&config, &env, &halt).await?;
+
+        let DataFolder { files, log, mandate } = open_data_folder_and_log(&config, &env, &halt).await?;
         let lineage = files.pinned_genesis().as_ref().map(compute_lineage);
         let state_copy = StateCopy::read_current_from_disk(&*env.disk).map_err(load_error_to_start_error)?;
         let machine = StateMachine::load_and_verify(&state_copy.reader(env.disk.pin_view()), lineage)
@@ -68,23 +71,23 @@ impl Ledger {
         if log.last_purged() > store.last_applied() {
             return Err(StartFailed::Damaged("the state is older than the beginning of Raft's log"));
         }
+
         let shared_state = store.shared_state();
         let snapshot_receiver =
             SnapshotReceiver::open(env.disk.clone(), shared_state.clone()).await.map_err(StartFailed::Disk)?;
-        let node = config.node;
-        let disk = files.disk_id();
+
+        let own = LocalMember { node: config.node, disk: files.disk_id(), supported_level: config.feature_level };
         let addresses = config.addresses.clone();
-        let own = (node, disk, config.feature_level);
         let peers =
             Peers::new(own, env.network.clone(), addresses, files.pinned_genesis(), mandate, shared_state.clone());
         let peers = Arc::new(peers);
         if let Some(newer_chain) = files.load_chain()? {
             peers.set_chain_if_newer(newer_chain);
         }
-        files
-            .load_announcements()?
-            .into_iter()
-            .for_each(|announcement| peers.restore_persisted_announcement(announcement));
+        for announcement in files.load_announcements()? {
+            peers.restore_persisted_announcement(announcement);
+        }
+
         let raft_config = raft_config(&config)?;
         let memory = Arc::new(DiskFactsStore::load(env.disk.clone(), lineage).map_err(load_error_to_start_error)?);
         let network = RaftClientFactory {
@@ -94,9 +97,10 @@ impl Ledger {
             memory: memory.clone(),
             missed_heartbeats: Default::default(),
         };
-        let raft = Raft::new(node.0, raft_config, network, log.clone(), store).await;
+        let raft = Raft::new(config.node.0, raft_config, network, log.clone(), store).await;
         let raft = raft.map_err(|fatal| StartFailed::Raft(fatal.to_string()))?;
-        let start = (files.start_count(), draw_fresh(&*env.entropy).into_bytes());
+
+        let start = NodeStart { number: files.start_count(), nonce: draw_fresh(&*env.entropy).into_bytes() };
         let passed = watch::channel(false).0;
         let rollback_check = RollbackCheck {
             peers: peers.clone(),
@@ -107,6 +111,7 @@ impl Ledger {
             start,
             passed,
         };
+
         let parts = LedgerParts::new(
             config,
             env,
@@ -142,12 +147,15 @@ impl LedgerParts {
     ) -> LedgerParts {
         let timings = config.timings;
         let limit = Duration::from_millis(timings.election_max_ms);
-        let parts = (peers.clone(), raft.clone(), log.clone(), shared_state.clone());
-        let read_index = Arc::new(ReadIndex::new(parts, env.clock.clone(), limit));
+        let read_index =
+            ReadIndex::new(peers.clone(), raft.clone(), log.clone(), shared_state.clone(), env.clock.clone(), limit);
+        let read_index = Arc::new(read_index);
+
         let proposer = Arc::new(Proposer::new(peers.clone(), raft.clone(), shared_state.clone()));
         let corruption_checker =
             CorruptionChecker { peers: peers.clone(), raft: raft.clone(), shared_state: shared_state.clone() };
         let corruption_checker = Arc::new(corruption_checker);
+
         let seen = (shared_state.view.read().applied_position().cluster_time, env.clock.boottime());
         let background_tasks = Arc::new(BackgroundTasks {
             proposer: proposer.clone(),
@@ -160,6 +168,7 @@ impl LedgerParts {
             last_checkpoint_index: Mutex::new(0),
             next_self_check_index: Mutex::new(0),
         });
+
         let files = Arc::new(files);
         let discovery = Arc::new(Discovery {
             peers: peers.clone(),
@@ -173,14 +182,12 @@ impl LedgerParts {
             unknown_node_lock: tokio::sync::Mutex::default(),
             member_answers: Mutex::default(),
         });
-        let handler_peers = peers.clone();
-        let handler_raft = raft.clone();
-        let handler_read_index = read_index.clone();
+
         let handler = LedgerFrameHandler {
-            peers: handler_peers,
-            raft: handler_raft,
+            peers: peers.clone(),
+            raft: raft.clone(),
             installer: SnapshotInstaller::new(raft.clone(), log.clone()),
-            read_index: handler_read_index,
+            read_index: read_index.clone(),
             corruption_checker,
             rollback_check: rollback_check.clone(),
             snapshot_receiver: snapshot_receiver.clone(),
@@ -196,10 +203,10 @@ impl LedgerParts {
             frames_while_uninitialized: AtomicU64::new(0),
         };
         let handler = Arc::new(handler);
-        let genesis_lock = tokio::sync::Mutex::default();
-        let tasks = Mutex::default();
+
         let installer = handler.installer.clone();
         let hand_over = Arc::new(HandOver { raft: raft.clone(), disk: disk.clone(), installer });
+
         LedgerParts {
             config,
             disk,
@@ -218,22 +225,18 @@ impl LedgerParts {
             rollback_check,
             halt,
             disk_sync_time: Mutex::default(),
-            genesis_lock,
-            tasks,
+            genesis_lock: tokio::sync::Mutex::default(),
+            tasks: Mutex::default(),
         }
     }
 
     fn spawn_tasks(&self) {
-        let read_index = self.read_index.clone();
-        let proposer = self.proposer.clone();
-        let background_tasks = self.background_tasks.clone();
-        let metrics = self.raft.metrics();
-        let log = self.log.clone();
-        let halt = self.halt.clone();
-        let raft = self.raft.clone();
-        let shared_state = self.shared_state.clone();
-        let peers = self.peers.clone();
-        let reconciler = Arc::new(MembershipReconciler { raft, shared_state, peers });
+        let reconciler = Arc::new(MembershipReconciler {
+            raft: self.raft.clone(),
+            shared_state: self.shared_state.clone(),
+            peers: self.peers.clone(),
+        });
+
         let purger = Purger {
             raft: self.raft.clone(),
             log: self.log.clone(),
@@ -252,6 +255,7 @@ impl LedgerParts {
             discovery: self.discovery.clone(),
             corruption_checker: self.handler.corruption_checker.clone(),
         };
+
         *self.tasks.lock() = vec![
             runtime::spawn(self.disk.clone().flush_when_idle_forever(self.halt.clone())),
             runtime::spawn(self.handler.leader_exit.clone().campaign_after_each_exit()),
@@ -261,17 +265,24 @@ impl LedgerParts {
             runtime::spawn(self.log.clone().write_watermarks_forever()),
             runtime::spawn(self.rollback_check.clone().query_members_and_check_own_disk()),
             runtime::spawn(self.rollback_check.clone().save_and_broadcast_facts_forever()),
-            runtime::spawn(read_index.run_rounds_forever()),
-            runtime::spawn(proposer.batch_and_offer_forever()),
-            runtime::spawn(background_tasks.propose_checkpoints_forever()),
+            runtime::spawn(self.read_index.clone().run_rounds_forever()),
+            runtime::spawn(self.proposer.clone().batch_and_offer_forever()),
+            runtime::spawn(self.background_tasks.clone().propose_checkpoints_forever()),
             runtime::spawn(reconciler.reconcile_forever()),
             runtime::spawn(self.discovery.clone().sync_from_peers_forever()),
             runtime::spawn(self.handler.connectivity.clone().ping_and_transfer_lead_forever()),
             runtime::spawn(divergence_check.explain_signs_forever()),
             runtime::spawn(self.hand_over.clone().watch_own_disk_forever()),
-            runtime::spawn(halt_when_raft_stops(metrics, log, halt)),
+            runtime::spawn(halt_when_raft_stops(self.raft.metrics(), self.log.clone(), self.halt.clone())),
         ];
     }
+}
+
+struct DataFolder {
+    files: NodeFiles,
+    log: RaftLog,
+    /// The mandate that this disk has carried out, if any.
+    mandate: Option<SignedMandate>,
 }
 
 /// Opens the data folder. Nothing is written to it before the durable watermark was compared with the tables.
@@ -279,37 +290,42 @@ async fn open_data_folder_and_log(
     config: &LedgerConfig,
     env: &LedgerEnv,
     halt: &HaltHandle,
-) -> Result<(NodeFiles, RaftLog, Option<SignedMandate>), StartFailed> {
+) -> Result<DataFolder, StartFailed> {
     let disk = &env.disk;
     let mut contents = FolderContents::read_and_check_identity(config, &**disk)?;
     let watermarks = Arc::new(WatermarkWriter::open(disk.clone())?);
     let open = || RaftLog::open(disk.clone(), watermarks.clone(), halt.clone()).map_err(fatal_to_start_error);
     let mut log = open()?;
-    check_disk_against_watermark(
-        contents.disk_id_and_start_count(),
-        watermarks.last_before_start(),
-        log.durable_progress(),
-    )?;
-    let (mandate, carried_out_now) =
+
+    check_disk_against_watermark(contents.identity(), watermarks.last_before_start(), log.durable_progress())?;
+
+    let progress =
         recovery::carry_out_stored_mandate(disk, config.node, contents.pinned_lineage(), &log, env.clock.now()).await?;
-    if carried_out_now {
-        tracing::warn!("this node is the only voter from now on, by the custodians' mandate");
-        (contents, log) = (FolderContents::read_and_check_identity(config, &**disk)?, open()?);
-    }
+    let mandate = match progress {
+        MandateProgress::Absent => None,
+        MandateProgress::CarriedOutBefore(mandate) => Some(mandate),
+        MandateProgress::CarriedOutNow(mandate) => {
+            tracing::warn!("this node is the only voter from now on, by the custodians' mandate");
+            contents = FolderContents::read_and_check_identity(config, &**disk)?;
+            log = open()?;
+            Some(mandate)
+        }
+    };
+
     let new = DiskId(draw_fresh(&*env.entropy).into_bytes());
-    let id = contents.disk_id_and_start_count().map_or(new, |(id, _)| id);
+    let id = contents.identity().map_or(new, |identity| identity.disk);
     let abandoned = contents.is_genesis_abandoned();
-    watermarks
-        .create_or_repair_file(id, abandoned || contents.disk_id_and_start_count().is_none())
-        .await
-        .map_err(StartFailed::Disk)?;
+    let blank = abandoned || contents.identity().is_none();
+    watermarks.create_or_repair_file(id, blank).await.map_err(StartFailed::Disk)?;
+
     let files =
         NodeFiles::open_and_count_start(contents, config.node, id, disk.clone()).await.map_err(StartFailed::Disk)?;
     if abandoned {
         log = open()?;
     }
     watermarks.record_start(files.start_count(), log.durable_progress()).await.map_err(StartFailed::Disk)?;
-    Ok((files, log, mandate))
+
+    Ok(DataFolder { files, log, mandate })
 }
 
 /// Halts the node when Raft stops by itself.
@@ -323,6 +339,7 @@ async fn halt_when_raft_stops(
     if log.is_closed_for_appends() {
         return halt.halt(FatalError::Abandoned);
     }
+
     let reason = match died.map(|m| m.running_state) {
         Ok(Err(fatal)) => fatal.to_string(),
         Ok(Ok(())) | Err(_) => "its task is gone".into(),
@@ -338,6 +355,7 @@ fn election_timeout_range(timings: &LedgerTimings) -> Range<u64> {
     let most = timings.election_max_ms;
     let middle = (least + most) / 2;
     let spread = most.saturating_sub(least) / 6;
+
     let longest = (middle + spread) / 2;
     let shortest = (longest - spread).max(timings.heartbeat_ms + 1);
     shortest..longest.max(shortest + 1)
@@ -361,6 +379,7 @@ fn raft_config(config: &LedgerConfig) -> Result<Arc<Config>, StartFailed> {
         enable_leader_restore: Some(false),
         ..Config::default()
     };
+
     raft.validate().map(Arc::new).map_err(|e| StartFailed::Config(e.to_string()))
 }
 

@@ -107,7 +107,6 @@ impl VersionIndex {
         entries.into_iter().all(|entry| slots.by_key.insert(entry).is_none())
     }
 
-    /// Removes a tombstone.
     pub(super) fn remove_tombstone(&self, key: &RecordKey, txn_count: u64) {
         let mut slots = self.0.write();
         slots.by_key.remove(key);

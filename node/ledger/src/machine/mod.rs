@@ -17,8 +17,8 @@ pub(crate) use claviger_core::cluster::state::{AppliedState, StateSummary};
 pub(crate) use index::VersionIndex;
 pub(crate) use preview::UnappliedEntry;
 pub(crate) use stored::{
-    LoadFailed, digest_bound_to_state, for_each_pair_in_space, is_replica_local_key, is_replicated_state_key,
-    read_encoded_state_summary, read_supported_feature_level,
+    LoadFailed, LoadedState, digest_bound_to_state, for_each_pair_in_space, is_replica_local_key,
+    is_replicated_state_key, read_encoded_state_summary, read_supported_feature_level,
 };
 pub use view::LedgerView;
 pub(crate) use view::PublishedState;
@@ -36,7 +36,7 @@ use claviger_core::txn::{
 };
 use claviger_env::disk;
 use index::{IndexSlot, SlotContent};
-use outcomes::TxnOutcomes;
+use outcomes::{DecidedTxn, TxnOutcomes};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -128,6 +128,7 @@ impl StateMachine {
         if let Err(ignored) = verify_batch(self.pinned_lineage, &self.chain, &signed) {
             return Ok(Err(ignored));
         }
+
         let mut applier = EntryApplier {
             machine: self,
             index,
@@ -139,6 +140,7 @@ impl StateMachine {
         for txn in &signed.batch.txns {
             applier.apply_txn(txn)?;
         }
+
         // Once for each entry, because updating the state hash for each new key would slow down their creation.
         if let Some(revision) = applier.new_material {
             applier.machine.update_collection_version(applier.writes, Collection::NEW_MATERIAL, revision);
@@ -155,6 +157,7 @@ impl StateMachine {
         if self.recent.len() == RECENT_ENTRIES {
             self.recent.pop_front();
         }
+
         self.hashes.flush();
         self.recent.push_back((index, self.applied_state, self.hashes.clone()));
     }
@@ -239,6 +242,7 @@ pub(crate) fn verify_batch(
     if pinned_lineage.is_some_and(|lineage| lineage != batch.lineage) {
         return Err(SkipReason::Foreign);
     }
+
     let Some(head) = chain.newest_config() else {
         return verify_init_batch(signed);
     };
@@ -248,9 +252,11 @@ pub(crate) fn verify_batch(
     if batch.generation > head.config.generation {
         return Err(SkipReason::LaterGeneration);
     }
+
     if batch.txns.iter().any(|txn| txn.effect == Effect::Init) {
         return Err(SkipReason::OutOfPlace);
     }
+
     let public = chain.txn_key(batch.signer).ok_or(SkipReason::Forged)?;
     verify_signature(signed, TxnKey { number: batch.signer, public })
 }
@@ -260,6 +266,7 @@ fn verify_init_batch(signed: &SignedBatch) -> Result<(), SkipReason> {
     let [txn @ Txn { effect: Effect::Init, .. }] = &batch.txns[..] else {
         return Err(SkipReason::OutOfPlace);
     };
+
     let chain = ConfigChain::from_init_batch(batch, txn).ok_or(SkipReason::Foreign)?;
     let head = chain.newest_config().ok_or(SkipReason::Foreign)?;
     verify_signature(signed, head.config.txn_key)
@@ -287,11 +294,13 @@ impl EntryApplier<'_> {
             self.applied.outcomes.push((txn.id, outcome.clone()));
             return Ok(());
         }
+
         self.machine.applied_state.txn_count += 1;
         let outcome = match self.check_txn_for_conflicts(txn) {
             Ok(()) => TxnOutcome::Accepted(self.apply_accepted_txn(txn)?),
             Err(conflict) => TxnOutcome::Refused(conflict),
         };
+
         self.record_outcome(txn.id, outcome);
         self.prune_outcomes_and_tombstones();
         Ok(())
@@ -301,6 +310,7 @@ impl EntryApplier<'_> {
     fn check_txn_for_conflicts(&self, txn: &Txn) -> Result<(), Conflict> {
         let machine = &*self.machine;
         let txn_count_before = machine.applied_state.txn_count - 1;
+
         let renewed = machine.chain.newest_config().is_some_and(|head| head.config.txn_key.number != self.signer);
         if renewed && !mutation!(SupersededStillSigns) {
             return Err(Conflict::Superseded);
@@ -308,6 +318,7 @@ impl EntryApplier<'_> {
         if txn_count_before.saturating_sub(txn.txn_count) > OUTCOME_RETENTION_TXNS {
             return Err(Conflict::TooOld);
         }
+
         // Preconditions are checked before `follows_signer_rules`: a config that lost a race against another one breaks those
         // rules too, but its signer may decide again.
         self.check_preconditions(txn)?;
@@ -317,6 +328,7 @@ impl EntryApplier<'_> {
         if txn.txn_count > txn_count_before || !self.follows_signer_rules(txn) {
             return Err(Conflict::Unlawful);
         }
+
         match &txn.effect {
             Effect::Cancel(id) if machine.outcomes.find(id).is_some() => Err(Conflict::Decided),
             Effect::Tick { before, .. } if *before != machine.applied_state.time => {
@@ -338,6 +350,7 @@ impl EntryApplier<'_> {
             Effect::Tick { before, now } => !writes && (now > before || mutation!(TimeGoesBack)),
             Effect::Checkpoint(c) => !writes && c.index < self.index,
         };
+
         effect && txn.decided_at <= self.machine.applied_state.time && txn.has_precondition_for_every_write()
     }
 
@@ -364,6 +377,7 @@ impl EntryApplier<'_> {
             return true;
         };
         let Some(new) = chain.member_list().filter(|new| new.epoch != old.epoch) else { return true };
+
         self.machine.voter_sets.iter().all(|voters| new.is_current_or_previous_voter_set(voters))
     }
 
@@ -401,15 +415,20 @@ impl EntryApplier<'_> {
             Effect::Tick { now, .. } => self.machine.applied_state.time = *now,
             Effect::Checkpoint(checkpoint) => self.verify_state_against_checkpoint(checkpoint)?,
         }
+
         let applied_state = &mut self.machine.applied_state;
         applied_state.revision =
             applied_state.revision.max(generation_base_revision(self.machine.chain.generation())) + 1;
         let version = applied_state.revision;
+
         for put in &txn.puts {
             let kept = (txn.effect == Effect::Reseal).then(|| self.machine.index.version(&put.key));
             self.put_record(put, kept.unwrap_or(version));
         }
-        txn.deletes.iter().for_each(|key| self.delete_record(*key, version));
+        for key in &txn.deletes {
+            self.delete_record(*key, version);
+        }
+
         if self.machine.feature_level >= FeatureLevel::SAFE_ROTATION && txn.adds_key_material() {
             self.new_material = Some(version);
         }
@@ -434,9 +453,11 @@ impl EntryApplier<'_> {
     fn verify_state_against_checkpoint(&mut self, theirs: &Checkpoint) -> Result<(), StateDivergence> {
         let machine = &mut *self.machine;
         let Some(ours) = machine.checkpoint_at(theirs.index) else { return Ok(()) };
+
         if ours != *theirs && !mutation!(CheckpointNotCompared) {
             return Err(StateDivergence { index: theirs.index });
         }
+
         // `store_summary_and_verification` stores this with the state.
         machine.verification.agreed = Some(theirs.index);
         Ok(())
@@ -447,11 +468,13 @@ impl EntryApplier<'_> {
         if put.key == FeatureLevel::record_key() {
             machine.feature_level = FeatureLevel::from_bytes(&put.value).unwrap_or(machine.feature_level);
         }
+
         let digest = crypto::sha256(&[&put.value]);
         let old = machine.index.set(put.key, IndexSlot { version, content: SlotContent::Record(digest) });
         if !machine.remove_previous_slot(self.writes, &put.key, old) {
             machine.update_collection_version(self.writes, put.key.collection(), version);
         }
+
         machine.hashes.add(HashElement::Record { key: &put.key, version, digest: &digest });
         stored::put_record(self.writes, put, version);
         self.applied.changed.push(put.key);
@@ -460,10 +483,12 @@ impl EntryApplier<'_> {
     fn delete_record(&mut self, key: RecordKey, version: Version) {
         let machine = &mut *self.machine;
         let txn_count = machine.applied_state.txn_count;
+
         let old = machine.index.set(key, IndexSlot { version, content: SlotContent::Tombstone(txn_count) });
         if machine.remove_previous_slot(self.writes, &key, old) {
             machine.update_collection_version(self.writes, key.collection(), version);
         }
+
         machine.hashes.add(HashElement::Tombstone { key: &key, version, txn_count });
         machine.tombstones.push_back((txn_count, key, version));
         stored::put_tombstone(self.writes, &key, version, txn_count);
@@ -475,6 +500,7 @@ impl EntryApplier<'_> {
         let txn_count = machine.applied_state.txn_count;
         machine.hashes.add(HashElement::Outcome { txn_count, id: &id, outcome: &outcome });
         stored::put_outcome(self.writes, txn_count, &id, &outcome);
+
         assert!(machine.outcomes.insert(txn_count, id, outcome.clone()), "a transaction is decided once");
         self.applied.outcomes.push((id, outcome));
     }
@@ -483,10 +509,12 @@ impl EntryApplier<'_> {
     fn prune_outcomes_and_tombstones(&mut self) {
         let machine = &mut *self.machine;
         let Some(horizon) = machine.applied_state.txn_count.checked_sub(OUTCOME_RETENTION_TXNS) else { return };
-        while let Some((txn_count, id, outcome)) = machine.outcomes.pop_oldest_if_before(horizon) {
+
+        while let Some(DecidedTxn { txn_count, id, outcome }) = machine.outcomes.pop_oldest_if_before(horizon) {
             machine.hashes.remove(HashElement::Outcome { txn_count, id: &id, outcome: &outcome });
             stored::delete_outcome(self.writes, txn_count, &id);
         }
+
         while machine.tombstones.front().is_some_and(|(txn_count, ..)| *txn_count < horizon) {
             let Some((txn_count, key, version)) = machine.tombstones.pop_front() else { return };
             machine.remove_tombstone_unless_replaced(self.writes, &key, version, txn_count);
@@ -536,6 +564,7 @@ impl StateMachine {
         if self.index.slot(key) != Some(IndexSlot { version, content: SlotContent::Tombstone(txn_count) }) {
             return;
         }
+
         self.index.remove_tombstone(key, self.applied_state.txn_count);
         self.hashes.remove(HashElement::Tombstone { key, version, txn_count });
         stored::delete_tombstone(writes, key);

@@ -12,6 +12,12 @@ pub(super) struct TxnOutcomes {
     by_txn_count: VecDeque<(u64, TxnId)>,
 }
 
+pub(super) struct DecidedTxn {
+    pub txn_count: u64,
+    pub id: TxnId,
+    pub outcome: TxnOutcome,
+}
+
 impl TxnOutcomes {
     pub fn find(&self, id: &TxnId) -> Option<&TxnOutcome> {
         self.by_id.get(id)
@@ -21,16 +27,18 @@ impl TxnOutcomes {
     #[must_use]
     pub fn insert(&mut self, txn_count: u64, id: TxnId, outcome: TxnOutcome) -> bool {
         let Entry::Vacant(entry) = self.by_id.entry(id) else { return false };
+
         entry.insert(outcome);
         self.by_txn_count.push_back((txn_count, id));
         true
     }
 
     /// Removes the oldest outcome if it was decided before `horizon`.
-    pub fn pop_oldest_if_before(&mut self, horizon: u64) -> Option<(u64, TxnId, TxnOutcome)> {
+    pub fn pop_oldest_if_before(&mut self, horizon: u64) -> Option<DecidedTxn> {
         let (txn_count, id) = *self.by_txn_count.front().filter(|(txn_count, _)| *txn_count < horizon)?;
         self.by_txn_count.pop_front();
+
         let outcome = self.by_id.remove(&id).expect("both maps hold the same ids");
-        Some((txn_count, id, outcome))
+        Some(DecidedTxn { txn_count, id, outcome })
     }
 }

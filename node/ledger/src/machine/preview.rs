@@ -36,6 +36,7 @@ impl StateMachine {
             UnappliedEntry::Batch(_, bytes) => SignedBatch::from_bytes(bytes).ok(),
             UnappliedEntry::Membership(_) => None,
         });
+
         let index = VersionIndex::default();
         // A transaction is accepted only with a precondition for each record that it writes.
         for precondition in batches.flat_map(|signed| signed.batch.txns).flat_map(|txn| txn.preconditions) {
@@ -45,6 +46,7 @@ impl StateMachine {
                 index.set(key, slot);
             }
         }
+
         StateMachine {
             pinned_lineage: self.pinned_lineage,
             applied_state: self.applied_state,

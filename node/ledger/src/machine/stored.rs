@@ -81,14 +81,22 @@ impl From<Malformed> for LoadFailed {
     }
 }
 
+/// A state that was read and hashed again.
+pub(crate) struct LoadedState {
+    pub machine: StateMachine,
+    /// True if its hashes match the stored ones.
+    pub hashes_match: bool,
+}
+
 impl StateMachine {
     /// Reads this replica's state and [`StateVerification`], and hashes everything again. Fails if the hashes differ from the stored ones, or if the
     /// config chain does not begin at the pinned lineage.
     pub fn load_and_verify(disk_reader: &dyn DiskReader, pinned: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
-        let (machine, hashes_match) = StateMachine::read_state_and_compare_hashes(disk_reader, pinned)?;
+        let LoadedState { machine, hashes_match } = StateMachine::read_state_and_compare_hashes(disk_reader, pinned)?;
         if !hashes_match {
             return Err(LoadFailed::Damaged("the state does not match its hash"));
         }
+
         let own = disk_reader.read(Space::Machine, VERIFICATION_KEY)?;
         let wanted =
             read_encoded_state_summary(disk_reader)?.map(|state| encode_verification(&machine.verification, &state));
@@ -99,15 +107,15 @@ impl StateMachine {
         }
     }
 
-    /// Reads a state, this replica's own or a received one. The flag is true if its hashes match the stored ones. Fails if the config chain
-    /// does not begin at the pinned lineage.
+    /// Reads a state, this replica's own or a received one. Fails if the config chain does not begin at the pinned lineage.
     pub fn read_state_and_compare_hashes(
         disk_reader: &dyn DiskReader,
         pinned: Option<Lineage>,
-    ) -> Result<(StateMachine, bool), LoadFailed> {
+    ) -> Result<LoadedState, LoadFailed> {
         let mut loader =
             StateLoader { feature_level: read_supported_feature_level(disk_reader)?, ..StateLoader::default() };
         loader.load_config_chain(disk_reader)?;
+
         let index = loader.index.clone();
         let pages = Mutex::new(Pages::of_space(disk_reader, Space::Records));
         // The machine's own entries must be loaded in order, so the first thread takes all of them.
@@ -115,20 +123,26 @@ impl StateMachine {
         let load = || {
             let taken = untaken.lock().take();
             if let Some(loader) = taken {
-                for_each_pair_in_space(disk_reader, Space::Machine, |pair| loader.load_machine_entry(pair))?;
+                for_each_pair_in_space(disk_reader, Space::Machine, |(key, stored)| {
+                    loader.load_machine_entry(&key, &stored)
+                })?;
             }
             index_and_hash_records(&pages, &index)
         };
         for hashes in runtime::run_on_all_processors(LOAD_THREADS_MAX, load) {
             loader.hashes.merge(hashes?);
         }
+
         let machine = loader.verify_chain_and_build_machine(pinned)?;
         let Some(stored) = read_encoded_state_summary(disk_reader)? else {
-            let nothing = machine.applied_state == AppliedState::default();
-            return if nothing { Ok((machine, true)) } else { Err(LoadFailed::Damaged("the state's end is missing")) };
+            if machine.applied_state != AppliedState::default() {
+                return Err(LoadFailed::Damaged("the state's end is missing"));
+            }
+            return Ok(LoadedState { machine, hashes_match: true });
         };
+
         let hashes_match = stored == machine.encode_state_summary();
-        Ok((machine, hashes_match))
+        Ok(LoadedState { machine, hashes_match })
     }
 
     /// The position of the state, with its hashes.
@@ -164,6 +178,7 @@ pub(crate) fn read_supported_feature_level(disk_reader: &dyn DiskReader) -> Resu
     let Some(stored) = disk_reader.read(Space::Records, &FeatureLevel::record_key().to_array())? else {
         return Ok(FeatureLevel::FIRST);
     };
+
     let level = FeatureLevel::from_bytes(split_version_and_value(&stored)?.1)?;
     if level > FeatureLevel::SUPPORTED { Err(LoadFailed::NewerRelease(level)) } else { Ok(level) }
 }
@@ -189,6 +204,7 @@ fn index_and_hash_records(pages: &Mutex<Pages<'_>>, index: &VersionIndex) -> Res
     let mut hashes = StateHashes::default();
     loop {
         let Some(page) = pages.lock().next() else { return Ok(hashes) };
+
         let mut slots = Vec::with_capacity(SCAN_PAIRS);
         for (key, stored) in page? {
             let key = RecordKey::from_bytes(&key)?;
@@ -197,6 +213,7 @@ fn index_and_hash_records(pages: &Mutex<Pages<'_>>, index: &VersionIndex) -> Res
             hashes.add(HashElement::Record { key: &key, version, digest: &digest });
             slots.push((key, IndexSlot { version, content: SlotContent::Record(digest) }));
         }
+
         if !index.add_all(slots) {
             return Err(RECORD_AT_TOMBSTONE);
         }
@@ -208,6 +225,7 @@ impl StateLoader {
     fn load_config_chain(&mut self, disk_reader: &dyn DiskReader) -> Result<(), LoadFailed> {
         let values =
             |table: Table| disk_reader.scan(Space::Records, &[table as u8], Some(&[table as u8 + 1]), usize::MAX);
+
         for (_, stored) in values(Table::Genesis)? {
             self.genesis = Some(SignedGenesis::from_bytes(split_version_and_value(&stored)?.1)?);
         }
@@ -220,17 +238,18 @@ impl StateLoader {
         Ok(())
     }
 
-    fn load_machine_entry(&mut self, (key, stored): KeyValue) -> Result<(), LoadFailed> {
-        let remembered = MachineEntry::parse_pair(&key, &stored)?;
+    fn load_machine_entry(&mut self, key: &[u8], stored: &[u8]) -> Result<(), LoadFailed> {
+        let remembered = MachineEntry::parse_pair(key, stored)?;
         if let Some(element) = remembered.hash_element() {
             self.hashes.add(element);
         }
+
         match remembered {
             MachineEntry::Collection(collection, version) => drop(self.collections.insert(collection, version)),
             MachineEntry::Outcome(txn_count, id, outcome) => self.load_outcome(txn_count, id, outcome)?,
             MachineEntry::Tombstone(key, version, txn_count) => self.load_tombstone(key, version, txn_count)?,
             MachineEntry::State(sum) => self.load_state_summary(&sum)?,
-            MachineEntry::NotInState if key == VERIFICATION_KEY => self.load_verification(Reader::new(&stored))?,
+            MachineEntry::NotInState if key == VERIFICATION_KEY => self.load_verification(Reader::new(stored))?,
             MachineEntry::NotInState => (), // the position in the log, which `raft/store.rs` reads
         }
         Ok(())
@@ -269,6 +288,7 @@ impl StateLoader {
     fn verify_chain_and_build_machine(mut self, pinned_lineage: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
         self.tombstones.sort_unstable();
         self.hashes.flush();
+
         let chain = match (self.genesis, self.member_list) {
             (None, None) => ConfigChain::default(),
             (Some(genesis), Some(member_list)) => {
@@ -279,6 +299,7 @@ impl StateLoader {
         if chain.lineage().is_some_and(|found| pinned_lineage != Some(found)) {
             return Err(LoadFailed::Damaged("the state is of another cluster"));
         }
+
         Ok(StateMachine {
             pinned_lineage,
             applied_state: self.applied_state,
@@ -369,6 +390,7 @@ fn encode_verification(verification: &StateVerification, state: &[u8]) -> Vec<u8
             w.u64(index);
         }
     }
+
     let value = w.into_bytes();
     let bound = digest_bound_to_state(state, &[VERIFICATION_KEY, &value]);
     [&value[..], &bound.0].concat()

@@ -442,7 +442,8 @@ fn stored_verification_is_bound_to_its_state() {
         let refused = StateMachine::load_and_verify(&damaged, Some(fixture.lineage)).err();
         assert_eq!(refused, Some(LoadFailed::Damaged("the record of the replica's own checks")));
         assert!(
-            StateMachine::read_state_and_compare_hashes(&damaged, Some(fixture.lineage)).is_ok_and(|(_, sound)| sound),
+            StateMachine::read_state_and_compare_hashes(&damaged, Some(fixture.lineage))
+                .is_ok_and(|loaded| loaded.hashes_match),
             "a snapshot has none of it"
         );
     }

@@ -132,6 +132,7 @@ impl RecordView for LedgerView {
             IndexLookup::Nothing => return 0,
             IndexLookup::Changed => {}
         }
+
         let stored = self.read_from_pinned_disk(Space::Records, &key.to_array());
         match stored.or_else(|| self.read_from_pinned_disk(Space::Machine, &storage_key_of_tombstone(key))) {
             Some(stored) => self.parse_record(&stored).version,
@@ -155,6 +156,7 @@ impl RecordView for LedgerView {
             Some(tag) => [&prefix[..], &tag, &[0]].concat(),
             None => prefix.to_vec(),
         };
+
         self.scan_record_range(&from, Some(&[&prefix[..], &[0xff; 33]].concat()), limit)
     }
 

@@ -16,6 +16,7 @@ impl AppendTimes {
     /// Records that the log now ends at `last`.
     pub fn record_append(&mut self, last: u64, now: Instant) {
         self.0.push((last, now));
+
         if self.0.len() >= TIMES_MAX {
             self.0.dedup_by(|later, earlier| {
                 let close = (later.1 - earlier.1) * AGE_PRECISION_DIVISOR < now - earlier.1;

@@ -46,6 +46,7 @@ impl CommitDelay {
             {
                 request = next;
             }
+
             Some((request, (delay, requests)))
         });
         merged.boxed()

@@ -23,7 +23,7 @@ use prost::Message;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -65,32 +65,35 @@ impl RaftLog {
         let read = |key| disk.read(Space::Raft, key).map_err(FatalError::Disk);
         let purged = read(PURGED_KEY)?.map(decode::<LogId>).transpose().map_err(damaged_log_error)?;
         let vote = read(VOTE_KEY)?.map(decode::<Vote>).transpose().map_err(damaged_log_error)?;
+
         let LogScan { last, first_batch, log_size } = scan_whole_log(&*disk, purged)?;
         let durable_end = last.map_or(0, |l| l.index + 1);
         let mut cache =
             LogCache { durable_end, durable: last, last, purged, vote, first_batch, log_size, ..LogCache::default() };
         // Append times are not stored, so ages count from this start.
-        last.iter().for_each(|last| cache.append_times.record_append(last.index, runtime::now()));
-        let cache = Mutex::new(cache);
-        let applied_end = AtomicU64::new(0);
-        let durable_notify = Notify::new();
-        let watermark_notify = Notify::new();
+        if let Some(last) = last {
+            cache.append_times.record_append(last.index, runtime::now());
+        }
+
         Ok(RaftLog(Arc::new(RaftLogState {
             disk,
             halt,
             watermarks,
-            cache,
+            cache: Mutex::new(cache),
             election_backoff: Mutex::default(),
-            applied_end,
-            durable_notify,
-            watermark_notify,
+            applied_end: AtomicU64::new(0),
+            durable_notify: Notify::new(),
+            watermark_notify: Notify::new(),
         })))
     }
 
     /// The durable vote, and the last entry that is durable in the log.
     pub fn durable_progress(&self) -> LogProgress {
         let cache = self.0.cache.lock();
-        (cache.vote.as_ref().map(vote_to_ballot), cache.durable.as_ref().map(log_id_to_watermark_position))
+        LogProgress {
+            vote: cache.vote.as_ref().map(vote_to_ballot),
+            last: cache.durable.as_ref().map(log_id_to_watermark_position),
+        }
     }
 
     /// As [`RaftLog::durable_progress`], but also counts entries whose effects are durable in the state. A log that
@@ -98,10 +101,10 @@ impl RaftLog {
     /// `durable_progress`, because they describe only the log.
     pub fn progress_in_log_or_state(&self) -> LogProgress {
         let cache = self.0.cache.lock();
-        (
-            cache.vote.as_ref().map(vote_to_ballot),
-            cache.last_durable_or_applied().as_ref().map(log_id_to_watermark_position),
-        )
+        LogProgress {
+            vote: cache.vote.as_ref().map(vote_to_ballot),
+            last: cache.last_durable_or_applied().as_ref().map(log_id_to_watermark_position),
+        }
     }
 
     pub fn last_log_id(&self) -> Option<LogId> {
@@ -123,13 +126,12 @@ impl RaftLog {
         let index = last.index + 1;
         let alone = Membership::new_with_defaults(vec![BTreeSet::from([node.0])], []);
         let entry = Entry { log_id: RaftLogId { leader_id, index }, payload: EntryPayload::Membership(alone) };
+
         if !log_reaches_last {
-            batch.delete_range(Space::Log, entry_key(0), entry_key(u64::MAX)).put(
-                Space::Raft,
-                PURGED_KEY,
-                encode(&last),
-            );
+            batch.delete_range(Space::Log, entry_key(0), entry_key(u64::MAX));
+            batch.put(Space::Raft, PURGED_KEY, encode(&last));
         }
+
         batch.put(Space::Log, entry_key(index), encode(&entry));
         batch.put(Space::Raft, VOTE_KEY, encode(&Vote { leader_id, committed: true }));
     }
@@ -146,11 +148,8 @@ impl RaftLog {
     }
 
     async fn write_watermark(&self, urgency: WatermarkUrgency) -> Result<(), io::Error> {
-        self.0
-            .watermarks
-            .record_progress(urgency, || self.durable_progress())
-            .await
-            .map_err(|failed| self.halt_on_disk_error(failed))
+        let written = self.0.watermarks.record_progress(urgency, || self.durable_progress()).await;
+        written.map_err(|failed| self.halt_on_disk_error(failed))
     }
 
     /// Records that the state machine has applied everything up to `last`, and that the log or the state holds it durably.
@@ -190,6 +189,7 @@ impl RaftLog {
         if id.index >= self.0.cache.lock().durable_end {
             return false;
         }
+
         self.read_entries_up_to_byte_limit(id.index, id.index + 1)
             .is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == *id))
     }
@@ -276,23 +276,30 @@ impl RaftLog {
     pub(super) fn read_entries_up_to_byte_limit(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
         let cache = self.0.cache.lock();
         let in_memory = cache.entries.first_key_value().map_or(cache.durable_end, |(first, _)| *first);
-        let mut bytes = 0;
         if from < in_memory {
             drop(cache);
             return self.read_entries_from_disk(from, to.min(in_memory));
         }
-        let fits = |(_, size): &&(Entry, usize)| {
-            let first = bytes == 0;
+
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for (_, (entry, size)) in cache.entries.range(from..to) {
+            let is_first = bytes == 0;
             bytes += size;
-            first || bytes <= READ_BYTES_MAX
-        };
-        Ok(cache.entries.range(from..to).map(|(_, held)| held).take_while(fits).map(|(e, _)| e.clone()).collect())
+            if !is_first && bytes > READ_BYTES_MAX {
+                break;
+            }
+            entries.push(entry.clone());
+        }
+
+        Ok(entries)
     }
 
     fn read_entries_from_disk(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries = Vec::new();
         let mut next = from;
         let mut bytes = 0;
+
         while next < to && bytes <= READ_BYTES_MAX / 2 {
             let start = next.to_be_bytes();
             let end = to.to_be_bytes();
@@ -300,6 +307,7 @@ impl RaftLog {
             if pairs.is_empty() {
                 break;
             }
+
             for (_, stored) in pairs {
                 bytes += stored.len();
                 if bytes > READ_BYTES_MAX && !entries.is_empty() {
@@ -309,6 +317,7 @@ impl RaftLog {
                 next += 1;
             }
         }
+
         Ok(entries)
     }
 }
@@ -318,7 +327,7 @@ impl RaftLogReader<Types> for RaftLog {
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (mut next, end) = to_half_open_range(&range);
+        let Range { start: mut next, end } = to_half_open_range(&range);
         let mut entries = Vec::new();
         loop {
             let more = self.read_entries_up_to_byte_limit(next, end)?;
@@ -336,14 +345,16 @@ impl RaftLogReader<Types> for RaftLog {
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = to_half_open_range(&range);
+        let Range { start, end } = to_half_open_range(&range);
         let log = self.clone();
+
         let parts = stream::unfold(start, move |next| {
             let part = log.read_entries_up_to_byte_limit(next, end);
             let after = part.as_ref().ok().and_then(|p| p.last()).map_or(end, |last| last.log_id.index + 1);
             let over = next >= end || part.as_ref().is_ok_and(Vec::is_empty);
             async move { (!over).then_some((part, after)) }
         });
+
         let flat = parts.flat_map(|part| {
             stream::iter(match part {
                 Ok(entries) => entries.into_iter().map(Ok).collect::<Vec<_>>(),
@@ -410,6 +421,7 @@ impl RaftLogStorage<Types> for RaftLog {
             cache.append_times.record_append(end.saturating_sub(1), runtime::now());
             (self.0.disk.write(batch), cache.truncation_count)
         };
+
         let log = self.clone();
         if mutation!(AckBeforeSync) {
             // Mutation: the batch is only queued, and not durable.
@@ -421,6 +433,7 @@ impl RaftLogStorage<Types> for RaftLog {
             });
             return Ok(());
         }
+
         runtime::spawn(async move {
             let done = stored.await.map_err(|failed| log.halt_on_disk_error(failed));
             if done.is_ok() {
@@ -437,16 +450,19 @@ impl RaftLogStorage<Types> for RaftLog {
             self.0.halt.halt(FatalError::TruncatedApplied { index: from });
             return Err(io::Error::other("Raft wants to truncate what was applied"));
         }
+
         let truncation_count = {
             let mut cache = self.0.cache.lock();
             cache.truncate_after(last);
             cache.truncation_count
         };
+
         // The watermark comes before the truncation, because it must never claim more than the log contains.
         self.write_watermark(WatermarkUrgency::Now).await?;
         let mut batch = Batch::default();
         batch.delete_range(Space::Log, entry_key(from), entry_key(u64::MAX));
         self.write_to_disk_or_halt(batch).await?;
+
         // All earlier writes are durable now too, because the disk keeps their order.
         self.mark_durable(from, truncation_count);
         Ok(())
@@ -495,12 +511,16 @@ struct LogScan {
 fn scan_whole_log(disk: &dyn Disk, purged: Option<LogId>) -> Result<LogScan, FatalError> {
     let log_size = LogSize::starting_at(purged.map_or(0, |last| last.index + 1));
     let mut scan = LogScan { last: purged, first_batch: None, log_size };
+
     let mut from = entry_key(0);
     loop {
         let pairs = disk.scan(Space::Log, &from, None, OPEN_PAIRS).map_err(FatalError::Disk)?;
         let Some((last, _)) = pairs.last() else { return Ok(scan) };
         from = Bytes::from([last, &[0][..]].concat());
-        pairs.into_iter().try_for_each(|(at, stored)| scan.add_entry(&at, stored))?;
+
+        for (at, stored) in pairs {
+            scan.add_entry(&at, stored)?;
+        }
     }
 }
 
@@ -510,11 +530,13 @@ impl LogScan {
         let bytes = stored.len();
         let entry: Entry = decode(stored).map_err(damaged_log_error)?;
         let id = entry.log_id;
-        let expected = self.last.map_or(0, |l| l.index + 1);
-        if at != &entry_key(id.index)[..] || id.index != expected || Some(id.leader_id) < self.last.map(|l| l.leader_id)
-        {
+
+        let expected = self.last.map_or(0, |last| last.index + 1);
+        let is_in_place = at == &entry_key(id.index)[..] && id.index == expected;
+        if !is_in_place || Some(id.leader_id) < self.last.map(|last| last.leader_id) {
             return Err(FatalError::Damaged("the order of Raft's log"));
         }
+
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.first_batch.get_or_insert(id.index);
         }
@@ -532,18 +554,20 @@ fn damaged_log_error(_: InvalidMessage) -> FatalError {
     FatalError::Damaged("Raft's log or vote")
 }
 
-fn to_half_open_range(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn to_half_open_range(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(i) => *i,
         Bound::Excluded(i) => i + 1,
         Bound::Unbounded => 0,
     };
+
     let end = match range.end_bound() {
         Bound::Included(i) => i + 1,
         Bound::Excluded(i) => *i,
         Bound::Unbounded => u64::MAX,
     };
-    (start, end)
+
+    start..end
 }
 
 /// Size of an entry in the log, in bytes. For a batch, without the few bytes around it.

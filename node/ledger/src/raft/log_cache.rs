@@ -41,9 +41,11 @@ impl LogCache {
         if let EntryPayload::Normal(Proposal(batch)) = &mut entry.payload {
             *batch = Bytes::copy_from_slice(batch);
         }
+
         self.last = Some(entry.log_id);
         self.bytes += size;
         self.log_size.push(entry.log_id.index, size);
+
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.first_batch.get_or_insert(entry.log_id.index);
         }
@@ -55,10 +57,12 @@ impl LogCache {
         if truncation_count != self.truncation_count {
             return;
         }
+
         if end > self.durable_end {
             self.durable_end = end;
             self.durable = self.entries.get(&(end - 1)).map(|(entry, _)| entry.log_id).or(self.durable);
         }
+
         let kept = if buggify!("the log's tail is dropped") { 0 } else { TAIL_BYTES_MAX };
         while self.bytes > kept {
             let Some(first) = self.entries.first_entry().filter(|e| *e.key() + 1 < self.durable_end) else { return };
@@ -73,9 +77,11 @@ impl LogCache {
         self.truncation_count += 1;
         self.log_size.truncate_from(index);
         self.append_times.truncate_from(index);
+
         if self.durable_end > index {
             self.durable = self.last;
         }
+
         let gone = self.entries.split_off(&index);
         self.bytes -= gone.values().map(|(_, size)| size).sum::<usize>();
         self.durable_end = self.durable_end.min(index);

@@ -45,7 +45,8 @@ impl LogSize {
                 self.first = index;
                 return;
             };
-            (self.first, self.before) = (self.first + 1, end);
+            self.first += 1;
+            self.before = end;
         }
     }
 
@@ -57,6 +58,7 @@ impl LogSize {
     pub fn first_index_that_fits(&self, bound: LogExtent) -> u64 {
         let by_entries = self.next_index().saturating_sub(bound.entries);
         let over = self.cumulative_bytes().saturating_sub(bound.bytes);
+
         let starts_before = if self.before >= over { 0 } else { 1 + self.ends.partition_point(|end| *end < over) };
         let by_bytes = self.first + starts_before as u64;
         by_entries.max(by_bytes).clamp(self.first, self.next_index())

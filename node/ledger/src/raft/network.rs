@@ -129,9 +129,7 @@ impl RaftClient {
     fn to_rpc_error(&self, action: RPCTypes, timeout: Duration, failed: PeerCallFailed) -> RaftRpcError {
         match failed {
             PeerCallFailed::TimedOut => {
-                let id = self.peers.own_node_id().0;
-                let target = self.target.0;
-                RPCError::Timeout(Timeout { action, id, target, timeout })
+                RPCError::Timeout(Timeout { action, id: self.peers.own_node_id().0, target: self.target.0, timeout })
             }
             PeerCallFailed::Unreachable | PeerCallFailed::Refused(_) => {
                 RPCError::Unreachable(Unreachable::new(&failed))
@@ -221,8 +219,10 @@ impl RaftClient {
     async fn send_snapshot(&mut self, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<Types>, RaftRpcError> {
         let SnapshotContent::Own(snapshot_sender) = snapshot.snapshot else { return Err(unreadable_reply_error()) };
         *self.shared_state.outgoing_snapshot.lock() = Some(snapshot_sender.clone());
+
         let image = snapshot_sender.header().snapshot_id();
         let offer = self.send_snapshot_offer(vote, &snapshot_sender, self.mismatched_snapshot == Some(image)).await?;
+
         let theirs: Vote = decode_reply_field(offer.vote)?;
         if theirs > vote {
             return Ok(SnapshotResponse::new(theirs));
@@ -231,10 +231,13 @@ impl RaftClient {
             self.release_sent_snapshot(&snapshot_sender);
             return Ok(SnapshotResponse::new(theirs));
         }
+
         let chunker = chunker_to_resume_transfer(&snapshot_sender, &offer).await?;
         self.mismatched_snapshot = chunker.is_none().then_some(image);
-        let theirs =
-            self.send_snapshot_parts(vote, &snapshot_sender, chunker.ok_or_else(unreadable_reply_error)?).await?;
+        let chunker = chunker.ok_or_else(unreadable_reply_error)?;
+
+        let theirs = self.send_snapshot_parts(vote, &snapshot_sender, chunker).await?;
+
         self.release_sent_snapshot(&snapshot_sender);
         Ok(SnapshotResponse::new(theirs))
     }
@@ -260,6 +263,7 @@ impl RaftClient {
     ) -> Result<Vote, RaftRpcError> {
         let mut theirs = vote;
         let image = snapshot_sender.header().snapshot_id();
+
         while let Some((part, digest)) = chunker.next_part().map_err(|failed| to_unreachable_error(&failed))? {
             let limit = if chunker.is_finished() { SNAPSHOT_CALL_MS } else { CHUNK_CALL_MS };
             let part = pb::SnapshotPart {
@@ -268,15 +272,19 @@ impl RaftClient {
                 part: part.into(),
                 digest: Bytes::copy_from_slice(&digest.0),
             };
+
             let answer = self.send_snapshot_request(raft_request::Body::Snapshot(part), limit).await;
             if matches!(answer, Err(PeerCallFailed::Refused(_))) {
                 self.verify_own_snapshot_or_halt(snapshot_sender);
             }
-            theirs = decode_reply_field(answer.map_err(|failed| self.snapshot_rpc_error(limit, failed))?.vote)?;
+
+            let reply = answer.map_err(|failed| self.snapshot_rpc_error(limit, failed))?;
+            theirs = decode_reply_field(reply.vote)?;
             if theirs > vote {
                 break;
             }
         }
+
         Ok(theirs)
     }
 
@@ -305,9 +313,8 @@ impl RaftClient {
 
     /// Drops a snapshot that was sent, unless it is also being sent to another node. So the next node that needs one gets a newer one.
     fn release_sent_snapshot(&self, snapshot_sender: &Arc<SnapshotSender>) {
-        let alone =
-            |sending: &Arc<SnapshotSender>| Arc::ptr_eq(sending, snapshot_sender) && Arc::strong_count(sending) == 2;
-        self.shared_state.outgoing_snapshot.lock().take_if(|sending| alone(sending));
+        let mut outgoing = self.shared_state.outgoing_snapshot.lock();
+        outgoing.take_if(|sending| Arc::ptr_eq(sending, snapshot_sender) && Arc::strong_count(sending) == 2);
     }
 }
 
@@ -337,9 +344,10 @@ impl RaftNetworkV2<Types> for RaftClient {
 
         self.shared_state.announced_commit.record(request.leader_commit);
         let body = raft_request::Body::Append(request.to_wire());
-        let reply = match self.sends_heartbeats {
-            true => self.send_heartbeat(body, option.hard_ttl()).await?,
-            false => self.send_entries(body, request.entries.iter().map(entry_size_in_bytes).sum()).await?,
+        let reply = if self.sends_heartbeats {
+            self.send_heartbeat(body, option.hard_ttl()).await?
+        } else {
+            self.send_entries(body, request.entries.iter().map(entry_size_in_bytes).sum()).await?
         };
 
         let raft_reply::Body::Append(reply) = reply else { return Err(unreadable_reply_error()) };
@@ -365,11 +373,10 @@ impl RaftNetworkV2<Types> for RaftClient {
     ) -> Result<VoteResponse<Types>, RaftRpcError> {
         let vote = request.vote;
         let body = raft_request::Body::Vote(request.to_wire());
-        let answer: VoteResponse<Types> =
-            match self.send_request_as_rpc(RPCTypes::Vote, body, option.hard_ttl().max(VOTE_CALL_WAIT)).await? {
-                raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply))?,
-                _ => return Err(unreadable_reply_error()),
-            };
+        let reply = self.send_request_as_rpc(RPCTypes::Vote, body, option.hard_ttl().max(VOTE_CALL_WAIT)).await?;
+        let raft_reply::Body::Vote(reply) = reply else { return Err(unreadable_reply_error()) };
+        let answer: VoteResponse<Types> = decode_reply_field(Some(reply))?;
+
         if answer.vote_granted && answer.vote == vote {
             self.memory.record_vote(self.target, vote_to_ballot(&vote));
         }
@@ -407,6 +414,7 @@ impl RaftNetworkV2<Types> for RaftClient {
                 Either::Right((sent, _)) => sent,
             }
         };
+
         match sent {
             Ok(response) => {
                 if response.vote == vote {

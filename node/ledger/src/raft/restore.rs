@@ -4,7 +4,9 @@
 
 use super::LogId;
 use super::snapshot::table_to_space;
-use super::snapshot_receiver::{SnapshotStaging, StagedSnapshot, load_staged_snapshot, verify_staged_snapshot};
+use super::snapshot_receiver::{
+    SnapshotStaging, StagedSnapshot, VerifiedState, load_staged_snapshot, verify_staged_snapshot,
+};
 use super::store::{SharedState, StoredLogPosition};
 use crate::machine::is_replicated_state_key;
 use crate::state_copy::StateCopy;
@@ -92,6 +94,7 @@ impl SnapshotRestore {
         let mut writes = Batch::default();
         state_copy.clear(&mut writes);
         staging.clear_staged_snapshot(&mut writes);
+
         let restore =
             SnapshotRestore { disk, shared_state, staging, state_copy, reader: SnapshotFileReader::default() };
         restore.write_to_disk_or_halt(writes).await?;
@@ -118,10 +121,12 @@ impl SnapshotRestore {
         let VerifiedSnapshotFile { header, progress, chain, configs, custodians, slots, audit_heads, .. } =
             std::mem::take(&mut self.reader).finish_and_verify()?;
         let custodians = custodians.ok_or(RestoreFailed::NoCustodians)?;
+
         let staged = StagedSnapshot::new(header.clone(), progress);
         let mut writes = Batch::default();
         staged.add_progress_write_to_batch(&mut writes);
         self.write_to_disk_or_halt(writes).await?;
+
         self.staging.set_staged(staged);
         Ok(RestoredSnapshot { header, chain, configs, custodians, slots, audit_heads })
     }
@@ -142,6 +147,7 @@ fn chunk_to_batch(chunk: SnapshotChunk) -> Result<Batch, SnapshotFileError> {
         if !position && !is_replicated_state_key(space, &pair.key) {
             return Err(SnapshotFileError::Unreadable);
         }
+
         writes.put(space, pair.key, pair.value);
     }
     Ok(writes)
@@ -161,26 +167,32 @@ pub(crate) fn activate_restored_snapshot(
         .map_err(StartFailed::Disk)?
         .filter(|staged| staged.header.snapshot_id() == *image);
     let Some(staged) = staged else { return Ok(None) };
+
     let old = StateCopy::read_current_from_disk(&**disk).map_err(crate::ledger::load_error_to_start_error)?;
     let new = old.other_copy();
     let staged_state = new.reader(disk.clone());
-    let (mut machine, meta) = verify_staged_snapshot(&staged_state, &staged, Some(staged.header.lineage))
-        .map_err(crate::ledger::load_error_to_start_error)?;
+    let VerifiedState { mut machine, meta } =
+        verify_staged_snapshot(&staged_state, &staged, Some(staged.header.lineage))
+            .map_err(crate::ledger::load_error_to_start_error)?;
     if !mandate.is_valid_for_chain(machine.config_chain()) {
         return Err(damaged("the custodians' mandate is not for the restored snapshot"));
     }
+
     let signed_genesis =
         machine.config_chain().signed_genesis().cloned().ok_or(damaged("the restored snapshot has no founding"))?;
     let position = StoredLogPosition { last: meta.last_log_id, membership: meta.last_membership };
     let last = position.last.ok_or(damaged("the restored snapshot ends nowhere"))?;
+
     let mut writes = Batch::default();
     // The custodians have accepted this state with their mandate, so it counts as confirmed.
     let state = machine.mark_snapshot_installed(last.index, Some(last.index), &mut writes);
     position.write_bound_to_state(&state, &mut writes);
     batch.0.extend(new.redirect_batch(writes).0);
+
     new.make_current(batch);
     old.clear(batch);
     SnapshotStaging::default().clear_staged_snapshot(batch);
     crate::node_files::pin_restored_genesis(&signed_genesis.genesis, batch);
+
     Ok(Some(last))
 }

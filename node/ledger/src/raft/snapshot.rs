@@ -70,6 +70,7 @@ pub(crate) fn snapshot_meta_from_header(
         (true, true) => Membership::default(),
         (_, _) => Membership::new(voters, nodes).map_err(|_| InvalidMessage)?,
     };
+
     let last_membership = StoredMembership::new(members.log_id.as_ref().map(log_id_from_header_form), membership);
     Ok(SnapshotMeta { last_log_id: Some(log_id_from_header_form(last)), last_membership })
 }

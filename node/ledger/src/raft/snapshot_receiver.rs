@@ -11,7 +11,7 @@ use super::store::{SharedState, StoredLogPosition};
 use super::wire::{InvalidMessage, decode_required};
 use super::{LogId, SnapshotMeta, Vote};
 use crate::FatalError;
-use crate::machine::{LoadFailed, StateMachine, is_replicated_state_key};
+use crate::machine::{LoadFailed, LoadedState, StateMachine, is_replicated_state_key};
 use crate::peers::FrameRejection;
 use crate::state_copy::StateCopy;
 use bytes::Bytes;
@@ -72,6 +72,10 @@ impl StagedSnapshot {
         StagedSnapshot { header, progress }
     }
 
+    fn position(&self) -> TransferPosition {
+        TransferPosition { chunks: self.progress.chunks, digest: self.progress.digest }
+    }
+
     /// Stores which snapshot is being received, and its progress, as a part of `writes`.
     pub fn add_progress_write_to_batch(&self, writes: &mut Batch) {
         writes.put(Space::Raft, STAGED_KEY, self.to_bytes());
@@ -99,10 +103,17 @@ impl Canonical for StagedSnapshot {
     }
 }
 
+/// How many chunks of a snapshot this node has, and the digest after them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TransferPosition {
+    pub chunks: u64,
+    pub digest: Digest,
+}
+
 /// The result of taking a part.
 pub(crate) enum ReceiveOutcome {
-    /// More parts must follow: from this chunk on, after this digest.
-    NeedsMore(u64, Digest),
+    /// More parts must follow, from this position on.
+    NeedsMore(TransferPosition),
     /// The snapshot is complete and verified.
     Complete { vote: Vote, meta: SnapshotMeta, image: SnapshotContent },
 }
@@ -122,6 +133,7 @@ impl SnapshotReceiver {
         let staged = load_staged_snapshot(&*disk)?;
         let applied = shared_state.view.read().0.applied_index;
         let staged = staged.filter(|staged| staged.header.last.index > applied);
+
         let other = shared_state.state_copies.current().other_copy();
         if staged.is_none() && (stored.is_some() || !other.is_empty(&*disk)?) {
             let mut writes = Batch::default();
@@ -129,21 +141,23 @@ impl SnapshotReceiver {
             writes.delete(Space::Raft, STAGED_KEY);
             disk.write(writes).await?;
         }
+
         let staging = Arc::new(Mutex::new(SnapshotStaging { vote: None, staged }));
         Ok(SnapshotReceiver(Arc::new(ReceiverState { disk, shared_state, staging })))
     }
 
-    /// Handles a leader's offer. Returns how many chunks this node already has, and the digest after them.
+    /// Handles a leader's offer. Returns how much of the snapshot this node already has.
     pub async fn handle_offer(
         &self,
         offer: pb::SnapshotOffer,
         pinned: Option<Lineage>,
-    ) -> Result<(u64, Digest), FrameRejection> {
+    ) -> Result<TransferPosition, FrameRejection> {
         let vote: Vote = decode_required(offer.vote).map_err(to_unreadable_rejection)?;
         let header = parse_snapshot_header(&offer.header)?;
         if pinned != Some(header.lineage) {
             return Err(FrameRejection::OtherCluster);
         }
+
         let staging = self.try_lock_staging()?;
         let snapshot_receiver = self.clone();
         run_uncancellable(
@@ -190,12 +204,13 @@ impl SnapshotReceiver {
         vote: Vote,
         header: SnapshotHeader,
         anew: bool,
-    ) -> Result<(u64, Digest), FrameRejection> {
+    ) -> Result<TransferPosition, FrameRejection> {
         let older = |staged: &StagedSnapshot| staged.header.last.index > header.last.index;
         let stale = staging.vote == Some(vote) && staging.staged.as_ref().is_some_and(older);
         if staging.vote.is_some_and(|heard| heard > vote) || stale {
             return Err(FrameRejection::BusyWithSnapshot);
         }
+
         staging.vote = Some(vote);
         if let Some(staged) = staging.staged.as_ref().filter(|staged| staged.header == header && !anew) {
             if staged.progress.chunks > 0 {
@@ -204,19 +219,22 @@ impl SnapshotReceiver {
             let index = staged.header.last.index;
             let chunks = staged.progress.chunks;
             tracing::info!(index, chunks, "receiving a snapshot, from where the transfer broke off");
-            return Ok((staged.progress.chunks, staged.progress.digest));
+            return Ok(staged.position());
         }
+
         tracing::info!(index = header.last.index, anew, "receiving a snapshot");
         let progress = SnapshotProgress::new(header.snapshot_id());
         let staged = StagedSnapshot { header, progress };
+
         let mut writes = Batch::default();
         self.unused_state_copy().clear(&mut writes);
         staged.add_progress_write_to_batch(&mut writes);
         staging.staged = None;
         self.write_to_disk_or_halt(writes).await?;
-        let answer = (staged.progress.chunks, staged.progress.digest);
+
+        let position = staged.position();
         staging.staged = Some(staged);
-        Ok(answer)
+        Ok(position)
     }
 
     async fn store_chunk_or_verify_end(
@@ -229,6 +247,7 @@ impl SnapshotReceiver {
         if staging.vote != Some(received.vote) || staged.header.snapshot_id() != received.image {
             return Err(FrameRejection::Unreadable);
         }
+
         let mut progress = staged.progress.clone();
         let taken = progress.verify_and_count_part(&received.part, &received.digest);
         match taken {
@@ -239,7 +258,7 @@ impl SnapshotReceiver {
             }
             // A chunk that this node already has was sent again, because its sender got no answer.
             Err(_) if is_repeated_chunk(&staged.progress, &received.part) => {
-                Ok(ReceiveOutcome::NeedsMore(staged.progress.chunks, staged.progress.digest))
+                Ok(ReceiveOutcome::NeedsMore(staged.position()))
             }
             Err(_) => Err(FrameRejection::Unreadable),
         }
@@ -252,6 +271,7 @@ impl SnapshotReceiver {
         chunk: SnapshotChunk,
     ) -> Result<ReceiveOutcome, FrameRejection> {
         let Some(mut staged) = staging.staged.clone() else { return Err(FrameRejection::Unreadable) };
+
         let mut writes = Batch::default();
         for pair in chunk.pairs {
             let space = table_to_space(pair.table);
@@ -263,11 +283,13 @@ impl SnapshotReceiver {
             }
             writes.put(space, pair.key, pair.value);
         }
+
         staged.progress = progress;
         let mut writes = self.unused_state_copy().redirect_batch(writes);
         staged.add_progress_write_to_batch(&mut writes);
         self.write_to_disk_or_halt(writes).await?;
-        let answer = ReceiveOutcome::NeedsMore(staged.progress.chunks, staged.progress.digest);
+
+        let answer = ReceiveOutcome::NeedsMore(staged.position());
         staging.staged = Some(staged);
         Ok(answer)
     }
@@ -282,8 +304,9 @@ impl SnapshotReceiver {
         let Some(staged) = staging.staged.clone() else { return Err(FrameRejection::Unreadable) };
         let disk: Arc<dyn DiskReader> = self.0.disk.clone();
         let staged_state = self.unused_state_copy().reader(disk);
+
         match verify_staged_snapshot(&staged_state, &staged, pinned) {
-            Ok((machine, meta)) => {
+            Ok(VerifiedState { machine, meta }) => {
                 let image = SnapshotContent::Verified(Box::new(ReceivedSnapshot { machine, staging }));
                 Ok(ReceiveOutcome::Complete { vote, meta, image })
             }
@@ -308,6 +331,7 @@ impl SnapshotReceiver {
         self.0.shared_state.counters.count_snapshot_refused();
         let index = staging.staged.as_ref().map(|staged| staged.header.last.index);
         tracing::warn!(what, index, "a received snapshot is not valid, and was deleted");
+
         self.delete_staged_snapshot(&mut staging).await?;
         Err(FrameRejection::Unreadable)
     }
@@ -348,18 +372,25 @@ async fn run_uncancellable<T: Send + 'static>(
     runtime::spawn(work).await.unwrap_or(Err(FrameRejection::Stopped))
 }
 
+/// A staged state that matches its header and this node's lineage.
+pub(crate) struct VerifiedState {
+    pub machine: StateMachine,
+    pub meta: SnapshotMeta,
+}
+
 /// Reads the whole received state back, and compares it with the header and with this node's lineage.
 pub(crate) fn verify_staged_snapshot(
     staged_state: &dyn DiskReader,
     staged: &StagedSnapshot,
     pinned: Option<Lineage>,
-) -> Result<(StateMachine, SnapshotMeta), LoadFailed> {
+) -> Result<VerifiedState, LoadFailed> {
     let header = &staged.header;
     let meta = snapshot_meta_from_header(&header.last, &header.members)
         .map_err(|_| LoadFailed::Damaged("the header's membership"))?;
     let position = StoredLogPosition::read(staged_state)?;
-    let (machine, hashes_match) = StateMachine::read_state_and_compare_hashes(staged_state, pinned)?;
+    let LoadedState { machine, hashes_match } = StateMachine::read_state_and_compare_hashes(staged_state, pinned)?;
     let sum = machine.state_summary();
+
     let checks = [
         (hashes_match, "its state's hash is another"),
         (position.last == meta.last_log_id, "it ends at another entry than its header says"),
@@ -379,13 +410,15 @@ pub(crate) fn verify_staged_snapshot(
     if let Some((_, what)) = checks.into_iter().find(|(good, _)| !good) {
         return Err(LoadFailed::Damaged(what));
     }
+
     let member_list = machine.config_chain().member_list();
     // Use the member list of the snapshot: this node's own may be older or newer.
     let known = |id: &u64| member_list.is_some_and(|member_list| member_list.member(NodeId(*id)).is_some());
     if !header.members.nodes.0.iter().all(known) {
         return Err(LoadFailed::Damaged("its members are not in its member list"));
     }
-    Ok((machine, meta))
+
+    Ok(VerifiedState { machine, meta })
 }
 
 fn count_pairs(staged_state: &dyn DiskReader) -> Result<u64, LoadFailed> {

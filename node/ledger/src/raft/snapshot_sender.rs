@@ -10,7 +10,7 @@ use claviger_core::name::{Digest, Lineage};
 use claviger_core::snapshot::{
     SnapshotChunk, SnapshotHeader, SnapshotPair, SnapshotPartError, SnapshotProgress, SnapshotTable,
 };
-use claviger_env::disk::DiskFailed;
+use claviger_env::disk::{DiskFailed, KeyValue};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,9 +55,11 @@ impl SnapshotSender {
         meta: SnapshotMeta,
         chunk_bytes: usize,
     ) -> Result<Option<SnapshotSender>, LoadFailed> {
-        let (Some(last), Some(head)) = (meta.last_log_id.as_ref(), view.chain.newest_config()) else { return Ok(None) };
+        let Some(last) = meta.last_log_id.as_ref() else { return Ok(None) };
+        let Some(head) = view.chain.newest_config() else { return Ok(None) };
         let Some(stored) = read_encoded_state_summary(&*view.pinned_disk)? else { return Ok(None) };
         let StateSummary { applied: applied_state, shared, local } = StateSummary::from_bytes(&stored)?;
+
         let header = SnapshotHeader {
             lineage: head.config.lineage,
             generation: head.config.generation,
@@ -69,6 +71,7 @@ impl SnapshotSender {
             shared,
             local,
         };
+
         Ok(Some(SnapshotSender {
             view,
             meta,
@@ -102,6 +105,7 @@ impl SnapshotSender {
         if self.verified.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
+
         StateMachine::load_and_verify(&*self.view.pinned_disk, pinned).map(drop)
     }
 
@@ -124,6 +128,7 @@ impl SnapshotSender {
             // There may be gigabytes of chunks, and heartbeats must not wait for them.
             tokio::task::yield_now().await;
         }
+
         Ok((chunker.progress.digest == *digest).then_some(chunker))
     }
 
@@ -150,6 +155,7 @@ impl SnapshotChunker {
         if self.finished {
             return Ok(None);
         }
+
         let chunk = self.next_chunk()?;
         self.finished = chunk.is_none();
         Ok(Some(chunk.unwrap_or_else(|| self.progress.encode_end())))
@@ -165,9 +171,11 @@ impl SnapshotChunker {
         if pairs.is_empty() {
             return Ok(None);
         }
+
         let chunk = SnapshotChunk { number: self.progress.chunks, pairs };
         let given =
             self.progress.count_and_encode_chunk(chunk).map_err(|_: SnapshotPartError| ChunkingFailed::TooLong)?;
+
         let mut progress_by_chunk = self.snapshot_sender.progress_by_chunk.lock();
         if progress_by_chunk.len() as u64 + 1 == self.progress.chunks {
             progress_by_chunk.push(self.progress.clone());
@@ -179,34 +187,33 @@ impl SnapshotChunker {
     fn next_chunk_pairs(&self) -> Result<Vec<SnapshotPair>, DiskFailed> {
         let mut pairs = Vec::new();
         let mut bytes = 0;
-        let mut cursor = self.progress.last.clone().unwrap_or((TABLES[0].0, Vec::new()));
+        let (mut table, mut after) = self.progress.last.clone().unwrap_or((TABLES[0].0, Vec::new()));
+
         loop {
-            let found = self.scan_table_after_key(&cursor)?;
+            let found = self.scan_table_after_key(table, &after)?;
             let Some((last, _)) = found.last() else {
-                let Some((next, _)) = TABLES.into_iter().find(|(table, _)| *table > cursor.0) else { return Ok(pairs) };
-                cursor = (next, Vec::new());
+                let Some((next, _)) = TABLES.into_iter().find(|(next, _)| *next > table) else { return Ok(pairs) };
+                table = next;
+                after = Vec::new();
                 continue;
             };
-            let next = (cursor.0, last.to_vec());
+            after = last.to_vec();
+
             for (key, value) in found {
-                if is_replica_local_key(table_to_space(cursor.0), &key) {
+                if is_replica_local_key(table_to_space(table), &key) {
                     continue;
                 }
                 bytes += key.len() + value.len();
                 if bytes > self.snapshot_sender.chunk_bytes && !pairs.is_empty() {
                     return Ok(pairs);
                 }
-                pairs.push(SnapshotPair { table: cursor.0, key: key.to_vec(), value: value.to_vec() });
+                pairs.push(SnapshotPair { table, key: key.to_vec(), value: value.to_vec() });
             }
-            cursor = next;
         }
     }
 
-    fn scan_table_after_key(
-        &self,
-        (table, after): &(SnapshotTable, Vec<u8>),
-    ) -> Result<Vec<claviger_env::disk::KeyValue>, DiskFailed> {
-        let from = if after.is_empty() { Vec::new() } else { [&after[..], &[0]].concat() };
-        self.snapshot_sender.view.pinned_disk.scan(table_to_space(*table), &from, None, SCAN_PAIRS)
+    fn scan_table_after_key(&self, table: SnapshotTable, after: &[u8]) -> Result<Vec<KeyValue>, DiskFailed> {
+        let from = if after.is_empty() { Vec::new() } else { [after, &[0]].concat() };
+        self.snapshot_sender.view.pinned_disk.scan(table_to_space(table), &from, None, SCAN_PAIRS)
     }
 }

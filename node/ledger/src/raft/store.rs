@@ -87,6 +87,7 @@ pub(crate) type ProposalResult = Result<TxnOutcome, ProposeFailed>;
 impl OutcomeWaiters {
     pub fn register(&self, id: TxnId) -> oneshot::Receiver<ProposalResult> {
         let (tx, rx) = oneshot::channel();
+
         let mut waiting = self.0.lock();
         let list = waiting.entry(id).or_default();
         list.retain(|waiter| !waiter.is_closed());
@@ -97,10 +98,10 @@ impl OutcomeWaiters {
     /// Removes the waiters of `id` that have given up.
     pub fn remove_closed_waiters(&self, id: &TxnId) {
         let mut waiting = self.0.lock();
-        if waiting.get_mut(id).is_some_and(|list| {
-            list.retain(|waiter| !waiter.is_closed());
-            list.is_empty()
-        }) {
+        let Some(list) = waiting.get_mut(id) else { return };
+
+        list.retain(|waiter| !waiter.is_closed());
+        if list.is_empty() {
             waiting.remove(id);
         }
     }
@@ -113,8 +114,10 @@ impl OutcomeWaiters {
         }
     }
 
-    fn notify_of_outcomes(&self, outcomes: Vec<(TxnId, TxnOutcome)>) {
-        outcomes.into_iter().for_each(|(id, outcome)| self.notify(&id, &Ok(outcome)));
+    pub fn notify_of_outcomes(&self, outcomes: Vec<(TxnId, TxnOutcome)>) {
+        for (id, outcome) in outcomes {
+            self.notify(&id, &Ok(outcome));
+        }
     }
 
     /// All ids that have a waiter.
@@ -142,11 +145,14 @@ impl StoredLogPosition {
                 (Some(last), Some(membership), Some(state)) => (last, membership, state),
                 _ => return Err(damaged()),
             };
+
         let at = last.len().checked_sub(BOUND_BYTES).ok_or_else(damaged)?;
-        let (last, bound) = (last.slice(..at), last.slice(at..));
+        let bound = last.slice(at..);
+        let last = last.slice(..at);
         if bound[..] != digest_bound_to_state(&state, &[&last, &membership]).0 {
             return Err(damaged());
         }
+
         let last = Some(decode::<LogId>(last).map_err(|_| damaged())?);
         Ok(StoredLogPosition { last, membership: decode::<StoredMembership>(membership).map_err(|_| damaged())? })
     }
@@ -156,6 +162,7 @@ impl StoredLogPosition {
         let Some(last) = self.last.as_ref().map(encode) else { return };
         let membership = encode(&self.membership);
         let bound = digest_bound_to_state(state, &[&last, &membership]);
+
         batch.put(Space::Machine, LAST_APPLIED_KEY, [&last[..], &bound.0].concat());
         batch.put(Space::Machine, MEMBERSHIP_KEY, membership);
     }
@@ -165,7 +172,7 @@ impl StoredLogPosition {
         key == LAST_APPLIED_KEY || key == MEMBERSHIP_KEY
     }
 
-    fn last_applied_index(&self) -> u64 {
+    pub fn last_applied_index(&self) -> u64 {
         self.last.map_or(0, |l| l.index)
     }
 
@@ -215,17 +222,18 @@ impl StateMachineStore {
     pub fn open(
         disk: Arc<WriteBehindDisk>,
         log: RaftLog,
-        machine: StateMachine,
+        mut machine: StateMachine,
         observer: Arc<dyn LedgerEventObserver>,
         halt: HaltHandle,
         chunk_bytes: usize,
     ) -> Result<StateMachineStore, LoadFailed> {
         let state_copy = StateCopy::read_current_from_disk(&*disk)?;
         let position = StoredLogPosition::read(&state_copy.reader(disk.clone()))?;
-        let mut machine = machine;
+
         machine.set_voter_sets(to_voter_sets(&position.membership));
         // Remember the loaded state, so that it can be compared with checkpoints and with other voters.
         machine.remember_state_after_entry(position.last_applied_index());
+
         let view = build_view(&machine, position.last_applied_index(), &*disk, state_copy, &halt);
         let (position_sender, _) = watch::channel(view.applied_position());
         let shared_state = SharedState {
@@ -243,6 +251,7 @@ impl StateMachineStore {
             quorum_watch: QuorumWatch::default(),
             divergence: DivergenceSigns::new(),
         };
+
         let store = StateMachineStore {
             disk,
             log,
@@ -280,6 +289,7 @@ impl StateMachineStore {
         pending.bytes += entry_size_in_bytes(&entry);
         pending.responders.extend(responder);
         self.position.last = Some(entry.log_id);
+
         let mut machine = self.shared_state.machine.lock();
         match entry.payload {
             EntryPayload::Blank => (),
@@ -295,11 +305,13 @@ impl StateMachineStore {
                     io::Error::other("this replica's state is not what a checkpoint says")
                 })?;
                 pending.changes_standing |= machine.state_verification() != verification;
+
                 let level = machine.feature_level();
                 if level > FeatureLevel::SUPPORTED {
                     self.shared_state.halt.halt(FatalError::NewerRelease(level));
                     return Err(io::Error::other("the cluster has a feature level that this release does not read"));
                 }
+
                 match result {
                     Ok(applied) => {
                         pending.applied.changed.extend(applied.changed);
@@ -314,6 +326,7 @@ impl StateMachineStore {
                 }
             }
         }
+
         machine.remember_state_after_entry(index);
         Ok(())
     }
@@ -322,30 +335,38 @@ impl StateMachineStore {
         if pending.entries == 0 {
             return Ok(());
         }
+
         let (state, level) = {
             let machine = self.shared_state.machine.lock();
             (machine.store_summary_and_verification(&mut pending.writes), machine.feature_level())
         };
         self.mark_disk_feature_level(level).await?;
         self.position.write_bound_to_state(&state, &mut pending.writes);
+
         let may_hold =
             !pending.is_needed_without_leader() && self.position.last.is_some_and(|id| self.log.is_durable(&id));
         let writes = self.shared_state.state_copies.current().redirect_batch(pending.writes);
-        if let Err(writes) = if may_hold { self.disk.try_hold(writes) } else { Err(writes) } {
+        let unwritten = if may_hold { self.disk.try_hold(writes).err() } else { Some(writes) };
+        if let Some(writes) = unwritten {
             self.write_to_disk_or_halt(writes).await?;
         }
         self.report_applied_to_log();
         self.drop_outdated_outgoing_snapshot();
+
         let mut changed = pending.applied.changed;
         changed.sort_unstable();
         changed.dedup();
+
         let applied_position = self.publish_view();
         if !changed.is_empty() {
             self.shared_state.observer.on_records_changed(&changed, &applied_position);
         }
+
         self.shared_state.applied_position.replace(applied_position);
         self.shared_state.waiters.notify_of_outcomes(pending.applied.outcomes);
-        pending.responders.into_iter().for_each(|responder| responder.send(()));
+        for responder in pending.responders {
+            responder.send(());
+        }
         Ok(())
     }
 
@@ -393,13 +414,15 @@ impl StateMachineStore {
         }
         let ReceivedSnapshot { mut machine, mut staging } = verified;
         self.mark_disk_feature_level(machine.feature_level()).await?;
+
         let old = self.shared_state.state_copies.current();
-        let new = self.shared_state.state_copies.current().other_copy();
+        let new = old.other_copy();
         let mut writes = Batch::default();
         let agreed = self.shared_state.machine.lock().state_verification().agreed;
         machine.set_voter_sets(to_voter_sets(&position.membership));
         let state = machine.mark_snapshot_installed(position.last_applied_index(), agreed, &mut writes);
         position.write_bound_to_state(&state, &mut writes);
+
         let mut writes = new.redirect_batch(writes);
         new.make_current(&mut writes);
         staging.clear_staged_snapshot(&mut writes);
@@ -407,6 +430,7 @@ impl StateMachineStore {
             self.log.add_purge_for_snapshot(last, &mut writes);
         }
         machine.remember_state_after_entry(position.last_applied_index());
+
         if mutation!(SnapshotNotSynced) {
             // Mutation: the write is queued, but not awaited.
             drop(self.disk.write(writes));
@@ -417,12 +441,14 @@ impl StateMachineStore {
                 self.log.set_covered_by_snapshot(last);
             }
         }
+
         tracing::info!(index = position.last_applied_index(), "installed a snapshot");
         self.shared_state.state_copies.set_current(new);
         self.clear_copy_in_background(old);
         self.position = position;
         self.report_applied_to_log();
         *self.shared_state.machine.lock() = machine;
+
         let applied_position = self.publish_view();
         self.shared_state.counters.count_snapshot_installed();
         self.shared_state.observer.on_snapshot_installed(&applied_position);
@@ -465,6 +491,7 @@ impl StateMachineStore {
             Some(snapshot_sender) => Some(snapshot_sender),
             None => self.new_snapshot_sender()?.map(Arc::new),
         };
+
         Ok(snapshot_sender.map(|snapshot_sender| Snapshot {
             meta: snapshot_sender.meta().clone(),
             snapshot: SnapshotContent::Own(snapshot_sender),
@@ -538,6 +565,7 @@ impl RaftStateMachine<Types> for StateMachineStore {
                     self.persist_and_publish(std::mem::take(&mut pending)).await?;
                 }
             }
+
             self.persist_and_publish(pending).await?;
         }
         Ok(())
@@ -550,7 +578,7 @@ impl RaftStateMachine<Types> for StateMachineStore {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder(Some(self.new_snapshot_sender()), self.shared_state())
+        SnapshotBuilder { snapshot_sender: Some(self.new_snapshot_sender()), shared_state: self.shared_state() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: SnapshotContent) -> io::Result<()> {
@@ -567,15 +595,20 @@ impl RaftStateMachine<Types> for StateMachineStore {
 }
 
 /// Holds the view of which a snapshot was requested. Raft remembers only where it ends, because a new view costs nothing.
-pub(crate) struct SnapshotBuilder(Option<io::Result<Option<SnapshotSender>>>, Arc<SharedState>);
+pub(crate) struct SnapshotBuilder {
+    /// Taken when the snapshot is built.
+    snapshot_sender: Option<io::Result<Option<SnapshotSender>>>,
+    shared_state: Arc<SharedState>,
+}
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = SnapshotContent;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let snapshot_sender = self.0.take().transpose()?.flatten().map(Arc::new);
+        let snapshot_sender = self.snapshot_sender.take().transpose()?.flatten().map(Arc::new);
         let snapshot_sender = snapshot_sender.ok_or_else(|| io::Error::other("there is no founding yet"))?;
-        self.1.counters.count_snapshot_taken();
+
+        self.shared_state.counters.count_snapshot_taken();
         Ok(Snapshot { meta: snapshot_sender.meta().clone(), snapshot: SnapshotContent::Own(snapshot_sender) })
     }
 }

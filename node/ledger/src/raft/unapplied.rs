@@ -11,11 +11,13 @@ pub(crate) fn read_unapplied_entries(log: &RaftLog, applied_index: u64) -> Vec<U
     let mut next = applied_index + 1;
     let end = log.last_log_id().map_or(0, |last| last.index + 1);
     let mut found = Vec::new();
+
     while next < end {
         let entries = log.read_entries_up_to_byte_limit(next, end).unwrap_or_default();
         if entries.first().is_none_or(|first| first.log_id.index != next) {
             break;
         }
+
         for entry in entries {
             next = entry.log_id.index + 1;
             match entry.payload {
@@ -28,5 +30,6 @@ pub(crate) fn read_unapplied_entries(log: &RaftLog, applied_index: u64) -> Vec<U
             }
         }
     }
+
     found
 }

@@ -93,6 +93,7 @@ impl WireFormat for Membership {
         if m.configurations.is_empty() && m.nodes.is_empty() {
             return Ok(Membership::default());
         }
+
         let configurations = m.configurations.into_iter().map(|c| c.voters.into_iter().collect()).collect();
         let nodes: BTreeMap<u64, EmptyNode> = m.nodes.into_iter().map(|id| (id, EmptyNode {})).collect();
         Membership::new(configurations, nodes).map_err(|_| InvalidMessage)
@@ -129,6 +130,7 @@ impl WireFormat for Entry {
             raft_entry::Payload::Batch(_) => return Err(InvalidMessage),
             raft_entry::Payload::Membership(m) => EntryPayload::Membership(Membership::from_wire(m)?),
         };
+
         Ok(Entry { log_id: decode_required(m.log_id)?, payload })
     }
 }
@@ -149,16 +151,19 @@ impl WireFormat for AppendEntriesRequest<Types> {
         if m.entries.len() > APPEND_ENTRIES_MAX {
             return Err(InvalidMessage);
         }
+
         let prev_log_id: Option<LogId> = decode_optional(m.previous)?;
         let entries = m.entries.into_iter().map(Entry::from_wire).collect::<Result<Vec<_>, _>>()?;
         let first = prev_log_id.map_or(0, |p| p.index + 1);
         let vote: Vote = decode_required(m.vote)?;
+
         let leaders =
             || prev_log_id.iter().chain(entries.iter().map(|entry: &Entry| &entry.log_id)).map(|id| id.leader_id);
         let in_order = leaders().is_sorted() && leaders().all(|leader| leader <= vote.leader_id);
         if !in_order || !entries.iter().zip(first..).all(|(entry, index)| entry.log_id.index == index) {
             return Err(InvalidMessage);
         }
+
         Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: decode_optional(m.leader_commit)? })
     }
 }

@@ -11,14 +11,19 @@ use claviger_core::name::NodeId;
 use claviger_proto::peer::v1 as pb;
 use openraft::LogId as RaftLogId;
 
-/// Distinguishes two starts with the same number.
-pub(crate) type StartNonce = [u8; 16];
+/// One start of a node on its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct NodeStart {
+    pub number: u64,
+    /// Distinguishes two starts with the same number.
+    pub nonce: [u8; 16],
+}
 
 /// What is known about one node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskFacts {
-    /// The highest number of a start, and the `StartNonce` of that start.
-    pub start: Option<(u64, StartNonce)>,
+    /// The start with the highest number.
+    pub start: Option<NodeStart>,
     /// The highest vote that the node gave or followed.
     pub vote: Option<Ballot>,
     /// The furthest committed log position that it held.
@@ -31,8 +36,7 @@ pub(crate) struct DiskFacts {
 /// What a disk holds now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskState {
-    /// The number of this start, and its `StartNonce`.
-    pub start: (u64, StartNonce),
+    pub start: NodeStart,
     pub vote: Option<Ballot>,
     /// The last entry of the log.
     pub last: Option<WatermarkPosition>,
@@ -41,7 +45,7 @@ pub(crate) struct DiskState {
 impl DiskFacts {
     /// Adds what another node knows. Of two starts with the same number, the one that was known first stays.
     pub fn merge(&mut self, other: &DiskFacts) {
-        if other.start.map(|(number, _)| number) > self.start.map(|(number, _)| number) {
+        if other.start.map(|start| start.number) > self.start.map(|start| start.number) {
             self.start = other.start;
         }
         self.vote = self.vote.max(other.vote);
@@ -55,6 +59,7 @@ impl DiskFacts {
     pub fn limited_to_own_progress(&self, vote: Option<Ballot>, last: Option<WatermarkPosition>) -> DiskFacts {
         let reached = |place: &WatermarkPosition| last.is_some_and(|last| *place <= last && place.index <= last.index);
         let given = |ballot: &Ballot| Some(*ballot) <= vote;
+
         DiskFacts {
             start: None,
             vote: self.vote.filter(given),
@@ -70,12 +75,16 @@ impl DiskFacts {
             .or(find_log_loss(own.last, self.required_log_position(own.vote)))
     }
 
-    fn find_lost_start(&self, (held, nonce): (u64, StartNonce)) -> Option<RollbackLoss> {
-        let (known, known_nonce) = self.start?;
-        if known > held {
-            return Some(RollbackLoss::Start { held, known });
+    fn find_lost_start(&self, held: NodeStart) -> Option<RollbackLoss> {
+        let known = self.start?;
+        if known.number > held.number {
+            return Some(RollbackLoss::Start { held: held.number, known: known.number });
         }
-        (known == held && known_nonce != nonce).then_some(RollbackLoss::DuplicateStart { start: held })
+        if known.number == held.number && known.nonce != held.nonce {
+            return Some(RollbackLoss::DuplicateStart { start: held.number });
+        }
+
+        None
     }
 
     /// The log position that a disk with this vote must still hold.
@@ -87,8 +96,8 @@ impl DiskFacts {
     pub fn to_wire(self, node: NodeId) -> pb::Known {
         pb::Known {
             node: node.0,
-            incarnation: self.start.map_or(0, |(number, _)| number),
-            life: self.start.map(|(_, nonce)| Bytes::copy_from_slice(&nonce)).unwrap_or_default(),
+            incarnation: self.start.map_or(0, |start| start.number),
+            life: self.start.map(|start| Bytes::copy_from_slice(&start.nonce)).unwrap_or_default(),
             vote: self.vote.map(ballot_to_wire),
             held: self.held.map(position_to_wire),
             acknowledged_to: self.acknowledged.map(|(to, _)| ballot_to_wire(to)),
@@ -99,14 +108,16 @@ impl DiskFacts {
     pub fn from_wire(m: pb::Known) -> Result<(NodeId, DiskFacts), InvalidMessage> {
         let start = match (m.incarnation, m.life.is_empty()) {
             (0, true) => None,
-            (number, false) => Some((number, m.life[..].try_into().map_err(|_| InvalidMessage)?)),
+            (number, false) => Some(NodeStart { number, nonce: m.life[..].try_into().map_err(|_| InvalidMessage)? }),
             (_, true) => return Err(InvalidMessage),
         };
+
         let acknowledged = match (ballot_from_wire(m.acknowledged_to)?, position_from_wire(m.acknowledged)?) {
             (Some(to), Some(position)) => Some((to, position)),
             (None, None) => None,
             (Some(_), None) | (None, Some(_)) => return Err(InvalidMessage),
         };
+
         let known =
             DiskFacts { start, vote: ballot_from_wire(m.vote)?, held: position_from_wire(m.held)?, acknowledged };
         Ok((NodeId(m.node), known))
@@ -115,16 +126,18 @@ impl DiskFacts {
 
 impl DiskState {
     pub fn to_wire(self) -> pb::RecallAsk {
-        let (incarnation, nonce) = self.start;
-        let vote = self.vote.map(ballot_to_wire);
-        let last = self.last.map(position_to_wire);
-        pb::RecallAsk { incarnation, life: Bytes::copy_from_slice(&nonce), vote, last }
+        pb::RecallAsk {
+            incarnation: self.start.number,
+            life: Bytes::copy_from_slice(&self.start.nonce),
+            vote: self.vote.map(ballot_to_wire),
+            last: self.last.map(position_to_wire),
+        }
     }
 
     pub fn from_wire(m: pb::RecallAsk) -> Result<DiskState, InvalidMessage> {
         let nonce = m.life[..].try_into().map_err(|_| InvalidMessage)?;
         Ok(DiskState {
-            start: (m.incarnation, nonce),
+            start: NodeStart { number: m.incarnation, nonce },
             vote: ballot_from_wire(m.vote)?,
             last: position_from_wire(m.last)?,
         })
@@ -165,7 +178,7 @@ mod tests {
     fn sample_facts() -> DiskFacts {
         let acknowledged = Some((ballot_in_term(5), log_position(5, 30)));
         DiskFacts {
-            start: Some((3, [7; 16])),
+            start: Some(NodeStart { number: 3, nonce: [7; 16] }),
             vote: Some(ballot_in_term(5)),
             held: Some(log_position(4, 20)),
             acknowledged,
@@ -189,7 +202,7 @@ mod tests {
         );
         assert_eq!(sample_facts().limited_to_own_progress(None, None), DiskFacts::default());
         let lie = DiskFacts {
-            start: Some((u64::MAX, [1; 16])),
+            start: Some(NodeStart { number: u64::MAX, nonce: [1; 16] }),
             vote: Some(ballot_in_term(u64::MAX)),
             ..DiskFacts::default()
         };
@@ -210,14 +223,21 @@ mod tests {
     }
 
     fn sample_disk_state() -> DiskState {
-        DiskState { start: (4, [8; 16]), vote: Some(ballot_in_term(5)), last: Some(log_position(5, 30)) }
+        DiskState {
+            start: NodeStart { number: 4, nonce: [8; 16] },
+            vote: Some(ballot_in_term(5)),
+            last: Some(log_position(5, 30)),
+        }
     }
 
     #[test]
     fn disk_that_holds_all_known_facts_shows_no_loss() {
         assert_eq!(sample_facts().find_rollback_loss(&sample_disk_state()), None);
         assert_eq!(
-            sample_facts().find_rollback_loss(&DiskState { start: (3, [7; 16]), ..sample_disk_state() }),
+            sample_facts().find_rollback_loss(&DiskState {
+                start: NodeStart { number: 3, nonce: [7; 16] },
+                ..sample_disk_state()
+            }),
             None,
             "asked twice in one start"
         );
@@ -234,11 +254,11 @@ mod tests {
     fn rolled_back_disk_shows_what_it_lost() {
         let lost = |own: DiskState| sample_facts().find_rollback_loss(&own);
         assert_eq!(
-            lost(DiskState { start: (2, [8; 16]), ..sample_disk_state() }),
+            lost(DiskState { start: NodeStart { number: 2, nonce: [8; 16] }, ..sample_disk_state() }),
             Some(RollbackLoss::Start { held: 2, known: 3 })
         );
         assert_eq!(
-            lost(DiskState { start: (3, [8; 16]), ..sample_disk_state() }),
+            lost(DiskState { start: NodeStart { number: 3, nonce: [8; 16] }, ..sample_disk_state() }),
             Some(RollbackLoss::DuplicateStart { start: 3 }),
             "two starts with one number"
         );
@@ -271,7 +291,11 @@ mod tests {
         ];
         assert!(halves.into_iter().all(|half| DiskFacts::from_wire(half).is_err()));
         let mut merged = sample_facts();
-        let later = DiskFacts { start: Some((3, [1; 16])), held: Some(log_position(5, 28)), ..DiskFacts::default() };
+        let later = DiskFacts {
+            start: Some(NodeStart { number: 3, nonce: [1; 16] }),
+            held: Some(log_position(5, 28)),
+            ..DiskFacts::default()
+        };
         merged.merge(&later);
         assert_eq!(merged, DiskFacts { held: Some(log_position(5, 28)), ..sample_facts() });
     }

@@ -45,6 +45,7 @@ impl DiskFactsStore {
             known.insert(node, fact);
             Ok(())
         })?;
+
         let cache = Mutex::new(CachedFacts { lineage, known, unsaved: BTreeSet::new() });
         Ok(DiskFactsStore { disk, cache, saving: tokio::sync::Mutex::default() })
     }
@@ -52,6 +53,7 @@ impl DiskFactsStore {
     /// Clears everything, because the node now belongs to another cluster or to none.
     pub async fn clear_and_set_lineage(&self, lineage: Option<Lineage>) -> Result<(), DiskFailed> {
         *self.cache.lock() = CachedFacts { lineage, ..CachedFacts::default() };
+
         let mut batch = Batch::default();
         delete_disk_facts(&mut batch);
         self.disk.write(batch).await
@@ -78,13 +80,14 @@ impl DiskFactsStore {
 
     /// For a leader that has applied the log up to `applied`: what others have acknowledged up to there is committed, and stays.
     pub fn mark_acknowledged_as_committed(&self, leader: Ballot, applied: WatermarkPosition) {
-        let holds =
-            |known: &DiskFacts| known.acknowledged.filter(|(to, _)| *to == leader).map(|(_, at)| at.min(applied));
-        let held: Vec<_> =
-            self.all_facts().into_iter().filter_map(|(node, known)| Some((node, holds(&known)?))).collect();
-        for (node, position) in held {
-            self.merge_facts(node, &DiskFacts { held: Some(position), ..DiskFacts::default() });
+        for (node, known) in self.all_facts() {
+            if let Some((to, position)) = known.acknowledged
+                && to == leader
+            {
+                self.merge_facts(node, &DiskFacts { held: Some(position.min(applied)), ..DiskFacts::default() });
+            }
         }
+
         self.merge_facts(leader.node, &DiskFacts { vote: Some(leader), held: Some(applied), ..DiskFacts::default() });
     }
 
@@ -92,6 +95,7 @@ impl DiskFactsStore {
         let mut cache = self.cache.lock();
         let known = cache.known.entry(node).or_default();
         let before = *known;
+
         known.merge(facts);
         if *known != before {
             cache.unsaved.insert(node);
@@ -122,6 +126,7 @@ impl DiskFactsStore {
             let Some(prefix) = cache.lineage.map(|lineage| key_prefix(&lineage)).filter(|_| !unsaved.is_empty()) else {
                 return Ok(());
             };
+
             let mut batch = Batch::default();
             for (node, known) in cache.known.iter().filter(|(node, _)| unsaved.contains(node)) {
                 let key = [&prefix[..], &node.0.to_be_bytes()].concat();
@@ -129,6 +134,7 @@ impl DiskFactsStore {
             }
             self.disk.write(batch)
         };
+
         written.await
     }
 }

@@ -15,6 +15,7 @@ use crate::peers::{FrameRejection, Peers};
 use crate::raft::log::RaftLog;
 use crate::raft::wire::{WireFormat, decode_required};
 use crate::raft::{Raft, StoredMembership, Types, log_id_to_watermark_position, vote_to_ballot};
+use crate::watermark::LogProgress;
 use crate::{DiskRollback, FatalError, HaltHandle};
 use claviger_core::cluster::member_list::{ACTIVE_MEMBERS_MAX, MemberList};
 use claviger_core::mutation;
@@ -25,7 +26,7 @@ use claviger_env::watch;
 use claviger_proto::peer::v1 as pb;
 use claviger_proto::peer::v1::recall_request;
 use disk_facts::DiskState;
-pub(crate) use disk_facts::{DiskFacts, StartNonce};
+pub(crate) use disk_facts::{DiskFacts, NodeStart};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use openraft::RaftState;
 use openraft_rt::WatchReceiver;
@@ -48,10 +49,17 @@ pub(crate) struct RollbackCheck {
     pub log: RaftLog,
     pub memory: Arc<DiskFactsStore>,
     pub halt: HaltHandle,
-    /// The number of this node's start on its disk, and the `StartNonce` of that start.
-    pub start: (u64, StartNonce),
+    pub start: NodeStart,
     /// True once enough nodes have answered.
     pub passed: watch::Sender<bool>,
+}
+
+/// A member's answer about this node's disk.
+struct DiskReport {
+    from: NodeId,
+    known: DiskFacts,
+    /// Raft's membership, as that member has it.
+    membership: StoredMembership,
 }
 
 impl RollbackCheck {
@@ -66,12 +74,14 @@ impl RollbackCheck {
         let mut heard = BTreeSet::from([self.peers.own_node_id().0]);
         let Ok(mut membership) = self.effective_raft_membership().await else { return };
         let mut generation = self.peers.newest_chain().generation();
+
         loop {
             // Custodians may have let other nodes continue without the previous voters. Only an answer from after that names the new ones.
             if self.peers.newest_chain().generation() != generation {
                 generation = self.peers.newest_chain().generation();
                 heard = BTreeSet::from([self.peers.own_node_id().0]);
             }
+
             // Without a cluster, no other node can know anything about this disk.
             if self.peers.lineage().is_none()
                 || self.has_majority_answered(&membership, &heard)
@@ -79,24 +89,28 @@ impl RollbackCheck {
             {
                 self.allow_participation();
             }
+
             let unheard: Vec<_> =
                 self.peers.other_members().into_iter().filter(|node| !heard.contains(&node.0)).collect();
             if unheard.is_empty() && *self.passed.borrow() {
                 return;
             }
+
             let mut answers: FuturesUnordered<_> =
                 unheard.into_iter().map(|node| self.ask_member_about_own_disk(node)).collect();
             while let Some(answer) = answers.next().await {
-                let Some((node, known, theirs)) = answer else { continue };
-                if !self.check_own_disk_or_halt(Some(node), &known) {
+                let Some(report) = answer else { continue };
+                if !self.check_own_disk_or_halt(Some(report.from), &report.known) {
                     return;
                 }
-                heard.insert(node.0);
-                membership = newer_membership(membership, theirs);
+
+                heard.insert(report.from.0);
+                membership = newer_membership(membership, report.membership);
                 if self.has_majority_answered(&membership, &heard) {
                     self.allow_participation();
                 }
             }
+
             runtime::sleep(if *self.passed.borrow() { QUERY_INTERVAL_AFTER_PASS } else { QUERY_INTERVAL }).await;
         }
     }
@@ -128,6 +142,7 @@ impl RollbackCheck {
             if let Err(failed) = self.memory.save_changed_facts().await {
                 return self.halt.halt(FatalError::Disk(failed));
             }
+
             if leads {
                 self.broadcast_disk_facts().await;
             }
@@ -140,6 +155,7 @@ impl RollbackCheck {
         if metrics.current_leader != Some(self.peers.own_node_id().0) {
             return false;
         }
+
         if let Some(applied) = &metrics.last_applied {
             self.memory
                 .mark_acknowledged_as_committed(vote_to_ballot(&metrics.vote), log_id_to_watermark_position(applied));
@@ -151,6 +167,7 @@ impl RollbackCheck {
         let present = self.peers.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         let known = self.memory.all_facts().into_iter().filter(|(node, _)| present.contains(node));
         let known: Vec<_> = known.map(|(node, known)| known.to_wire(node)).collect();
+
         let tell = || recall_request::Body::Tell(pb::RecallTell { known: known.clone() });
         let calls = self.peers.other_members().into_iter().map(|node| self.send_request_to_member(node, tell()));
         // A node that cannot be reached is told again in a second.
@@ -162,13 +179,21 @@ impl RollbackCheck {
         self.peers.call_member(to, request, ANSWER_WAIT).await.ok()
     }
 
-    async fn ask_member_about_own_disk(&self, node: NodeId) -> Option<(NodeId, DiskFacts, StoredMembership)> {
-        let (incarnation, nonce) = self.start;
-        let (vote, last) = self.log.progress_in_log_or_state();
-        let req = DiskState { start: (incarnation, nonce), vote, last }.to_wire();
-        let reply = self.send_request_to_member(node, recall_request::Body::Ask(req)).await?;
+    async fn ask_member_about_own_disk(&self, node: NodeId) -> Option<DiskReport> {
+        let request = recall_request::Body::Ask(self.own_disk_state().to_wire());
+        let reply = self.send_request_to_member(node, request).await?;
+
         let (subject, known) = DiskFacts::from_wire(reply.known?).ok()?;
-        (subject == self.peers.own_node_id()).then_some((node, known, decode_required(reply.membership).ok()?))
+        if subject != self.peers.own_node_id() {
+            return None;
+        }
+
+        Some(DiskReport { from: node, known, membership: decode_required(reply.membership).ok()? })
+    }
+
+    fn own_disk_state(&self) -> DiskState {
+        let LogProgress { vote, last } = self.log.progress_in_log_or_state();
+        DiskState { start: self.start, vote, last }
     }
 
     /// Answers a node that asks, or learns from the leader.
@@ -180,11 +205,9 @@ impl RollbackCheck {
         match body {
             recall_request::Body::Ask(req) => {
                 let own = DiskState::from_wire(req).map_err(|_| FrameRejection::Unreadable)?;
-                let known = self
-                    .memory
-                    .record_start_unless_rolled_back(from, &own)
-                    .await
-                    .map_err(|f| self.halt_on_disk_error(f))?;
+                let recorded = self.memory.record_start_unless_rolled_back(from, &own).await;
+                let known = recorded.map_err(|failed| self.halt_on_disk_error(failed))?;
+
                 let membership = Some(self.effective_raft_membership().await?.to_wire());
                 Ok(pb::RecallReply { envelope: None, known: Some(known.to_wire(from)), membership })
             }
@@ -199,17 +222,19 @@ impl RollbackCheck {
         if tell.known.len() > ACTIVE_MEMBERS_MAX {
             return Err(FrameRejection::Unreadable);
         }
+
         // Only the current leader counts: an earlier one has already sent what it knew, and a node that only thinks
         // that it leads is ignored.
         if self.raft.metrics().borrow_watched().current_leader != Some(from.0) {
             return Ok(());
         }
+
         for known in tell.known {
             let (node, known) = DiskFacts::from_wire(known).map_err(|_| FrameRejection::Unreadable)?;
             if node == self.peers.own_node_id() {
                 self.check_own_disk_or_halt(Some(from), &known);
             } else if self.peers.are_all_members([node.0].into_iter()) {
-                let (vote, last) = self.log.progress_in_log_or_state();
+                let LogProgress { vote, last } = self.log.progress_in_log_or_state();
                 self.memory.merge_facts(node, &known.limited_to_own_progress(vote, last));
             }
         }
@@ -218,17 +243,14 @@ impl RollbackCheck {
 
     /// True if this disk holds everything that is known about it. Otherwise the node halts.
     fn check_own_disk_or_halt(&self, known_by: Option<NodeId>, known: &DiskFacts) -> bool {
-        let (vote, last) = self.log.progress_in_log_or_state();
-        let lost = known
-            .find_rollback_loss(&DiskState { start: self.start, vote, last })
-            .filter(|_| !mutation!(HandshakeSkipped));
-        if let Some(lost) = lost {
-            // The node must not lead or stand for election any more, however long it takes to stop.
-            self.raft.runtime_config().elect(false);
-            self.raft.runtime_config().heartbeat(false);
-            self.halt.halt(FatalError::RolledBack(DiskRollback { known_by, lost }));
-        }
-        lost.is_none()
+        let lost = known.find_rollback_loss(&self.own_disk_state()).filter(|_| !mutation!(HandshakeSkipped));
+        let Some(lost) = lost else { return true };
+
+        // The node must not lead or stand for election any more, however long it takes to stop.
+        self.raft.runtime_config().elect(false);
+        self.raft.runtime_config().heartbeat(false);
+        self.halt.halt(FatalError::RolledBack(DiskRollback { known_by, lost }));
+        false
     }
 
     fn halt_on_disk_error(&self, failed: DiskFailed) -> FrameRejection {
@@ -256,6 +278,7 @@ fn has_majority_answered(
 ) -> bool {
     let most = |voters: &BTreeSet<u64>| voters.intersection(heard).count() > voters.len() / 2;
     let configurations = membership.membership().get_joint_config();
+
     if configurations.is_empty() {
         let first = member_list.filter(|member_list| member_list.epoch == 1);
         return first.is_some_and(|member_list| most(&member_list.voters().iter().map(|node| node.0).collect()));

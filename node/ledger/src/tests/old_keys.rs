@@ -71,7 +71,8 @@ fn removal_waits_for_a_view_that_was_pinned_during_a_slow_purge() {
                     let key = RecordKey::from_number(Table::RoleBinding, id.into());
                     let preconditions = vec![Precondition::Exact(key, 0)];
                     let puts = vec![Put { key, value: vec![id] }];
-                    let (ledger, txn) = (ledger.clone(), Txn { preconditions, puts, ..empty_txn(&ledger, id) });
+                    let txn = Txn { preconditions, puts, ..empty_txn(&ledger, id) };
+                    let ledger = ledger.clone();
                     runtime::spawn(async move { ledger.propose(txn, LIMIT * 4).await });
                     runtime::sleep(Duration::from_millis(pause_ms)).await;
                 }

@@ -7,6 +7,7 @@ use crate::discovery::divergence_reason;
 use crate::machine::compute_lineage;
 use crate::machine::tests::{init_txn, signing_key, test_genesis};
 use crate::peers::NewerChain;
+use crate::recovery::MandateProgress;
 use crate::{FatalError, Ledger, RestoreFailed};
 use claviger_core::cluster::config::{ClusterConfig, SignedConfig, sign_config, sign_config_as_survivor};
 use claviger_core::cluster::config_chain::ConfigChain;
@@ -297,9 +298,10 @@ fn mandate_is_carried_out_at_most_one_hour_after_it_expired() {
             let mandate = sign_mandate(Mandate { expires: UnixMs(expires_ms), ..mandate.clone() });
             crate::recovery::store_mandate(&*disk, mandate).await.unwrap();
             let log = open_log(&disk);
-            let (carried, now) =
+            let progress =
                 crate::recovery::carry_out_stored_mandate(&disk, NodeId(1), ours, &log, UnixMs(now_ms)).await.unwrap();
-            assert_eq!((carried.is_some(), now), (kept, kept), "{now_ms}");
+            assert_eq!(matches!(progress, MandateProgress::CarriedOutNow(_)), kept, "{now_ms}");
+            assert_eq!(matches!(progress, MandateProgress::Absent), !kept, "{now_ms}");
             assert_eq!(disk.read(Space::Node, b"mandate").unwrap().is_some(), kept);
             let further = open_log(&disk).last_log_id().map(|last| last.index) > end.map(|end| end.index);
             assert_eq!(further, kept, "only a carried-out mandate adds a log entry");
@@ -342,9 +344,8 @@ fn recovered_node_can_be_recovered_again() {
             crate::recovery::carry_out_stored_mandate(&disk, NodeId(1), ours, &open_log(&disk), UnixMs(NOW_MS))
                 .await
                 .unwrap();
-        assert_eq!(
-            (carried.0.map(|signed| signed.mandate), carried.1),
-            (Some(third), true),
+        assert!(
+            matches!(carried, MandateProgress::CarriedOutNow(signed) if signed.mandate == third),
             "the second mandate is carried out too"
         );
     });

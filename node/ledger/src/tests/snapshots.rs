@@ -53,7 +53,11 @@ impl TransferFixture {
     async fn send_offer(&self, snapshot_sender: &SnapshotSender, anew: bool) -> Result<u64, FrameRejection> {
         let header = Bytes::from(snapshot_sender.header().to_bytes());
         let offer = pb::SnapshotOffer { vote: Some(self.vote.to_wire()), header, anew };
-        self.receiver.snapshot_receiver().handle_offer(offer, self.receiver.lineage()).await.map(|(next, _)| next)
+        self.receiver
+            .snapshot_receiver()
+            .handle_offer(offer, self.receiver.lineage())
+            .await
+            .map(|position| position.chunks)
     }
 
     async fn send_part(
@@ -75,7 +79,7 @@ impl TransferFixture {
         let mut chunk_count = 0;
         for part in parts {
             match self.send_part(snapshot_sender, part).await {
-                Ok(ReceiveOutcome::NeedsMore(next, _)) => chunk_count = next,
+                Ok(ReceiveOutcome::NeedsMore(position)) => chunk_count = position.chunks,
                 Ok(ReceiveOutcome::Complete { .. }) => panic!("this was not the end"),
                 Err(rejection) => panic!("{rejection}"),
             }

@@ -7,14 +7,15 @@ const DISK: DiskId = DiskId([4; 16]);
 
 fn progress_at(term: u64, index: u64) -> LogProgress {
     let leader = Ballot { term, node: NodeId(1) };
-    (Some(leader), Some(WatermarkPosition { leader, index }))
+    LogProgress { vote: Some(leader), last: Some(WatermarkPosition { leader, index }) }
 }
 
 async fn open_writer_and_record_start(disk: &Arc<MemoryDisk>) -> WatermarkWriter {
     let watermarks = WatermarkWriter::open(disk.clone()).unwrap();
     let blank = watermarks.last_before_start().is_none();
     let starts = watermarks.last_before_start().map_or(0, |mark| mark.incarnation);
-    let reach = watermarks.last_before_start().map_or((None, None), |mark| (mark.vote, mark.last));
+    let reach =
+        watermarks.last_before_start().map_or_else(LogProgress::default, |mark| LogProgress::of_watermark(&mark));
     watermarks.create_or_repair_file(DISK, blank).await.unwrap();
     watermarks.record_start(starts + 1, reach).await.unwrap();
     watermarks
@@ -42,7 +43,7 @@ fn last_watermark_counts_even_if_it_is_lower() {
         }
         let mark = read_last_watermark(&disk).unwrap().unwrap();
         assert_eq!(
-            ((mark.vote, mark.last), mark.incarnation, mark.number),
+            (LogProgress::of_watermark(&mark), mark.incarnation, mark.number),
             (progress_at(2, 8), 1, 5),
             "the repeated one was not written"
         );
@@ -60,20 +61,23 @@ fn torn_last_watermark_is_dropped_and_other_damage_is_reported() {
         drop(watermarks);
         let whole = file_bytes(&disk, FILE_NAMES[0]).unwrap();
         assert_eq!(whole.len(), 5 * WATERMARK_BYTES);
+
         for torn in 1..=WATERMARK_BYTES {
             overwrite_file(&disk, FILE_NAMES[0], &whole[..whole.len() - torn]);
             assert_eq!(
                 read_last_watermark(&disk).unwrap().unwrap().last,
-                progress_at(1, 2).1,
+                progress_at(1, 2).last,
                 "{torn} bytes are not there"
             );
         }
+
         for byte in 0..whole.len() {
             let flipped: Vec<u8> = whole.iter().enumerate().map(|(at, b)| b ^ u8::from(at == byte)).collect();
             overwrite_file(&disk, FILE_NAMES[0], &flipped);
             let last = byte >= whole.len() - WATERMARK_BYTES;
             assert_eq!(read_last_watermark(&disk).is_ok(), last, "byte {byte}: only the last may have been torn");
         }
+
         overwrite_file(&disk, FILE_NAMES[0], &whole[..whole.len() - 9]);
         open_writer_and_record_start(&disk)
             .await
@@ -81,7 +85,7 @@ fn torn_last_watermark_is_dropped_and_other_damage_is_reported() {
             .await
             .unwrap();
         let mark = read_last_watermark(&disk).unwrap().unwrap();
-        assert_eq!((mark.last, mark.incarnation), (progress_at(1, 3).1, 2), "it goes on behind what was cut");
+        assert_eq!((mark.last, mark.incarnation), (progress_at(1, 3).last, 2), "it goes on behind what was cut");
     });
 }
 
@@ -108,20 +112,22 @@ fn crash_during_file_rotation_loses_no_watermark() {
             index += 1;
             watermarks.record_progress(WatermarkUrgency::Now, || progress_at(1, index)).await.unwrap();
         }
+
         drop(watermarks);
         assert_eq!((before.len(), file_bytes(&disk, FILE_NAMES[0])), (FILE_BYTES_MAX, None), "the old file is gone");
         let after = file_bytes(&disk, FILE_NAMES[1]).unwrap();
         assert_eq!(
             (after.len(), read_last_watermark(&disk).unwrap().unwrap().last),
-            (WATERMARK_BYTES, progress_at(1, index).1)
+            (WATERMARK_BYTES, progress_at(1, index).last)
         );
+
         for written in 0..=WATERMARK_BYTES {
             overwrite_file(&disk, FILE_NAMES[0], &before);
             overwrite_file(&disk, FILE_NAMES[1], &after[..written]);
             let expected = if written == WATERMARK_BYTES { index } else { index - 1 };
             assert_eq!(
                 read_last_watermark(&disk).unwrap().unwrap().last,
-                progress_at(1, expected).1,
+                progress_at(1, expected).last,
                 "{written} bytes of the first mark"
             );
             drop(open_writer_and_record_start(&disk).await);

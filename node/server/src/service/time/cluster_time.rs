@@ -30,8 +30,8 @@ pub(crate) async fn tick_cluster_time_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(std::mem::replace(&mut pause, TICK_CHECK_EVERY)).await;
         let Some(service) = service.upgrade() else { return };
-        let (interval, (_, age)) =
-            (Duration::from_millis(service.config.timings.tick_ms), service.ledger.cluster_time_and_age());
+        let interval = Duration::from_millis(service.config.timings.tick_ms);
+        let age = service.ledger.cluster_time_and_age().age;
         if !service.seal.is_open() || age < interval {
             continue;
         }
@@ -117,7 +117,8 @@ impl Service {
         &self,
         reports: &ClockReports,
     ) -> Option<Result<TxnOutcome, ProposeFailed>> {
-        let ((before, age), clock) = (self.ledger.cluster_time_and_age(), self.clock_watch.read_and_detect_jump());
+        let claviger_ledger::ClusterTimeReading { time: before, age } = self.ledger.cluster_time_and_age();
+        let clock = self.clock_watch.read_and_detect_jump();
         // One bad time source sets all clocks, so clocks that have leapt count only for the time that has really passed.
         let elapsed = before.plus_ms(age.as_millis().try_into().unwrap_or(u64::MAX));
         let trusted = if clock.since_jump.is_some() { elapsed.max(clock.without_jumps) } else { elapsed };
