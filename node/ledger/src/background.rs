@@ -3,7 +3,7 @@
 use crate::corruption_checker::{CorruptionChecker, StateVerdict};
 use crate::propose::Proposer;
 use crate::raft::Raft;
-use crate::raft::store::SharedState;
+use crate::raft::shared_state::SharedState;
 use crate::types::{ClusterTimeReading, LedgerEnv, LedgerTimings};
 use crate::{FatalError, ProposeFailed};
 use claviger_core::mutation;

@@ -6,7 +6,7 @@
 use crate::machine::{LoadFailed, RECENT_ENTRIES, StateMachine};
 use crate::peers::Peers;
 use crate::raft::Raft;
-use crate::raft::store::SharedState;
+use crate::raft::shared_state::SharedState;
 use claviger_core::codec::Canonical;
 use claviger_core::name::NodeId;
 use claviger_core::txn::Checkpoint;

@@ -2,7 +2,7 @@
 //! caught up, and a voter that leaves is replaced in the same step, so that no change costs the majority.
 
 use crate::peers::Peers;
-use crate::raft::store::SharedState;
+use crate::raft::shared_state::SharedState;
 use crate::raft::{LeaderId, Raft};
 use claviger_core::cluster::member_list::MemberList;
 use claviger_core::name::NodeId;

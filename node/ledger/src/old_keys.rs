@@ -4,7 +4,7 @@
 
 use crate::raft::Raft;
 use crate::raft::log::RaftLog;
-use crate::raft::store::SharedState;
+use crate::raft::shared_state::SharedState;
 use crate::write_behind::WriteBehindDisk;
 use claviger_core::mutation;
 use claviger_core::record::{RecordKey, RecordView};

@@ -4,7 +4,7 @@
 use crate::divergence::{DivergenceSign, ReplicaProgress};
 use crate::machine::{ConfigChain, compute_lineage, verify_batch};
 use crate::raft::Membership;
-use crate::raft::store::SharedState;
+use crate::raft::shared_state::SharedState;
 use bytes::Bytes;
 use claviger_core::cluster::address::AddressAnnouncement;
 use claviger_core::cluster::config::SignedConfig;

@@ -3,7 +3,7 @@
 
 use crate::peer_handler::{WriteOutcome, propose_batch_to_local_raft};
 use crate::peers::Peers;
-use crate::raft::store::{ProposalResult, SharedState};
+use crate::raft::shared_state::{ProposalResult, SharedState};
 use crate::raft::{Raft, run_unless_leader_changes};
 use crate::{InDoubtTxn, ProposeFailed, TxnSigner};
 use bytes::Bytes;

@@ -5,8 +5,8 @@
 use crate::raft::Raft;
 use crate::raft::log::RaftLog;
 use crate::raft::log_size::{LogExtent, LogSize};
+use crate::raft::shared_state::SharedState;
 use crate::raft::snapshot_receiver::SnapshotReceiver;
-use crate::raft::store::SharedState;
 use crate::types::LedgerTimings;
 use openraft_rt::WatchReceiver;
 use std::sync::Arc;

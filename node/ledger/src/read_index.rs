@@ -8,7 +8,7 @@
 
 use crate::peers::Peers;
 use crate::raft::log::RaftLog;
-use crate::raft::store::SharedState;
+use crate::raft::shared_state::SharedState;
 use crate::raft::wire::WireFormat;
 use crate::raft::{Raft, Types, Vote, run_unless_leader_changes};
 use claviger_core::buggify;

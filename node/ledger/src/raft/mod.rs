@@ -10,6 +10,7 @@ pub(crate) mod network;
 pub(crate) mod quorum_watch;
 pub(crate) mod restore;
 mod runtime;
+pub(crate) mod shared_state;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_receiver;
 pub(crate) mod snapshot_sender;

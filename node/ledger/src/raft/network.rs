@@ -1,9 +1,9 @@
 //! Raft's calls to other nodes, as frames. Every call has a deadline.
 
 use super::log::{RaftLog, entry_size_in_bytes};
+use super::shared_state::SharedState;
 use super::snapshot::SnapshotContent;
 use super::snapshot_sender::{SnapshotChunker, SnapshotSender};
-use super::store::SharedState;
 use super::wire::{AppendReply, InvalidMessage, WireFormat, decode_required};
 use super::{LogId, Snapshot, Types, Vote, log_id_to_watermark_position, vote_to_ballot};
 use crate::peers::{FrameRejection, Peers};

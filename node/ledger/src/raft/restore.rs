@@ -3,11 +3,12 @@
 //! (`recovery.rs`): then it is read back and verified again.
 
 use super::LogId;
+use super::shared_state::SharedState;
 use super::snapshot::table_to_space;
 use super::snapshot_receiver::{
     SnapshotStaging, StagedSnapshot, VerifiedState, load_staged_snapshot, verify_staged_snapshot,
 };
-use super::store::{SharedState, StoredLogPosition};
+use super::store::StoredLogPosition;
 use crate::machine::is_replicated_state_key;
 use crate::state_copy::StateCopy;
 use crate::{FatalError, StartFailed};

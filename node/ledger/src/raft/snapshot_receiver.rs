@@ -4,10 +4,11 @@
 //!
 //! Must not contain: when a snapshot is handed to Raft (`install.rs`), how it becomes the current state (`store.rs`).
 
+use super::shared_state::SharedState;
 use super::snapshot::{
     ReceivedSnapshot, SnapshotContent, log_id_from_header_form, snapshot_meta_from_header, table_to_space,
 };
-use super::store::{SharedState, StoredLogPosition};
+use super::store::StoredLogPosition;
 use super::wire::{InvalidMessage, decode_required};
 use super::{LogId, SnapshotMeta, Vote};
 use crate::FatalError;

@@ -4,6 +4,7 @@
 use super::commit_delay::CommitDelay;
 use super::log::{RaftLog, entry_size_in_bytes};
 use super::quorum_watch::QuorumWatch;
+use super::shared_state::{AnnouncedCommit, OutcomeWaiters, SharedState};
 use super::snapshot::{ReceivedSnapshot, SnapshotContent};
 use super::snapshot_sender::SnapshotSender;
 use super::wire::{decode, encode};
@@ -16,7 +17,7 @@ use crate::machine::{
 use crate::metrics::LedgerCounters;
 use crate::state_copy::{StateCopies, StateCopy};
 use crate::write_behind::WriteBehindDisk;
-use crate::{AppliedPosition, FatalError, HaltHandle, LedgerEventObserver, LedgerView, ProposeFailed};
+use crate::{AppliedPosition, FatalError, HaltHandle, LedgerEventObserver, LedgerView};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, TxnId};
 use claviger_core::txn::TxnOutcome;
@@ -28,10 +29,9 @@ use openraft::OptionalSend;
 use openraft::entry::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use tokio::sync::oneshot;
 
 const LAST_APPLIED_KEY: &[u8] = b"p/last";
 const MEMBERSHIP_KEY: &[u8] = b"p/membership";
@@ -41,90 +41,6 @@ const BOUND_BYTES: usize = 32;
 const APPLY_ENTRIES_MAX: usize = 256;
 /// Size of the entries at which a batch is closed, in bytes.
 const APPLY_BYTES_MAX: usize = 8 << 20;
-
-/// What the `Ledger` handle and the state machine share.
-pub(crate) struct SharedState {
-    pub machine: Mutex<StateMachine>,
-    pub view: RwLock<LedgerView>,
-    pub applied_position: watch::Sender<AppliedPosition>,
-    pub waiters: OutcomeWaiters,
-    pub observer: Arc<dyn LedgerEventObserver>,
-    pub halt: HaltHandle,
-    pub counters: LedgerCounters,
-    /// Which copy of the state is the current one.
-    pub state_copies: StateCopies,
-    /// The snapshot that is being sent. Kept between two attempts, so that the second one can continue where the first was interrupted.
-    pub outgoing_snapshot: Mutex<Option<Arc<SnapshotSender>>>,
-    pub announced_commit: AnnouncedCommit,
-    pub commit_delay: CommitDelay,
-    pub quorum_watch: QuorumWatch,
-    pub divergence: DivergenceSigns,
-}
-
-/// The furthest commit that this node, as a leader, has told others since its start. It is recorded before it is sent. So no node has applied
-/// an entry that is neither recorded here nor applied here.
-#[derive(Default)]
-pub(crate) struct AnnouncedCommit(Mutex<Option<LogId>>);
-
-impl AnnouncedCommit {
-    /// Call this before the commit is sent.
-    pub fn record(&self, commit: Option<LogId>) {
-        let mut announced = self.0.lock();
-        *announced = (*announced).max(commit);
-    }
-
-    pub fn latest(&self) -> Option<LogId> {
-        *self.0.lock()
-    }
-}
-
-/// Callers that wait for the outcome of a transaction.
-#[derive(Default)]
-pub(crate) struct OutcomeWaiters(Mutex<BTreeMap<TxnId, Vec<oneshot::Sender<ProposalResult>>>>);
-
-pub(crate) type ProposalResult = Result<TxnOutcome, ProposeFailed>;
-
-impl OutcomeWaiters {
-    pub fn register(&self, id: TxnId) -> oneshot::Receiver<ProposalResult> {
-        let (tx, rx) = oneshot::channel();
-
-        let mut waiting = self.0.lock();
-        let list = waiting.entry(id).or_default();
-        list.retain(|waiter| !waiter.is_closed());
-        list.push(tx);
-        rx
-    }
-
-    /// Removes the waiters of `id` that have given up.
-    pub fn remove_closed_waiters(&self, id: &TxnId) {
-        let mut waiting = self.0.lock();
-        let Some(list) = waiting.get_mut(id) else { return };
-
-        list.retain(|waiter| !waiter.is_closed());
-        if list.is_empty() {
-            waiting.remove(id);
-        }
-    }
-
-    /// Wakes all callers that wait for `id`.
-    pub fn notify(&self, id: &TxnId, result: &ProposalResult) {
-        for waiter in self.0.lock().remove(id).into_iter().flatten() {
-            // Fails if the caller gave up meanwhile, which does not matter.
-            let _ = waiter.send(result.clone());
-        }
-    }
-
-    pub fn notify_of_outcomes(&self, outcomes: Vec<(TxnId, TxnOutcome)>) {
-        for (id, outcome) in outcomes {
-            self.notify(&id, &Ok(outcome));
-        }
-    }
-
-    /// All ids that have a waiter.
-    pub fn awaited_txn_ids(&self) -> Vec<TxnId> {
-        self.0.lock().keys().copied().collect()
-    }
-}
 
 /// The state machine's position in Raft's log.
 #[derive(Clone, Default)]
