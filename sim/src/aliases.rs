@@ -119,9 +119,8 @@ impl AliasWorkload {
         let result = call.run_on_node(node, |process, ctx| {
             Box::pin(async move {
                 let service = process.node.service();
-                let ((key, _), ..) =
-                    service.get_key(ctx, service.resolve_alias(ctx.caller()?, &alias, drop).await?).await?;
-                Ok(key.name)
+                let (name, read) = service.resolve_alias(ctx.caller()?, &alias, drop).await?;
+                Ok(service.get_key(ctx, name, read).await?.key.name)
             })
         });
         let Some(answer) = result.await.answer else { return };

@@ -110,7 +110,7 @@ async fn try_set_policy(
     let policy = ApprovalPolicy::new(approvals, operations).expect("the operations support approvals");
     let call = ApiCall::as_root(sim, Operation::SetApprovalPolicy, prng);
     let call = call.run_on_node(node, |process, ctx| {
-        Box::pin(async move { process.node.service().set_approval_policy(ctx, (policy, None)).await })
+        Box::pin(async move { process.node.service().set_approval_policy(ctx, policy, None).await })
     });
     matches!(call.await.answer, Some(Ok(_)))
 }
@@ -180,7 +180,7 @@ impl ApprovalScenario<'_> {
             let key = self.key;
             let call = ApiCall::as_root(self.sim, Operation::DenyCertificate, self.prng);
             let call = call.run_on_node(random_node(self.sim, self.prng), move |process, ctx| {
-                Box::pin(async move { process.node.service().deny_certificate(ctx, (key, None)).await })
+                Box::pin(async move { process.node.service().deny_certificate(ctx, key, None).await })
             });
             if let Some(Ok(_)) = call.await.answer {
                 return true;
@@ -203,7 +203,7 @@ impl ApprovalScenario<'_> {
             let call = ApiCall::as_root(self.sim, Operation::AllowCertificate, self.prng);
             let call = call.run_on_node(random_node(self.sim, self.prng), move |process, ctx| {
                 Box::pin(async move {
-                    process.node.service().remove_certificate_denial(ctx, (key, Some(idempotency_key))).await
+                    process.node.service().remove_certificate_denial(ctx, key, Some(idempotency_key)).await
                 })
             });
             let result = call.await;

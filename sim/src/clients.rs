@@ -250,9 +250,9 @@ impl SimClient {
         let name = self.sim.keys[key as usize].clone();
         let call = self.new_call(&self.sim.root, Operation::GetKey);
         let result = call.run_on_node(self.random_node(), move |process, ctx| {
-            Box::pin(
-                async move { process.node.service().get_key(ctx, (name, read)).await.map(|((key, _), r, _)| (key, r)) },
-            )
+            Box::pin(async move {
+                process.node.service().get_key(ctx, name, read).await.map(|found| (found.key, found.revision))
+            })
         });
         let result = result.await;
         self.check_read_not_served_while_sealed(&result, 0);

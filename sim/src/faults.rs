@@ -517,7 +517,7 @@ impl ActiveFault {
     async fn try_transfer_leader(&self) -> bool {
         let call = self.new_root_call(Operation::TransferLeader);
         let done = call.run_on_node(self.leader_or_random_voter(), |process, ctx| {
-            Box::pin(async move { process.node.membership().transfer_leader(ctx, ()).await.map(drop) })
+            Box::pin(async move { process.node.membership().transfer_leader(ctx).await.map(drop) })
         });
         matches!(done.await.answer, Some(Ok(())))
     }

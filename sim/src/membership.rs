@@ -187,11 +187,16 @@ impl MembershipChange<'_> {
     async fn create_join_ticket_with_retries(&self, node: NodeId, good_for_ms: u64) -> Option<String> {
         let request = JoinTicketRequest { node, good_for_ms };
         while !self.sim.is_load_over() {
-            let request = (request.clone(), None);
+            let request = request.clone();
             let call = ApiCall::as_root(self.sim, Operation::CreateJoinTicket, self.prng);
             let response = call.run_on_node(self.random_voter(), |process, ctx| {
                 Box::pin(async move {
-                    process.node.membership().create_join_ticket(ctx, request).await.map(|(ticket, _)| ticket.to_text())
+                    process
+                        .node
+                        .membership()
+                        .create_join_ticket(ctx, request, None)
+                        .await
+                        .map(|(ticket, _)| ticket.to_text())
                 })
             });
             if let Some(Ok(ticket)) = response.await.answer {
@@ -230,7 +235,7 @@ impl MembershipChange<'_> {
             let call = ApiCall::as_root(self.sim, Operation::SetMemberRole, self.prng);
             let attempt = request.clone();
             let response = call.run_on_node(self.random_voter(), move |process, ctx| {
-                Box::pin(async move { process.node.membership().set_member_role(ctx, (attempt, None)).await })
+                Box::pin(async move { process.node.membership().set_member_role(ctx, attempt, None).await })
             });
             if let Some(Ok(_)) = self.check_no_internal_error("a role change", response.await.answer) {
                 self.check_new_quorum_was_up(&before);

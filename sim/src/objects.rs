@@ -63,9 +63,10 @@ impl ObjectWorkload {
         self.sim.violations.report_unless(Invariant::Linearizable, is_intact, || {
             format!("{path} is not exported as it was registered")
         });
-        let (call, request) = (self.new_api_call_as_service(Operation::DestroyObject), (path.clone(), None));
+        let call = self.new_api_call_as_service(Operation::DestroyObject);
+        let target = path.clone();
         let destroyed = call.run_on_node(self.pause_and_pick_node().await?, |process, ctx| {
-            Box::pin(async move { process.node.service().destroy_object(ctx, request).await })
+            Box::pin(async move { process.node.service().destroy_object(ctx, target, None).await })
         });
         destroyed.await.answer?.ok()?;
         let is_gone = self.export_object_at_random_node(&path).await?.is_err();
@@ -81,13 +82,11 @@ impl ObjectWorkload {
             metadata: ObjectMetadata::default(),
             active: false,
         };
-        let (call, request) = (
-            self.new_api_call_as_service(Operation::RegisterObject),
-            (NewObjectRequest { tenant: self.tenant.clone(), new, idempotency_key: None }, material),
-        );
+        let call = self.new_api_call_as_service(Operation::RegisterObject);
+        let request = NewObjectRequest { tenant: self.tenant.clone(), new, idempotency_key: None };
         let answer = call
             .run_on_node(node, |process, ctx| {
-                Box::pin(async move { process.node.service().register_object(ctx, request).await })
+                Box::pin(async move { process.node.service().register_object(ctx, request, material).await })
             })
             .await
             .answer?;

@@ -66,7 +66,7 @@ pub async fn try_export_snapshot_from_random_node(sim: &Arc<Simulation>, prng: &
     let call = ApiCall::as_root(sim, Operation::SaveSnapshot, prng);
     let saving = call.run_on_node(node, |process, ctx| {
         Box::pin(async move {
-            let mut export = process.node.service().begin_snapshot_export(ctx, ()).await?;
+            let mut export = process.node.service().begin_snapshot_export(ctx).await?;
             let mut bytes = Vec::new();
             while let Some(piece) = export.next_piece()? {
                 bytes.extend(piece);

@@ -253,7 +253,7 @@ impl Team {
                         let request = ReadAuditRequest { tenant: scope, ..ReadAuditRequest::default() };
                         process.node.audit().read_audit(ctx, request).await.map(drop)
                     }
-                    GetKey => service.get_key(ctx, (name, read)).await.map(drop),
+                    GetKey => service.get_key(ctx, name, read).await.map(drop),
                     ListKeys => {
                         let request = ListKeysParams { tenant: name.tenant, limit: PAGE_SIZE, after: None, read };
                         service.list_keys(ctx, request).await.map(drop)

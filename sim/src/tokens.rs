@@ -107,7 +107,7 @@ impl Program {
             &self.sim,
             |process, ctx, idempotency_key| {
                 let new = NewCredential { identity, tenant: None, subject: None, lifetime_ms: None };
-                Box::pin(async move { process.node.service().create_credential(ctx, (new, idempotency_key)).await })
+                Box::pin(async move { process.node.service().create_credential(ctx, new, idempotency_key).await })
             },
             |_| (),
         );
@@ -126,7 +126,7 @@ impl Program {
         let deleted = call.retry_until_acknowledged(
             &self.sim,
             move |process, ctx, idempotency_key| {
-                Box::pin(async move { process.node.service().delete_credential(ctx, (id, idempotency_key)).await })
+                Box::pin(async move { process.node.service().delete_credential(ctx, id, idempotency_key).await })
             },
             |_| (),
         );

@@ -60,7 +60,7 @@ pub async fn delete(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<
     let name = take_name(scope, &mut fields)?;
     fields.refuse_remaining()?;
     let arguments = format!("key alias delete {name}");
-    call!(scope.session, DeleteAlias, |service, ctx| service.delete_alias(ctx, (name, None)).await)
+    call!(scope.session, DeleteAlias, |service, ctx| service.delete_alias(ctx, name, None).await)
         .map_err(|failed| failed.suggest_command(&arguments))?;
     Ok(EMPTY_ANSWER.into())
 }
@@ -104,7 +104,7 @@ async fn list_tenant(scope: &CallScope<'_>, page: &PageRequest) -> Result<String
 }
 
 async fn fetch_aliases(scope: &CallScope<'_>, tenant: &Segment, query: AliasQuery) -> Result<AliasList, Refusal> {
-    match call!(scope.session, ListAliases, |service, ctx| service.list_aliases(ctx, (tenant.clone(), query)).await) {
+    match call!(scope.session, ListAliases, |service, ctx| service.list_aliases(ctx, tenant.clone(), query).await) {
         // A cluster with members of 0.3.0 has no alias.
         Err(failed) if failed.error == InvalidRequest::NeedsUpgrade.into() => Ok(AliasList::default()),
         listed => Ok(listed?.0),

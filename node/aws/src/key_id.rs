@@ -198,7 +198,7 @@ impl<'a> CallScope<'a> {
         let mut found = find()?;
         if found.is_empty() {
             // This node may not have applied a new grant yet. The call waits until it has.
-            call!(self.session, GetCaller, |service, ctx| service.get_caller(ctx, ()).await)?;
+            call!(self.session, GetCaller, |service, ctx| service.get_caller(ctx).await)?;
             found = find()?;
         }
         let problem = match found.as_slice() {

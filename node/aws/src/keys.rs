@@ -43,9 +43,9 @@ impl AwsKey {
     }
 
     async fn fetch_by_arn(scope: &CallScope<'_>, arn: KeyArn) -> Result<AwsKey, Refusal> {
-        let req = (arn.name.clone(), arn.read);
-        let ((record, _), _, details) = call!(scope.session, GetKey, |service, ctx| service.get_key(ctx, req).await)?;
-        Ok(AwsKey { annotations: details.annotations, ..AwsKey::new(arn, record)? })
+        let details =
+            call!(scope.session, GetKey, |service, ctx| service.get_key(ctx, arn.name.clone(), arn.read).await)?;
+        Ok(AwsKey { annotations: details.annotations, ..AwsKey::new(arn, details.key)? })
     }
 
     /// Takes `KeyId` as the last field of a request.

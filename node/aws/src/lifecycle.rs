@@ -53,7 +53,7 @@ pub async fn create(
     let (record, _) = match annotations == KeyAnnotations::default() {
         true => call!(scope.session, CreateKey, |service, ctx| service.create_key(ctx, req).await),
         false => call!(scope.session, CreateKeyWithOptions, |service, ctx| {
-            service.create_annotated_key(ctx, (req, change)).await
+            service.create_annotated_key(ctx, req, change).await
         }),
     }?;
     AwsKey { annotations, ..AwsKey::new(arn, record)? }.describe()

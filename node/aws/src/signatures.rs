@@ -26,7 +26,7 @@ pub async fn verify(scope: &CallScope<'_>, mut fields: RequestFields, usage: Key
     let undecoded = describe_undecoded_value(field, &signature);
     let (arn, algorithm, req) = parse_sign_request(scope, fields, usage).await?;
     let verified = call!(scope.session, Verify, |service, ctx| {
-        let work = service.verify(ctx, (req, VersionedSignature { signature, version: ONLY_VERSION }));
+        let work = service.verify(ctx, req, VersionedSignature { signature, version: ONLY_VERSION });
         run_if_key_fits((service, ctx), &arn.name, (usage, &algorithm), work).await
     });
     match verified.map_err(Refusal::from) {

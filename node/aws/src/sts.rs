@@ -85,7 +85,7 @@ pub async fn answer(
         StsRequest::GetCallerIdentity => {
             let signed = SignedRequest::parse(request, "sts", stranger.now())?;
             let session = authenticated.insert(authenticate_signature(stranger, request, &signed).await?);
-            call!(session, GetCaller, |service, ctx| service.get_caller(ctx, ()).await)?;
+            call!(session, GetCaller, |service, ctx| service.get_caller(ctx).await)?;
             let (account, arn, id) = describe_caller(session)?;
             Ok(format.sts_answer("GetCallerIdentity", json!({ "Arn": arn, "UserId": id, "Account": account })))
         }

@@ -57,9 +57,7 @@ pub async fn update_annotations(
     change: AnnotationChange,
 ) -> Result<String, Refusal> {
     let req = KeyRequest { name: key.record.name, idempotency_key: None };
-    call!(scope.session, UpdateKeyAnnotations, |service, ctx| service
-        .update_key_annotations(ctx, (req, change))
-        .await)?;
+    call!(scope.session, UpdateKeyAnnotations, |service, ctx| service.update_key_annotations(ctx, req, change).await)?;
     Ok(EMPTY_ANSWER.into())
 }
 

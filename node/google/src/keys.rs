@@ -92,7 +92,7 @@ pub fn parse_create_request(req: v1::CreateCryptoKeyRequest) -> ParseResult<(Key
 
 async fn get_aes_key(session: &Session, path: &KeyPath) -> CallResult<KeyRecord> {
     call!(session, GetKey, |service, ctx| {
-        let ((key, _), ..) = service.get_key(ctx, (path.name.clone(), ReadOptions::default())).await?;
+        let key = service.get_key(ctx, path.name.clone(), ReadOptions::default()).await?.key;
         if key.algorithm == Algorithm::Aes256Gcm { Ok(key) } else { Err(NOT_SYMMETRIC.into()) }
     })
 }

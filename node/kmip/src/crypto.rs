@@ -29,7 +29,7 @@ pub async fn encrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult 
     let mode = input.mode;
     let draws_iv = input.iv.is_empty();
     let (mut output, _) = call!(batch.session, EncryptRaw, |service, ctx| {
-        service.encrypt_raw(ctx, (batch.object_path_in_callers_tenant(ctx, id).await?, input)).await
+        service.encrypt_raw(ctx, batch.object_path_in_callers_tenant(ctx, id).await?, input).await
     })?;
     // Before 1.4 the tag has no field, and follows the data.
     let tag = (mode == CipherMode::Gcm && batch.minor >= 4)
@@ -60,7 +60,7 @@ pub async fn decrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult 
         input.data = SecretBytes::from_vec([input.data.expose(), &tag].concat());
     }
     let (plaintext, _) = call!(batch.session, DecryptRaw, |service, ctx| {
-        service.decrypt_raw(ctx, (batch.object_path_in_callers_tenant(ctx, id).await?, input)).await
+        service.decrypt_raw(ctx, batch.object_path_in_callers_tenant(ctx, id).await?, input).await
     })?;
     Ok(vec![unique_identifier_item(id), Tag::Data.bytes(plaintext.expose_owned())])
 }
@@ -78,7 +78,7 @@ pub async fn compute_or_verify_mac(
         MacInput { hash, data: single_part_data(req)?, expected },
     );
     let output = call!(batch.session, MacRaw, |service, ctx| {
-        service.mac_raw(ctx, (batch.object_path_in_callers_tenant(ctx, id).await?, input)).await
+        service.mac_raw(ctx, batch.object_path_in_callers_tenant(ctx, id).await?, input).await
     });
     let result = match output {
         Ok(_) if verifies => Tag::ValidityIndicator.enumeration(1),

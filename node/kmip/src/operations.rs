@@ -186,7 +186,8 @@ impl BatchContext<'_> {
             let register = |new, material| {
                 service.register_object(
                     ctx,
-                    (NewObjectRequest { tenant: tenant.clone(), new, idempotency_key: None }, material),
+                    NewObjectRequest { tenant: tenant.clone(), new, idempotency_key: None },
+                    material,
                 )
             };
             match (register(new, material).await, unnamed) {
@@ -305,7 +306,7 @@ impl BatchContext<'_> {
     ) -> Result<ObjectRecord> {
         let id = self.requested_id_or_placeholder(req)?;
         let updated = call!(self.session, UpdateObject, |service, ctx| {
-            service.update_object(ctx, (self.object_path_in_callers_tenant(ctx, id).await?, None), edit).await
+            service.update_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?, None, edit).await
         });
         Ok(updated?.0)
     }
@@ -313,7 +314,7 @@ impl BatchContext<'_> {
     async fn activate(&self, req: &TtlvItem) -> PayloadResult {
         let id = self.requested_id_or_placeholder(req)?;
         call!(self.session, ActivateObject, |service, ctx| {
-            service.activate_object(ctx, (self.object_path_in_callers_tenant(ctx, id).await?, None)).await
+            service.activate_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?, None).await
         })?;
         Ok(vec![unique_identifier_item(id)])
     }
@@ -326,7 +327,7 @@ impl BatchContext<'_> {
         // Key Compromise, CA Compromise.
         let compromised = matches!(code, 2 | 3);
         call!(self.session, RevokeObject, |service, ctx| {
-            service.revoke_object(ctx, (self.object_path_in_callers_tenant(ctx, id).await?, compromised, None)).await
+            service.revoke_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?, compromised, None).await
         })?;
         Ok(vec![unique_identifier_item(id)])
     }
@@ -334,7 +335,7 @@ impl BatchContext<'_> {
     async fn destroy(&self, req: &TtlvItem) -> PayloadResult {
         let id = self.requested_id_or_placeholder(req)?;
         call!(self.session, DestroyObject, |service, ctx| {
-            service.destroy_object(ctx, (self.object_path_in_callers_tenant(ctx, id).await?, None)).await
+            service.destroy_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?, None).await
         })?;
         Ok(vec![unique_identifier_item(id)])
     }

@@ -277,7 +277,7 @@ impl Node {
             audit_unsigned_records: service.audit_log.unsigned_record_count(),
             audit_log_failed: service.audit_log.is_unwritable(),
             hsm_up: self.unsealer.auto_unseal.last_hsm_probe_succeeded(),
-            hsm_opens_node: service.auto_unseal_state().0.map(|state| state.is_working()),
+            hsm_opens_node: service.auto_unseal_status().state.map(|state| state.is_working()),
             hsm_keys_missing: service.count_missing_hsm_versions(),
             shares: self.unsealer.share_verification_times(),
             cluster_time: service.ledger.applied_position().cluster_time,

@@ -306,7 +306,7 @@ impl TestCluster {
         let (node, out) = (self.node(1), NodeId(n));
         let ctx = |operation| node.service().begin_request_for_certificate(Some(&self.admin.der), operation);
         let req = MemberRoleRequest::for_one_node(out, MemberRole::Learner, None);
-        node.membership().set_member_role(&ctx(Operation::SetMemberRole), (req, None)).await.unwrap();
+        node.membership().set_member_role(&ctx(Operation::SetMemberRole), req, None).await.unwrap();
         // Until Raft's membership has followed.
         let until = runtime::now() + 10 * TEST_TIMEOUT;
         let req = || RetireMemberRequest { node: out, idempotency_key: None };

@@ -136,9 +136,12 @@ fn suggest_auto_rotate_period(failed: ServiceError) -> ServiceError {
 }
 
 pub async fn get_undeleted_key(session: &Session, name: KeyName) -> Result<Option<KeyWithRevision>, TransitReply> {
-    match call!(session, GetKey, |service, ctx| service.get_key(ctx, (name, ReadOptions::default())).await) {
+    match call!(session, GetKey, |service, ctx| service.get_key(ctx, name, ReadOptions::default()).await) {
         Err(failed) if failed.error == InvalidRequest::NotFound.into() => Ok(None),
-        found => Ok(Some(found?.0).filter(|(key, _)| key.versions.iter().any(is_undeleted_version))),
+        found => {
+            let found = found?;
+            Ok(found.key.versions.iter().any(is_undeleted_version).then_some((found.key, found.key_revision)))
+        }
     }
 }
 

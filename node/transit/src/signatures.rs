@@ -132,10 +132,10 @@ async fn verify(
     let may_have_max_salt = req.scheme.padding == Some(SignaturePadding::Pss) && options.has_automatic_salt();
     let retry = (may_have_max_salt && algorithm.is_some_and(Algorithm::has_several_schemes))
         .then(|| (req.clone(), signed.clone()));
-    match (service.verify(ctx, (req, signed)).await, retry) {
+    match (service.verify(ctx, req, signed).await, retry) {
         (Err(Error::InvalidRequest(InvalidRequest::BadSignature)), Some((mut req, signed))) => {
             req.scheme.padding = Some(SignaturePadding::PssMaxSalt);
-            service.verify(ctx, (req, signed)).await?
+            service.verify(ctx, req, signed).await?
         }
         (verified, _) => verified?,
     };

@@ -132,7 +132,7 @@ async fn issue_login_token(session: &Session, limits_ms: &[Option<u64>]) -> Rout
 
 /// The token was checked only in this node's own view, and without the identity's roles.
 async fn confirm_caller(session: &Session) -> Result<(), TransitReply> {
-    call!(session, GetCaller, |service, ctx| service.get_caller(ctx, ()).await)?;
+    call!(session, GetCaller, |service, ctx| service.get_caller(ctx).await)?;
     Ok(())
 }
 

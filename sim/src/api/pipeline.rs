@@ -93,7 +93,7 @@ async fn open_pipeline_and_check_audit(
     let (first_record, service) = (process.node.next_audit_record_number(), process.node.service());
     let ctx = principal.begin_request(service, Operation::Pipeline).await?;
     let answer = match ctx.authenticated() {
-        Ok(ctx) => service.authorize_pipeline(ctx, ()).await,
+        Ok(ctx) => service.authorize_pipeline(ctx).await,
         Err(error) => Err(error),
     };
     check_response_audited(

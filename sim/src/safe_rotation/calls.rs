@@ -88,9 +88,9 @@ impl<'a> RotationCalls<'a> {
     /// Reads the key, and compares its versions with those of all earlier reads.
     pub async fn check_version_numbers(&self, key: u64) -> Option<()> {
         let answer = self.call(Operation::GetKey, move |process, ctx| {
-            Box::pin(async move { process.node.service().get_key(ctx, (key_name(key), ReadOptions::default())).await })
+            Box::pin(async move { process.node.service().get_key(ctx, key_name(key), ReadOptions::default()).await })
         });
-        let ((record, _), ..) = answer.await?.ok()?;
+        let record = answer.await?.ok()?.key;
 
         let numbers = Vec::from_iter(record.versions.iter().map(|version| version.number));
         self.sim.trace.log_and_keep_for_report(0, &format!("k{key} has primary {} among {numbers:?}", record.primary));

@@ -8,8 +8,9 @@ implement_service! {
         ListApprovals list_approvals: parse_list_approvals => service.list_approvals => list_approvals_response;
         ApproveRequest approve_request: parse_approve_request => service.approve_request => approve_request_response;
         WithdrawRequest withdraw_request:
-            parse_withdraw_request => service.withdraw_request => withdraw_request_response;
+            parse_withdraw_request => service.withdraw_request(id, idempotency_key) => withdraw_request_response;
         SetApprovalPolicy set_approval_policy:
-            parse_set_approval_policy => service.set_approval_policy => set_approval_policy_response;
+            parse_set_approval_policy => service.set_approval_policy(policy, idempotency_key)
+            => set_approval_policy_response;
     }
 }

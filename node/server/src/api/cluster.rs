@@ -14,11 +14,13 @@ implement_service! {
         ConfirmSnapshot confirm_snapshot:
             parse_confirm_snapshot => service.confirm_snapshot => confirm_snapshot_response;
         GetClusterStatus get_cluster_status:
-            parse_empty => membership.get_cluster_status => get_cluster_status_response;
-        TransferLeader transfer_leader: parse_empty => membership.transfer_leader => transfer_leader_response;
+            parse_empty => membership.get_cluster_status() => get_cluster_status_response;
+        TransferLeader transfer_leader: parse_empty => membership.transfer_leader() => transfer_leader_response;
         CreateJoinTicket create_join_ticket:
-            parse_create_join_ticket => membership.create_join_ticket => create_join_ticket_response;
-        SetMemberRole set_member_role: parse_set_member_role => membership.set_member_role => set_member_role_response;
+            parse_create_join_ticket => membership.create_join_ticket(req, idempotency_key)
+            => create_join_ticket_response;
+        SetMemberRole set_member_role:
+            parse_set_member_role => membership.set_member_role(req, idempotency_key) => set_member_role_response;
         RetireMember retire_member: parse_retire_member => unsealer.retire_member => retire_member_response;
     }
 
@@ -37,7 +39,9 @@ implement_service! {
     async fn save_snapshot(&self, request: Request<v1::SaveSnapshotRequest>) -> GrpcResult<SnapshotStream> {
         let (ctx, req) = self.begin_request(request, Operation::SaveSnapshot);
         let answer = async {
-            self.service.begin_snapshot_export(ctx.authenticated()?, parse_empty(req)?).await
+            let ctx = ctx.authenticated()?;
+            parse_empty(req)?;
+            self.service.begin_snapshot_export(ctx).await
         }
         .await;
         let to_stream = |file| -> SnapshotStream {

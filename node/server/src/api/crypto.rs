@@ -32,8 +32,9 @@ implement_service! {
         Sign sign: parse_sign => service.sign => sign_response;
         SignVersion sign_version: parse_sign_version => service.sign_version => sign_response;
         SignWithOptions sign_with_options: parse_sign_with_options => service.sign_version => sign_response;
-        VerifyWithOptions verify_with_options: parse_verify_with_options => service.verify => verify_response;
-        Verify verify: parse_verify => service.verify => verify_response;
+        VerifyWithOptions verify_with_options:
+            parse_verify_with_options => service.verify(req, signed) => verify_response;
+        Verify verify: parse_verify => service.verify(req, signed) => verify_response;
         Decapsulate decapsulate: parse_decapsulate => service.decapsulate => decapsulate_response;
     }
 
@@ -43,7 +44,7 @@ implement_service! {
 
     async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> GrpcResult<Self::PipelineStream> {
         let (ctx, frames) = self.begin_request_without_confirmation(request, Operation::Pipeline);
-        let answer = async { self.service.authorize_pipeline(ctx.authenticated()?, ()).await }.await;
+        let answer = async { self.service.authorize_pipeline(ctx.authenticated()?).await }.await;
         let answers = |pipeline| -> Self::PipelineStream {
             let answers = self.service.run_pipeline(pipeline, stream::parse_pipeline_frames(frames));
             Box::pin(answers.map(|answer| answer.map(pipeline_response).map_err(status::from_error)))

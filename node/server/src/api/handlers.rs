@@ -3,14 +3,19 @@
 /// Implements a gRPC service for `GrpcApi`. Each line is one unary RPC:
 ///
 /// ```text
-/// GetKey get_key: parse_get_key => service.get_key => get_key_response;
+/// ListKeys list_keys: parse_list_keys => service.list_keys => list_keys_response;
 /// ```
+///
+/// If the method takes several arguments, or none, the line names the values that the parser returns: `service.get_key(name, read)`.
 ///
 /// The handler refuses an unauthenticated caller, parses the request, calls the method, converts its result, and writes the audit
 /// record. **It does not authorize**: the called method gets its own permit. Handlers of another shape follow the table.
 macro_rules! implement_service {
     (
-        $service:ident { $($rpc:ident $handler:ident: $parse:path => $part:ident.$method:ident => $respond:expr;)+ }
+        $service:ident {$(
+            $rpc:ident $handler:ident:
+                $parse:path => $part:ident.$method:ident $(($($argument:ident),*))? => $respond:expr;
+        )+}
         $($other_handlers:tt)*
     ) => {
         #[tonic::async_trait]
@@ -20,7 +25,10 @@ macro_rules! implement_service {
                 request: tonic::Request<<claviger_proto::rpc::$rpc as claviger_proto::rpc::Rpc>::Request>,
             ) -> super::GrpcResult<<claviger_proto::rpc::$rpc as claviger_proto::rpc::Rpc>::Response> {
                 let (ctx, req) = self.begin_request(request, claviger_core::policy::Operation::$rpc);
-                let answer = async { self.$part.$method(ctx.authenticated()?, $parse(req)?).await.map($respond) };
+                let answer = async {
+                    let ctx = ctx.authenticated()?;
+                    call_with_parsed!(self.$part, $method, ctx, $parse(req)? $(, ($($argument),*))?).await.map($respond)
+                };
                 let answer = ctx.in_span(answer).await;
                 self.audit_and_respond(ctx, answer).await
             })+
@@ -28,4 +36,15 @@ macro_rules! implement_service {
             $($other_handlers)*
         }
     };
+}
+
+/// Calls a method with the parsed request: as one argument, or as the named ones.
+macro_rules! call_with_parsed {
+    ($part:expr, $method:ident, $ctx:ident, $parsed:expr) => {
+        $part.$method($ctx, $parsed)
+    };
+    ($part:expr, $method:ident, $ctx:ident, $parsed:expr, ($($argument:ident),*)) => {{
+        let ($($argument),*) = $parsed;
+        $part.$method($ctx, $($argument),*)
+    }};
 }

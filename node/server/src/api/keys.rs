@@ -7,14 +7,16 @@ implement_service! {
     Keys {
         CreateKey create_key: parse_create_key => service.create_key => create_key_response;
         CreateKeyWithOptions create_key_with_options:
-            parse_create_key_with_options => service.create_annotated_key => create_key_response;
+            parse_create_key_with_options => service.create_annotated_key(req, annotations) => create_key_response;
         UpdateKeyAnnotations update_key_annotations:
-            parse_update_key_annotations => service.update_key_annotations => update_key_annotations_response;
+            parse_update_key_annotations => service.update_key_annotations(req, change)
+            => update_key_annotations_response;
         CreateAlias create_alias: parse_create_alias => service.create_alias => create_alias_response;
         UpdateAlias update_alias: parse_update_alias => service.update_alias => update_alias_response;
-        DeleteAlias delete_alias: parse_delete_alias => service.delete_alias => delete_alias_response;
-        ListAliases list_aliases: parse_list_aliases => service.list_aliases => list_aliases_response;
-        GetKey get_key: parse_get_key => service.get_key => get_key_response;
+        DeleteAlias delete_alias:
+            parse_delete_alias => service.delete_alias(name, idempotency_key) => delete_alias_response;
+        ListAliases list_aliases: parse_list_aliases => service.list_aliases(tenant, query) => list_aliases_response;
+        GetKey get_key: parse_get_key => service.get_key(name, read) => get_key_response;
         ListKeys list_keys: parse_list_keys => service.list_keys => list_keys_response;
         UpdateKey update_key: parse_update_key => service.update_key => update_key_response;
         EnableKey enable_key: parse_enable_key => service.enable_key => enable_key_response;
@@ -27,7 +29,7 @@ implement_service! {
             parse_prepare_key_version => service.prepare_key_version => prepare_key_version_response;
         GetPublicKey get_public_key: parse_get_public_key => service.get_public_key => get_public_key_response;
         GetPublicKeySet get_public_key_set:
-            parse_get_public_key_set => service.get_public_key_set => get_public_key_set_response;
+            parse_get_public_key_set => service.get_public_key_set(name, read) => get_public_key_set_response;
         EnableKeyVersion enable_key_version:
             parse_enable_key_version => service.enable_key_version => enable_key_version_response;
         DisableKeyVersion disable_key_version:
@@ -43,7 +45,8 @@ implement_service! {
         ExportKeyVersion export_key_version:
             parse_export_key_version => service.export_key_version => export_key_version_response;
         ListTenants list_tenants: parse_list_tenants => service.list_tenants => list_tenants_response;
-        GetTenant get_tenant: parse_get_tenant => service.get_tenant => get_tenant_response;
-        UpdateTenant update_tenant: parse_update_tenant => service.update_tenant => update_tenant_response;
+        GetTenant get_tenant: parse_get_tenant => service.get_tenant(tenant, read) => get_tenant_response;
+        UpdateTenant update_tenant:
+            parse_update_tenant => service.update_tenant(tenant, req, idempotency_key) => update_tenant_response;
     }
 }

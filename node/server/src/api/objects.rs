@@ -8,28 +8,36 @@ use tonic::Request;
 implement_service! {
     Objects {
         CreateObject create_object: parse_create_object => service.create_object => create_object_response;
-        RegisterObject register_object: parse_register_object => service.register_object => register_object_response;
-        ActivateObject activate_object: parse_activate_object => service.activate_object => activate_object_response;
-        RevokeObject revoke_object: parse_revoke_object => service.revoke_object => revoke_object_response;
-        DestroyObject destroy_object: parse_destroy_object => service.destroy_object => destroy_object_response;
-        RestoreObject restore_object: parse_restore_object => service.restore_object => restore_object_response;
+        RegisterObject register_object:
+            parse_register_object => service.register_object(req, material) => register_object_response;
+        ActivateObject activate_object:
+            parse_activate_object => service.activate_object(path, idempotency_key) => activate_object_response;
+        RevokeObject revoke_object:
+            parse_revoke_object => service.revoke_object(path, compromised, idempotency_key) => revoke_object_response;
+        DestroyObject destroy_object:
+            parse_destroy_object => service.destroy_object(path, idempotency_key) => destroy_object_response;
+        RestoreObject restore_object:
+            parse_restore_object => service.restore_object(path, idempotency_key) => restore_object_response;
         ListRestorableObjects list_restorable_objects:
-            parse_list_restorable_objects => service.list_restorable_objects => list_restorable_objects_response;
+            parse_list_restorable_objects => service.list_restorable_objects(tenant, after)
+            => list_restorable_objects_response;
         SetObjectQuota set_object_quota:
-            parse_set_object_quota => service.set_object_quota => set_object_quota_response;
+            parse_set_object_quota => service.set_object_quota(tenant, objects_max, idempotency_key)
+            => set_object_quota_response;
         GetObject get_object: parse_get_object => service.get_object => get_object_response;
-        ListObjects list_objects: parse_list_objects => service.list_objects => list_objects_response;
+        ListObjects list_objects: parse_list_objects => service.list_objects(tenant, query) => list_objects_response;
         ExportObject export_object: parse_export_object => service.export_object => export_object_response;
-        EncryptRaw encrypt_raw: parse_encrypt_raw => service.encrypt_raw => encrypt_raw_response;
-        DecryptRaw decrypt_raw: parse_decrypt_raw => service.decrypt_raw => decrypt_raw_response;
-        MacRaw mac_raw: parse_mac_raw => service.mac_raw => mac_raw_response;
+        EncryptRaw encrypt_raw: parse_encrypt_raw => service.encrypt_raw(path, input) => encrypt_raw_response;
+        DecryptRaw decrypt_raw: parse_decrypt_raw => service.decrypt_raw(path, input) => decrypt_raw_response;
+        MacRaw mac_raw: parse_mac_raw => service.mac_raw(path, input) => mac_raw_response;
     }
 
     async fn update_object(&self, request: Request<v1::UpdateObjectRequest>) -> GrpcResult<v1::UpdateObjectResponse> {
         let (ctx, req) = self.begin_request(request, Operation::UpdateObject);
         let answer = async {
-            let (ctx, (target, edit)) = (ctx.authenticated()?, parse_update_object(req)?);
-            self.service.update_object(ctx, target, edit).await
+            let ctx = ctx.authenticated()?;
+            let ((path, idempotency_key), edit) = parse_update_object(req)?;
+            self.service.update_object(ctx, path, idempotency_key, edit).await
         }
         .await;
         self.audit_and_respond(ctx, answer.map(update_object_response)).await

@@ -127,7 +127,7 @@ mod tests {
         cluster.wait_for_audit_heads().await;
         let node = cluster.node(3);
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::DenyCertificate);
-        let revision = node.service().deny_certificate(&ctx, (KeyHash([1; 32]), None)).await.unwrap();
+        let revision = node.service().deny_certificate(&ctx, KeyHash([1; 32]), None).await.unwrap();
         cluster.kill_node(3);
         cluster.node(1).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         revision

@@ -29,6 +29,12 @@ const VOTERS_TOO_SLOW: &str = "after this change most voters would answer too la
 /// Pause before a node that has not confirmed is asked again.
 const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+pub struct MemberListChange {
+    /// The epoch of the new member list.
+    pub epoch: u64,
+    pub revision: u64,
+}
+
 impl ReplayableResult for IssuedTicket {
     fn from_stored_bytes(stored: &[u8]) -> Option<IssuedTicket> {
         IssuedTicket::from_bytes(stored).ok()
@@ -40,18 +46,24 @@ impl Membership {
     pub async fn create_join_ticket(
         &self,
         ctx: &RequestContext,
-        (req, request): (JoinTicketRequest, OptionalIdempotencyKey),
+        req: JoinTicketRequest,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<(JoinTicket, u64), Error> {
         ctx.set_audit_subject(subject::for_node(req.node));
+
         let (given, revision) = self
             .service
-            .commit_change::<CreateJoinTicket, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::create_join_ticket(txn_ctx, permit, &req, stamp, drbg)
+            .commit_change::<CreateJoinTicket, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::create_join_ticket(txn_ctx, permit, &req, metadata, drbg)
             })
             .await?;
+
         let lineage = self.service.ledger.lineage().ok_or(UnavailableReason::NotInitialized)?;
-        let (cluster, region) = (self.service.config.cluster.clone(), self.service.config.region.clone());
-        let (secret, expires, seeds) = (given.secret()?, given.expires, self.voters_as_seed_nodes());
+        let cluster = self.service.config.cluster.clone();
+        let region = self.service.config.region.clone();
+        let secret = given.secret()?;
+        let expires = given.expires;
+        let seeds = self.voters_as_seed_nodes();
         Ok((JoinTicket { cluster, region, lineage, node: req.node, expires, seeds, secret }, revision))
     }
 
@@ -70,19 +82,28 @@ impl Membership {
     pub async fn set_member_role(
         &self,
         ctx: &RequestContext,
-        (req, request): (MemberRoleRequest, OptionalIdempotencyKey),
-    ) -> Result<(u64, u64), Error> {
+        req: MemberRoleRequest,
+        idempotency_key: OptionalIdempotencyKey,
+    ) -> Result<MemberListChange, Error> {
         let mut nodes = req.nodes.iter().chain(&req.in_place_of).map(|node| subject::for_node(*node));
-        nodes.next().into_iter().for_each(|first| ctx.set_audit_subject(first));
+        if let Some(first) = nodes.next() {
+            ctx.set_audit_subject(first);
+        }
         ctx.set_audit_details(nodes.collect());
-        // Authorise first: only an administrator may cause the nodes to be probed.
+
+        // Authorize first: only an administrator may cause the nodes to be probed.
         drop(self.service.await_view_and_authorize_cluster_call::<SetMemberRole>(ctx).await?);
         let checked_epoch = self.check_majority_reachable_after_change(&req).await?;
-        self.service
-            .commit_change::<SetMemberRole, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::set_member_role(txn_ctx, permit, &req, checked_epoch, stamp, drbg)
-            })
-            .await
+
+        let change = self.service.commit_change::<SetMemberRole, _>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| {
+                decide::set_member_role(txn_ctx, permit, &req, checked_epoch, metadata, drbg)
+            },
+        );
+        change.await.map(|(epoch, revision)| MemberListChange { epoch, revision })
     }
 
     /// Refuses a change after which less than a majority of voters would be reachable, or would answer in time for heartbeats: the cluster
@@ -90,25 +111,22 @@ impl Membership {
     /// of the member list that was checked.
     async fn check_majority_reachable_after_change(&self, req: &MemberRoleRequest) -> Result<u64, Error> {
         let member_list = self.service.ledger.member_list().ok_or(UnavailableReason::NotInitialized)?;
-        let (voters, deadline) = (voters_after_change(&member_list, req), runtime::now() + REACH_WAIT);
+        let voters = voters_after_change(&member_list, req);
+        let deadline = runtime::now() + REACH_WAIT;
+
         loop {
-            let took: Vec<Duration> = join_all(voters.iter().map(|node| self.measure_node_status_response_time(*node)))
-                .await
-                .into_iter()
-                .flatten()
-                .collect();
+            let answers = join_all(voters.iter().map(|node| self.measure_node_status_response_time(*node))).await;
+            let took: Vec<Duration> = answers.into_iter().flatten().collect();
+
             let is_majority = |count: usize| voters.is_empty() || count > voters.len() / 2;
             let in_time = took.iter().filter(|took| **took <= self.service.ledger.heartbeat_interval()).count();
             if is_majority(in_time) {
                 return Ok(member_list.epoch);
             }
+
             if deadline.remaining().is_zero() {
-                return Err(InvalidRequest::FailedPrecondition(if is_majority(took.len()) {
-                    VOTERS_TOO_SLOW
-                } else {
-                    NO_MAJORITY
-                })
-                .into());
+                let reason = if is_majority(took.len()) { VOTERS_TOO_SLOW } else { NO_MAJORITY };
+                return Err(InvalidRequest::FailedPrecondition(reason).into());
             }
             runtime::sleep(CONFIRM_RETRY_DELAY).await;
         }
@@ -127,6 +145,7 @@ impl Membership {
         let present =
             self.service.ledger.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         let deadline = runtime::now() + CONFIRM_WAIT;
+
         let mut left: BTreeSet<NodeId> = present.into_iter().filter(|node| *node != self.service.config.node).collect();
         loop {
             let statuses = join_all(left.iter().map(|node| self.service.query_node_status(*node))).await;
@@ -134,6 +153,7 @@ impl Membership {
                 statuses.iter().filter(|node| node.report.as_ref().is_some_and(|status| status.links >= config_count));
             let knows: BTreeSet<NodeId> = knows.map(|node| node.node).collect();
             left.retain(|node| !knows.contains(node));
+
             if left.is_empty() || deadline.remaining().is_zero() {
                 return left.into_iter().collect();
             }

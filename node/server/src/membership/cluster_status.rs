@@ -38,16 +38,18 @@ pub struct ClusterView {
 
 impl Membership {
     /// Asks every node now. Needs no quorum.
-    pub async fn get_cluster_status(&self, ctx: &RequestContext, (): ()) -> Result<ClusterView, Error> {
+    pub async fn get_cluster_status(&self, ctx: &RequestContext) -> Result<ClusterView, Error> {
         let view = self.service.ledger.view();
         let opened = self.service.seal.unsealed_keys().ok();
         let rights = self.service.authorizer.rights_of(ctx.caller()?, &view, opened.as_deref())?;
         let _permit = rights.authorize::<GetClusterStatus>(Cluster)?;
         drop(opened);
+
         let admission = self.status_call_limit.await_admission(ctx.caller()?);
         let _admitted = runtime::timeout(self.service.config.request_wait, admission)
             .await
             .map_err(|_| UnavailableReason::Overloaded)??;
+
         let member_list = self.service.ledger.member_list();
         let member_ids = member_list.iter().flat_map(|member_list| &member_list.members).map(|member| member.node);
         let mut all: BTreeSet<NodeId> = member_ids.collect();
@@ -76,19 +78,22 @@ impl Membership {
     }
 
     /// Works on a leader that cannot apply the log: the caller is then authorized by the roles that this node has.
-    pub async fn transfer_leader(&self, ctx: &RequestContext, (): ()) -> Result<NodeId, Error> {
+    pub async fn transfer_leader(&self, ctx: &RequestContext) -> Result<NodeId, Error> {
         let leads = || self.service.ledger.status().role == RaftRole::Leader;
         // A leader whose disk hangs may hand over by itself meanwhile, which is what the caller wants.
         let led_at_first = leads();
+
         let newest = runtime::timeout(NEWEST_ROLES_WAIT, ctx.await_read_view(ReadOptions::default())).await;
         let newest = newest.unwrap_or_else(|_| Err(UnavailableReason::Behind.into()));
         drop(self.service.authorize_by_newest_or_local_roles::<TransferLeader>(ctx, newest)?);
+
         if !led_at_first && !leads() {
             return Err(InvalidRequest::FailedPrecondition(
                 "this node does not lead: ask the leader, which the cluster status names",
             )
             .into());
         }
+
         self.service.ledger.transfer_leader(TRANSFER_WAIT).await.map_err(to_unavailable_error)?;
         Ok(self.service.config.node)
     }

@@ -15,29 +15,23 @@ impl Membership {
     /// the leader may be sealed; one of the concurrent changes is accepted.
     pub(crate) async fn raise_feature_level_if_all_support_it(&self) -> Result<(), Error> {
         let level = FeatureLevel::from_view(&self.service.ledger.view());
-        let Some(member_list) = self
-            .service
-            .ledger
-            .member_list()
-            .filter(|_| self.service.seal.is_open() && level < self.service.config.feature_level)
-        else {
+        let Some(member_list) = self.service.ledger.member_list() else { return Ok(()) };
+        if !self.service.seal.is_open() || level >= self.service.config.feature_level {
             return Ok(());
-        };
-        let members =
-            join_all(member_list.voters_and_learners().into_iter().map(|node| self.service.query_node_status(node)))
-                .await;
+        }
+
+        let queries = member_list.voters_and_learners().into_iter().map(|node| self.service.query_node_status(node));
+        let members = join_all(queries).await;
         let to = members.iter().map(|member| highest_accepted_level(member, level)).min().unwrap_or(level);
 
         let txn = {
-            let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
+            let opened = self.service.seal.unsealed_keys()?;
+            let view = self.service.ledger.view();
             let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
-            decide::raise_feature_level(
-                &txn_ctx,
-                to,
-                member_list.epoch,
-                &mut entropy::new_drbg(&*self.service.env.entropy),
-            )?
+            let drbg = &mut entropy::new_drbg(&*self.service.env.entropy);
+            decide::raise_feature_level(&txn_ctx, to, member_list.epoch, drbg)?
         };
+
         if let Some(txn) = txn
             && self.service.try_commit_once(txn).await?
         {
@@ -83,7 +77,8 @@ mod tests {
     #[test]
     fn feature_level_rises_when_all_members_support_it_and_excludes_older_releases() {
         run_with_paused_clock(async {
-            let (old, new) = (FeatureLevel::FIRST, FeatureLevel::SUPPORTED);
+            let old = FeatureLevel::FIRST;
+            let new = FeatureLevel::SUPPORTED;
             let cluster = TestCluster::start_initialized_and_sealed().await;
             restart_with_feature_level(&cluster, 3, old).await;
             cluster.node(3).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();

@@ -67,6 +67,7 @@ impl Membership {
         if !discovered_cluster_has_member(&discovered, &self.service.own_member_entry()) {
             self.verify_seed_and_send_join_request(ticket, seed, &discovered).await?;
         }
+
         let discovered = self.discover_cluster(ticket, seed).await?;
         self.service.ledger.join_cluster(discovered).await.map(drop).map_err(|why| why.to_string())
     }
@@ -86,12 +87,14 @@ impl Membership {
         if member.is_none_or(|m| m.key != seed.key || m.role == MemberRole::Retired) {
             return Err("it is not a member any more".into());
         }
+
         let response =
             self.service.env.network.call(&seed.address, empty_discovery_frame(ticket.lineage), ANSWER_WAIT).await;
         let listener = response.map_err(|why| why.to_string())?.from;
         if listener.key != seed.key || listener.claimed_id != seed.node {
             return Err("another node listens there".into());
         }
+
         let frame = Frame { kind: FrameKind::Join, body: self.signed_join_request(ticket).encode_to_vec().into() };
         let answer = self.service.env.network.call(&seed.address, frame, ANSWER_WAIT).await;
         answer.map(drop).map_err(|why| why.to_string())
@@ -99,10 +102,9 @@ impl Membership {
 
     fn signed_join_request(&self, ticket: &JoinTicket) -> peer::JoinRequest {
         let member = self.service.own_member_entry();
-        let signature = crypto::sign(
-            &self.service.config.identity,
-            &join_request_bytes_to_sign(&ticket.digest_of_secret(), &member),
-        );
+        let message = join_request_bytes_to_sign(&ticket.digest_of_secret(), &member);
+        let signature = crypto::sign(&self.service.config.identity, &message);
+
         peer::JoinRequest {
             lineage: ticket.lineage.0.to_vec().into(),
             ticket: ticket.secret_bytes().into(),
@@ -123,16 +125,19 @@ impl Membership {
             // Not recorded: the node still has a valid certificate, and could fill the audit log.
             return Err("this node's key has left the cluster for ever".into());
         }
-        let (level, supported) =
-            (FeatureLevel::from_view(&self.service.ledger.view()), FeatureLevel::from_reported(request.feature_level));
+
+        let level = FeatureLevel::from_view(&self.service.ledger.view());
+        let supported = FeatureLevel::from_reported(request.feature_level);
         if supported < level {
             return Err(format!(
                 "the cluster has feature level {level}, and the release on the joining node reads levels up to {supported}: install the \
                  release that the members run"
             ));
         }
+
         let (secret, member) =
             parse_join_request(&request, &from).ok_or("the request is not signed by the node that it names")?;
+
         let result = self.redeem_ticket_and_add_member(&secret, &member).await;
         self.audit_join(&result)?;
         result.map_err(|why| match why {
@@ -152,13 +157,10 @@ impl Membership {
             let joining = {
                 let read_view = self.service.await_read_view(ReadOptions::default()).await?;
                 let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
-                decide::redeem_join_ticket(
-                    &txn_ctx,
-                    secret,
-                    member,
-                    &mut entropy::new_drbg(&*self.service.env.entropy),
-                )?
+                let drbg = &mut entropy::new_drbg(&*self.service.env.entropy);
+                decide::redeem_join_ticket(&txn_ctx, secret, member, drbg)?
             };
+
             match joining {
                 JoinDecision::AlreadyJoined => return Ok(None),
                 JoinDecision::Propose(txn, record) => {
@@ -169,6 +171,7 @@ impl Membership {
                 }
             }
         }
+
         Err(UnavailableReason::Contended.into())
     }
 
@@ -179,6 +182,7 @@ impl Membership {
             AuditRecord::new(self.service.config.node, self.service.env.clock.now(), OutcomeCode::from_result(result));
         let record =
             AuditRecord { caller: caller.map(Into::into), operation: Some(Operation::SetMemberRole), ..record };
+
         self.service
             .audit_log
             .append_record(record)
@@ -202,14 +206,15 @@ fn parse_join_request(request: &peer::JoinRequest, from: &PeerCertificate) -> Op
     let secret = Secret32::copy_from(&request.ticket)?;
     let disk = request.disk.as_ref().try_into().ok().map(DiskId)?;
     let member = Member { node: from.claimed_id, key: from.key, disk, role: MemberRole::Learner };
+
     let signature = request.signature.as_ref().try_into().ok().map(Signature)?;
-    let good = request.node == member.node.0;
-    let signed = crypto::verify(
-        &member.key,
-        &join_request_bytes_to_sign(&digest_of_ticket_secret(&secret), &member),
-        &signature,
-    );
-    (good && signed).then_some((secret, member))
+    let message = join_request_bytes_to_sign(&digest_of_ticket_secret(&secret), &member);
+    let is_signed = crypto::verify(&member.key, &message, &signature);
+    if !is_signed || request.node != member.node.0 {
+        return None;
+    }
+
+    Some((secret, member))
 }
 
 fn join_request_bytes_to_sign(ticket: &Digest, member: &Member) -> Vec<u8> {

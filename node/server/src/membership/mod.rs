@@ -6,6 +6,7 @@ mod cluster_status;
 mod feature_level;
 mod join;
 
+pub use changes::MemberListChange;
 pub use cluster_status::ClusterView;
 
 use crate::audit_manager::AuditManager;

@@ -77,10 +77,10 @@ impl Service {
         let _admission = self.admit_change(ctx).await?;
 
         if let Some(decision) = self.decide_without_read_index(ctx, on.clone(), &idempotency_key, &decide)
-            && let ProposalOutcome::Accepted(version) = propose_in_detached_task(ctx, decision.txn).await?
+            && let ProposalOutcome::Accepted(revision) = propose_in_detached_task(ctx, decision.txn).await?
         {
-            ctx.set_answer_revision(version);
-            return Ok((decision.outcome, version));
+            ctx.set_answer_revision(revision);
+            return Ok((decision.outcome, revision));
         }
 
         let mut clocks_compared = false;
@@ -90,17 +90,20 @@ impl Service {
             if A::OPERATION != Operation::SealAll && self.ledger.is_restore_rehearsal() {
                 return Err(InvalidRequest::FailedPrecondition(REHEARSAL_REFUSAL).into());
             }
+
             if !clocks_compared && self.must_compare_clocks(&read_view.ledger) {
                 drop((permit, read_view));
                 self.sync_cluster_time_with_voter_clocks().await;
                 clocks_compared = true;
                 continue;
             }
+
             if let Some(earlier_result) = read_result_stored_for_idempotency_key(&permit, &read_view, &idempotency_key)?
             {
                 ctx.mark_as_replay_of_earlier_result(earlier_result.1);
                 return Ok(earlier_result);
             }
+
             let verdict = self.decide_change(ctx, &read_view, permit, &idempotency_key, &decide);
             let level = read_view.ledger.feature_level();
             drop(read_view);
@@ -109,6 +112,7 @@ impl Service {
                 self.feature_level.await_level(FeatureLevel(level.0 + 1)).await?;
                 continue;
             }
+
             let decision = match verdict? {
                 ApprovalVerdict::Proceed(decision) => decision,
                 ApprovalVerdict::NeedsApproval(txn, error) => match self.propose_and_await_outcome(txn).await? {
@@ -116,14 +120,16 @@ impl Service {
                     ProposalOutcome::Conflict => continue,
                 },
             };
+
             match propose_in_detached_task(ctx, decision.txn).await? {
-                ProposalOutcome::Accepted(version) => {
-                    ctx.set_answer_revision(version);
-                    return Ok((decision.outcome, version));
+                ProposalOutcome::Accepted(revision) => {
+                    ctx.set_answer_revision(revision);
+                    return Ok((decision.outcome, revision));
                 }
                 ProposalOutcome::Conflict => {}
             }
         }
+
         Err(UnavailableReason::Contended.into())
     }
 
@@ -183,16 +189,15 @@ impl Service {
             clock_confirmed: clock.confirmed,
             ..read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, clock.now)
         };
+
         let intent = ctx.build_intent_audit_record();
         let metadata = TxnMetadata { request: idempotency_key.clone(), audit_record: Some(intent.to_bytes()) };
         let drbg = &mut entropy::new_drbg(&*self.env.entropy);
         let decision = decide(&txn_ctx, permit, metadata, drbg)?;
-        let verdict = decide::enforce_approvals_and_confirmation(
-            &txn_ctx,
-            &ctx.to_change_request_for_approval_check(A::OPERATION, idempotency_key.as_ref())?,
-            decision,
-            drbg,
-        )?;
+
+        let request = ctx.to_change_request_for_approval_check(A::OPERATION, idempotency_key.as_ref())?;
+        let verdict = decide::enforce_approvals_and_confirmation(&txn_ctx, &request, decision, drbg)?;
+
         if let ApprovalVerdict::Proceed(decision) = &verdict {
             ctx.set_proposed_txn(decision.txn.id, &intent);
         }
@@ -206,10 +211,12 @@ impl Service {
         if waits && buggify!("one of them waits long") {
             runtime::sleep(self.config.request_wait).await;
         }
+
         let mut proposed = self.ledger.propose(txn, self.config.request_wait).await;
         if proposed.is_ok() && buggify!("a known outcome is asked for again") {
             proposed = Err(ProposeFailed::Unknown(as_unknown));
         }
+
         let outcome = match proposed {
             Err(ProposeFailed::Unknown(_)) if mutation!(DecideWithoutCancel) => return Ok(ProposalOutcome::Conflict),
             Err(ProposeFailed::Unknown(unknown)) => {
@@ -221,8 +228,9 @@ impl Service {
             }
             other => other.map_err(proposal_error)?,
         };
+
         match outcome {
-            TxnOutcome::Accepted(version) => Ok(ProposalOutcome::Accepted(version)),
+            TxnOutcome::Accepted(revision) => Ok(ProposalOutcome::Accepted(revision)),
             TxnOutcome::Refused(Conflict::Moving) => Err(UnavailableReason::MembersChanging.into()),
             TxnOutcome::Refused(Conflict::Unlawful) => {
                 Err(InternalError("a transaction of ours broke the rules").into())
@@ -247,9 +255,10 @@ impl Service {
         ctx.set_audited_change_id(idempotency_key);
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
+
         let earlier_result = read_result_stored_for_idempotency_key(&permit, &read_view, idempotency_key)?;
-        if let Some((_, version)) = &earlier_result {
-            ctx.mark_as_replay_of_earlier_result(*version);
+        if let Some((_, revision)) = &earlier_result {
+            ctx.mark_as_replay_of_earlier_result(*revision);
         }
         Ok(earlier_result)
     }
@@ -263,7 +272,7 @@ impl Service {
     /// As [`Service::try_commit_once`], with the revision of the change.
     pub(crate) async fn try_commit_once_with_revision(&self, txn: Txn) -> Result<Option<Version>, Error> {
         Ok(match self.propose_and_await_outcome(txn).await? {
-            ProposalOutcome::Accepted(version) => Some(version),
+            ProposalOutcome::Accepted(revision) => Some(revision),
             ProposalOutcome::Conflict => None,
         })
     }
@@ -272,22 +281,30 @@ impl Service {
 /// Proposes a transaction and awaits its outcome in a separate task. If the caller hangs up, the change may still take
 /// effect, and the audit record must say so.
 async fn propose_in_detached_task(ctx: &RequestContext, txn: Txn) -> Result<ProposalOutcome, Error> {
-    let (service, abandoned, id) = (ctx.service.clone(), ctx.receive_context_if_dropped_unaudited(), txn.id);
+    let service = ctx.service.clone();
+    let abandoned = ctx.receive_context_if_dropped_unaudited();
+    let id = txn.id;
     let abandoned = Some(abandoned).filter(|_| !mutation!(HangUpNotFollowed));
     let (sender, receiver) = oneshot::channel();
+
     runtime::spawn(async move {
         let proposal_outcome = service.propose_and_await_outcome(txn).await;
         // The send fails if the caller has hung up. It may also hang up later, while its answer waits for other nodes.
         let _ = sender.send(proposal_outcome.clone());
+
         let Some(abandoned) = abandoned else { return };
         let Ok(ctx) = abandoned.await else { return };
-        let outcome = proposal_outcome.and_then(|proposal_outcome| match proposal_outcome {
-            ProposalOutcome::Accepted(version) => Ok(version),
-            ProposalOutcome::Conflict => Err(UnavailableReason::Deadline.into()),
-        });
-        let outcome = outcome.map(|version| ctx.set_answer_revision(version));
+        let outcome = match proposal_outcome {
+            Ok(ProposalOutcome::Accepted(revision)) => {
+                ctx.set_answer_revision(revision);
+                Ok(())
+            }
+            Ok(ProposalOutcome::Conflict) => Err(UnavailableReason::Deadline.into()),
+            Err(error) => Err(error),
+        };
         drop(ctx.audit_answer(outcome).await);
     });
+
     receiver.await.map_err(|_| UnavailableReason::Unknown(id))?
 }
 
@@ -300,14 +317,15 @@ fn read_result_stored_for_idempotency_key<A: Action, T: ReplayableResult>(
     let Some(key) = idempotency_key else { return Ok(None) };
     let txn_ctx =
         read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, read_view.ledger.applied_position().cluster_time);
-    let Some(StoredOutcome { outcome, version }) = decide::find_stored_outcome(&txn_ctx, permit, key)? else {
+    let Some(StoredOutcome { outcome, version: revision }) = decide::find_stored_outcome(&txn_ctx, permit, key)? else {
         return Ok(None);
     };
     if mutation!(RequestForgotten) {
         return Ok(None);
     }
+
     let outcome = T::from_stored_bytes(&outcome).ok_or(InternalError("a kept answer cannot be read"))?;
-    Ok(Some((outcome, version)))
+    Ok(Some((outcome, revision)))
 }
 
 fn proposal_error(error: ProposeFailed) -> Error {

@@ -185,9 +185,8 @@ impl Service {
     /// [`RequestContext::await_read_view`].
     pub(crate) async fn await_read_view(&self, read: ReadOptions) -> Result<ReadView, Error> {
         let total = self.config.request_wait;
-        self.await_freshness(read, ReadTimeouts { leader: total, total })
-            .await
-            .map(|limit| self.current_read_view(limit))
+        let limit = self.await_freshness(read, ReadTimeouts { leader: total, total }).await?;
+        Ok(self.current_read_view(limit))
     }
 
     /// The default, for callers that send no deadline.
@@ -207,17 +206,20 @@ impl Service {
             None => {
                 let ReadTimeouts { leader, total } = timeouts;
                 let start_round = || self.ledger.wait_for_read_index_or_stall(leader, total);
-                let reached = match self.ledger.disk_sync_time().is_some_and(|time| time > OVERLAP_SYNC_TIME_MIN) {
-                    true => Box::pin(await_overlapping_rounds(start_round)).await,
-                    false => start_round().await,
+                let reached = if self.ledger.disk_sync_time().is_some_and(|time| time > OVERLAP_SYNC_TIME_MIN) {
+                    Box::pin(await_overlapping_rounds(start_round)).await
+                } else {
+                    start_round().await
                 };
                 reached.map_err(|error| self.read_index_error(error, timeouts))?
             }
         };
+
         // The read index covers every revision that was acknowledged before it began. A higher `min_revision` does not exist.
         if position.revision < read.min_revision && !mutation!(RevisionNotAwaited) {
             return Err(InvalidRequest::RevisionNeverReached(position.revision).into());
         }
+
         Ok(AgeLimit { confirmed_at: position.started_at, max_age: READ_VIEW_AGE_MAX.max(stale) })
     }
 

@@ -20,7 +20,10 @@ impl Service {
     pub(crate) fn check_peer_is_member(&self, from: &PeerCertificate) -> Result<(), String> {
         let member_list = self.ledger.member_list().ok_or("this node belongs to no cluster yet")?;
         let member = member_list.member(from.claimed_id).filter(|m| m.key == from.key && m.role != MemberRole::Retired);
-        member.map(|_| ()).ok_or_else(|| "the certificate is not that of a member".into())
+        if member.is_none() {
+            return Err("the certificate is not that of a member".into());
+        }
+        Ok(())
     }
 
     /// Sends a request to a node, and parses the answer.
@@ -32,23 +35,26 @@ impl Service {
         wait: Duration,
     ) -> Result<(PeerCertificate, A), PeerCallFailed> {
         let address = self.ledger.address_of_node(to).ok_or(PeerCallFailed::Unreachable)?;
-        self.call_peer_at_address((to, &address), kind, request, wait).await
+        self.call_peer_at_address(to, &address, kind, request, wait).await
     }
 
     /// The same for a given address. Refuses the answer if another node listens there.
     pub(crate) async fn call_peer_at_address<Q: Message, A: Message + Default>(
         &self,
-        (to, address): (NodeId, &str),
+        to: NodeId,
+        address: &str,
         kind: FrameKind,
         request: &Q,
         wait: Duration,
     ) -> Result<(PeerCertificate, A), PeerCallFailed> {
         let frame = Frame { kind, body: request.encode_to_vec().into() };
         let answer = self.env.network.call(address, frame, wait).await?;
+
         let key = self.ledger.member_list().and_then(|r| r.member(to).map(|m| m.key));
         if answer.from.claimed_id != to || key.is_some_and(|key| key != answer.from.key) {
             return Err(PeerCallFailed::Refused("another node answers at that address".into()));
         }
+
         let response =
             A::decode(answer.body).map_err(|_| PeerCallFailed::Refused("its answer cannot be read".into()))?;
         Ok((answer.from, response))
@@ -58,7 +64,9 @@ impl Service {
     pub(crate) fn set_own_address_announcement(&self) {
         let Some(address) = self.config.addresses.get(&self.config.node) else { return };
         self.ledger.set_own_location(self.config.location.clone());
-        let (member, incarnation) = (self.own_member_entry(), self.ledger.start_count());
+
+        let member = self.own_member_entry();
+        let incarnation = self.ledger.start_count();
         self.ledger.set_own_announcement(AddressAnnouncement::sign(
             &member,
             incarnation,

@@ -99,7 +99,7 @@ impl Unsealer {
             slot_kind: self.service.config.unseal.as_str(),
             ceremony: self.hosted_ceremony_progress().filter(|_| may_see_ceremony),
             hsm_up: self.auto_unseal.last_hsm_probe_succeeded(),
-            auto_unseal: self.service.auto_unseal_state().0,
+            auto_unseal: self.service.auto_unseal_status().state,
             sealed_reason: if opened.is_some() { String::new() } else { self.auto_unseal.blocked_reason() },
             rehearsal: self.service.ledger.is_restore_rehearsal(),
             certificates,

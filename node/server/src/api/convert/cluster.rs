@@ -2,7 +2,7 @@
 
 use super::{ConvertResult, bad_request, take_idempotency_key};
 use crate::audit_manager::DiskBudget;
-use crate::membership::ClusterView;
+use crate::membership::{ClusterView, MemberListChange};
 use crate::service::{BackupStatus, NodeStatusView, OptionalIdempotencyKey, SnapshotConfirmation};
 use crate::unsealer::{RetireMemberRequest, RetireOutcome};
 use bytes::Bytes;
@@ -201,8 +201,8 @@ pub(in crate::api) fn parse_set_member_role(
     Ok((MemberRoleRequest { nodes, role, in_place_of }, idempotency_key))
 }
 
-pub(in crate::api) fn set_member_role_response((member_list_epoch, revision): (u64, u64)) -> v1::SetMemberRoleResponse {
-    v1::SetMemberRoleResponse { roster_epoch: member_list_epoch, revision }
+pub(in crate::api) fn set_member_role_response(change: MemberListChange) -> v1::SetMemberRoleResponse {
+    v1::SetMemberRoleResponse { roster_epoch: change.epoch, revision: change.revision }
 }
 
 pub(in crate::api) fn parse_retire_member(mut req: v1::RetireMemberRequest) -> ConvertResult<RetireMemberRequest> {

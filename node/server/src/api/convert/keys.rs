@@ -43,10 +43,9 @@ pub(in crate::api) fn parse_get_key(req: v1::GetKeyRequest) -> ConvertResult<(Ke
     Ok((parse_key_name(&req.name)?, parse_read_options(req.read)))
 }
 
-pub(in crate::api) fn get_key_response(
-    (key, revision, KeyDetails { last_use, annotations, mut attached }): (KeyWithRevision, u64, KeyDetails),
-) -> v1::GetKeyResponse {
-    let mut key = key_to_proto(key);
+pub(in crate::api) fn get_key_response(details: KeyDetails) -> v1::GetKeyResponse {
+    let KeyDetails { key, key_revision, revision, last_use, annotations, mut attached } = details;
+    let mut key = key_to_proto((key, key_revision));
     for version in &mut key.versions {
         version.last_use_time = last_use.last_used_day(version.number).map(timestamp_to_proto);
     }

@@ -32,7 +32,7 @@ pub(in crate::api) fn parse_get_tenant(req: v1::GetTenantRequest) -> ConvertResu
 }
 
 pub(in crate::api) fn get_tenant_response(tenant: TenantWithRevision) -> v1::GetTenantResponse {
-    v1::GetTenantResponse { revision: tenant.2, tenant: Some(tenant_to_proto(tenant)) }
+    v1::GetTenantResponse { revision: tenant.revision, tenant: Some(tenant_to_proto(tenant)) }
 }
 
 pub(in crate::api) fn parse_update_tenant(
@@ -47,7 +47,7 @@ pub(in crate::api) fn parse_update_tenant(
 }
 
 pub(in crate::api) fn update_tenant_response(tenant: TenantWithRevision) -> v1::UpdateTenantResponse {
-    v1::UpdateTenantResponse { revision: tenant.2, tenant: Some(tenant_to_proto(tenant)) }
+    v1::UpdateTenantResponse { revision: tenant.revision, tenant: Some(tenant_to_proto(tenant)) }
 }
 
 pub(in crate::api) fn parse_set_object_quota(
@@ -61,14 +61,14 @@ pub(in crate::api) fn parse_set_object_quota(
 }
 
 pub(in crate::api) fn set_object_quota_response(tenant: TenantWithRevision) -> v1::SetObjectQuotaResponse {
-    v1::SetObjectQuotaResponse { revision: tenant.2, tenant: Some(tenant_to_proto(tenant)) }
+    v1::SetObjectQuotaResponse { revision: tenant.revision, tenant: Some(tenant_to_proto(tenant)) }
 }
 
 fn parse_tenant_name(name: &str) -> ConvertResult<Segment> {
     parse_name("name", name.strip_prefix("tenants/").ok_or(bad_field("name", "must have the form tenants/{tenant}"))?)
 }
 
-fn tenant_to_proto((tenant, policy, _): TenantWithRevision) -> v1::Tenant {
+fn tenant_to_proto(TenantWithRevision { tenant, policy, .. }: TenantWithRevision) -> v1::Tenant {
     v1::Tenant {
         name: format!("tenants/{tenant}"),
         rotation_period: duration_to_proto(policy.rotation_period_ms),

@@ -246,7 +246,7 @@ async fn open_endless_pipeline(
 ) -> (impl Stream<Item = Result<PipelineItemAnswer, Error>> + Unpin + use<>, Arc<AtomicUsize>) {
     let service = test_node.node.service();
     let ctx = service.begin_request_for_certificate(Some(&test_node.app.der), Operation::Pipeline);
-    let opened = service.authorize_pipeline(ctx.authenticated().unwrap(), ()).await;
+    let opened = service.authorize_pipeline(ctx.authenticated().unwrap()).await;
     let opened = ctx.audit_answer(opened).await.into_inner().unwrap();
     let taken = Arc::new(AtomicUsize::new(0));
     let count = taken.clone();

@@ -45,6 +45,7 @@ impl Service {
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         let permit = self.authorize::<ListApprovals>(ctx.caller()?, Cluster, &read_view)?;
         ctx.bind_answer_to_read_view(&read_view);
+
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         let mut page = ApprovalsPage {
             pending: decide::list_approvals(&txn_ctx, after, APPROVALS_PER_PAGE)?,
@@ -58,14 +59,17 @@ impl Service {
             page.pending.entries.retain(|(entry, _)| entry.pending.requester == *permit.caller().id());
             return Ok(page);
         }
+
         page.custodians = self.read_custodians_record(&read_view.ledger);
         page.proof = Some(self.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?);
+
         let mut waiting = page.pending.entries.iter().filter(|(_, required)| required.is_some());
         if waiting.any(|(entry, _)| entry.pending.operation == Operation::SetIssuer) {
             page.issuers = decide::read_issuers(&txn_ctx.encrypted_records(), txn_ctx.view)?;
             let all = decide::list_credentials(&txn_ctx, None, CREDENTIALS_MAX)?.credentials;
             page.credentials = all.into_iter().map(|(credential, _)| credential).collect();
         }
+
         Ok(page)
     }
 
@@ -84,7 +88,8 @@ impl Service {
     pub async fn withdraw_request(
         &self,
         ctx: &RequestContext,
-        (id, idempotency_key): (RequestId, OptionalIdempotencyKey),
+        id: RequestId,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<Version, Error> {
         let change = self.commit_change::<WithdrawRequest, ()>(
             ctx,
@@ -92,7 +97,7 @@ impl Service {
             idempotency_key,
             |txn_ctx, permit, metadata, drbg| decide::withdraw_pending_approval(txn_ctx, permit, id, metadata, drbg),
         );
-        change.await.map(|((), version)| version)
+        change.await.map(|((), revision)| revision)
     }
 
     /// Refuses a change that still waits for approvals before any work is done for it. `commit_change` checks the
@@ -103,33 +108,32 @@ impl Service {
         idempotency_key: &OptionalIdempotencyKey,
     ) -> Result<(), Error> {
         ctx.set_audited_change_id(idempotency_key);
+
         for _ in 0..CHANGE_ATTEMPTS_MAX {
             let read_view = ctx.await_read_view(ReadOptions::default()).await?;
             let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
+
             let verdict = {
                 let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-                if idempotency_key
-                    .as_ref()
-                    .map_or(Ok(None), |key| decide::find_stored_outcome(&txn_ctx, &permit, key))?
-                    .is_some()
+                if let Some(key) = idempotency_key
+                    && decide::find_stored_outcome(&txn_ctx, &permit, key)?.is_some()
                 {
                     return Ok(());
                 }
+
                 let drbg = &mut entropy::new_drbg(&*self.env.entropy);
                 let empty_decision = decide::empty_decision(&txn_ctx, &permit, drbg);
-                decide::enforce_approvals_and_confirmation(
-                    &txn_ctx,
-                    &ctx.to_change_request_for_approval_check(A::OPERATION, idempotency_key.as_ref())?,
-                    empty_decision,
-                    drbg,
-                )?
+                let request = ctx.to_change_request_for_approval_check(A::OPERATION, idempotency_key.as_ref())?;
+                decide::enforce_approvals_and_confirmation(&txn_ctx, &request, empty_decision, drbg)?
             };
             drop(read_view);
+
             let ApprovalVerdict::NeedsApproval(txn, error) = verdict else { return Ok(()) };
             if self.try_commit_once(txn).await? {
                 return Err(error.into());
             }
         }
+
         Err(UnavailableReason::Contended.into())
     }
 
@@ -137,7 +141,8 @@ impl Service {
     pub async fn set_approval_policy(
         &self,
         ctx: &RequestContext,
-        (policy, idempotency_key): (ApprovalPolicy, OptionalIdempotencyKey),
+        policy: ApprovalPolicy,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<Version, Error> {
         let change = self.commit_change::<SetApprovalPolicy, ()>(
             ctx,
@@ -145,6 +150,6 @@ impl Service {
             idempotency_key,
             |txn_ctx, permit, metadata, drbg| decide::set_approval_policy(txn_ctx, permit, &policy, metadata, drbg),
         );
-        change.await.map(|((), version)| version)
+        change.await.map(|((), revision)| revision)
     }
 }

@@ -46,8 +46,10 @@ impl Service {
         presented: PresentedCredential<'_>,
     ) -> Result<ClientConnection, FailedAuthentication> {
         let view = self.ledger.view();
-        let (revision, mut verified) = (view.applied_position().revision, self.verify_token(presented, &view));
+        let revision = view.applied_position().revision;
+        let mut verified = self.verify_token(presented, &view);
         drop(view);
+
         if verified.as_ref().is_err_and(|failed| may_pass_with_newer_records(&failed.error)) {
             // Boxed, so that the futures of good requests stay small.
             Box::pin(self.await_freshness(ReadOptions::default(), self.default_read_timeouts())).await?;
@@ -56,6 +58,7 @@ impl Service {
                 verified = self.verify_token(presented, &view);
             }
         }
+
         verified.map(|(caller, token)| connection.with_token(caller, token))
     }
 
@@ -71,6 +74,7 @@ impl Service {
         if view.feature_level() < FeatureLevel::CREDENTIALS {
             return Err(InvalidRequest::NeedsUpgrade.into());
         }
+
         self.authenticator(&opened, view).verify(presented)
     }
 
@@ -90,15 +94,19 @@ impl Service {
         if lifetime_ms.is_some_and(|ms| ms < 1_000) {
             return Err(InvalidRequest::BadField("lifetime", "must be a second at least").into());
         }
+
         let read_view = self.await_view_and_authorize_cluster_call::<Login>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
+
         let token = ctx.origin().token.as_ref().ok_or(Error::Denied)?;
-        let (id, authenticator) =
-            (token.credential.id, self.authenticator(read_view.unsealed_keys()?, &read_view.ledger));
+        let id = token.credential.id;
+        let authenticator = self.authenticator(read_view.unsealed_keys()?, &read_view.ledger);
         let secret = &authenticator.open_credential(&id)?.ok_or(TokenRefused::Invalid)?.secret;
+
         let limit = if token.is_from_login { token.expires } else { token.credential.expires };
         let wanted = authenticator.now.plus_ms(lifetime_ms.map_or(LOGIN_MS_MAX, |ms| ms.min(LOGIN_MS_MAX)));
         let end = limit.map_or(wanted, |limit| limit.min(wanted)).0 / 1_000;
+
         Ok(LoginOutput {
             id,
             expires: UnixMs(end * 1_000),
@@ -111,20 +119,24 @@ impl Service {
     /// Stores one batch of uses of credentials. Returns true if more may be pending.
     pub(crate) async fn store_batch_of_credential_uses(&self) -> Result<bool, Error> {
         let (uses, txn) = {
-            let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+            let opened = self.seal.unsealed_keys()?;
+            let view = self.ledger.view();
             let uses = opened.credentials.unstored_uses(USES_PER_TRANSACTION);
             if uses.is_empty() {
                 return Ok(false);
             }
+
             let drbg = &mut entropy::new_drbg(&*self.env.entropy);
             let txn = decide::store_credential_uses(&opened.txn_ctx(&view, self.env.clock.now()), &uses, drbg)?;
             (uses, txn)
         };
+
         if let Some(txn) = txn
             && !self.try_commit_once(txn).await?
         {
             return Ok(false);
         }
+
         self.seal.unsealed_keys()?.credentials.mark_uses_stored(&uses);
         Ok(uses.len() == USES_PER_TRANSACTION)
     }

@@ -62,9 +62,11 @@ impl Service {
     pub async fn create_credential(
         &self,
         ctx: &RequestContext,
-        (new, idempotency_key): (NewCredential, OptionalIdempotencyKey),
+        new: NewCredential,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<CreatedCredential, Error> {
         ctx.set_audit_subject(new.identity.to_string());
+
         let change = self.commit_change::<CreateCredential, _>(
             ctx,
             Cluster,
@@ -75,53 +77,63 @@ impl Service {
                 Ok(decision)
             },
         );
+
         // A call that waits for approvals has created nothing.
         let (id, revision) = change.await.inspect_err(|_| ctx.set_audit_details(Vec::new()))?;
         ctx.set_audit_details(vec![subject::for_credential(&id)]);
+
         if self.ledger.applied_position().revision < revision {
             ctx.await_freshness(ReadOptions::default()).await?;
         }
-        let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+
+        let opened = self.seal.unsealed_keys()?;
+        let view = self.ledger.view();
         let (record, _) =
             decide::read_credential(&opened.encrypted_record_reader(), &view, &id)?.ok_or(InvalidRequest::NotFound)?;
+
         let secret = record.credential.subject.is_none().then(|| record.secret.to_secret_bytes());
         let age_ms = opened.txn_ctx(&view, self.env.clock.now()).display_time().ms_since(record.credential.created);
         if secret.is_some() && age_ms > SECRET_REPEATED_MS_MAX {
             let reason = "this request has created an access key over ten minutes ago, so its secret is not sent again: delete it, and create another";
             return Err(InvalidRequest::FailedPrecondition(reason).into());
         }
+
         Ok(CreatedCredential { credential: record.credential, secret, revision })
     }
 
     pub async fn delete_credential(
         &self,
         ctx: &RequestContext,
-        (id, idempotency_key): (CredentialId, OptionalIdempotencyKey),
+        id: CredentialId,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<Version, Error> {
         ctx.set_audit_subject(subject::for_credential(&id));
+
         let change = self.commit_change::<DeleteCredential, ()>(
             ctx,
             Cluster,
             idempotency_key,
             |txn_ctx, permit, metadata, drbg| {
-                let identity = decide::read_credential(&txn_ctx.encrypted_records(), txn_ctx.view, &id)?;
-                ctx.set_audit_details(
-                    identity.iter().map(|(record, _)| record.credential.identity.to_string()).collect(),
-                );
+                let stored = decide::read_credential(&txn_ctx.encrypted_records(), txn_ctx.view, &id)?;
+                let identity = stored.iter().map(|(record, _)| record.credential.identity.to_string());
+                ctx.set_audit_details(identity.collect());
+
                 decide::delete_credential(txn_ctx, permit, &id, metadata, drbg)
             },
         );
-        change.await.map(|((), version)| version)
+        change.await.map(|((), revision)| revision)
     }
 
     /// `after` is the end of the previous page. Also returns the revision that the answer reflects.
     pub async fn list_credentials(
         &self,
         ctx: &RequestContext,
-        (after, limit): (Option<[u8; 32]>, usize),
+        after: Option<[u8; 32]>,
+        limit: usize,
     ) -> Result<(CredentialList, u64), Error> {
         let read_view = self.await_view_and_authorize_cluster_call::<ListCredentials>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
+
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         Ok((decide::list_credentials(&txn_ctx, after, limit)?, read_view.revision()))
     }
@@ -131,42 +143,47 @@ impl Service {
         ctx: &RequestContext,
         req: SetIssuerRequest,
     ) -> Result<(Vec<SkippedKey>, Version), Error> {
-        let (SetIssuerRequest { mut issuer, keys, idempotency_key }, mut skipped) = (req, Vec::new());
+        let SetIssuerRequest { mut issuer, keys, idempotency_key } = req;
         ctx.set_audit_subject(subject::for_issuer(&issuer.name));
+
+        let mut skipped = Vec::new();
         if !keys.is_empty() {
             let level = ctx.await_read_view(ReadOptions::default()).await?.ledger.feature_level();
             // A `kid` of another issuer is refused, not skipped: the administrator can correct that at once.
             let set = KeySet::parse(&keys, Issuer::keys_max(level), |_| false)?;
-            (issuer.keys, skipped) = (set.keys, set.skipped);
+            issuer.keys = set.keys;
+            skipped = set.skipped;
         }
+
         let change =
             self.commit_change::<SetIssuer, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 decide::set_issuer(txn_ctx, permit, &issuer, metadata, drbg)
             });
-        change.await.map(|((), version)| (skipped, version))
+        change.await.map(|((), revision)| (skipped, revision))
     }
 
     pub async fn delete_issuer(
         &self,
         ctx: &RequestContext,
-        (name, idempotency_key): (Segment, OptionalIdempotencyKey),
+        name: Segment,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<Version, Error> {
         ctx.set_audit_subject(subject::for_issuer(&name));
+
         let change =
             self.commit_change::<DeleteIssuer, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 decide::delete_issuer(txn_ctx, permit, &name, metadata, drbg)
             });
-        change.await.map(|((), version)| version)
+        change.await.map(|((), revision)| revision)
     }
 
     /// Also returns the revision that the answer reflects.
-    pub async fn list_issuers(&self, ctx: &RequestContext, (): ()) -> Result<(Issuers, u64), Error> {
+    pub async fn list_issuers(&self, ctx: &RequestContext) -> Result<(Issuers, u64), Error> {
         let read_view = self.await_view_and_authorize_cluster_call::<ListIssuers>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
-        Ok((
-            decide::read_issuers(&read_view.unsealed_keys()?.encrypted_record_reader(), &read_view.ledger)?,
-            read_view.revision(),
-        ))
+
+        let issuers = decide::read_issuers(&read_view.unsealed_keys()?.encrypted_record_reader(), &read_view.ledger)?;
+        Ok((issuers, read_view.revision()))
     }
 
     /// Writes nothing if the issuer has these keys already: a timer calls this each minute, and a change ends the subjects' streams.
@@ -177,18 +194,21 @@ impl Service {
     ) -> Result<IssuerKeysOutcome, Error> {
         let SetIssuerKeysRequest { name, keys, idempotency_key } = req;
         ctx.set_audit_subject(subject::for_issuer(&name));
+
         let list_ids = |keys: &[IssuerKey]| keys.iter().map(|key| key.id.clone()).collect::<Vec<_>>();
         let (set, changed, former_key_ids, mut revision) = {
             let read_view = ctx.await_read_view(ReadOptions::default()).await?;
             let permit = self.authorize::<SetIssuerKeys>(ctx.caller()?, Cluster, &read_view)?;
             let issuers = self.authenticator(read_view.unsealed_keys()?, &read_view.ledger).open_issuers()?;
             let stored = decide::issuer_of_refresher(&issuers, &permit, &name)?;
+
             let keys_max = Issuer::keys_max(read_view.ledger.feature_level());
             let set = KeySet::parse(&keys, keys_max, |id| issuers.is_key_id_taken(stored, id))?;
             let changed = set.keys != stored.keys;
             (set, changed, list_ids(&stored.keys), read_view.revision())
         };
         ctx.set_answer_revision(revision);
+
         if changed {
             ctx.set_audit_details(vec![subject::REPLACED_KEYS.to_owned()]);
             let change = self.commit_change::<SetIssuerKeys, ()>(
@@ -201,24 +221,30 @@ impl Service {
             );
             ((), revision) = change.await?;
         }
+
         self.metrics.credentials.note_refresh(name, self.env.clock.now());
         Ok(IssuerKeysOutcome { changed, key_ids: list_ids(&set.keys), former_key_ids, skipped: set.skipped, revision })
     }
 
     /// From this node's own records. `Sealed` while it is sealed.
     pub(crate) fn sample_credential_metrics(&self) -> Result<CredentialMetricsSample, Error> {
-        let (opened, view, now) = (self.seal.unsealed_keys()?, self.ledger.view(), self.env.clock.now());
+        let opened = self.seal.unsealed_keys()?;
+        let view = self.ledger.view();
+        let now = self.env.clock.now();
         let issuers = self.authenticator(&opened, &view).open_issuers()?;
         let refreshed = issuers.0.iter().filter(|issuer| issuer.refresher.is_some());
+
         let versions = [Table::Credential, Table::CredentialUse]
             .map(|table| view.collection_version(&Collection { table, tenant: TenantTag::default() }));
+
         // Reading all credentials at each scrape would hold up other calls.
         let mut cached = opened.credentials.expiries.lock();
         if cached.0 != versions {
             let all = decide::list_credentials(&opened.txn_ctx(&view, now), None, CREDENTIALS_MAX)?.credentials;
-            *cached =
-                (versions, all.into_iter().filter_map(|(credential, used)| credential.expires.zip(used)).collect());
+            let expiries = all.into_iter().filter_map(|(credential, used)| credential.expires.zip(used));
+            *cached = (versions, expiries.collect());
         }
+
         let in_use = cached.1.iter().filter(|(_, day)| now.ms_since(day.start_of_day()) <= RECENT_USE_MS);
         Ok(CredentialMetricsSample {
             refreshed_issuers: refreshed.map(|issuer| issuer.name.clone()).collect(),

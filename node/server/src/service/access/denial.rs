@@ -11,8 +11,12 @@ use claviger_core::policy::{
 impl Service {
     /// Names the caller, what it asked for, and the right or role that this needs.
     pub(in crate::service) fn denial_message(&self, caller: &Caller, operation: Operation, keys: &KeyNames) -> String {
-        let (identity, view, opened) = (caller.id(), self.ledger.view(), self.seal.unsealed_keys().ok());
-        let (rights, key) = (self.authorizer.rights_of(caller, &view, opened.as_deref()), caller.key_hash());
+        let identity = caller.id();
+        let view = self.ledger.view();
+        let opened = self.seal.unsealed_keys().ok();
+        let rights = self.authorizer.rights_of(caller, &view, opened.as_deref());
+        let key = caller.key_hash();
+
         match rights.as_ref().ok().and_then(|rights| rights.barred_reason()) {
             Some(DenialReason::Certificate) => {
                 let kind = if caller.has_token() { "credential" } else { "certificate" };
@@ -25,13 +29,10 @@ impl Service {
             }
             _ => {}
         }
+
         // Every caller with a certificate gets this permit.
         let permit = rights.and_then(|rights| rights.authorize::<GetSealStatus>(Cluster));
-        let key_phrase = match (&keys.resource, &keys.destination) {
-            (Some(key), None) => format!(" for {key}"),
-            (Some(key), Some(to)) => format!(" from {key} to {to}"),
-            (None, _) => String::new(),
-        };
+
         let is_for_users = AccessRule::for_operation(operation).is_some_and(|rule| {
             matches!(
                 rule.callers,
@@ -46,7 +47,14 @@ impl Service {
         };
         let is_administrator = permit.is_ok_and(|permit| permit.has_role(RoleKind::Administrator));
         let is_excluded = is_for_users && (is_administrator || keys.resource.as_ref().is_some_and(administers_key));
+
+        let key_phrase = match (&keys.resource, &keys.destination) {
+            (Some(key), None) => format!(" for {key}"),
+            (Some(key), Some(to)) => format!(" from {key} to {to}"),
+            (None, _) => String::new(),
+        };
         let excluded = if is_excluded { ", and an administrator cannot use keys" } else { "" };
+
         format!(
             "denied: {identity} may not call {}{key_phrase}: that needs {}{excluded}",
             operation.as_str(),

@@ -79,8 +79,10 @@ impl Service {
     ) -> Result<(GrantRecord, Version), Error> {
         let ChangeGrantsRequest { tenant, change, idempotency_key } = req;
         ctx.set_audit_subject(change.grantee.to_string());
+
         self.commit_change::<A, _>(ctx, tenant.clone(), idempotency_key, |txn_ctx, permit, metadata, drbg| {
             let decision = decide(txn_ctx, permit, &change, metadata, drbg)?;
+
             let mut before = decide::read_grants_of(txn_ctx, &change.grantee)?;
             before.retain(|grant| grant.tenant == tenant);
             let changed = subject::changed_grant_texts(&before, &decision.outcome.grants);
@@ -96,9 +98,11 @@ impl Service {
         if let Some(tenant) = &req.tenant {
             ctx.set_audit_subject(subject::for_tenant_keys(tenant));
         }
+
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         let permit = self.authorize::<ListGrants>(ctx.caller()?, req.tenant, &read_view)?;
         ctx.bind_answer_to_read_view(&read_view);
+
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         let list = match &req.grantee {
             Some(grantee) => decide::list_grants_of_grantee(&txn_ctx, &permit, grantee)?,
@@ -107,10 +111,12 @@ impl Service {
         Ok((list, read_view.revision()))
     }
 
-    pub async fn get_caller(&self, ctx: &RequestContext, (): ()) -> Result<CallerSummary, Error> {
-        let (caller, read_view) = (ctx.caller()?.clone(), ctx.await_read_view(ReadOptions::default()).await?);
+    pub async fn get_caller(&self, ctx: &RequestContext) -> Result<CallerSummary, Error> {
+        let caller = ctx.caller()?.clone();
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let (roles, records) = self.authorize::<GetCaller>(&caller, Cluster, &read_view)?.roles_and_grants();
         ctx.bind_answer_to_read_view(&read_view);
+
         Ok(CallerSummary { caller, roles, records, revision: read_view.revision() })
     }
 }

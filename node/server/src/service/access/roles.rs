@@ -12,13 +12,13 @@ use claviger_core::policy::{Cluster, DeniedRecord, RoleKind};
 use claviger_core::record::Version;
 use claviger_core::spiffe::Grantee;
 
-/// The roles of an identity, and the version at which they were written.
+/// The roles of an identity, and the revision at which they were written.
 pub type RoleWithRevision = (CallerRoles, Version);
 
 pub struct SetRoleRequest {
     /// Replaces all rights of the identity.
     pub role: CallerRoles,
-    /// Refuses the change unless the identity's rights are at this version, if given; 0 if it must have none.
+    /// Refuses the change unless the identity's rights are at this revision, if given; 0 if it must have none.
     pub expected: Option<Version>,
     pub idempotency_key: OptionalIdempotencyKey,
 }
@@ -35,12 +35,13 @@ fn check_role_has_expected_revision(
     expected: Option<Version>,
     before: Option<&RoleWithRevision>,
 ) -> Result<(), InvalidRequest> {
-    let version = before.and_then(hide_rights_unknown_to_roles).map_or(0, |(_, version)| version);
-    if expected.is_some_and(|expected| expected != version) { Err(InvalidRequest::Stale) } else { Ok(()) }
+    let revision = before.and_then(hide_rights_unknown_to_roles).map_or(0, |(_, revision)| revision);
+    if expected.is_some_and(|expected| expected != revision) { Err(InvalidRequest::Stale) } else { Ok(()) }
 }
 
-fn hide_rights_unknown_to_roles((role, version): &RoleWithRevision) -> Option<RoleWithRevision> {
-    Some((role.without_rights_unknown_to_roles()?, *version))
+fn hide_rights_unknown_to_roles(stored: &RoleWithRevision) -> Option<RoleWithRevision> {
+    let (role, revision) = stored;
+    Some((role.without_rights_unknown_to_roles()?, *revision))
 }
 
 pub struct RolePage {
@@ -56,7 +57,8 @@ impl Service {
     pub async fn set_role(&self, ctx: &RequestContext, req: SetRoleRequest) -> Result<RoleWithRevision, Error> {
         let SetRoleRequest { role, expected, idempotency_key } = req;
         ctx.set_audit_subject(role.grantee.to_string());
-        let (_, version) = self
+
+        let (_, revision) = self
             .commit_change::<SetRole, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 // Custodians cannot read roles, so they must not probe their revisions either.
                 if expected.is_some() && !permit.has_role(RoleKind::Administrator) {
@@ -69,6 +71,7 @@ impl Service {
                 // A refused change is recorded as it was asked for.
                 let known = before.as_ref().and_then(CallerRoles::without_rights_unknown_to_roles);
                 ctx.set_audit_details(subject::changed_right_texts(known.as_ref(), Some(&role)));
+
                 let decision = decide::set_role(txn_ctx, permit, role.clone(), metadata, drbg)?;
                 ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&decision.outcome)));
                 ctx.set_effect_for_approval(
@@ -77,7 +80,7 @@ impl Service {
                 Ok(decision.map_outcome(drop))
             })
             .await?;
-        Ok((role, version))
+        Ok((role, revision))
     }
 
     /// Removes all rights of an identity.
@@ -85,12 +88,14 @@ impl Service {
         let DeleteRoleRequest { grantee, expected, idempotency_key } = req;
         let deletion = if expected.is_some() { RoleDeletion::RightsKnownToRoles } else { RoleDeletion::Everything };
         ctx.set_audit_subject(grantee.to_string());
-        let (_, version) = self
+
+        let (_, revision) = self
             .commit_change::<DeleteRole, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 let before = decide::read_roles_and_grants(txn_ctx, &grantee)?;
                 check_role_has_expected_revision(expected, before.as_ref())?;
                 let before = before.map(|(role, _)| role);
                 ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), None));
+
                 let decision = decide::delete_role(txn_ctx, permit, &grantee, deletion, metadata, drbg)?;
                 ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&decision.outcome)));
                 ctx.set_effect_for_approval(
@@ -99,37 +104,41 @@ impl Service {
                 Ok(decision.map_outcome(drop))
             })
             .await?;
-        Ok(version)
+        Ok(revision)
     }
 
     /// Denies every certificate with this key.
     pub async fn deny_certificate(
         &self,
         ctx: &RequestContext,
-        (key, idempotency_key): (KeyHash, OptionalIdempotencyKey),
+        key: KeyHash,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<u64, Error> {
         ctx.set_audit_subject(subject::for_certificate(&key));
-        let (_, version) = self
+
+        let (_, revision) = self
             .commit_change::<DenyCertificate, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 decide::deny_certificate(txn_ctx, permit, key, metadata, drbg)
             })
             .await?;
-        Ok(version)
+        Ok(revision)
     }
 
     /// Removes a denial.
     pub async fn remove_certificate_denial(
         &self,
         ctx: &RequestContext,
-        (key, idempotency_key): (KeyHash, OptionalIdempotencyKey),
+        key: KeyHash,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<u64, Error> {
         ctx.set_audit_subject(subject::for_certificate(&key));
-        let (_, version) = self
+
+        let (_, revision) = self
             .commit_change::<AllowCertificate, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 decide::lift_certificate_denial(txn_ctx, permit, key, metadata, drbg)
             })
             .await?;
-        Ok(version)
+        Ok(revision)
     }
 
     /// Also returns the revision that the answer reflects.
@@ -137,41 +146,34 @@ impl Service {
         ctx.set_audit_subject(grantee.to_string());
         let read_view = self.await_view_and_authorize_cluster_call::<GetRole>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
-        let role = decide::read_roles_and_grants(
-            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
-            &grantee,
-        )?;
-        Ok((
-            role.as_ref().and_then(hide_rights_unknown_to_roles).ok_or(InvalidRequest::NotFound)?,
-            read_view.revision(),
-        ))
+
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let role = decide::read_roles_and_grants(&txn_ctx, &grantee)?;
+        let role = role.as_ref().and_then(hide_rights_unknown_to_roles).ok_or(InvalidRequest::NotFound)?;
+        Ok((role, read_view.revision()))
     }
 
     pub async fn list_roles(
         &self,
         ctx: &RequestContext,
-        (limit, after): (usize, Option<RoleCursor>),
+        limit: usize,
+        after: Option<RoleCursor>,
     ) -> Result<RolePage, Error> {
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListRoles>(ctx.caller()?, Cluster, &read_view)?);
         ctx.bind_answer_to_read_view(&read_view);
-        let list = decide::list_roles(
-            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
-            after,
-            limit,
-        )?;
+
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let list = decide::list_roles(&txn_ctx, after, limit)?;
         let roles = list.roles.iter().filter_map(hide_rights_unknown_to_roles).collect();
         Ok(RolePage { roles, next: list.next, revision: read_view.revision() })
     }
 
-    pub async fn list_denied_certificates(
-        &self,
-        ctx: &RequestContext,
-        (): (),
-    ) -> Result<(Vec<DeniedRecord>, u64), Error> {
+    pub async fn list_denied_certificates(&self, ctx: &RequestContext) -> Result<(Vec<DeniedRecord>, u64), Error> {
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListDeniedCertificates>(ctx.caller()?, Cluster, &read_view)?);
         ctx.bind_answer_to_read_view(&read_view);
+
         Ok((decide::list_denied_certificates(&read_view.ledger)?, read_view.revision()))
     }
 }

@@ -12,18 +12,22 @@ use claviger_core::security_key::{SecurityKeys, SshPublicKey};
 
 impl Service {
     /// Also returns the revision that the answer reflects.
-    pub async fn list_security_keys(&self, ctx: &RequestContext, (): ()) -> Result<(SecurityKeys, u64), Error> {
+    pub async fn list_security_keys(&self, ctx: &RequestContext) -> Result<(SecurityKeys, u64), Error> {
         let read_view = self.await_view_and_authorize_cluster_call::<ListSecurityKeys>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
+
         Ok((decide::read_security_keys(&read_view.ledger)?, read_view.revision()))
     }
 
     pub async fn add_security_key(
         &self,
         ctx: &RequestContext,
-        (holder, public, idempotency_key): (Identity, SshPublicKey, OptionalIdempotencyKey),
+        holder: Identity,
+        public: SshPublicKey,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<Version, Error> {
         ctx.set_audit_subject(holder.to_string());
+
         let change = self.commit_change::<AddSecurityKey, ()>(
             ctx,
             Cluster,
@@ -32,15 +36,18 @@ impl Service {
                 decide::add_security_key(txn_ctx, permit, &holder, &public, metadata, drbg)
             },
         );
-        change.await.map(|((), version)| version)
+        change.await.map(|((), revision)| revision)
     }
 
     pub async fn remove_security_key(
         &self,
         ctx: &RequestContext,
-        (holder, fingerprint, idempotency_key): (Identity, String, OptionalIdempotencyKey),
+        holder: Identity,
+        fingerprint: String,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<Version, Error> {
         ctx.set_audit_subject(holder.to_string());
+
         let change = self.commit_change::<RemoveSecurityKey, ()>(
             ctx,
             Cluster,
@@ -49,15 +56,18 @@ impl Service {
                 decide::remove_security_key(txn_ctx, permit, &holder, &fingerprint, metadata, drbg)
             },
         );
-        change.await.map(|((), version)| version)
+        change.await.map(|((), revision)| revision)
     }
 
     pub async fn replace_security_keys(
         &self,
         ctx: &RequestContext,
-        (holder, public, idempotency_key): (Identity, SshPublicKey, OptionalIdempotencyKey),
+        holder: Identity,
+        public: SshPublicKey,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<Version, Error> {
         ctx.set_audit_subject(holder.to_string());
+
         let change = self.commit_change::<ReplaceSecurityKeys, ()>(
             ctx,
             Cluster,
@@ -66,13 +76,14 @@ impl Service {
                 decide::replace_security_keys(txn_ctx, permit, &holder, &public, metadata, drbg)
             },
         );
-        change.await.map(|((), version)| version)
+        change.await.map(|((), revision)| revision)
     }
 
     pub async fn set_security_key_policy(
         &self,
         ctx: &RequestContext,
-        (required, idempotency_key): (bool, OptionalIdempotencyKey),
+        required: bool,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<Version, Error> {
         let change = self.commit_change::<SetSecurityKeyPolicy, ()>(
             ctx,
@@ -82,6 +93,6 @@ impl Service {
                 decide::set_security_key_policy(txn_ctx, permit, required, metadata, drbg)
             },
         );
-        change.await.map(|((), version)| version)
+        change.await.map(|((), revision)| revision)
     }
 }

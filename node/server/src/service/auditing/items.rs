@@ -72,7 +72,8 @@ impl AuditItems {
     /// Notes the outcome of each item and the key versions that it used, in order.
     pub fn set_outcomes(&mut self, outcomes: impl Iterator<Item = (OutcomeCode, UsedVersions)>) {
         for (item, (outcome, versions)) in self.0.iter_mut().zip(outcomes) {
-            (item.outcome, item.keys.versions) = (Some(outcome), versions);
+            item.outcome = Some(outcome);
+            item.keys.versions = versions;
         }
     }
 
@@ -81,7 +82,8 @@ impl AuditItems {
     pub fn group_equal_items(&self, call_outcome: OutcomeCode) -> Vec<AuditItemGroup> {
         let mut groups: Vec<AuditItemGroup> = Vec::new();
         for item in &self.0 {
-            let (keys, outcome) = (&item.keys, item.outcome.unwrap_or(call_outcome));
+            let keys = &item.keys;
+            let outcome = item.outcome.unwrap_or(call_outcome);
             match groups.iter_mut().find(|group| group.outcome == outcome && group.keys == *keys) {
                 Some(group) => group.count += 1,
                 None => {
@@ -89,6 +91,7 @@ impl AuditItems {
                 }
             }
         }
+
         groups
     }
 }

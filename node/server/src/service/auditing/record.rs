@@ -71,7 +71,9 @@ impl Service {
 
     /// An audit record, not written yet. While the node is sealed there is no key for the HMACs, so the record names no key and no tenant.
     pub(crate) fn build_audit_record(&self, fields: &AuditRecordFields<'_>) -> AuditRecord {
-        let (opened, AuditedKeys { context, names, versions }) = (self.seal.unsealed_keys().ok(), fields.keys);
+        let opened = self.seal.unsealed_keys().ok();
+        let AuditedKeys { context, names, versions } = fields.keys;
+
         let tag = |key: &Option<KeyName>, text: Option<&String>| {
             let opened = opened.as_ref()?;
             let Some(key) = key else { return Some(opened.tags.tags_of_text(&opened.keyring, text?)) };
@@ -80,6 +82,7 @@ impl Service {
         };
         let (resource, tenant) = tag(&names.resource, fields.subject).unzip();
         let (destination, other_tenant) = tag(&names.destination, fields.detail).unzip();
+
         let origin = fields.origin;
         let details = || CallDetails {
             address: origin.and_then(|origin| origin.address),
@@ -95,6 +98,7 @@ impl Service {
                 .or_else(|| fields.change_id.map(Into::into)),
             context: context.clone(),
         };
+
         AuditRecord {
             number: 0,
             time: self.env.clock.now(),
@@ -125,6 +129,7 @@ impl Service {
     ) {
         let origin = self.refuse_workload_below_teams_level(origin);
         let outcome = if origin.caller.is_ok() { outcome } else { OutcomeCode::Unauthenticated };
+
         let name = token.map(|(credential, _)| subject::for_credential(&credential.id)).or(key.map(KeyName::to_string));
         let reason = token.and_then(|(_, reason)| subject::for_token_refusal(reason));
         let mut record = self.build_audit_record(&AuditRecordFields {
@@ -134,15 +139,19 @@ impl Service {
             ..AuditRecordFields::new(operation, outcome)
         });
         if let Some((credential, _)) = token {
-            (record.caller, record.key_hash) = (Some(credential.identity.clone()), Some(credential.id.key_hash()));
+            record.caller = Some(credential.identity.clone());
+            record.key_hash = Some(credential.id.key_hash());
         }
+
         if let Some(operation) = record.operation {
             self.metrics.count_responses(operation, outcome, 1);
         }
+
         // Any program can cause this record. Without an operation it is only counted, and leaves the reserve alone.
         if self.audit_log.is_reserve_in_use() {
             record.operation = None;
         }
+
         // The request is refused even if the audit log cannot be written, so errors change nothing.
         let written = self.audit_log.write_rate_limited(vec![record], self.boottime()).await;
         if written.is_ok() && self.config.strict_audit {
@@ -156,6 +165,7 @@ impl Service {
         let origin = CallOrigin { certificate_end: expired_at, ..CallOrigin::new(None, Some(address)) };
         let fields = AuditRecordFields::new(None, OutcomeCode::Unauthenticated);
         let record = self.build_audit_record(&AuditRecordFields { origin: Some(&origin), ..fields });
+
         self.audit_log.write_for_abandoned_request(vec![record], self.boottime());
     }
 
@@ -163,6 +173,7 @@ impl Service {
     pub(crate) fn audit_relayed_share<T>(&self, bearer: &Identity, result: &Result<T, Error>) -> Result<(), Error> {
         let record = self
             .build_audit_record(&AuditRecordFields::new(Some(Operation::OfferShare), OutcomeCode::from_result(result)));
+
         self.audit_log
             .append_record(AuditRecord { caller: Some(bearer.clone().into()), ..record })
             .map_err(|_| UnavailableReason::AuditLogFull.into())
@@ -174,6 +185,7 @@ impl Service {
         let record =
             self.build_audit_record(&AuditRecordFields::new(Some(Operation::BeginUnseal), OutcomeCode::RootGiven));
         let key_hash = Some(KeyHash(sha256(&[&key.0]).0));
+
         self.audit_log
             .append_record(AuditRecord { key_hash, ..record })
             .map_err(|_| UnavailableReason::AuditLogFull.into())
@@ -183,6 +195,7 @@ impl Service {
     pub(crate) fn audit_node_opening(&self, by: OpenedBy) {
         let record =
             self.build_audit_record(&AuditRecordFields::new(Some(Operation::BeginUnseal), OutcomeCode::Opened(by)));
+
         if let Err(why) = self.audit_log.append_record(record) {
             tracing::error!(%why, "the opening of the node is not in the audit log yet");
         }

@@ -32,6 +32,7 @@ impl Service {
             let txn = {
                 let read_view = ctx.await_read_view(ReadOptions::default()).await?;
                 let permit = self.authorize::<ConfirmSnapshot>(ctx.caller()?, Cluster, &read_view)?;
+
                 if self.ledger.lineage() != Some(req.lineage) {
                     return Err(InvalidRequest::BadRequest("the lineage of this cluster").into());
                 }
@@ -49,12 +50,14 @@ impl Service {
                 return Ok(true);
             }
         }
+
         Err(UnavailableReason::Contended.into())
     }
 
     pub async fn get_backup_status(&self, ctx: &RequestContext) -> Result<BackupStatus, Error> {
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let _permit = self.authorize::<GetBackupStatus>(ctx.caller()?, Cluster, &read_view)?;
+
         Ok(BackupStatus {
             coverage: BackupCoverage::from_view(&read_view.ledger)?,
             key_policy: ClusterKeyPolicy::from_view(&read_view.ledger)?,
@@ -66,6 +69,9 @@ impl Service {
     /// From this node's own records. None below feature level 9.
     pub(crate) fn read_backup_coverage(&self) -> Option<BackupCoverage> {
         let view = self.ledger.view();
-        (view.feature_level() >= FeatureLevel::SAFE_ROTATION).then(|| BackupCoverage::from_view(&view).ok())?
+        if view.feature_level() < FeatureLevel::SAFE_ROTATION {
+            return None;
+        }
+        BackupCoverage::from_view(&view).ok()
     }
 }

@@ -36,14 +36,11 @@ impl FeatureLevelWatch {
         let has_level = || self.ledger.view().feature_level() >= level;
         if !has_level() {
             self.wanted.notify_one();
-            drop(
-                runtime::timeout(
-                    FEATURE_LEVEL_WAIT,
-                    self.ledger.subscribe_to_applied_position().wait_for(|_| has_level().then_some(())),
-                )
-                .await,
-            );
+            let mut position = self.ledger.subscribe_to_applied_position();
+            let reached = position.wait_for(|_| has_level().then_some(()));
+            drop(runtime::timeout(FEATURE_LEVEL_WAIT, reached).await);
         }
+
         if has_level() { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade.into()) }
     }
 
@@ -61,6 +58,7 @@ impl FeatureLevelWatch {
         if self.reached_teams_level.load(Ordering::Relaxed) {
             return true;
         }
+
         let reached = self.ledger.view().feature_level() >= FeatureLevel::TEAMS;
         self.reached_teams_level.fetch_or(reached, Ordering::Relaxed);
         reached

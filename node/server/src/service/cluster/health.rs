@@ -59,10 +59,12 @@ impl ClusterProbe {
     /// Gets a read index and applies the log up to it, as every call does, unless a call has just done so. It also runs while the
     /// node is sealed, so that the result is known when the node opens. True if it succeeded.
     pub(crate) async fn run_once(&self, seal: &Seal) -> bool {
-        let failure = match self.has_read_index_confirmed_within(PROBE_EVERY) {
-            true => None,
-            false => self.read_fresh_state().await.err().map(to_unavailable_reason),
+        let failure = if self.has_read_index_confirmed_within(PROBE_EVERY) {
+            None
+        } else {
+            self.read_fresh_state().await.err().map(to_unavailable_reason)
         };
+
         let before = std::mem::replace(&mut *self.failure.lock(), failure);
         if seal.is_open() {
             match (before, failure) {
@@ -71,6 +73,7 @@ impl ClusterProbe {
                 _ => {}
             }
         }
+
         failure.is_none()
     }
 
@@ -83,6 +86,7 @@ impl ClusterProbe {
                 return Ok(());
             }
         }
+
         Err(LedgerUnavailable::Behind)
     }
 

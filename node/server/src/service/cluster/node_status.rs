@@ -60,7 +60,8 @@ impl Service {
 
     /// This node's entry in a member list.
     pub(crate) fn own_member_entry(&self) -> Member {
-        let (node, key) = (self.config.node, self.config.identity.public_key());
+        let node = self.config.node;
+        let key = self.config.identity.public_key();
         Member { node, key, disk: self.ledger.disk_id(), role: MemberRole::Voter }
     }
 
@@ -75,12 +76,15 @@ impl Service {
     }
 
     pub(crate) async fn query_node_status(&self, node: NodeId) -> NodeStatusView {
-        let (address, own) = (self.ledger.address_of_node(node).unwrap_or_default(), self.ledger.status());
+        let address = self.ledger.address_of_node(node).unwrap_or_default();
+        let own = self.ledger.status();
         let generation = self.ledger.config_chain().generation();
         let member = self.ledger.member_list().and_then(|member_list| member_list.member(node).cloned());
         let votes = own.members.iter().find(|(id, _)| *id == node).map(|(_, votes)| *votes);
-        let (location, matched) = (self.ledger.location_of_node(node), own.matched.get(&node).copied());
+        let location = self.ledger.location_of_node(node);
+        let matched = own.matched.get(&node).copied();
         let view = NodeStatusView { node, address, location, member, votes, matched, report: None, refuses: false };
+
         let is_retired = view.member.as_ref().is_some_and(|member| member.role == MemberRole::Retired);
         if node == self.config.node {
             return NodeStatusView { report: Some(self.own_status()), ..view };
@@ -88,12 +92,14 @@ impl Service {
         if is_retired {
             return view;
         }
+
         match self.call_peer::<_, peer::StatusResponse>(node, FrameKind::Status, &STATUS_REQUEST, STATUS_WAIT).await {
             Ok((_, mut report)) => {
                 let progress = ReplicaProgress { index: own.position.index, revision: own.position.revision };
                 if has_diverged(&report, progress, generation) {
                     self.ledger.record_diverged_member(node);
-                    (report.serving, report.not_serving_reason) = (Some(false), DIVERGED.into());
+                    report.serving = Some(false);
+                    report.not_serving_reason = DIVERGED.into();
                 }
                 NodeStatusView { report: Some(report), ..view }
             }
@@ -106,10 +112,15 @@ impl Service {
     /// announce a false address.
     pub(crate) async fn is_peer_unsealed_at_any_address(&self, node: NodeId) -> bool {
         let addresses = self.ledger.peer_addresses(node);
-        let query =
-            |address| self.call_peer_at_address((node, address), FrameKind::Status, &STATUS_REQUEST, STATUS_WAIT);
-        let open = |(_, report): (_, peer::StatusResponse)| report.seal() == peer::PeerSeal::Open;
-        join_all(addresses.iter().map(|address| query(address))).await.into_iter().flatten().any(open)
+        let queries = addresses
+            .iter()
+            .map(|address| self.call_peer_at_address(node, address, FrameKind::Status, &STATUS_REQUEST, STATUS_WAIT));
+        let answers = join_all(queries).await;
+
+        answers
+            .into_iter()
+            .flatten()
+            .any(|(_, report): (_, peer::StatusResponse)| report.seal() == peer::PeerSeal::Open)
     }
 
     /// 0 while the node is sealed.
@@ -119,19 +130,21 @@ impl Service {
 
     /// What this node reports of itself to its peers.
     pub(crate) fn own_status(&self) -> peer::StatusResponse {
-        let (status, end, clock) =
-            (self.ledger.status(), self.ledger.log_end(), self.clock_watch.read_and_detect_jump());
+        let status = self.ledger.status();
+        let end = self.ledger.log_end();
+        let clock = self.clock_watch.read_and_detect_jump();
         let state = match self.seal.node_seal_state(&self.ledger.view()) {
             NodeSealState::Uninitialized => peer::PeerSeal::Unfounded,
             NodeSealState::Sealed => peer::PeerSeal::Sealed,
             NodeSealState::Open => peer::PeerSeal::Open,
         };
-        let (auto_unseal, unlocked_slots) = self.auto_unseal_state();
+        let auto_unseal = self.auto_unseal_status();
         let health = self.check_health();
+
         peer::StatusResponse {
             seal: state.into(),
-            auto_unseal: auto_unseal.map_or("", |state| state.as_str()).into(),
-            unlocked_slots,
+            auto_unseal: auto_unseal.state.map_or("", |state| state.as_str()).into(),
+            unlocked_slots: auto_unseal.unlocked_slots,
             hsm_keys_missing: self.count_missing_hsm_versions(),
             allow_stale_ms: self.config.allow_stale_ms,
             unreadable_records: self.count_unreadable_records() as u64,

@@ -23,11 +23,15 @@ impl Service {
     /// None if the cluster has only one region.
     pub(crate) fn find_second_region(&self, statuses: &[NodeStatusView]) -> Option<SecondRegion> {
         let nodes = self.list_far_members();
+        if nodes.is_empty() {
+            return None;
+        }
+
         let reports =
             statuses.iter().filter(|status| nodes.contains(&status.node)).filter_map(|status| status.report.as_ref());
         let revision =
             reports.filter(|report| report.not_serving_reason != DIVERGED).map(|report| report.revision).max();
-        (!nodes.is_empty()).then(|| SecondRegion { nodes, revision: revision.unwrap_or(0) })
+        Some(SecondRegion { nodes, revision: revision.unwrap_or(0) })
     }
 
     /// The value for `TxnContext::second_region_revision`.

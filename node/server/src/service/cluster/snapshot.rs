@@ -37,10 +37,11 @@ enum SnapshotFileStage {
 
 impl Service {
     /// Exports the current state, as fresh as every other answer.
-    pub async fn begin_snapshot_export(self: &Arc<Self>, ctx: &RequestContext, (): ()) -> Result<SnapshotFile, Error> {
+    pub async fn begin_snapshot_export(self: &Arc<Self>, ctx: &RequestContext) -> Result<SnapshotFile, Error> {
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let _permit = self.authorize::<SaveSnapshot>(ctx.caller()?, Cluster, &read_view)?;
         drop(read_view);
+
         // A snapshot of a rehearsal node would look like the newest backup.
         if self.ledger.is_restore_rehearsal() {
             return Err(InvalidRequest::FailedPrecondition(
@@ -48,12 +49,15 @@ impl Service {
             )
             .into());
         }
+
         // This node signs the file, so its state must be confirmed first, as before it is opened.
         self.require_state_confirmed_by_voters().await?;
+
         let export_guard = self.limits.snapshot_exports.clone();
         if Arc::strong_count(&export_guard) > CONCURRENT_EXPORTS_MAX + 1 {
             return Err(UnavailableReason::Overloaded.into());
         }
+
         let export = self
             .ledger
             .export_snapshot()
@@ -61,6 +65,7 @@ impl Service {
             .ok_or(UnavailableReason::NotInitialized)?;
         let pinned = Arc::new(Mutex::new(Some((export, export_guard))));
         runtime::spawn(release_export_on_timeout_or_stop(Arc::downgrade(&pinned), self.stopping.subscribe()));
+
         Ok(SnapshotFile { service: self.clone(), pinned, stage: SnapshotFileStage::Head })
     }
 }
@@ -70,16 +75,15 @@ impl SnapshotFile {
     pub fn next_piece(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let mut pinned = self.pinned.lock();
         let (export, _) = pinned.as_mut().ok_or(UnavailableReason::Deadline)?;
+
         let (stage, piece) = match &self.stage {
             SnapshotFileStage::Head => (SnapshotFileStage::Parts, file::encode_header(export.header())),
             SnapshotFileStage::Parts => {
                 let (part, link) =
                     export.next_part().map_err(export_failure_to_logged_error)?.ok_or(MISSING_END_ERROR)?;
-                let is_last = file::is_end_part(&part);
-                (
-                    if is_last { SnapshotFileStage::Seal(link) } else { SnapshotFileStage::Parts },
-                    file::encode_part(&part, &link),
-                )
+                let next_stage =
+                    if file::is_end_part(&part) { SnapshotFileStage::Seal(link) } else { SnapshotFileStage::Parts };
+                (next_stage, file::encode_part(&part, &link))
             }
             SnapshotFileStage::Seal(link) => {
                 let config = &self.service.config;
@@ -88,6 +92,7 @@ impl SnapshotFile {
             SnapshotFileStage::Done => return Ok(None),
         };
         drop(pinned);
+
         self.stage = stage;
         Ok(Some(piece))
     }
@@ -98,6 +103,7 @@ async fn release_export_on_timeout_or_stop(pinned: Weak<PinnedExport>, mut stopp
     let stops = stopping.wait_for(|stopping| stopping.then_some(()));
     // Ends at the time limit, when the node stops, or when the service is gone.
     let _ = runtime::timeout(Duration::from_secs(EXPORT_SECONDS_MAX), stops).await;
+
     if let Some(pinned) = pinned.upgrade() {
         *pinned.lock() = None;
     }

@@ -2,7 +2,7 @@
 
 use super::caller_access::CallerAccess;
 use super::encryption::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
-use super::workers::compute_items_on_workers;
+use super::workers::{Freshness, compute_items_on_workers};
 use crate::key_cache::{DecryptOutput, EncryptOutput, HsmMessageKeys, ReEncryptOutput};
 use crate::service::auditing::items::AuditItems;
 use crate::service::auditing::versions::VersionedOutput;
@@ -47,10 +47,12 @@ impl<T: KeyOperation> BatchRequest<T> {
             1..=BATCH_ITEMS_MAX => {}
             _ => return Err(InvalidRequest::TooManyInRequest("items: 100 at most").into()),
         }
+
         let items: Vec<_> = items.collect();
         if items.iter().flatten().map(KeyOperation::payload_bytes).sum::<usize>() > BATCH_BYTES_MAX {
             return Err(InvalidRequest::TooLong("a batch of more than 3 MiB").into());
         }
+
         Ok(BatchRequest { items, read })
     }
 
@@ -102,42 +104,44 @@ impl Service {
 
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
             let read = attempts.options();
+
             let (admission, mut read_view) = self.admit_long_call_with_read_view(ctx, read).await?;
             let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view);
             if attempts.must_repeat(permit.as_ref().err()) {
                 continue;
             }
             let _permit = permit?;
+
             let fast = CallerAccess::new(self, ctx.caller()?, &read_view, &hsm_keys)
                 .run_inline_unless_slow(|access| execute_items(access, &items));
             let answers = match fast {
                 Some(answers) => answers,
                 None => {
-                    let (before, start) = (
-                        self.versions_of_rights_and_key_records::<A, U>(ctx, &read_view, &items)?,
-                        (read_view.age_limit(), read),
-                    );
+                    let before = self.versions_of_rights_and_key_records::<A, U>(ctx, &read_view, &items)?;
+                    let freshness = Freshness { limit: read_view.age_limit(), read };
                     drop(read_view);
+
                     let answer =
                         |item: &Result<U, Error>, _: &ReadView, access: &CallerAccess<'_>| execute_item(access, item);
                     let turns = compute_items_on_workers(
                         &ctx.service,
                         ctx.caller()?,
-                        start,
+                        freshness,
                         ctx.time_left(),
                         &hsm_keys,
                         items,
                         answer,
                     );
-                    let (answers, limit);
-                    (answers, items, limit) = Box::pin(turns).await;
+                    let computed = Box::pin(turns).await;
+                    items = computed.items;
+
                     // The workers may take longer than a read view stays valid. The answers are valid for the last read
                     // view if no record that they depend on has changed.
-                    read_view = self.current_read_view(limit);
+                    read_view = self.current_read_view(computed.limit);
                     if self.versions_of_rights_and_key_records::<A, U>(ctx, &read_view, &items)? != before {
                         continue;
                     }
-                    answers?
+                    computed.answers?
                 }
             };
 
@@ -148,6 +152,7 @@ impl Service {
                 Box::pin(self.fetch_message_keys(ctx.caller()?, &hsm_keys, wait)).await;
                 continue;
             }
+
             // Clients ask another node only if the whole call fails.
             let is_hsm_away = answers.iter().any(|answer| answer.as_ref().err() == Some(&HSM_AWAY));
             if is_hsm_away && answers.iter().all(Result::is_err) {
@@ -159,6 +164,7 @@ impl Service {
             if attempts.must_repeat(parsed_answers.filter_map(|(answer, _)| answer.as_ref().err())) {
                 continue;
             }
+
             if self.has_time_to_send(read_view.age_limit()) {
                 ctx.bind_answer_to_read_view(&read_view);
                 ctx.set_item_outcomes(answers.iter().map(|answer| {
@@ -167,6 +173,7 @@ impl Service {
                 return Ok(BatchResponse { answers, revision: read_view.revision() });
             }
         }
+
         Err(UnavailableReason::Overloaded.into())
     }
 
@@ -177,8 +184,9 @@ impl Service {
         read_view: &ReadView,
         items: &[Result<U, Error>],
     ) -> Result<Vec<Precondition>, Error> {
-        let (permit, keyring) =
-            (self.authorize::<A>(ctx.caller()?, Cluster, read_view)?, &read_view.unsealed_keys()?.keyring);
+        let permit = self.authorize::<A>(ctx.caller()?, Cluster, read_view)?;
+        let keyring = &read_view.unsealed_keys()?.keyring;
+
         let names = items
             .iter()
             .flatten()
@@ -188,6 +196,7 @@ impl Service {
         let keys = names
             .map(|name| keyring.key_record_key(&name))
             .map(|key| Precondition::Exact(key, read_view.ledger.version(&key)));
+
         Ok(keys.chain(permit.preconditions().iter().copied()).collect())
     }
 }

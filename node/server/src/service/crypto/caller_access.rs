@@ -32,10 +32,10 @@ impl<'a> CallerAccess<'a> {
     /// Runs `work`. None if it met a slow operation, and must be repeated on a worker.
     pub(super) fn run_inline_unless_slow<T>(self, work: impl FnOnce(&Self) -> T) -> Option<T> {
         let output = work(&self);
-        (!self.key_access.is_ok_and(|keys| keys.must_repeat_on_worker_thread())).then_some(output)
+        let is_slow = self.key_access.is_ok_and(|keys| keys.must_repeat_on_worker_thread());
+        if is_slow { None } else { Some(output) }
     }
 
-    /// Authorizes `A`.
     pub(in crate::service) fn authorize<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
         self.rights.as_ref().map_err(Clone::clone)?.authorize(on)
     }

@@ -17,7 +17,7 @@ use crate::key_cache::{self, HsmMessageKeys, StreamKey};
 use crate::send_tracker::STREAM_IDLE_MS_MAX;
 use crate::service::auditing::items::{AuditedKeys, KeyNames};
 use crate::service::request::caller_limit::Admission;
-use crate::service::{ReadOptions, ReadView, RequestContext, Service};
+use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::keys::ciphertext::{Chunker, EncryptionContext, StreamHeader, StreamOpener, StreamSealer};
 use claviger_core::name::KeyName;
@@ -144,11 +144,13 @@ impl Service {
         let first =
             runtime::timeout(self.config.request_wait, pieces.next()).await.map_err(|_| UnavailableReason::Deadline)?;
         let Some(StreamInput::Start(req)) = first.transpose()? else { return Err(NOT_STARTED) };
+
         ctx.set_audited_key_use(AuditedKeys::new(
             KeyNames::single(req.name()),
             req.context(),
             &self.config.audit_context,
         ));
+
         self.check_seal_state_permits_operation(ctx.operation())?;
         let caller = ctx.caller()?;
         let admission = self.limits.streams.try_admit(caller)?;
@@ -165,48 +167,29 @@ impl Service {
             }
 
             let processor = processor?;
-            if self.has_time_to_send(read_view.age_limit()) {
-                ctx.bind_output_to_read_view(&read_view, [processor.header().header().version, 0]);
-                return Ok(self.new_chunk_stream(
-                    ctx.begin_part(A::Processor::CHUNK_OPERATION),
-                    (caller.clone(), req.name().clone()),
-                    processor,
-                    &read_view,
-                    pieces,
-                    admission,
-                ));
+            if !self.has_time_to_send(read_view.age_limit()) {
+                continue;
             }
-        }
-        Err(UnavailableReason::Overloaded.into())
-    }
 
-    fn new_chunk_stream<C: ChunkProcessor, P>(
-        self: &Arc<Self>,
-        ctx: RequestContext,
-        (caller, name): (Caller, KeyName),
-        processor: C,
-        read_view: &ReadView,
-        pieces: P,
-        admission: Admission,
-    ) -> ChunkStream<C, P> {
-        let mut stopping = self.stopping.subscribe();
-        let stopped = async move { stopping.wait_for(|stops| stops.then_some(())).await };
-        ChunkStream {
-            service: self.clone(),
-            caller,
-            name,
-            header: *processor.header(),
-            revision: read_view.revision(),
-            ctx: Some(ctx),
-            pieces,
-            cutter: Some(Chunker::new(C::CHUNK_BYTES)),
-            processor: Some(processor),
-            output: VecDeque::new(),
-            // The stream also ends if the service is dropped.
-            stopping: Box::pin(stopped.map(drop)),
-            idle_timer: IdleTimer::start(),
-            _admission: admission,
+            ctx.bind_output_to_read_view(&read_view, [processor.header().header().version, 0]);
+            return Ok(ChunkStream {
+                ctx: Some(ctx.begin_part(A::Processor::CHUNK_OPERATION)),
+                service: self.clone(),
+                caller: caller.clone(),
+                name: req.name().clone(),
+                header: *processor.header(),
+                revision: read_view.revision(),
+                pieces,
+                cutter: Some(Chunker::new(A::Processor::CHUNK_BYTES)),
+                processor: Some(processor),
+                output: VecDeque::new(),
+                stopping: self.await_stop(),
+                idle_timer: IdleTimer::start(),
+                _admission: admission,
+            });
         }
+
+        Err(UnavailableReason::Overloaded.into())
     }
 }
 
@@ -242,6 +225,7 @@ where
                 Err(error) => Some((Err(chunks.audit_failure(error).await), None)),
             }
         });
+
         IdleTimeoutStream::new(
             answers,
             idle_timer,
@@ -256,8 +240,10 @@ where
             let (chunks, last) = self.receive_chunks().await?;
             let key = self.reauthorize_and_look_up_key().await?;
             let (output, processor) = key_cache::process_chunks(&key, processor, &chunks, last.as_ref())?;
-            (self.output, self.processor) = (output.into(), processor);
+            self.output = output.into();
+            self.processor = processor;
         }
+
         let Some(chunk) = self.output.pop_front() else { return Ok(None) };
         self.release_chunk_once_freshly_authorized(chunk).await.map(Some)
     }
@@ -266,19 +252,20 @@ where
     async fn receive_chunks(&mut self) -> Result<(Vec<SecretBytes>, Option<SecretBytes>), Error> {
         let mut chunks = Vec::new();
         while chunks.len() < CHUNKS_PER_READ_VIEW {
-            let piece = match chunks.is_empty() {
-                true => self.receive_piece().await?,
-                false => match self.receive_piece().now_or_never() {
-                    Some(piece) => piece?,
-                    None => break,
-                },
+            let piece = if chunks.is_empty() {
+                self.receive_piece().await?
+            } else {
+                let Some(piece) = self.receive_piece().now_or_never() else { break };
+                piece?
             };
+
             match (piece, &mut self.cutter) {
                 (Some(piece), Some(cutter)) => chunks.extend(cutter.feed_and_take_full_chunks(&piece)),
                 (None, cutter) => return Ok((chunks, cutter.take().map(Chunker::into_last_chunk))),
                 (Some(_), None) => return Err(InternalError("a stream went on behind its end").into()),
             }
         }
+
         Ok((chunks, None))
     }
 
@@ -289,6 +276,7 @@ where
             Either::Right((piece, _)) => piece.transpose()?,
         };
         self.idle_timer.reset();
+
         match piece {
             None => Ok(None),
             Some(StreamInput::Bytes(bytes)) => Ok(Some(bytes)),
@@ -300,6 +288,7 @@ where
     async fn reauthorize_and_look_up_key(&mut self) -> Result<Arc<StreamKey>, Error> {
         self.ctx().authenticated()?;
         self.service.check_seal_state_permits_operation(C::CHUNK_OPERATION)?;
+
         let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let key = {
             let no_hsm_keys = HsmMessageKeys::default();
@@ -307,6 +296,7 @@ where
             let permit = access.authorize::<C::RequiredAction>(self.name.clone())?;
             key_cache::look_up_stream_key(access.key_access()?, permit, &self.header).map(Arc::new)?
         };
+
         self.ctx().bind_answer_to_read_view(&read_view);
         Ok(key)
     }
@@ -321,6 +311,7 @@ where
             }
             self.reauthorize_and_look_up_key().await?;
         }
+
         Err(UnavailableReason::Overloaded.into())
     }
 
@@ -328,6 +319,7 @@ where
         if self.processor.is_some() || !self.output.is_empty() {
             return Ok(chunk);
         }
+
         let ctx = self.ctx.take().expect("a stream ends once");
         ctx.audit_answer(Ok(chunk)).await.into_inner()
     }
@@ -335,6 +327,7 @@ where
     /// Writes the audit record with the error, if there is none yet.
     async fn audit_failure(&mut self, error: Error) -> Error {
         let Some(ctx) = self.ctx.take() else { return error };
+
         // Otherwise an old read view would replace the real error with `Overloaded`.
         ctx.exempt_answer_from_staleness_check();
         let audited: Result<(), Error> = ctx.audit_answer(Err(error.clone())).await.into_inner();

@@ -64,6 +64,7 @@ impl KeyOperation for DataKeyRequest {
     fn execute(&self, access: &CallerAccess<'_>) -> Result<GeneratedDataKey, Error> {
         drop(access.authorize::<GenerateDataKey>(self.name.clone())?);
         let permit = access.authorize::<Encrypt>(self.name.clone())?;
+
         let (plaintext, encrypted) = key_cache::generate_data_key(
             access.key_access()?,
             permit,
@@ -134,6 +135,7 @@ impl Service {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.check_seal_state_permits_operation(ctx.operation())?;
         self.feature_level.await_bound_streams().await;
+
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize::<GenerateFileKey>(req.name.clone())?;
             key_cache::generate_context_bound_stream_key(access.key_access()?, permit, &req.context)
@@ -144,6 +146,7 @@ impl Service {
     /// At most [`RANDOM_BYTES_MAX`] bytes.
     pub async fn generate_random_bytes(&self, ctx: &RequestContext, length_bytes: usize) -> Result<SecretBytes, Error> {
         drop(self.await_view_and_authorize_cluster_call::<GenerateRandomBytes>(ctx).await?);
+
         let mut bytes = vec![0; length_bytes];
         self.env.entropy.fill(&mut bytes);
         Ok(SecretBytes::from_vec(bytes))

@@ -1,7 +1,7 @@
 //! Encrypts, decrypts and re-encrypts single messages. Batches and pipelines use the same requests for their items.
 
 use super::caller_access::CallerAccess;
-use super::workers::ReservedWorker;
+use super::workers::{Freshness, ReservedWorker};
 use crate::key_cache::{
     self, DecryptOutput, EncryptOptions, EncryptOutput, HsmMessageKeys, KeyAccess, ReEncryptOutput,
 };
@@ -168,9 +168,10 @@ impl ReEncryptRequest {
 
     fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: [OaepHash; 2]) -> Result<ReEncryptOutput, Error> {
         let from = access.authorize::<ReEncrypt>(self.name.clone())?;
-        let contexts = (&self.context, self.new_context.as_ref().unwrap_or(&self.context));
+
         // With another key or context, an accomplice could decrypt the result. So that needs the rights to do both.
-        let is_in_place = *self.destination_key() == self.name && contexts.0 == contexts.1;
+        let new_context = self.new_context.as_ref().unwrap_or(&self.context);
+        let is_in_place = *self.destination_key() == self.name && *new_context == self.context;
         let to = if is_in_place && from.allows_same_key_and_context() {
             None
         } else {
@@ -181,8 +182,17 @@ impl ReEncryptRequest {
         let [old_oaep, new_oaep] = oaep;
         let options = EncryptOptions { version: self.new_version, oaep: new_oaep };
         let source = (&self.ciphertext[..], self.version);
+        let contexts = (&self.context, new_context);
         key_cache::re_encrypt(access.key_access()?, from, to, source, contexts, old_oaep, options)
     }
+}
+
+struct FinishedWork<T, W> {
+    output: T,
+    /// The view that `output` was computed with.
+    read_view: ReadView,
+    /// Handed back for another attempt: it may have moved to a worker thread.
+    work: W,
 }
 
 impl Service {
@@ -261,9 +271,9 @@ impl Service {
                 None => ctx.await_freshness(read).await?,
             };
 
-            let (output, read_view);
-            ((output, work), read_view) =
-                self.run_inline_or_on_worker(ctx, self.current_read_view(limit), read, &hsm_keys, work).await?;
+            let run = self.run_inline_or_on_worker(ctx, self.current_read_view(limit), read, &hsm_keys, work).await?;
+            let FinishedWork { output, read_view, work: returned_work } = run;
+            work = returned_work;
 
             if hsm_keys.has_requests() {
                 let limit = read_view.age_limit();
@@ -272,20 +282,22 @@ impl Service {
                 reusable_limit = limit.has_half_of_max_age_left(self.boottime()).then_some(limit);
                 continue;
             }
+
             if attempts.must_repeat(output.as_ref().err()) {
                 continue;
             }
+
             let output = output?;
             if self.has_time_to_send(read_view.age_limit()) {
                 ctx.bind_output_to_read_view(&read_view, output.used_versions());
                 return Ok((output, read_view.revision()));
             }
         }
+
         Err(UnavailableReason::Overloaded.into())
     }
 
-    /// Runs `work` inline, or on a worker if it turns out to be slow. Returns its output, `work` itself, and the read
-    /// view that it used.
+    /// Runs `work` inline, or on a worker if it turns out to be slow.
     async fn run_inline_or_on_worker<T, W>(
         &self,
         ctx: &RequestContext,
@@ -293,21 +305,25 @@ impl Service {
         read: ReadOptions,
         hsm_keys: &HsmMessageKeys,
         work: W,
-    ) -> Result<((T, W), ReadView), Error>
+    ) -> Result<FinishedWork<T, W>, Error>
     where
         T: Send + 'static,
         W: Fn(&CallerAccess<'_>) -> T + Send + 'static,
     {
-        if let Some(output) = CallerAccess::new(self, ctx.caller()?, &read_view, hsm_keys).run_inline_unless_slow(&work)
-        {
-            return Ok(((output, work), read_view));
+        let inline = CallerAccess::new(self, ctx.caller()?, &read_view, hsm_keys).run_inline_unless_slow(&work);
+        if let Some(output) = inline {
+            return Ok(FinishedWork { output, read_view, work });
         }
-        let limit = read_view.age_limit();
+
+        let freshness = Freshness { limit: read_view.age_limit(), read };
         drop(read_view);
+
         // Boxed, so that the futures of fast calls stay small.
         Box::pin(async move {
-            let worker = ReservedWorker::reserve(&ctx.service, ctx.caller()?, (limit, read), ctx.time_left()).await?;
-            Ok(worker.run_on_blocking_thread(hsm_keys.clone(), move |_, access| (work(access), work)).await)
+            let worker = ReservedWorker::reserve(&ctx.service, ctx.caller()?, freshness, ctx.time_left()).await?;
+            let run = worker.run_on_blocking_thread(hsm_keys.clone(), move |_, access| (work(access), work));
+            let ((output, work), read_view) = run.await;
+            Ok(FinishedWork { output, read_view, work })
         })
         .await
     }

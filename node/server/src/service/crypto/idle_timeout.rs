@@ -73,11 +73,13 @@ async fn drop_stream_when_idle<T>(shared: Arc<Mutex<IdleStreamState<T>>>, idle_t
         }
         runtime::sleep_until(due).await;
     }
+
     let (inner, waker) = {
         let mut shared = shared.lock();
         shared.timed_out = shared.inner.is_some();
         (shared.inner.take(), shared.waker.take())
     };
+
     // Dropped outside the lock, because dropping it writes an audit record.
     drop(inner);
     if let Some(waker) = waker {
@@ -94,6 +96,7 @@ impl<T> Stream for IdleTimeoutStream<T> {
             let timed_out = std::mem::take(&mut shared.timed_out);
             return Poll::Ready(timed_out.then(|| Err(self.error.clone())));
         };
+
         self.idle_timer.reset();
         let polled = inner.poll_next_unpin(cx);
         match &polled {

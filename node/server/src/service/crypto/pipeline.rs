@@ -15,7 +15,7 @@ use self::limits::PipelineUsage;
 use super::caller_access::CallerAccess;
 use super::encryption::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
 use super::idle_timeout::{IdleTimeoutStream, IdleTimer};
-use super::workers::compute_items_on_workers;
+use super::workers::{Freshness, compute_items_on_workers};
 use crate::call_origin::CallOrigin;
 use crate::key_cache::{DecryptOutput, EncryptOutput, HsmMessageKeys, ReEncryptOutput, WAITS_FOR_HSM};
 use crate::service::auditing::items::AuditedKeys;
@@ -151,7 +151,7 @@ struct PipelineStream<S> {
 }
 
 impl Service {
-    pub async fn authorize_pipeline(&self, ctx: &RequestContext, (): ()) -> Result<PipelinePermit, Error> {
+    pub async fn authorize_pipeline(&self, ctx: &RequestContext) -> Result<PipelinePermit, Error> {
         let read_view = self.await_view_and_authorize_cluster_call::<MayPipeline>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
         Ok(PipelinePermit { caller: ctx.caller()?.clone(), origin: ctx.origin().clone() })
@@ -167,10 +167,9 @@ impl Service {
     where
         S: Stream<Item = Result<PipelineItem, Error>> + Send + 'static,
     {
-        let (idle_timer, usage) =
-            (IdleTimer::start(), PipelineUsage::new(&self.limits.pipeline_bytes_per_caller, &pipeline.caller));
-        let mut stopping = self.stopping.subscribe();
-        let stopped = async move { stopping.wait_for(|stops| stops.then_some(())).await };
+        let idle_timer = IdleTimer::start();
+        let usage = PipelineUsage::new(&self.limits.pipeline_bytes_per_caller, &pipeline.caller);
+
         let answers = PipelineStream {
             service: self.clone(),
             caller: pipeline.caller,
@@ -186,8 +185,7 @@ impl Service {
             usage,
             idle_timer: idle_timer.clone(),
             has_unflushed_answers: false,
-            // The stream also ends if the service is dropped.
-            stopping: Box::pin(stopped.map(drop)),
+            stopping: self.await_stop(),
             final_error: None,
         };
         IdleTimeoutStream::new(answers, idle_timer, Duration::from_millis(ANSWERS_UNREAD_MS_MAX), UNREAD_ANSWERS_ERROR)
@@ -196,6 +194,13 @@ impl Service {
     /// Ends all streams: no more input is accepted, items under way are answered.
     pub(crate) fn end_streams(&self) {
         self.stopping.replace(true);
+    }
+
+    /// Ends when the node stops, or when the service is dropped.
+    pub(super) fn await_stop(&self) -> BoxFuture<'static, ()> {
+        let mut stopping = self.stopping.subscribe();
+        let stopped = async move { stopping.wait_for(|stops| stops.then_some(())).await };
+        Box::pin(stopped.map(drop))
     }
 
     async fn await_group_freshness(self: Arc<Self>, mut group: ItemGroup) -> ItemGroup {
@@ -267,6 +272,7 @@ impl Service {
             Ok(limit) => limit,
             Err(error) => return fail_all(error, items),
         };
+
         let read_view = self.current_read_view(limit);
         if let Some(answers) = CallerAccess::new(self, caller, &read_view, &group.hsm_keys)
             .run_inline_unless_slow(|access| execute_all(&items, &read_view, access))
@@ -274,19 +280,22 @@ impl Service {
             return (answers, items);
         }
         drop(read_view);
+
         // A task of its own: a stream that its caller does not read is not polled, and must hold neither a worker nor the keys.
         let service = self.clone();
         let caller = caller.clone();
         let hsm_keys = group.hsm_keys.clone();
-        let read = group.read;
+        let freshness = Freshness { limit, read: group.read };
+
         let slow = runtime::spawn(async move {
             let answer = |item: &QueuedItem, read_view: &ReadView, access: &CallerAccess<'_>| {
                 execute_item(&item.ctx, &item.req, read_view, access)
             };
             let wait = service.config.request_wait;
-            match compute_items_on_workers(&service, &caller, (limit, read), wait, &hsm_keys, items, answer).await {
-                (Ok(answers), items, _) => (answers, items),
-                (Err(error), items, _) => fail_all(error, items),
+            let computed = compute_items_on_workers(&service, &caller, freshness, wait, &hsm_keys, items, answer).await;
+            match computed.answers {
+                Ok(answers) => (answers, computed.items),
+                Err(error) => fail_all(error, computed.items),
             }
         });
         slow.await.unwrap_or_default()
@@ -299,7 +308,8 @@ impl Service {
     /// Why the caller may no longer open pipelines, if so, according to the records that this node has applied. These are
     /// at least as new as the records that just refused an item.
     fn pipeline_refusal(&self, caller: &Caller) -> Option<Error> {
-        let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys().ok());
+        let view = self.ledger.view();
+        let opened = self.seal.unsealed_keys().ok();
         self.authorizer.authorize::<MayPipeline>(caller, Cluster, &view, opened.as_deref()).err().filter(refuses_caller)
     }
 }
@@ -322,7 +332,9 @@ impl Arrival {
     /// is checked again with the read view.
     fn precheck_item(&self, ctx: &RequestContext, req: &PipelineRequest) -> Result<(), Error> {
         ctx.authenticated()?;
-        req.parse_error().map_or(Ok(()), Err)?;
+        if let Some(error) = req.parse_error() {
+            return Err(error);
+        }
         check_seal_state_allows(ctx.operation(), self.seal)
     }
 }
@@ -407,6 +419,7 @@ impl ItemGroup {
         if self.items.front().is_some_and(|first| first.attempts > 0) {
             return 1;
         }
+
         let mut bytes = 0;
         let fits = |item: &&QueuedItem| {
             let fits = bytes < BYTES_PER_BATCH_MAX;
@@ -426,6 +439,7 @@ where
         if self.items.is_some() && self.stopping.poll_unpin(cx).is_ready() {
             return self.stop_input_with_error(UnavailableReason::Stopping.into());
         }
+
         let mut arrival = None;
         while !self.usage.is_full() {
             let Some(items) = &mut self.items else { break };
@@ -447,10 +461,11 @@ where
         let busy = !self.awaiting_read_index.is_empty() || !self.ready.is_empty() || self.computing.is_some();
         let arrived: usize = self.arrived.iter().map(|group| group.items.len()).sum();
         let accepts_more = self.items.is_some() && !self.usage.is_full();
+
         if !busy && arrived > 0 && self.coalescer.poll_batch_ready(arrived, accepts_more, cx) {
-            std::mem::take(&mut self.arrived)
-                .into_iter()
-                .for_each(|group| self.begin_read_index_round_for_group(group));
+            for group in std::mem::take(&mut self.arrived) {
+                self.begin_read_index_round_for_group(group);
+            }
         }
     }
 
@@ -483,6 +498,7 @@ where
         if let Err(error) = arrival.precheck_item(&item.ctx, &item.req) {
             return self.enqueue_refused_item(error, read, item);
         }
+
         match self.arrived.last_mut() {
             Some(group) if group.read == read => group.items.push_back(item),
             Some(_) | None => self.arrived.push(ItemGroup::with_first_item(item, read)),
@@ -505,8 +521,8 @@ where
         self.final_error.get_or_insert(error);
     }
 
-    /// Continues with the next group. None if no progress is possible now.
-    fn poll_and_compute_next_group(&mut self, cx: &mut Context<'_>) -> Option<()> {
+    /// Continues with the next group. False if no progress is possible now.
+    fn poll_and_compute_next_group(&mut self, cx: &mut Context<'_>) -> bool {
         while let Poll::Ready(Some(group)) = self.awaiting_read_index.poll_next_unpin(cx) {
             self.ready.push_back(group);
         }
@@ -515,11 +531,11 @@ where
         }
 
         if self.computing.is_none() {
-            let mut group = self.ready.pop_front()?;
+            let Some(mut group) = self.ready.pop_front() else { return false };
             let is_stale = group.limit.as_ref().is_ok_and(|limit| !self.service.is_still_fresh(*limit));
             if is_stale && group.read_attempts < COMPUTE_ATTEMPTS_MAX {
                 self.begin_read_index_round_for_group(group);
-                return Some(());
+                return true;
             }
             if is_stale {
                 group.limit = Err(UnavailableReason::Overloaded.into());
@@ -527,7 +543,8 @@ where
             self.computing = Some(Box::pin(self.service.clone().compute_and_audit_batch(self.caller.clone(), group)));
         }
 
-        let Poll::Ready(batch) = self.computing.as_mut()?.poll_unpin(cx) else { return None };
+        let Some(computing) = &mut self.computing else { return false };
+        let Poll::Ready(batch) = computing.poll_unpin(cx) else { return false };
         let ComputedBatch { computed, needs_hsm, mut rest } = batch;
         self.computing = None;
         self.computed.extend(computed);
@@ -540,7 +557,7 @@ where
             rest.read_attempts = 0;
             self.ready.push_front(rest);
         }
-        Some(())
+        true
     }
 
     /// The answer, if it may still be sent. An answer that became too old is computed again.
@@ -553,14 +570,17 @@ where
             self.enqueue_item(read, item, arrival);
             return None;
         }
+
         self.usage.remove_item(bytes);
         let operation = pending.ctx.operation();
         let outcome = pending.into_audited(final_check);
+
         if outcome.get_ref().as_ref().is_err_and(refuses_caller)
             && let Some(error) = self.service.pipeline_refusal(&self.caller)
         {
             self.stop_input_with_error(error);
         }
+
         Some(PipelineItemAnswer { id, operation, outcome })
     }
 }
@@ -583,13 +603,15 @@ where
                     return Poll::Ready(Some(Ok(answer)));
                 }
             }
+
             this.receive_items(cx);
             this.begin_read_index_rounds_if_idle(cx);
-            if this.poll_and_compute_next_group(cx).is_none() {
+            if !this.poll_and_compute_next_group(cx) {
                 if !std::mem::take(&mut this.has_unflushed_answers) || this.usage.is_empty() {
                     // The stream waits for input, not for the caller to read answers.
                     this.idle_timer.pause();
                 }
+
                 let is_finished = this.items.is_none() && this.usage.is_empty();
                 return if is_finished { Poll::Ready(this.final_error.take().map(Err)) } else { Poll::Pending };
             }

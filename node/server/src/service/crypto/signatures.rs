@@ -56,6 +56,7 @@ impl Service {
     ) -> Result<(VersionedSignature, u64), Error> {
         ctx.set_audited_key(&req.sign.name);
         let SignVersionRequest { sign, version, format } = req;
+
         let signing = self.run_signing(ctx, sign.read, format, move |access| {
             let permit = access.authorize(sign.name.clone())?;
             key_cache::sign_with_chosen_version(access.key_access()?, permit, (&sign.input, sign.scheme), version)
@@ -104,7 +105,8 @@ impl Service {
     pub async fn verify(
         &self,
         ctx: &RequestContext,
-        (req, signed): (SignRequest, VersionedSignature),
+        req: SignRequest,
+        signed: VersionedSignature,
     ) -> Result<(u32, u64), Error> {
         ctx.set_audited_key(&req.name);
         self.run_key_operation(ctx, req.read, move |access| {
@@ -139,7 +141,8 @@ impl Service {
     pub async fn get_public_key_set(
         &self,
         ctx: &RequestContext,
-        (name, read): (KeyName, ReadOptions),
+        name: KeyName,
+        read: ReadOptions,
     ) -> Result<(PublicKeySet, u64), Error> {
         ctx.set_audited_key(&name);
         self.run_key_operation(ctx, read, move |access| {

@@ -36,6 +36,23 @@ pub(in crate::service) struct ReservedWorker {
     permits: (Admission, OwnedSemaphorePermit),
 }
 
+/// How old the records may be that slow work uses.
+#[derive(Clone, Copy)]
+pub(in crate::service) struct Freshness {
+    /// From the caller's last read index round.
+    pub limit: AgeLimit,
+    /// For a new round, if the wait for a thread has used up half of `limit`.
+    pub read: ReadOptions,
+}
+
+pub(super) struct WorkerAnswers<I, T> {
+    /// One for each item, or the reason why no worker could be reserved.
+    pub answers: Result<Vec<Result<T, Error>>, Error>,
+    pub items: Vec<I>,
+    /// The age limit of the last read view.
+    pub limit: AgeLimit,
+}
+
 impl WorkerPool {
     /// Uses half of the processors, and leaves the rest to all other work.
     pub(crate) fn new() -> Self {
@@ -61,6 +78,7 @@ impl WorkerPool {
     ) -> Result<SecretBytes, Error> {
         let tenant = KeyHash(sha256(&[tenant.as_str().as_bytes()]).0);
         let queue = self.generating_tenants.get_or_create(tenant, || Semaphore::new(1));
+
         let permits = async { (queue.acquire_owned().await, self.generator.clone().acquire_owned().await) };
         let permits = runtime::timeout(wait, permits).await.map_err(|_| UnavailableReason::Overloaded)?;
 
@@ -74,18 +92,20 @@ impl ReservedWorker {
     pub(in crate::service) async fn reserve(
         service: &Arc<Service>,
         caller: &Caller,
-        (mut limit, read): (AgeLimit, ReadOptions),
+        freshness: Freshness,
         wait: Duration,
     ) -> Result<ReservedWorker, Error> {
         let WorkerPool { callers, threads, .. } = &service.workers;
         let permits =
             async { Some((callers.await_admission(caller).await.ok()?, threads.clone().acquire_owned().await.ok()?)) };
         let permits = runtime::timeout(wait, permits).await.ok().flatten().ok_or(UnavailableReason::Overloaded)?;
+
+        let mut limit = freshness.limit;
         if !limit.has_half_of_max_age_left(service.boottime()) {
-            limit = service
-                .await_freshness(ReadOptions { allow_stale_ms: 0, ..read }, service.default_read_timeouts())
-                .await?;
+            let read = ReadOptions { allow_stale_ms: 0, ..freshness.read };
+            limit = service.await_freshness(read, service.default_read_timeouts()).await?;
         }
+
         Ok(ReservedWorker { service: service.clone(), caller: caller.clone(), limit, permits })
     }
 
@@ -96,11 +116,10 @@ impl ReservedWorker {
         work: impl FnOnce(&ReadView, &CallerAccess<'_>) -> T + Send + 'static,
     ) -> (T, ReadView) {
         runtime::run_blocking(move || {
-            let (_permits, read_view) = (self.permits, self.service.current_read_view(self.limit));
-            let output = work(
-                &read_view,
-                &CallerAccess::new(&self.service, &self.caller, &read_view, &hsm_keys).allowing_slow_operations(),
-            );
+            let _permits = self.permits;
+            let read_view = self.service.current_read_view(self.limit);
+            let access = CallerAccess::new(&self.service, &self.caller, &read_view, &hsm_keys);
+            let output = work(&read_view, &access.allowing_slow_operations());
             (output, read_view)
         })
         .await
@@ -108,26 +127,27 @@ impl ReservedWorker {
 }
 
 /// Computes the answer of each item, a few at a time, so that other callers get their turns in between. The answers may
-/// come from different read views. Also returns the items, and the age limit of the last read view.
+/// come from different read views.
 pub(super) async fn compute_items_on_workers<I, T>(
     service: &Arc<Service>,
     caller: &Caller,
-    (mut limit, read): (AgeLimit, ReadOptions),
+    mut freshness: Freshness,
     wait: Duration,
     hsm_keys: &HsmMessageKeys,
     mut items: Vec<I>,
     answer: fn(&I, &ReadView, &CallerAccess<'_>) -> Result<T, Error>,
-) -> (Result<Vec<Result<T, Error>>, Error>, Vec<I>, AgeLimit)
+) -> WorkerAnswers<I, T>
 where
     I: Send + 'static,
     T: Send + 'static,
 {
     let mut answers = Vec::with_capacity(items.len());
     while answers.len() < items.len() {
-        let worker = match ReservedWorker::reserve(service, caller, (limit, read), wait).await {
+        let worker = match ReservedWorker::reserve(service, caller, freshness, wait).await {
             Ok(worker) => worker,
-            Err(error) => return (Err(error), items, limit),
+            Err(error) => return WorkerAnswers { answers: Err(error), items, limit: freshness.limit },
         };
+
         let turn = worker.run_on_blocking_thread(hsm_keys.clone(), move |read_view, access| {
             let turn_items = items.iter().skip(answers.len()).take(ITEMS_PER_TURN);
             answers.extend(turn_items.map(|item| answer(item, read_view, access)));
@@ -135,7 +155,8 @@ where
         });
         let read_view;
         ((answers, items), read_view) = turn.await;
-        limit = read_view.age_limit();
+        freshness.limit = read_view.age_limit();
     }
-    (Ok(answers), items, limit)
+
+    WorkerAnswers { answers: Ok(answers), items, limit: freshness.limit }
 }

@@ -98,13 +98,15 @@ impl Service {
     pub(crate) fn count_missing_hsm_versions(&self) -> Option<u32> {
         let state = self.hsm_inventory.state.lock();
         let count = state.missing.values().map(|versions| versions.len() as u32).sum();
-        Some(count).filter(|count| (state.is_complete || *count > 0) && self.seal.is_open())
+        let is_known = state.is_complete || count > 0;
+        (is_known && self.seal.is_open()).then_some(count)
     }
 
     /// As [`Service::check_health`], for callers of keys in the HSM. That check ignores the HSM, because the outage of a shared HSM
     /// would otherwise take every node out of service for all keys.
     pub fn check_hsm_health(&self) -> Result<(), UnavailableReason> {
         self.check_health()?;
+
         let is_up = *self.hsm_findings.is_up.lock() == Some(true);
         let signs = is_up && self.hsm_signer().is_some_and(|signer| !signer.is_stuck());
         if signs && self.count_missing_hsm_versions() == Some(0) {
@@ -115,28 +117,33 @@ impl Service {
     }
 
     async fn update_hsm_inventory(&self) -> Result<(), Error> {
-        let (inventory, is_due) =
-            (&self.hsm_inventory.state, |at: Option<Instant>| at.is_none_or(|at| at.remaining().is_zero()));
+        let inventory = &self.hsm_inventory.state;
+        let is_due = |at: Option<Instant>| at.is_none_or(|at| at.remaining().is_zero());
+
         let is_hsm_up = *self.hsm_findings.is_up.lock();
         let planned = {
             let mut state = inventory.lock();
             // The token may have been erased, or restored from an older backup.
             if std::mem::replace(&mut state.was_hsm_up, is_hsm_up) != is_hsm_up {
-                (state.has_scanned, state.is_complete) = (false, false);
+                state.has_scanned = false;
+                state.is_complete = false;
             }
             state.next_scan
         };
+
         if is_due(planned) || !inventory.lock().has_scanned {
             let names = self.list_hsm_keys(STEP_PAUSE).await?;
             let mut state = inventory.lock();
             state.has_hsm_keys |= !names.is_empty();
             state.unchecked.extend(names);
-            (state.next_recheck, state.has_scanned) = (None, true);
+            state.next_recheck = None;
+            state.has_scanned = true;
             // `scan_soon` may have asked for another scan.
             if is_due(planned) && state.next_scan == planned {
                 state.next_scan = Some(runtime::now() + SCAN_EVERY.min(self.config.period_min));
             }
         }
+
         let names: BTreeSet<KeyName> = {
             let mut state = inventory.lock();
             if !is_due(state.next_recheck) {
@@ -145,6 +152,7 @@ impl Service {
             state.next_recheck = Some(runtime::now() + RECHECK_EVERY);
             state.unchecked.iter().chain(state.missing.keys()).cloned().collect()
         };
+
         // One key that cannot be looked up must not hide the others.
         let mut result = Ok(());
         for name in names {
@@ -178,17 +186,20 @@ impl Service {
     async fn look_up<T: Send + 'static>(&self, start: impl FnOnce() -> HsmKeyFuture<T>) -> Result<T, HsmKeyFailed> {
         let hangs = || HsmKeyFailed::Unavailable("an earlier lookup still hangs".into());
         let turn = self.hsm_inventory.lookup.clone().try_lock_owned().map_err(|_| hangs())?;
+
         let lookup = start();
         let task = runtime::spawn(async move {
             let _turn = turn;
             lookup.await
         });
+
         await_hsm(FIND_WAIT, Box::pin(async move { task.await.unwrap_or_else(|_| Err(hangs())) })).await
     }
 
     async fn check_hsm_key(&self, name: KeyName) -> Result<(), Error> {
         let known = self.hsm_inventory.state.lock().missing.get(&name).cloned().unwrap_or_default();
         let mut missing = BTreeSet::new();
+
         for (version, algorithm, key) in self.read_hsm_versions(&name)? {
             let found = self.check_hsm_object(algorithm, &key).await;
             let id = HEXLOWER.encode(&key.id);
@@ -214,16 +225,20 @@ impl Service {
                 }
             }
         }
+
         let mut state = self.hsm_inventory.state.lock();
         state.unchecked.remove(&name);
         state.missing.remove(&name);
-        state.missing.extend((!missing.is_empty()).then_some((name, missing)));
+        if !missing.is_empty() {
+            state.missing.insert(name, missing);
+        }
         Ok(())
     }
 
     /// Reads the keys of all tenants, with a pause between two steps.
     pub(super) async fn list_hsm_keys(&self, pause: Duration) -> Result<Vec<KeyName>, Error> {
-        let (mut names, mut after) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut after = None;
         loop {
             let keys = self
                 .inspect_local_records(|txn_ctx| Ok(decide::scan_keys_of_all_tenants(txn_ctx, after, KEYS_PER_STEP)))?;
@@ -231,6 +246,7 @@ impl Service {
             names.extend(
                 keys.into_iter().filter_map(|(_, key)| key.ok().filter(|key| key.is_in_hsm()).map(|key| key.name)),
             );
+
             match after {
                 None => return Ok(names),
                 Some(_) if pause.is_zero() => runtime::yield_now().await,

@@ -149,6 +149,7 @@ impl Service {
             Some(signer) => await_hsm(wait, signer.sign(request)).await,
             None => Err(no_module()),
         };
+
         result.inspect_err(|why| {
             self.hsm_signing.log_failure(&id, why);
             if !matches!(why, HsmKeyFailed::Unavailable(_)) {

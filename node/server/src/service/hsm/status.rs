@@ -35,6 +35,14 @@ impl HsmFindings {
     }
 }
 
+/// What a node reports about opening itself with its HSM.
+pub(crate) struct AutoUnsealStatus {
+    /// None if the node has neither an HSM nor a slot, or if its slots have not been tried yet.
+    pub state: Option<AutoUnsealState>,
+    /// The slots that the HSM was seen to unlock.
+    pub unlocked_slots: Vec<u32>,
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct UnlockAttempt {
     pub has_unlocked: bool,
@@ -83,9 +91,11 @@ impl Service {
     /// The slots of all HSMs, this node's first, each with its locked seed.
     pub(crate) fn hsm_slots_with_locked_seeds(&self) -> Vec<(KeySlot, Vec<u8>)> {
         let Some(lineage) = self.ledger.lineage() else { return Vec::new() };
+
         let mut slots = decide::read_slots(&self.ledger.view()).unwrap_or_default();
         slots.retain(|slot| matches!(slot.kind, SlotKind::Hsm { .. }));
         slots.sort_by_key(|slot| !self.is_own_hsm_slot(slot));
+
         let with_seed = |slot: KeySlot| {
             let (locked, _) = slot.locked_seed_and_context(&lineage);
             (slot, locked)
@@ -97,22 +107,25 @@ impl Service {
         matches!(slot.kind, SlotKind::Hsm { node, .. } if node == self.config.node)
     }
 
-    /// The state, and the slots that the HSM was seen to unlock. There is no state if the node has neither an HSM nor a slot, or
-    /// if its slots have not been tried yet. Does not wait for the HSM.
-    pub(crate) fn auto_unseal_state(&self) -> (Option<AutoUnsealState>, Vec<u32>) {
-        let (slots, view) = (self.hsm_slots_with_locked_seeds(), self.ledger.view());
+    /// Does not wait for the HSM.
+    pub(crate) fn auto_unseal_status(&self) -> AutoUnsealStatus {
+        let slots = self.hsm_slots_with_locked_seeds();
+        let view = self.ledger.view();
+
         let results: Vec<Option<bool>> = {
             let attempts = self.hsm_findings.attempts.lock();
             slots.iter().map(|(_, locked)| attempts.get(locked).map(|attempt| attempt.has_unlocked)).collect()
         };
         let fitting = slots.iter().zip(&results).filter(|(_, result)| **result == Some(true));
         let unlocked: Vec<u32> = fitting.map(|((slot, _), _)| slot.number).collect();
+
         let has_own_slot = slots.iter().any(|(slot, _)| self.is_own_hsm_slot(slot));
         let needs_shares = slots.iter().any(|(slot, _)| slot.holds_half);
         let is_left_to_custodians = || {
             let by_hand = *self.hsm_findings.requires_custodians.lock();
             by_hand || needs_shares || decide::has_hsm_slots_disarmed_by_seal_all(&view).unwrap_or(true)
         };
+
         let is_up = *self.hsm_findings.is_up.lock();
         let state = match is_up {
             _ if self.config.hsm.as_ref().is_none_or(|node_hsm| !node_hsm.hsm.has_slot_key()) => {
@@ -130,6 +143,7 @@ impl Service {
             Some(true) if slots.is_empty() && self.hsm_inventory.has_hsm_keys() => None,
             Some(true) => Some(AutoUnsealState::NoSlot),
         };
-        (state, unlocked)
+
+        AutoUnsealStatus { state, unlocked_slots: unlocked }
     }
 }

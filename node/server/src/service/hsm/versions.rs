@@ -114,21 +114,27 @@ impl Service {
         change: &PendingChange<'_, impl DecideKey<A>>,
         algorithm: Algorithm,
     ) -> Result<KeyWithRevision, Error> {
-        let (signer, id) = (self.hsm_signer().ok_or(NO_HSM)?, self.new_material_id());
+        let signer = self.hsm_signer().ok_or(NO_HSM)?;
+        let id = self.new_material_id();
         let key_type = HsmKeyType::for_algorithm(algorithm)?;
+
         // After a crash, only this line tells the operator about the object.
         tracing::info!(label = hsm_label(&id), algorithm = algorithm.as_str(), "the node generates a key in the HSM");
         let service = Arc::downgrade(&change.ctx.service);
         let mut object = NewObject { service: service.clone(), signer, id, usage: ObjectUsage::Unused };
+
         let generation = await_hsm(GENERATION_WAIT, signer.generate(key_type, id));
         let generated = announce_generation_during(generation, service).await;
         if generated == Err(HsmKeyFailed::Doubled) {
             // The token held objects with this ID before.
             object.usage = ObjectUsage::InDoubt;
         }
-        let tested = self.test_with_members(algorithm, id, generated.map_err(log_and_convert)?).await?;
+        let key = generated.map_err(log_and_convert)?;
+        let tested = self.test_with_members(algorithm, id, key).await?;
+
         object.usage = ObjectUsage::InDoubt;
         let result = self.commit_with_tested_key(change, &tested).await;
+
         let uses_object = |key: &KeyRecord| key.versions.iter().any(|version| version.material == id);
         let stored = self.inspect_local_records(|txn_ctx| Ok(decide::read_key(txn_ctx, &change.name)?));
         object.usage = match &result {
@@ -192,6 +198,7 @@ impl Service {
     pub async fn attach_key(&self, ctx: &RequestContext, req: AttachKeyParams) -> Result<KeyWithRevision, Error> {
         let AttachKeyParams { name, key: wanted, id, public_key, idempotency_key } = req;
         ctx.set_audited_key(&name);
+
         let decide = |txn_ctx: &TxnContext<'_>, permit, metadata, drbg: &mut Drbg| {
             decide::attach_key(txn_ctx, permit, &wanted, metadata, drbg)
         };
@@ -238,6 +245,7 @@ impl Service {
         if change.idempotency_key.is_none() || !matches!(result, Err(Error::InvalidRequest(_))) {
             return result;
         }
+
         let PendingChange { ctx, name, idempotency_key, decide } = change;
         match self.commit_change(ctx, name.clone(), idempotency_key.clone(), decide).await {
             Err(error) if error == NEEDS_HSM_KEY => result,
@@ -251,13 +259,15 @@ impl Service {
         id: Vec<u8>,
         public_key: Option<Vec<u8>>,
     ) -> Result<HsmKey, Error> {
-        let (signer, key_type) = (self.hsm_signer().ok_or(NO_HSM)?, HsmKeyType::for_algorithm(algorithm)?);
+        let signer = self.hsm_signer().ok_or(NO_HSM)?;
+        let key_type = HsmKeyType::for_algorithm(algorithm)?;
         let public_key = match public_key {
             Some(given) => given,
             None => await_hsm(HSM_SIGN_WAIT, signer.read_public_key(key_type, id.clone(), export))
                 .await
                 .map_err(log_and_convert)?,
         };
+
         let key = HsmKey { id, public_key, export };
         // The members' test would take five seconds to fail.
         match self.test_hsm_object(algorithm, &key).await {
@@ -314,9 +324,10 @@ impl Service {
         loop {
             // A slow device gets more time only while its answer matters.
             let is_enough = most_voters_sign(&failing) && !failing.contains(&self.config.node);
-            let answer = match is_enough {
-                true => runtime::timeout(end.remaining(), tests.next()).await.ok().flatten(),
-                false => tests.next().await,
+            let answer = if is_enough {
+                runtime::timeout(end.remaining(), tests.next()).await.ok().flatten()
+            } else {
+                tests.next().await
             };
 
             let Some((node, signs)) = answer else { break };
@@ -331,6 +342,7 @@ impl Service {
             self.test_hsm_object(algorithm, &key).await.map_err(log_and_convert)?;
             failing.remove(&self.config.node);
         }
+
         if !most_voters_sign(&failing) {
             return Err(InvalidRequest::HsmKeyNotShared(failing).into());
         }
@@ -342,6 +354,7 @@ impl Service {
                 "some members cannot use this key; copy it into their HSMs"
             );
         }
+
         Ok(TestedHsmKey { material, key })
     }
 
@@ -367,6 +380,7 @@ impl Service {
         if node == self.config.node {
             return self.answer_hsm_key_test(&test).await.signs;
         }
+
         let request = peer::RootRequest { step: Some(root_request::Step::TestHsmKey(test)) };
         let answer = self.call_peer::<_, peer::RootResponse>(node, FrameKind::Root, &request, TEST_ANSWER_WAIT).await;
         answer.is_ok_and(
@@ -380,6 +394,7 @@ impl Service {
             (Some(algorithm), Ok(key)) => self.test_hsm_object(algorithm, &key).await.is_ok(),
             _ => false,
         };
+
         if signs {
             self.hsm_inventory.note_hsm_key()
         } else {

@@ -21,10 +21,10 @@ pub struct AliasRequest {
 
 impl AliasRequest {
     fn short_names(&self) -> Result<(ShortAliasName, ShortKeyName), InvalidRequest> {
-        match self.name.tenant == self.key.tenant {
-            true => Ok((self.name.alias.clone(), self.key.key.clone())),
-            false => Err(InvalidRequest::BadField("the key", "must be in the same tenant as its alias")),
+        if self.name.tenant != self.key.tenant {
+            return Err(InvalidRequest::BadField("the key", "must be in the same tenant as its alias"));
         }
+        Ok((self.name.alias.clone(), self.key.key.clone()))
     }
 }
 
@@ -39,6 +39,7 @@ impl Service {
         ctx.set_audit_subject(req.name.to_string());
         let (alias, key) = req.short_names()?;
         ctx.set_audit_details(subject::for_alias_change(None, Some(&req.key)));
+
         self.commit_change(ctx, req.name.tenant, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide::create_alias(txn_ctx, permit, alias.clone(), key.clone(), metadata, drbg)
         })
@@ -48,6 +49,7 @@ impl Service {
     pub async fn update_alias(&self, ctx: &RequestContext, req: AliasRequest) -> Result<(AliasRecord, Version), Error> {
         ctx.set_audit_subject(req.name.to_string());
         let (alias, key) = req.short_names()?;
+
         self.commit_change(ctx, req.name.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             let old = decide::read_alias(txn_ctx, &req.name)?.map(|old| old.target()).filter(|old| *old != req.key);
             ctx.set_audit_details(subject::for_alias_change(old.as_ref(), Some(&req.key)));
@@ -59,9 +61,11 @@ impl Service {
     pub async fn delete_alias(
         &self,
         ctx: &RequestContext,
-        (name, idempotency_key): (AliasName, OptionalIdempotencyKey),
+        name: AliasName,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> Result<(AliasRecord, Version), Error> {
         ctx.set_audit_subject(name.to_string());
+
         self.commit_change(ctx, name.tenant, idempotency_key, |txn_ctx, permit, metadata, drbg| {
             let decision = decide::delete_alias(txn_ctx, permit, name.alias.clone(), metadata, drbg)?;
             ctx.set_audit_details(subject::for_alias_change(Some(&decision.outcome.target()), None));
@@ -74,12 +78,15 @@ impl Service {
     pub async fn list_aliases(
         &self,
         ctx: &RequestContext,
-        (tenant, query): (Segment, AliasQuery),
+        tenant: Segment,
+        query: AliasQuery,
     ) -> Result<(AliasList, u64), Error> {
         ctx.set_audit_subject(subject::for_tenant_keys(&tenant));
+
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         let permit = self.authorize::<ListAliases>(ctx.caller()?, tenant, &read_view)?;
         ctx.bind_answer_to_read_view(&read_view);
+
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         Ok((decide::list_aliases(&txn_ctx, &permit, query)?, read_view.revision()))
     }
@@ -88,11 +95,14 @@ impl Service {
     /// [`Service::resolve_alias`].
     pub(crate) fn resolve_alias_from_stale_view(&self, caller: &Caller, name: &AliasName) -> Option<KeyName> {
         self.confirmed_round_start_within(Duration::from_millis(self.config.allow_stale_ms.into()))?;
-        let (opened, view) = (self.seal.unsealed_keys().ok()?, self.ledger.view());
+
+        let opened = self.seal.unsealed_keys().ok()?;
+        let view = self.ledger.view();
         let key = decide::read_alias(&opened.txn_ctx(&view, self.env.clock.now()), name).ok()??.target();
+
         let permit = self.authorizer.authorize::<GetKey>(caller, key.clone(), &view, Some(&*opened)).ok()?;
         let is_destroyed = opened.key_cache.inspect_key(&opened, &view, permit, KeyRecord::is_destroyed).ok()?;
-        (!is_destroyed).then_some(key)
+        if is_destroyed { None } else { Some(key) }
     }
 
     /// The key that `alias/NAME` means, and the options for the one call that then uses it. That call checks the caller's right,
@@ -111,13 +121,17 @@ impl Service {
         {
             return Ok((key.clone(), ReadOptions::default()));
         }
+
         if !mutation!(AliasReadWithoutBarrier) {
             Box::pin(self.await_freshness(ReadOptions::default(), self.default_read_timeouts())).await?;
         }
         // That read index began after the request arrived, so the call is linearizable without a second one.
         let read = ReadOptions { min_revision: 0, allow_stale_ms: STALE_MS_MAX };
-        let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+
+        let opened = self.seal.unsealed_keys()?;
+        let view = self.ledger.view();
         let rights = self.authorizer.rights_of(caller, &view, Some(&*opened))?;
+
         let mut is_hidden = false;
         if let Some(alias) = decide::read_alias(&opened.txn_ctx(&view, self.env.clock.now()), name)? {
             match rights.authorize::<GetKey>(alias.target()) {
@@ -133,6 +147,7 @@ impl Service {
                 Err(other) => return Err(other),
             }
         }
+
         let visible = rights.authorize::<ListAliases>(name.tenant.clone()).map(|permit| permit.visible_keys());
         let covers_name = visible.is_ok_and(|all| all.iter().any(|keys| keys.matches_text(name.alias.as_str())));
         match (same_name, covers_name) {

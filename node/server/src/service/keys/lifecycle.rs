@@ -56,8 +56,13 @@ pub struct ListKeysParams {
     pub read: ReadOptions,
 }
 
-/// What is stored about a key outside its own record.
+/// A key, with what is stored about it outside its own record.
 pub struct KeyDetails {
+    pub key: KeyRecord,
+    /// The revision at which the key was written.
+    pub key_revision: Version,
+    /// The revision that the answer reflects.
+    pub revision: u64,
     pub last_use: LastUse,
     pub annotations: KeyAnnotations,
     /// The reference of each attached version that is not destroyed, by its number.
@@ -84,7 +89,8 @@ impl Service {
     pub async fn create_annotated_key(
         &self,
         ctx: &RequestContext,
-        (req, annotations): (CreateKeyParams, AnnotationChange),
+        req: CreateKeyParams,
+        annotations: AnnotationChange,
     ) -> Result<KeyWithRevision, Error> {
         self.commit_new_key(ctx, req, |txn_ctx, permit, req, metadata, drbg| {
             decide::create_annotated_key(txn_ctx, permit, req, &annotations, metadata, drbg)
@@ -106,6 +112,7 @@ impl Service {
     ) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&name);
         self.check_rotation_and_destroy_periods(options.rotation_period_ms, options.destroy_wait_ms)?;
+
         self.commit_new_key_version(ctx, name, Some(algorithm), idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide(txn_ctx, permit, CreateKeyRequest { algorithm, labels: labels.clone(), options }, metadata, drbg)
         })
@@ -115,19 +122,22 @@ impl Service {
     pub async fn update_key_annotations(
         &self,
         ctx: &RequestContext,
-        (req, change): (KeyRequest, AnnotationChange),
+        req: KeyRequest,
+        change: AnnotationChange,
     ) -> Result<Version, Error> {
         ctx.set_audited_key(&req.name);
+
         let commit = self.commit_change(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide::update_annotations(txn_ctx, permit, &change, metadata, drbg)
         });
-        commit.await.map(|((), version)| version)
+        commit.await.map(|((), revision)| revision)
     }
 
     pub async fn update_key(&self, ctx: &RequestContext, req: UpdateKeyParams) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
         ctx.set_audit_details(subject::for_key_update(&req.change));
         self.check_rotation_and_destroy_periods(req.change.rotation_period_ms, None)?;
+
         self.commit_change::<UpdateKey, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             if let Some(labels) = &req.change.labels {
                 check_keeps_transit_labels(txn_ctx, permit.key_name(), labels)?;
@@ -175,8 +185,10 @@ impl Service {
             Err(error) if error == NEEDS_RSA_KEY || error == NEEDS_HSM_KEY => error == NEEDS_HSM_KEY,
             result => return result,
         };
+
         let existing = self.inspect_local_records(|txn_ctx| Ok(decide::read_key(txn_ctx, &name)?))?;
         let algorithm = algorithm.or(existing.map(|(key, _)| key.algorithm)).ok_or(InvalidRequest::NotFound)?;
+
         if needs_hsm {
             let change = PendingChange { ctx, name, idempotency_key, decide };
             let commit = async {
@@ -191,6 +203,7 @@ impl Service {
             // Boxed, so that the futures of other changes stay small.
             return Box::pin(commit).await;
         }
+
         let key = self.workers.generate_rsa(&name.tenant, algorithm, ctx.time_left()).await?;
         self.commit_change(ctx, name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide(&TxnContext { rsa_key: Some(&key), ..*txn_ctx }, permit, metadata, drbg)
@@ -216,30 +229,29 @@ impl Service {
         Ok(())
     }
 
-    /// Also returns the revision that the answer reflects.
-    pub async fn get_key(
-        &self,
-        ctx: &RequestContext,
-        (name, read): (KeyName, ReadOptions),
-    ) -> Result<(KeyWithRevision, u64, KeyDetails), Error> {
+    pub async fn get_key(&self, ctx: &RequestContext, name: KeyName, read: ReadOptions) -> Result<KeyDetails, Error> {
         ctx.set_audited_key(&name);
+
         let read_view = ctx.await_read_view(read).await?;
         let permit = self.authorize::<GetKey>(ctx.caller()?, name, &read_view)?;
         ctx.bind_answer_to_read_view(&read_view);
+
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-        let key = decide::read_key(&txn_ctx, permit.key_name())?.ok_or(InvalidRequest::NotFound)?;
+        let (key, key_revision) = decide::read_key(&txn_ctx, permit.key_name())?.ok_or(InvalidRequest::NotFound)?;
         let last_use = decide::read_last_use(&txn_ctx, permit.key_name())?;
         let mut annotations = decide::read_annotations(&txn_ctx, permit.key_name())?;
-        if key.0.is_destroyed() {
+        if key.is_destroyed() {
             annotations.aliases.clear();
         }
+
         let mut attached = BTreeMap::new();
-        for version in
-            key.0.versions.iter().filter(|one| one.origin == Origin::AttachedInHsm && !one.state.is_destroyed())
-        {
-            attached.insert(version.number, decide::read_hsm_key(&txn_ctx, &key.0, version.number)?);
+        for version in &key.versions {
+            if version.origin == Origin::AttachedInHsm && !version.state.is_destroyed() {
+                attached.insert(version.number, decide::read_hsm_key(&txn_ctx, &key, version.number)?);
+            }
         }
-        Ok((key, read_view.revision(), KeyDetails { last_use, annotations, attached }))
+
+        Ok(KeyDetails { key, key_revision, revision: read_view.revision(), last_use, annotations, attached })
     }
 
     /// None if the key is absent or hidden from the caller: its use is then refused anyway. A key's algorithm never changes.
@@ -249,8 +261,10 @@ impl Service {
 
     /// True if this node has no such key, and the caller may create it and encrypt with it. Only a hint: it authorizes nothing.
     pub fn may_create_missing_key(&self, caller: &Caller, name: &KeyName) -> bool {
-        let (Ok(opened), view) = (self.seal.unsealed_keys(), self.ledger.view()) else { return false };
+        let Ok(opened) = self.seal.unsealed_keys() else { return false };
+        let view = self.ledger.view();
         let Ok(rights) = self.authorizer.rights_of(caller, &view, Some(&*opened)) else { return false };
+
         rights.authorize::<CreateKey>(name.clone()).is_ok()
             && rights.authorize::<Encrypt>(name.clone()).is_ok()
             && self.inspect_key_locally(caller, name, |_| ()) == Err(InvalidRequest::NotFound.into())
@@ -272,6 +286,7 @@ impl Service {
         if let Ok(found) = self.inspect_key_locally(ctx.caller()?, name, &read) {
             return Ok(Some(found));
         }
+
         ctx.await_freshness(ReadOptions::default()).await.inspect_err(|_| ctx.set_audited_key(name))?;
         match self.inspect_key_locally(ctx.caller()?, name, &read) {
             Err(Error::Denied | Error::InvalidRequest(InvalidRequest::NotFound)) => Ok(None),
@@ -285,19 +300,22 @@ impl Service {
         name: &KeyName,
         read: impl FnOnce(&KeyRecord) -> T,
     ) -> Result<T, Error> {
-        let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+        let opened = self.seal.unsealed_keys()?;
+        let view = self.ledger.view();
         let permit = self.authorizer.authorize::<GetKey>(caller, name.clone(), &view, Some(&*opened))?;
         opened.key_cache.inspect_key(&opened, &view, permit, read)
     }
 
     pub async fn list_keys(&self, ctx: &RequestContext, req: ListKeysParams) -> Result<KeyPage, Error> {
         ctx.set_audit_subject(subject::for_tenant_keys(&req.tenant));
+
         // A later page needs a current read view: an older one may lack the key that the page token names.
         let allow_stale_ms = if req.after.is_some() { 0 } else { req.read.allow_stale_ms };
         let (_admission, read_view) =
             self.admit_long_call_with_read_view(ctx, ReadOptions { allow_stale_ms, ..req.read }).await?;
         let permit = self.authorize::<ListKeys>(ctx.caller()?, req.tenant, &read_view)?;
         ctx.bind_answer_to_read_view(&read_view);
+
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         let list = decide::list_keys(&txn_ctx, &permit, req.after, req.limit)?;
 
@@ -309,6 +327,7 @@ impl Service {
         let waiting =
             list.keys.iter().filter(|(key, _)| decide::has_waiting_rotation(&txn_ctx, key) || is_held_back(key));
         let waiting_rotations = waiting.map(|(key, _)| key.name.clone()).collect();
+
         Ok(KeyPage {
             keys: list.keys,
             next: list.next,

@@ -18,6 +18,7 @@ impl Service {
     /// Succeeds only when a new version encrypts.
     pub async fn rotate_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
+
         let old_primary = OnceLock::new();
         let first_attempt = self.commit_new_key_version(
             ctx,
@@ -60,6 +61,7 @@ impl Service {
         let started = self.boottime();
         // The last attempt needs time too, or the caller would learn only that its deadline has passed.
         let wait_max = ctx.time_left_up_to(COPY_WAIT_MAX).saturating_sub(2 * POLL_EVERY);
+
         let mut second_region_revision = 0;
         loop {
             let time_left = wait_max.saturating_sub(self.elapsed_since(started));
@@ -70,6 +72,7 @@ impl Service {
             } else {
                 runtime::sleep(POLL_EVERY.min(time_left)).await;
             }
+
             if step == WAITS_FOR_SECOND_REGION || !self.has_second_region() {
                 let asked = runtime::timeout(time_left, self.query_second_region_revision());
                 second_region_revision = asked.await.unwrap_or(0);

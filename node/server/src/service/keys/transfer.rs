@@ -46,6 +46,7 @@ impl Service {
                 InvalidRequest::BadField("wrapping_key", "must belong to the same tenant as the imported key").into()
             );
         }
+
         let unwrapped = self.run_key_operation(ctx, ReadOptions::default(), move |access| {
             let permit = access.authorize(req.wrapping_key.clone())?;
             key_cache::unwrap_imported_key(access.key_access()?, permit, req.key.algorithm, &req.wrapped)
@@ -53,13 +54,12 @@ impl Service {
         let (secret, _) = unwrapped.await?;
         // The answer depends on the change, not on that read view, which may expire before the change ends.
         ctx.exempt_answer_from_staleness_check();
+
         let fingerprint = self.seal.unsealed_keys()?.keyring.keyed_fingerprint_of_secret(&secret);
-        self.commit_change(
-            ctx,
-            req.name,
-            (req.make_idempotency_key)(fingerprint)?,
-            |txn_ctx, permit, metadata, drbg| decide::import_key(txn_ctx, permit, &req.key, &secret, metadata, drbg),
-        )
+        let idempotency_key = (req.make_idempotency_key)(fingerprint)?;
+        self.commit_change(ctx, req.name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::import_key(txn_ctx, permit, &req.key, &secret, metadata, drbg)
+        })
         .await
     }
 
@@ -71,10 +71,12 @@ impl Service {
     ) -> Result<(ExportedKeyVersion, u64), Error> {
         ctx.set_audited_key(&req.name);
         ctx.set_audit_details(vec![subject::for_key_version(Some(req.version))]);
+
         self.commit_change(ctx, req.name.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide::check_and_record_key_export(txn_ctx, permit, req.version, metadata, drbg)
         })
         .await?;
+
         self.run_key_operation(ctx, ReadOptions::default(), move |access| {
             let permit = access.authorize(req.name.clone())?;
             key_cache::export_key_version(access.key_access()?, permit, req.version, &req.recipient)

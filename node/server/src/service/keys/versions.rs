@@ -75,11 +75,12 @@ impl Service {
     ) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
         ctx.set_audited_change_id(&req.idempotency_key);
-        drop(self.authorize::<DestroyKeyVersion>(
-            ctx.caller()?,
-            req.name.clone(),
-            &ctx.await_read_view(ReadOptions::default()).await?,
-        )?);
+
+        let caller = ctx.caller()?;
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        drop(self.authorize::<DestroyKeyVersion>(caller, req.name.clone(), &read_view)?);
+        drop(read_view);
+
         let from = self.destruction_wait_start().await?;
         self.commit_version_state_change::<DestroyKeyVersion>(ctx, req, change(from)).await
     }
@@ -92,6 +93,7 @@ impl Service {
     ) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
         ctx.set_audit_details(vec![subject::for_key_version(req.version)]);
+
         self.commit_change::<A, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide::change_version_states(txn_ctx, permit, change, req.version, metadata, drbg)
         })

@@ -1,4 +1,4 @@
-//! Managed objects: raw keys and secrets, as KMIP clients store and fetch them. Each call also returns the revision of its answer.
+//! Creates, changes, finds and uses managed objects. Each call also returns the revision of its answer.
 
 use crate::service::change::ReplayableResult;
 use crate::service::request::stale_reads::ReadAttempts;
@@ -39,6 +39,7 @@ impl Service {
     /// must send one. This authorizes nothing, so this node's local records are good enough if they give an answer.
     pub async fn choose_object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
         self.check_seal_state_permits_operation(ctx.operation())?;
+
         match self.choose_object_tenant_locally(ctx, named) {
             Ok(tenant) if named.is_none_or(|named| named == tenant.as_str()) => Ok(tenant),
             _ => {
@@ -56,21 +57,27 @@ impl Service {
         named: Option<&str>,
         id: ObjectId,
     ) -> Result<ObjectPath, Error> {
-        if ctx.allow_stale_ms > 0 {
-            let path = self.choose_object_tenant_locally(ctx, named).map(|tenant| ObjectPath { tenant, id });
-            if let Some(path) = path.ok().filter(|path| self.has_object_locally(path)) {
+        if ctx.allow_stale_ms == 0 {
+            return Ok(ObjectPath { tenant: self.choose_object_tenant(ctx, named).await?, id });
+        }
+
+        if let Ok(tenant) = self.choose_object_tenant_locally(ctx, named) {
+            let path = ObjectPath { tenant, id };
+            if self.has_object_locally(&path) {
                 return Ok(path);
             }
-            // The caller's rights may have moved to another tenant.
-            ctx.await_freshness(ReadOptions::default()).await?;
-            return Ok(ObjectPath { tenant: self.choose_object_tenant_locally(ctx, named)?, id });
         }
-        Ok(ObjectPath { tenant: self.choose_object_tenant(ctx, named).await?, id })
+
+        // The caller's rights may have moved to another tenant.
+        ctx.await_freshness(ReadOptions::default()).await?;
+        Ok(ObjectPath { tenant: self.choose_object_tenant_locally(ctx, named)?, id })
     }
 
     fn choose_object_tenant_locally(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
-        let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys()?);
+        let view = self.ledger.view();
+        let opened = self.seal.unsealed_keys()?;
         let own = self.authorizer.rights_of(ctx.caller()?, &view, Some(&*opened))?.tenants_with_object_rights();
+
         let named = named.and_then(|named| named.parse::<Segment>().ok());
         let exists = |tenant| decide::tenant_exists(&opened.txn_ctx(&view, self.env.clock.now()), tenant);
         let unmet = |reason| Err(InvalidRequest::FailedPrecondition(reason).into());
@@ -89,7 +96,8 @@ impl Service {
     }
 
     fn has_object_locally(&self, path: &ObjectPath) -> bool {
-        let (Ok(opened), view) = (self.seal.unsealed_keys(), self.ledger.view()) else { return false };
+        let Ok(opened) = self.seal.unsealed_keys() else { return false };
+        let view = self.ledger.view();
         matches!(decide::read_live_or_destroyed_object(&opened.txn_ctx(&view, self.env.clock.now()), path), Ok(Some(_)))
     }
 
@@ -105,7 +113,8 @@ impl Service {
     pub async fn register_object(
         &self,
         ctx: &RequestContext,
-        (req, material): (NewObjectRequest, SecretBytes),
+        req: NewObjectRequest,
+        material: SecretBytes,
     ) -> ResultWithRevision<ObjectRecord> {
         let id = self.draw_object_id_and_set_audit_subject(ctx, &req.tenant);
         let registered =
@@ -130,7 +139,8 @@ impl Service {
     pub async fn update_object(
         &self,
         ctx: &RequestContext,
-        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+        path: ObjectPath,
+        idempotency_key: OptionalIdempotencyKey,
         edit: impl Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest>,
     ) -> ResultWithRevision<ObjectRecord> {
         ctx.set_audit_subject(path.to_string());
@@ -143,7 +153,8 @@ impl Service {
     pub async fn activate_object(
         &self,
         ctx: &RequestContext,
-        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+        path: ObjectPath,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> ResultWithRevision<ObjectRecord> {
         ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, decide::activate_object).await
@@ -152,7 +163,9 @@ impl Service {
     pub async fn revoke_object(
         &self,
         ctx: &RequestContext,
-        (path, compromised, idempotency_key): (ObjectPath, bool, OptionalIdempotencyKey),
+        path: ObjectPath,
+        compromised: bool,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> ResultWithRevision<ObjectRecord> {
         ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
@@ -164,7 +177,8 @@ impl Service {
     pub async fn destroy_object(
         &self,
         ctx: &RequestContext,
-        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+        path: ObjectPath,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> ResultWithRevision<ObjectRecord> {
         ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
@@ -179,7 +193,8 @@ impl Service {
     pub async fn restore_object(
         &self,
         ctx: &RequestContext,
-        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+        path: ObjectPath,
+        idempotency_key: OptionalIdempotencyKey,
     ) -> ResultWithRevision<ObjectRecord> {
         ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, decide::restore_destroyed_object).await
@@ -188,9 +203,11 @@ impl Service {
     pub async fn list_restorable_objects(
         &self,
         ctx: &RequestContext,
-        (tenant, after): (Segment, Option<[u8; 32]>),
+        tenant: Segment,
+        after: Option<[u8; 32]>,
     ) -> ResultWithRevision<RestorableObjectList> {
         ctx.set_audit_subject(subject::for_tenant_objects(&tenant));
+
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         self.authorize_and_read(ctx, &read_view, tenant, |txn_ctx, permit| {
             Ok(decide::list_restorable_objects(txn_ctx, permit, after))
@@ -210,6 +227,7 @@ impl Service {
         path: ObjectPath,
     ) -> ResultWithRevision<(ObjectRecord, Option<Digest>)> {
         ctx.set_audit_subject(path.to_string());
+
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let may_export = self.authorize::<ExportObject>(ctx.caller()?, path.clone(), &read_view).is_ok();
 
@@ -243,6 +261,7 @@ impl Service {
                 Ok(_) | Err(_) => ctx.exempt_answer_from_staleness_check(),
             }
         }
+
         self.get_object(ctx, path).await
     }
 
@@ -261,9 +280,11 @@ impl Service {
     pub async fn list_objects(
         &self,
         ctx: &RequestContext,
-        (tenant, query): (Segment, ObjectQuery),
+        tenant: Segment,
+        query: ObjectQuery,
     ) -> ResultWithRevision<ObjectList> {
         ctx.set_audit_subject(subject::for_tenant_objects(&tenant));
+
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         self.authorize_and_read(ctx, &read_view, tenant, |txn_ctx, permit| {
             decide::list_objects(txn_ctx, permit, &query)
@@ -278,20 +299,24 @@ impl Service {
         name: Option<String>,
         matches: impl Fn(&ObjectRecord) -> bool,
     ) -> Result<Vec<ObjectId>, Error> {
-        let (mut found, mut query) =
-            (Vec::new(), name.map_or(ObjectQuery::Page(SEARCH_PAGE_OBJECTS, None), ObjectQuery::ByName));
+        let mut found = Vec::new();
+        let mut query = name.map_or(ObjectQuery::Page(SEARCH_PAGE_OBJECTS, None), ObjectQuery::ByName);
+
         for _ in 0..SEARCH_PAGES_MAX {
-            let (page, _) = self.list_objects(ctx, (tenant.clone(), query)).await?;
+            let (page, _) = self.list_objects(ctx, tenant.clone(), query).await?;
             found.extend(
                 page.objects.iter().filter(|object| matches(object)).map(|object| (object.created, object.path.id)),
             );
+
             if page.next.is_none() {
                 found.sort_unstable();
                 return Ok(found.into_iter().rev().map(|(_, id)| id).collect());
             }
+
             query = ObjectQuery::Page(SEARCH_PAGE_OBJECTS, page.next);
             runtime::yield_now().await;
         }
+
         Err(InvalidRequest::TooMany("objects in this tenant to search them all: search by name").into())
     }
 
@@ -303,7 +328,10 @@ impl Service {
     ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
         let exported = self.use_object_material::<ExportObject, _>(ctx, &path, |object, key| Ok((object, key))).await;
         if !matches!(exported, Err(Error::Denied)) {
-            return exported.inspect(|_| _ = self.metrics.objects_exported.inc());
+            if exported.is_ok() {
+                self.metrics.objects_exported.inc();
+            }
+            return exported;
         }
 
         let only_public_key = |object: ObjectRecord, key| match object.spec.kind {
@@ -317,7 +345,8 @@ impl Service {
     pub async fn encrypt_raw(
         &self,
         ctx: &RequestContext,
-        (path, input): (ObjectPath, CipherInput),
+        path: ObjectPath,
+        input: CipherInput,
     ) -> ResultWithRevision<RawCiphertext> {
         self.use_object_material::<EncryptRaw, _>(ctx, &path, |object, key| {
             Ok(raw::encrypt(&object, &key, &input, entropy::new_drbg(&*self.env.entropy).fresh())?)
@@ -328,7 +357,8 @@ impl Service {
     pub async fn decrypt_raw(
         &self,
         ctx: &RequestContext,
-        (path, input): (ObjectPath, CipherInput),
+        path: ObjectPath,
+        input: CipherInput,
     ) -> ResultWithRevision<SecretBytes> {
         self.use_object_material::<DecryptRaw, _>(ctx, &path, |object, key| Ok(raw::decrypt(&object, &key, &input)?))
             .await
@@ -337,7 +367,8 @@ impl Service {
     pub async fn mac_raw(
         &self,
         ctx: &RequestContext,
-        (path, input): (ObjectPath, MacInput),
+        path: ObjectPath,
+        input: MacInput,
     ) -> ResultWithRevision<Vec<u8>> {
         self.use_object_material::<MacRaw, _>(ctx, &path, |object, key| {
             Ok(raw::compute_or_verify_mac(&object, &key, &input)?)
@@ -352,6 +383,7 @@ impl Service {
         work: impl Fn(ObjectRecord, SecretBytes) -> Result<T, Error>,
     ) -> ResultWithRevision<T> {
         ctx.set_audit_subject(path.to_string());
+
         let mut attempts = ReadAttempts::new(ctx, ReadOptions::default());
         loop {
             let read_view = ctx.await_read_view(attempts.options()).await?;
@@ -375,10 +407,9 @@ impl Service {
     ) -> ResultWithRevision<T> {
         let permit = self.authorize(ctx.caller()?, on, read_view)?;
         ctx.bind_answer_to_read_view(read_view);
-        Ok((
-            read(&read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()), permit)?,
-            read_view.revision(),
-        ))
+
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        Ok((read(&txn_ctx, permit)?, read_view.revision()))
     }
 }
 

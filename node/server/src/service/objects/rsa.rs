@@ -2,7 +2,7 @@
 
 use super::lifecycle::ResultWithRevision;
 use crate::key_cache::HsmMessageKeys;
-use crate::service::crypto::workers::ReservedWorker;
+use crate::service::crypto::workers::{Freshness, ReservedWorker};
 use crate::service::request::stale_reads::ReadAttempts;
 use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::crypto::raw_rsa::{self, OaepInput};
@@ -67,7 +67,8 @@ impl Service {
         let limit = ctx.await_freshness(read).await?;
         drop(self.authorize::<A>(ctx.caller()?, path.clone(), &self.current_read_view(limit))?);
 
-        let worker = ReservedWorker::reserve(&ctx.service, ctx.caller()?, (limit, read), ctx.time_left()).await?;
+        let worker =
+            ReservedWorker::reserve(&ctx.service, ctx.caller()?, Freshness { limit, read }, ctx.time_left()).await?;
         let now = self.env.clock.now();
         let computed = worker.run_on_blocking_thread(HsmMessageKeys::default(), move |read_view, access| {
             let permit = access.authorize::<A>(path)?;

@@ -88,11 +88,13 @@ impl CallerLimit {
         let of_key = self.semaphore_of_key(caller);
         let is_only = of_key.available_permits() == self.max.per_key;
         let key = of_key.try_acquire_owned().map_err(|_| UnavailableReason::Overloaded)?;
+
         let id = self.semaphore_of_id(caller).try_acquire_owned().ok();
         let node = id.as_ref().and_then(|_| self.node_wide.clone().try_acquire_owned().ok());
         if node.is_none() && !is_only {
             return Err(UnavailableReason::Overloaded);
         }
+
         Ok(Admission { _key_permit: key, _id_permit: id, _node_permit: node })
     }
 
@@ -101,10 +103,12 @@ impl CallerLimit {
         let stopping = |_| UnavailableReason::Stopping;
         let key = self.semaphore_of_key(caller).acquire_owned().await.map_err(stopping)?;
         let id = self.semaphore_of_id(caller).acquire_owned().await.map_err(stopping)?;
+
         let node = match caller.id().as_identity() {
             Some(_) => None,
             None => Some(self.node_wide.clone().acquire_owned().await.map_err(stopping)?),
         };
+
         Ok(Admission { _key_permit: key, _id_permit: Some(id), _node_permit: node })
     }
 
@@ -129,6 +133,7 @@ impl<T> PerCaller<T> {
         if let Some(known) = callers.get(&caller).and_then(Weak::upgrade) {
             return known;
         }
+
         callers.retain(|_, per_caller| per_caller.strong_count() > 0);
         let new = Arc::new(new());
         callers.insert(caller, Arc::downgrade(&new));
@@ -181,14 +186,15 @@ impl Service {
     ) -> Result<(Admission, ReadView), Error> {
         let caller = ctx.caller()?;
         let mut limit = ctx.await_freshness(read).await?;
-        let entered = runtime::timeout(ctx.time_left(), self.limits.long_calls.await_admission(caller)).await;
-        let admission = entered.map_err(|_| UnavailableReason::Overloaded)??;
+
+        let admission = self.admit_long_call(ctx, caller).await?;
 
         // A call may compute without waiting for anything. All calls of one round would then run back to back, and never reach the limit.
         runtime::yield_now().await;
         if !limit.has_half_of_max_age_left(self.boottime()) {
             limit = ctx.await_freshness(read).await?;
         }
+
         Ok((admission, self.current_read_view(limit)))
     }
 
@@ -199,13 +205,16 @@ impl Service {
     ) -> Result<(Admission, ReadView), Error> {
         match self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await {
             Err(Error::Unavailable(UnavailableReason::NoQuorum | UnavailableReason::Deadline)) => {
-                let entering = self.limits.long_calls.await_admission(ctx.caller()?);
-                let admission =
-                    runtime::timeout(ctx.time_left(), entering).await.map_err(|_| UnavailableReason::Overloaded)??;
-                Ok((admission, self.local_view_if_no_quorum(Err(UnavailableReason::NoQuorum.into()))?))
+                let admission = self.admit_long_call(ctx, ctx.caller()?).await?;
+                Ok((admission, self.local_view()))
             }
             admission => admission,
         }
+    }
+
+    async fn admit_long_call(&self, ctx: &RequestContext, caller: &Caller) -> Result<Admission, UnavailableReason> {
+        let admitted = runtime::timeout(ctx.time_left(), self.limits.long_calls.await_admission(caller)).await;
+        admitted.map_err(|_| UnavailableReason::Overloaded)?
     }
 }
 

@@ -130,8 +130,13 @@ impl<T> PendingResponse<T> {
     /// The answer to send, or the error that the final check found.
     pub(crate) fn into_audited(self, final_check: FinalCheck) -> Audited<Result<T, Error>> {
         debug_assert!(self.ctx.audited, "no answer without its audit record");
+
         let recorded_outcome = OutcomeCode::from_result(&self.answer);
-        let answer = final_check.stale_reason.map_or(self.answer, |error| Err(error.into()));
+        let answer = match final_check.stale_reason {
+            Some(reason) => Err(reason.into()),
+            None => self.answer,
+        };
+
         self.ctx.observe_latency(final_check.now);
         Audited { answer, recorded_outcome }
     }
@@ -282,13 +287,16 @@ impl RequestContext {
     /// As [`RequestContext::await_read_view`], but returns only how old an answer may become.
     pub(in crate::service) async fn await_freshness(&self, read: ReadOptions) -> Result<AgeLimit, Error> {
         self.service.check_seal_state_permits_operation(self.operation)?;
+
         let timeouts = ReadTimeouts { total: self.time_left(), ..self.service.default_read_timeouts() };
         let limit = self.service.await_freshness(read, timeouts).await?;
+
         // `GenerateFileKey` also works at lower feature levels.
         if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE && self.operation != Operation::GenerateFileKey
         {
             Box::pin(self.service.feature_level.await_level(self.operation.feature_level())).await?;
         }
+
         Ok(limit)
     }
 
@@ -296,12 +304,14 @@ impl RequestContext {
     /// Also keeps programs out of the disk's reserve.
     pub fn authenticated(&self) -> Result<&RequestContext, Error> {
         let caller = self.caller()?;
+
         if self.service.audit_log.is_reserve_in_use() && !self.service.may_use_disk_reserve(caller, self.operation) {
             return Err(UnavailableReason::AuditLogFull.into());
         }
         if self.service.audit_log.is_unwritable() && !self.is_seal_operation() {
             return Err(UnavailableReason::AuditLogFull.into());
         }
+
         Ok(self)
     }
 
@@ -419,7 +429,8 @@ impl RequestContext {
     /// Clears the read view, for an answer that discloses nothing: such an answer cannot become too old.
     pub(crate) fn exempt_answer_from_staleness_check(&self) {
         let mut state = self.state.lock();
-        (state.age_limit, state.used_keys) = (None, false);
+        state.age_limit = None;
+        state.used_keys = false;
     }
 
     /// Why the answer may no longer be sent, if so.
@@ -431,6 +442,7 @@ impl RequestContext {
         let state = self.state.lock();
         let stale = state.age_limit.is_some_and(|limit| !limit.is_fresh_at(now));
         let sealed = state.used_keys && !self.service.seal.is_open() && !mutation!(SealedStillAnswers);
+
         if sealed { Some(UnavailableReason::Sealed) } else { stale.then_some(UnavailableReason::Overloaded) }
     }
 
@@ -445,6 +457,7 @@ impl RequestContext {
     pub fn set_proposed_txn(&self, txn: TxnId, intent: &AuditRecord) {
         let hash = intent.intent_hash();
         self.service.audit_log.resolved_intents.lock().note_own_intent(hash);
+
         let mut state = self.state.lock();
         state.proposed = Some((txn, hash));
         state.proposed_tags = (intent.resource, intent.details.tenants[0]);
@@ -461,21 +474,29 @@ impl RequestContext {
     /// Writes the audit records of items of one stream, in one batch. Items with equal records share one. If the audit
     /// log cannot be written, each answer becomes an error.
     pub(crate) async fn audit_batch<T>(service: &Service, pending: &mut [PendingResponse<T>]) {
-        pending.iter_mut().for_each(|pending| pending.ctx.audited = true);
+        for response in pending.iter_mut() {
+            response.ctx.audited = true;
+        }
+
         let mut records = records::build_merged_records(service, pending);
-        let written = match service.audit_log.charge_and_strip_if_over_rate_limit(&mut records, service.boottime()) {
-            true => service.audit_log.buffer_until_next_flood_flush(records).await,
-            false => service.audit_log.append_records(records),
+        let written = if service.audit_log.charge_and_strip_if_over_rate_limit(&mut records, service.boottime()) {
+            service.audit_log.buffer_until_next_flood_flush(records).await
+        } else {
+            service.audit_log.append_records(records)
         };
         let written = match written {
             Ok(()) if service.config.strict_audit => service.audit_log.sync().await,
             other => other,
         };
+
         if buggify!("answers of a stream are held up") {
             runtime::sleep(SIMULATED_ANSWER_DELAY).await;
         }
+
         if written.is_err() {
-            pending.iter_mut().for_each(|pending| pending.answer = Err(UnavailableReason::AuditLogFull.into()));
+            for response in pending {
+                response.answer = Err(UnavailableReason::AuditLogFull.into());
+            }
         }
     }
 
@@ -486,14 +507,17 @@ impl RequestContext {
         if mutation!(PageAfterAnswer) {
             return self.planted_bug_audit_after_answering(answer);
         }
+
         let outcome = OutcomeCode::from_result(&answer);
         let written = match self.write_audit_records(outcome).await {
             Ok(()) if self.service.config.strict_audit => self.service.audit_log.sync().await,
             other => other,
         };
+
         if !self.is_seal_operation() && buggify!("an answer is held up") {
             runtime::sleep(SIMULATED_ANSWER_DELAY).await;
         }
+
         // Checked last: a sync may take long, and the node may be sealed meanwhile.
         let now = self.service.boottime();
         let answer = match (written, self.stale_reason_at(now)) {
@@ -501,6 +525,7 @@ impl RequestContext {
             (Ok(()) | Err(_), Some(error)) => Err(Error::Unavailable(error)),
             (Ok(()) | Err(_), None) => answer,
         };
+
         self.observe_latency(now);
         Audited { answer, recorded_outcome: outcome }
     }
@@ -520,6 +545,7 @@ impl RequestContext {
             Err(Error::InvalidRequest(refused)) => self.error_message_with_key_name(refused),
             Ok(_) | Err(_) => None,
         };
+
         self.audit_answer(answer).await.into_inner().map_err(|error| {
             // If writing the audit record failed, the error is a different one, and `message` does not describe it.
             ServiceError {
@@ -540,23 +566,27 @@ impl RequestContext {
     fn planted_bug_audit_after_answering<T>(self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
         let answer = self.stale_reason().map_or(answer, |error| Err(Error::Unavailable(error)));
         let outcome = OutcomeCode::from_result(&answer);
+
         runtime::spawn(async move {
             runtime::sleep(LATE_RECORD_DELAY).await;
             // The answer is already sent, so an error cannot be returned.
             let _ = self.write_audit_records(outcome).await;
         });
+
         Audited { answer, recorded_outcome: outcome }
     }
 
     /// Shares one write to the file with other requests: a write costs as much as an encryption.
     async fn write_audit_records(&self, outcome: OutcomeCode) -> Result<(), AuditLogFailed> {
         self.service.audit_log.write_rate_limited(self.build_audit_records(outcome), self.service.boottime()).await?;
+
         // The intent is resolved only if the transaction was certainly accepted. Otherwise it stays in the ledger, and
         // is checked when the node opens again.
         let proposed = self.state.lock().proposed;
         if let (Some((txn, _)), OutcomeCode::Ok) = (proposed, outcome) {
             self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
         }
+
         Ok(())
     }
 }
@@ -566,6 +596,7 @@ impl Drop for RequestContext {
         if self.audited {
             return;
         }
+
         if let Some(handover) = self.state.get_mut().handover.take() {
             let mut moved =
                 RequestContext::new(self.service.clone(), self.origin.clone(), self.operation, self.arrived_at);
@@ -574,10 +605,8 @@ impl Drop for RequestContext {
             drop(handover.send(moved));
         } else {
             let late: Result<(), Error> = Err(UnavailableReason::Deadline.into());
-            self.service.audit_log.write_for_abandoned_request(
-                self.build_audit_records(OutcomeCode::from_result(&late)),
-                self.service.boottime(),
-            );
+            let records = self.build_audit_records(OutcomeCode::from_result(&late));
+            self.service.audit_log.write_for_abandoned_request(records, self.service.boottime());
             self.observe_latency(self.service.boottime());
         }
     }

@@ -29,14 +29,17 @@ impl Service {
 
     /// By this node's own records, so that it needs no quorum. This authorizes nothing.
     pub fn priority_of(&self, caller: &Caller) -> Priority {
-        let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys().ok());
+        let view = self.ledger.view();
+        let opened = self.seal.unsealed_keys().ok();
         let rights = self.authorizer.rights_of(caller, &view, opened.as_deref());
         let Some(rights) = rights.ok().filter(|rights| rights.barred_reason().is_none()) else {
             return Priority::NoRights;
         };
+
         let kind = caller.id().as_identity().map(|identity| identity.kind);
         // Custodians consent to a restore before the node has a record of them.
         let may_consent = kind == Some(IdentityKind::Custodian) && view.newest_config().is_none();
+
         if rights.has_cluster_role() || may_consent {
             Priority::ClusterRole
         } else if kind.is_some() || rights.has_any_rights() {

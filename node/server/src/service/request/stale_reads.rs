@@ -54,6 +54,7 @@ impl Service {
         if ctx.allow_stale_ms == 0 || version == 0 {
             return Ok(());
         }
+
         // Boxed, so that the futures of all other requests stay small.
         Box::pin(async {
             if self.inspect_key(ctx, name, |key| key.primary != version).await? == Some(true) {

@@ -102,7 +102,9 @@ impl ClockReading {
 impl ClockWatch {
     /// Continues with the jump that the disk holds, if there is one.
     pub(crate) fn load(clock: Arc<dyn Clock>, disk: Arc<dyn Disk>) -> Result<Self, DiskFailed> {
-        let (now, elapsed) = (clock.now(), clock.boottime());
+        let now = clock.now();
+        let elapsed = clock.boottime();
+
         let jump = disk.read(Space::Node, JUMP_KEY)?.map(|bytes| {
             // A value that cannot be read still says that there was a jump.
             let stored = StoredJump::from_bytes(&bytes).unwrap_or(StoredJump { now, without_jumps: now, age_ms: 0 });
@@ -114,6 +116,7 @@ impl ClockWatch {
             let offset_before_ms = wall_clock_minus_boottime_ms(stored.without_jumps_after_restart(now), elapsed);
             ClockJump { stored_at: elapsed, stored_age, offset_before_ms }
         });
+
         let state = ClockWatchState { offset_ms: wall_clock_minus_boottime_ms(now, elapsed), jump, confirmed: false };
         Ok(ClockWatch { clock, disk, state: Mutex::new(state) })
     }
@@ -121,9 +124,12 @@ impl ClockWatch {
     /// Call it often: a jump that is undone between two readings is not detected.
     pub(crate) fn read_and_detect_jump(&self) -> ClockReading {
         let mut state = self.state.lock();
-        let (now, elapsed) = (self.clock.now(), self.clock.boottime());
-        let (before, offset) = (state.offset_ms, wall_clock_minus_boottime_ms(now, elapsed));
+        let now = self.clock.now();
+        let elapsed = self.clock.boottime();
+        let before = state.offset_ms;
+        let offset = wall_clock_minus_boottime_ms(now, elapsed);
         state.offset_ms = offset;
+
         let has_ended = state.jump.take_if(|jump| jump.age(elapsed) >= DISTRUSTED_FOR).is_some();
         let has_jumped = offset.abs_diff(before) > AHEAD_MS_MAX;
         if has_jumped {
@@ -131,6 +137,7 @@ impl ClockWatch {
             state.jump = Some(ClockJump { stored_at: elapsed, stored_age: Duration::ZERO, offset_before_ms });
             state.confirmed = false;
         }
+
         let jumped_ms = state.jump.map_or(0, |jump| offset.saturating_sub(jump.offset_before_ms));
         let reading = ClockReading {
             now,
@@ -138,10 +145,12 @@ impl ClockWatch {
             since_jump: state.jump.map(|jump| jump.age(elapsed)),
             confirmed: state.confirmed,
         };
+
         if has_jumped || has_ended || state.jump.is_some_and(|jump| elapsed >= jump.stored_at + STORE_EVERY) {
             state.jump = state.jump.map(|jump| ClockJump { stored_at: elapsed, stored_age: jump.age(elapsed), ..jump });
             self.store_jump(&reading);
         }
+
         if has_jumped {
             tracing::error!(
                 seconds = offset.saturating_sub(before) / 1_000,
@@ -149,16 +158,19 @@ impl ClockWatch {
                 "this node's clock has leapt: it destroys nothing for a day; check the time of all nodes"
             );
         }
+
         reading
     }
 
     /// Queues the write, and does not wait for it. If the disk fails, so does the ledger's next write, which stops the node.
     fn store_jump(&self, reading: &ClockReading) {
-        let (mut batch, ClockReading { now, without_jumps, .. }) = (Batch::default(), *reading);
+        let ClockReading { now, without_jumps, .. } = *reading;
+        let mut batch = Batch::default();
         match reading.since_jump.map(|age| StoredJump { now, without_jumps, age_ms: age.as_millis() as u64 }) {
             Some(stored) => batch.put(Space::Node, JUMP_KEY, stored.to_bytes()),
             None => batch.delete(Space::Node, JUMP_KEY),
         };
+
         drop(self.disk.write(batch));
     }
 
@@ -224,7 +236,8 @@ mod tests {
 
     #[tokio::test]
     async fn unreadable_value_counts_as_a_new_jump() {
-        let (disk, mut batch) = (Arc::<MemoryDisk>::default(), Batch::default());
+        let disk = Arc::<MemoryDisk>::default();
+        let mut batch = Batch::default();
         batch.put(Space::Node, JUMP_KEY, &b"?"[..]);
         disk.write(batch).await.unwrap();
         assert_eq!(boot_and_read(&disk, 100, &[]), (100, Some(0)));

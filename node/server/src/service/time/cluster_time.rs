@@ -30,6 +30,7 @@ pub(crate) async fn tick_cluster_time_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(std::mem::replace(&mut pause, TICK_CHECK_EVERY)).await;
         let Some(service) = service.upgrade() else { return };
+
         let interval = Duration::from_millis(service.config.timings.tick_ms);
         let age = service.ledger.cluster_time_and_age().age;
         if !service.seal.is_open() || age < interval {
@@ -39,6 +40,7 @@ pub(crate) async fn tick_cluster_time_loop(service: Weak<Service>) {
         if age < interval + interval / 4 && service.ledger.status().role != RaftRole::Leader {
             continue;
         }
+
         // A refusal means that another node was faster. A failure is tried again in the next round.
         if let Some(reports) = service.query_clocks_of_voters().await
             && service.advance_cluster_time_to_voter_clocks(&reports).await.is_none()
@@ -46,6 +48,7 @@ pub(crate) async fn tick_cluster_time_loop(service: Weak<Service>) {
             // Cluster time is ahead of the clocks, perhaps by days.
             pause = pause.max(interval / 4);
         }
+
         if buggify!("ticks come in swarms") {
             service.propose_tick_burst();
         }
@@ -76,12 +79,15 @@ impl ClockReports {
 impl Service {
     /// True if cluster time differs from this node's clock, and the voters were not asked for their clocks recently.
     pub(in crate::service) fn must_compare_clocks(&self, view: &LedgerView) -> bool {
-        self.cluster_time_differs_from_own_clock(view.applied_position().cluster_time)
-            && match self.clocks_compared_at.try_lock() {
-                Ok(compared_at) => self.is_clock_comparison_due(*compared_at),
-                // They are being asked now: wait for the result.
-                Err(_) => true,
-            }
+        if !self.cluster_time_differs_from_own_clock(view.applied_position().cluster_time) {
+            return false;
+        }
+
+        match self.clocks_compared_at.try_lock() {
+            Ok(compared_at) => self.is_clock_comparison_due(*compared_at),
+            // They are being asked now: wait for the result.
+            Err(_) => true,
+        }
     }
 
     /// If cluster time lags, advances it to the clocks of most voters. If it is ahead, it cannot go back: dates then follow this node's
@@ -92,17 +98,22 @@ impl Service {
         if !self.cluster_time_differs_from_own_clock(before) || !self.is_clock_comparison_due(*compared_at) {
             return;
         }
+
         // If most voters do not answer, `compared_at` stays unchanged. They are then asked again, so the time is right
         // for the first decision after the outage.
         let Some(reports) = self.query_clocks_of_voters().await else { return };
-        let (majority, clock) = (reports.majority, self.clock_watch.read_and_detect_jump());
+        let majority = reports.majority;
+        let clock = self.clock_watch.read_and_detect_jump();
         *compared_at = Some(self.boottime());
+
         let is_near = |time: UnixMs| time.0.abs_diff(clock.now.0) <= AHEAD_MS_MAX;
         self.clock_watch.set_confirmed_by_voters(is_near(majority.earliest) && is_near(majority.latest));
+
         // Nodes of 0.1.0 report 0 as their clock.
         if majority.earliest > UnixMs(0) && clock.now.ms_since(majority.earliest) > AHEAD_MS_MAX {
             tracing::warn!(clock = %clock.now, others = %majority.earliest, "this node's clock is ahead of those of most voters: set it");
         }
+
         match self.advance_cluster_time_to_voter_clocks(&reports).await {
             Some(Ok(TxnOutcome::Accepted(_))) => {
                 tracing::info!(from = %before, "cluster time had stood still, and has caught up with the clocks of most voters");
@@ -119,9 +130,11 @@ impl Service {
     ) -> Option<Result<TxnOutcome, ProposeFailed>> {
         let claviger_ledger::ClusterTimeReading { time: before, age } = self.ledger.cluster_time_and_age();
         let clock = self.clock_watch.read_and_detect_jump();
+
         // One bad time source sets all clocks, so clocks that have leapt count only for the time that has really passed.
         let elapsed = before.plus_ms(age.as_millis().try_into().unwrap_or(u64::MAX));
         let trusted = if clock.since_jump.is_some() { elapsed.max(clock.without_jumps) } else { elapsed };
+
         let to = if mutation!(TickedByOneClock) { clock.now } else { reports.majority_time_without_leaps(trusted) };
         self.ledger.advance_cluster_time(to, self.config.leader_wait).await
     }
@@ -129,7 +142,8 @@ impl Service {
     /// Proposes many ticks of a millisecond without waiting for their outcomes. If the leader is cut off, all are truncated later.
     fn propose_tick_burst(&self) {
         for n in 0..TICK_BURST_COUNT {
-            let (ledger, wait) = (self.ledger.clone(), self.config.leader_wait);
+            let ledger = self.ledger.clone();
+            let wait = self.config.leader_wait;
             runtime::spawn(async move {
                 runtime::sleep(TICK_BURST_GAP * n).await;
                 ledger.advance_cluster_time(ledger.applied_position().cluster_time.plus_ms(1), wait).await
@@ -182,6 +196,7 @@ impl Service {
             .filter_map(|answer| answer.report)
             .map(|report| ReportedClock { time: UnixMs(report.clock_ms), has_leapt: report.clock_leapt })
             .collect();
+
         let majority = VoterClocks::from_clocks(clocks.iter().map(|clock| clock.time).collect(), nodes.len())?;
         let jumped = clocks.iter().any(|clock| clock.has_leapt);
         Some(ClockReports { clocks, asked: nodes.len(), majority: VoterClocks { jumped, ..majority } })
@@ -217,7 +232,7 @@ mod tests {
     async fn deny_certificate_and_read_date(cluster: &TestCluster, key: KeyHash) -> UnixMs {
         let node = cluster.node(1);
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::DenyCertificate);
-        node.service().deny_certificate(&ctx, (key, None)).await.unwrap();
+        node.service().deny_certificate(&ctx, key, None).await.unwrap();
         let record = node.ledger().view().record(&DeniedRecord::record_key(&key)).unwrap();
         DeniedRecord::from_bytes(&record.value).unwrap().since
     }

@@ -91,7 +91,10 @@ fn each_node_reports_whether_it_could_open_itself() {
     use AutoUnsealState::*;
     run_with_paused_clock(async {
         let mut cluster = open_cluster_with_hsm_slots(false).await;
-        let state = |cluster: &TestCluster, n| cluster.node(n).service().auto_unseal_state();
+        let state = |cluster: &TestCluster, n| {
+            let status = cluster.node(n).service().auto_unseal_status();
+            (status.state, status.unlocked_slots)
+        };
         assert_eq!(state(&cluster, 3), (Some(Ready), vec![4]), "at once after `slot add`");
 
         // Node 2 gets a new key, and node 3 loses its [hsm]. Custodians open both, as if nothing were wrong.
@@ -138,7 +141,7 @@ fn no_custodian_is_asked_to_approve_a_slot_for_an_hsm_that_does_not_work() {
         let node = cluster.node(1);
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SetApprovalPolicy);
         let policy = ApprovalPolicy::new(2, vec![Operation::AddSlot]).unwrap();
-        node.service().set_approval_policy(&ctx, (policy, None)).await.unwrap();
+        node.service().set_approval_policy(&ctx, policy, None).await.unwrap();
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::AddSlot);
         let add_slot = || {
             let idempotency_key =

@@ -297,7 +297,7 @@ async fn cluster_with_snapshot_on_new_host() -> TestCluster {
     let saving = cluster.node(1).service().clone();
     let restoring = cluster.start_node(9).await.service().clone();
     let ctx = saving.begin_request_for_certificate(Some(&cluster.admin.der), Operation::SaveSnapshot);
-    let mut file = saving.begin_snapshot_export(&ctx, ()).await.unwrap();
+    let mut file = saving.begin_snapshot_export(&ctx).await.unwrap();
     let pieces = std::iter::from_fn(|| file.next_piece().unwrap()).map(|piece| Ok(piece.into()));
     let pieces: Vec<Result<bytes::Bytes, Error>> = pieces.collect();
     let ctx = restoring.begin_request_for_certificate(Some(&cluster.admin.der), Operation::RestoreSnapshot);
@@ -367,12 +367,12 @@ fn rehearsal_node_refuses_peers_and_exits_when_it_reaches_real_cluster() {
         assert_refuses_all_frames().await;
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SaveSnapshot);
         assert!(
-            refusal_message(node.service().begin_snapshot_export(&ctx, ()).await.map(drop))
+            refusal_message(node.service().begin_snapshot_export(&ctx).await.map(drop))
                 .contains("save the real cluster")
         );
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::CreateJoinTicket);
         let req = decide::JoinTicketRequest { node: NodeId(10), good_for_ms: 60_000 };
-        let ticket = node.membership().create_join_ticket(&ctx, (req, None)).await;
+        let ticket = node.membership().create_join_ticket(&ctx, req, None).await;
         assert!(refusal_message(ticket).contains("takes no changes"));
         cluster.set_cut_off_nodes(&[]);
         assert!(node.wait_for_exit().await.reason.contains("has reached the real cluster"));

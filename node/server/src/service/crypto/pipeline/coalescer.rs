@@ -34,6 +34,7 @@ impl ItemCoalescer {
         if accepts_more && self.is_batch_too_small(arrived) && self.poll_coalescing_delay(cx).is_pending() {
             return false;
         }
+
         *self = ItemCoalescer { previous_batch: Some((arrived, runtime::now())), wait: None };
         true
     }

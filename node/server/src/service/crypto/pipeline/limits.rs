@@ -46,7 +46,8 @@ impl PipelineUsage {
 
     /// Adds an item of this size.
     pub fn add_item(&mut self, bytes: usize) {
-        (self.items, self.bytes) = (self.items + 1, self.bytes + bytes);
+        self.items += 1;
+        self.bytes += bytes;
         for shared in [&self.caller_bytes, &self.id_bytes] {
             shared.fetch_add(bytes + ITEM_OVERHEAD_BYTES, Ordering::Relaxed);
         }
@@ -54,7 +55,8 @@ impl PipelineUsage {
 
     /// Removes an item of this size.
     pub fn remove_item(&mut self, bytes: usize) {
-        (self.items, self.bytes) = (self.items - 1, self.bytes - bytes);
+        self.items -= 1;
+        self.bytes -= bytes;
         for shared in [&self.caller_bytes, &self.id_bytes] {
             shared.fetch_sub(bytes + ITEM_OVERHEAD_BYTES, Ordering::Relaxed);
         }

@@ -14,6 +14,7 @@ impl RequestContext {
         let state = self.state.lock();
         let fields = self.audit_fields(&state, OutcomeCode::Pending);
         let record = self.service.build_audit_record(&AuditRecordFields { revision: 0, proposed: None, ..fields });
+
         // The details are final only when the transaction is decided. So an intent takes no more than its tenant from them.
         let is_final = state.keys.names.destination.is_some() || self.operation == Operation::SetIssuerKeys;
         AuditRecord { destination: record.destination.filter(|_| is_final), ..record }
@@ -31,6 +32,7 @@ impl RequestContext {
         let broke_off = outcome != OutcomeCode::Ok && state.chunks_sent > 0;
         let own = if broke_off { 1 } else { state.chunks_sent.max(1) };
         let is_denied = outcome == OutcomeCode::Denied;
+
         let mut records = if is_denied { Vec::new() } else { self.build_item_records(&state, outcome) };
         // A first push would make room for four records, and the allocator wipes all that is freed.
         records.reserve_exact(1);
@@ -39,6 +41,7 @@ impl RequestContext {
             records.push(AuditRecord { count: state.chunks_sent, ..self.service.build_audit_record(&sent_chunks) });
         }
         records.push(AuditRecord { count: own, ..self.build_main_audit_record(&state, outcome) });
+
         for record in &records {
             self.service.metrics.count_responses(
                 record.operation.unwrap_or(self.operation),
@@ -46,11 +49,13 @@ impl RequestContext {
                 record.count,
             );
         }
+
         // A node that is sealed or has no quorum refuses a change before it checks the caller's rights.
         let was_not_tried = matches!(outcome, OutcomeCode::Unavailable(_)) && state.proposed.is_none();
         if state.details.len() > 1 && !is_denied && !was_not_tried {
             records.splice(0..0, self.build_detail_records(&state, outcome));
         }
+
         records
     }
 
@@ -81,6 +86,7 @@ impl RequestContext {
         let keys = state.items.first_with_key().filter(|_| outcome == OutcomeCode::Denied).unwrap_or(&state.keys);
         let mut record =
             self.service.build_audit_record(&AuditRecordFields { keys, ..self.audit_fields(state, outcome) });
+
         if record.resource.is_none() && state.proposed_tags.0.is_some() {
             (record.resource, record.details.tenants[0]) = state.proposed_tags;
         }
@@ -89,7 +95,8 @@ impl RequestContext {
 
     fn build_item_records(&self, state: &RequestState, call_outcome: OutcomeCode) -> Vec<AuditRecord> {
         let to_record = |group: AuditItemGroup| {
-            let (operation, call) = (Some(group.operation), self.audit_fields(state, group.outcome));
+            let operation = Some(group.operation);
+            let call = self.audit_fields(state, group.outcome);
             let fields = AuditRecordFields { operation, keys: &group.keys, proposed: None, ..call };
             AuditRecord { count: group.count, ..self.service.build_audit_record(&fields) }
         };
@@ -103,12 +110,15 @@ pub(super) fn build_merged_records<T>(service: &Service, items: &[PendingRespons
     let mut records: Vec<AuditRecord> = Vec::new();
     // The first item of each record.
     let mut firsts: Vec<(Operation, OutcomeCode, MutexGuard<'_, RequestState>)> = Vec::new();
+
     for PendingResponse { ctx, answer } in items {
-        let (outcome, state) = (OutcomeCode::from_result(answer), ctx.state.lock());
+        let outcome = OutcomeCode::from_result(answer);
+        let state = ctx.state.lock();
         let equal = firsts.iter().position(|(first_operation, first_outcome, first)| {
             (*first_operation, *first_outcome, first.revision) == (ctx.operation, outcome, state.revision)
                 && first.keys == state.keys
         });
+
         match equal {
             Some(index) => records[index].count += 1,
             None => {
@@ -117,8 +127,10 @@ pub(super) fn build_merged_records<T>(service: &Service, items: &[PendingRespons
             }
         }
     }
+
     for (record, (operation, ..)) in records.iter().zip(&firsts) {
         service.metrics.count_responses(*operation, record.outcome, record.count);
     }
+
     records
 }

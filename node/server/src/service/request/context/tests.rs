@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// Lists the shares on node 1 with this deadline. Returns the error, and how long the answer took.
 async fn list_shares_timed(cluster: &TestCluster, limit: Option<Duration>) -> (Option<Error>, Duration) {
-    let (node, since) = (cluster.node(1), runtime::now());
+    let node = cluster.node(1);
+    let since = runtime::now();
     let ctx = node
         .service()
         .begin_request_for_certificate(Some(&cluster.admin.der), Operation::ListShares)
@@ -26,7 +27,8 @@ fn call_without_quorum_fails_with_no_quorum_before_its_deadline() {
         let cluster = TestCluster::start_initialized_and_sealed().await;
         assert_eq!(list_shares_timed(&cluster, Some(Duration::from_secs(1))).await.0, None);
         cluster.set_cut_off_nodes(&[2, 3]);
-        let (leader, second) = (NodeConfig::LEADER_WAIT, Duration::from_secs(1));
+        let leader = NodeConfig::LEADER_WAIT;
+        let second = Duration::from_secs(1);
         // By the third call the node knows that it cannot answer.
         let calls =
             [(Some(second), second / 2, second), (None, leader, leader + second), (None, second / 8, second / 2)];
@@ -49,7 +51,8 @@ fn call_without_quorum_fails_with_no_quorum_before_its_deadline() {
 fn refuses_cluster_operations_at_once_before_initialization() {
     run_with_paused_clock(async {
         let cluster = TestCluster::start_uninitialized(&[], false, false).await;
-        let (node, since) = (cluster.node(1), runtime::now());
+        let node = cluster.node(1);
+        let since = runtime::now();
         let ctx = |operation| node.service().begin_request_for_certificate(Some(&cluster.admin.der), operation);
         for refused in [
             node.unsealer().rotate_root(&ctx(Operation::RotateRoot), None).await,

@@ -39,9 +39,9 @@ async fn cluster_with_single_voter() -> TestCluster {
     for n in [3, 2] {
         let node = cluster.node(1);
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SetMemberRole);
-        let req = || (MemberRoleRequest::for_one_node(NodeId(n), MemberRole::Learner, None), None);
+        let req = || MemberRoleRequest::for_one_node(NodeId(n), MemberRole::Learner, None);
         let until = runtime::now() + PROPAGATION_WAIT;
-        while let Err(error) = node.membership().set_member_role(&ctx, req()).await {
+        while let Err(error) = node.membership().set_member_role(&ctx, req(), None).await {
             assert!(
                 error == UnavailableReason::MembersChanging.into() && until.remaining() > Duration::ZERO,
                 "{error:?}"
