@@ -1,24 +1,23 @@
 //! One request, from its arrival to its audit record. No answer is sent before its record is written.
 
+mod answer;
 mod records;
 mod span;
 
-use crate::audit::{AuditLogFailed, ResolvedIntent};
 use crate::call_origin::CallOrigin;
 use crate::connection::ClientConnection;
 use crate::service::auditing::items::{AuditItems, AuditedKeys, KeyNames};
 use crate::service::auditing::versions::UsedVersions;
 use crate::service::{AgeLimit, OptionalIdempotencyKey, ReadOptions, ReadTimeouts, ReadView, Service, may_read_stale};
-use crate::service_error::ServiceError;
 use claviger_core::audit::{AuditRecord, OutcomeCode, ResourceTag};
 use claviger_core::decide::{ChangeRequest, IdempotencyKey};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
+use claviger_core::mutation;
 use claviger_core::name::{Digest, KeyName, RequestId, TxnId};
 use claviger_core::policy::{Caller, Operation};
 use claviger_core::record::TenantTag;
 use claviger_core::security_key::Confirmation;
-use claviger_core::{buggify, mutation};
 use claviger_env::runtime::{self, Instant};
 use parking_lot::Mutex;
 use std::net::IpAddr;
@@ -26,10 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// For a planted bug: how long after the answer the audit record is written.
-const LATE_RECORD_DELAY: Duration = Duration::from_millis(100);
-/// How long the simulator delays an answer: longer than any read view stays valid.
-const SIMULATED_ANSWER_DELAY: Duration = Duration::from_secs(5);
 /// A call is answered this long before the caller's deadline, so that the caller receives the reason. The margin is at
 /// most half of the caller's timeout. Our own client stops waiting 100 ms before the deadline that it sends.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
@@ -469,146 +464,6 @@ impl RequestContext {
         let (handover, abandoned) = oneshot::channel();
         self.state.lock().handover = Some(handover);
         abandoned
-    }
-
-    /// Writes the audit records of items of one stream, in one batch. Items with equal records share one. If the audit
-    /// log cannot be written, each answer becomes an error.
-    pub(crate) async fn audit_batch<T>(service: &Service, pending: &mut [PendingResponse<T>]) {
-        for response in pending.iter_mut() {
-            response.ctx.audited = true;
-        }
-
-        let mut records = records::build_merged_records(service, pending);
-        let written = if service.audit_log.charge_and_strip_if_over_rate_limit(&mut records, service.boottime()) {
-            service.audit_log.buffer_until_next_flood_flush(records).await
-        } else {
-            service.audit_log.append_records(records)
-        };
-        let written = match written {
-            Ok(()) if service.config.strict_audit => service.audit_log.sync().await,
-            other => other,
-        };
-
-        if buggify!("answers of a stream are held up") {
-            runtime::sleep(SIMULATED_ANSWER_DELAY).await;
-        }
-
-        if written.is_err() {
-            for response in pending {
-                response.answer = Err(UnavailableReason::AuditLogFull.into());
-            }
-        }
-    }
-
-    /// Writes the audit record and returns the answer to send. If the audit log cannot be written, the answer becomes an error, except for
-    /// sealing.
-    pub async fn audit_answer<T>(mut self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
-        self.audited = true;
-        if mutation!(PageAfterAnswer) {
-            return self.planted_bug_audit_after_answering(answer);
-        }
-
-        let outcome = OutcomeCode::from_result(&answer);
-        let written = match self.write_audit_records(outcome).await {
-            Ok(()) if self.service.config.strict_audit => self.service.audit_log.sync().await,
-            other => other,
-        };
-
-        if !self.is_seal_operation() && buggify!("an answer is held up") {
-            runtime::sleep(SIMULATED_ANSWER_DELAY).await;
-        }
-
-        // Checked last: a sync may take long, and the node may be sealed meanwhile.
-        let now = self.service.boottime();
-        let answer = match (written, self.stale_reason_at(now)) {
-            (Err(_), _) if !self.is_seal_operation() => Err(Error::Unavailable(UnavailableReason::AuditLogFull)),
-            (Ok(()) | Err(_), Some(error)) => Err(Error::Unavailable(error)),
-            (Ok(()) | Err(_), None) => answer,
-        };
-
-        self.observe_latency(now);
-        Audited { answer, recorded_outcome: outcome }
-    }
-
-    /// As [`RequestContext::audit_answer`], with an error message that names the caller or the key.
-    pub async fn finish<T>(self, answer: Result<T, Error>) -> Result<T, ServiceError> {
-        let answer = answer.map_err(|error| match error {
-            Error::Unavailable(reason) => self.service.name_expired_peer_certificate(reason).into(),
-            other => other,
-        });
-
-        let message = match &answer {
-            Err(Error::Denied) => {
-                let keys = self.state.lock().keys.names.clone();
-                self.caller().ok().map(|caller| self.service.denial_message(caller, self.operation, &keys))
-            }
-            Err(Error::InvalidRequest(refused)) => self.error_message_with_key_name(refused),
-            Ok(_) | Err(_) => None,
-        };
-
-        self.audit_answer(answer).await.into_inner().map_err(|error| {
-            // If writing the audit record failed, the error is a different one, and `message` does not describe it.
-            ServiceError {
-                detailed_message: message.filter(|_| matches!(error, Error::Denied | Error::InvalidRequest(_))),
-                error,
-            }
-        })
-    }
-
-    /// Measures how long the request took until `now`.
-    fn observe_latency(&self, now: Duration) {
-        if let Some(arrived_at) = self.arrived_at {
-            self.service.metrics.observe_duration(self.operation, now.saturating_sub(arrived_at));
-        }
-    }
-
-    /// For a planted bug: the answer is sent before the record is written.
-    fn planted_bug_audit_after_answering<T>(self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
-        let answer = self.stale_reason().map_or(answer, |error| Err(Error::Unavailable(error)));
-        let outcome = OutcomeCode::from_result(&answer);
-
-        runtime::spawn(async move {
-            runtime::sleep(LATE_RECORD_DELAY).await;
-            // The answer is already sent, so an error cannot be returned.
-            let _ = self.write_audit_records(outcome).await;
-        });
-
-        Audited { answer, recorded_outcome: outcome }
-    }
-
-    /// Shares one write to the file with other requests: a write costs as much as an encryption.
-    async fn write_audit_records(&self, outcome: OutcomeCode) -> Result<(), AuditLogFailed> {
-        self.service.audit_log.write_rate_limited(self.build_audit_records(outcome), self.service.boottime()).await?;
-
-        // The intent is resolved only if the transaction was certainly accepted. Otherwise it stays in the ledger, and
-        // is checked when the node opens again.
-        let proposed = self.state.lock().proposed;
-        if let (Some((txn, _)), OutcomeCode::Ok) = (proposed, outcome) {
-            self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
-        }
-
-        Ok(())
-    }
-}
-
-impl Drop for RequestContext {
-    fn drop(&mut self) {
-        if self.audited {
-            return;
-        }
-
-        if let Some(handover) = self.state.get_mut().handover.take() {
-            let mut moved =
-                RequestContext::new(self.service.clone(), self.origin.clone(), self.operation, self.arrived_at);
-            std::mem::swap(&mut moved.state, &mut self.state);
-            // If the task is gone, the moved request is dropped here, and recorded as below.
-            drop(handover.send(moved));
-        } else {
-            let late: Result<(), Error> = Err(UnavailableReason::Deadline.into());
-            let records = self.build_audit_records(OutcomeCode::from_result(&late));
-            self.service.audit_log.write_for_abandoned_request(records, self.service.boottime());
-            self.observe_latency(self.service.boottime());
-        }
     }
 }
 
