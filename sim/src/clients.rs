@@ -18,7 +18,7 @@ use claviger_core::decide::{IdempotencyKey, UpdateKeyRequest};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::keys::ciphertext::{Ciphertext, CiphertextHeader, EncryptionContext};
 use claviger_core::keys::key::{Algorithm, KeyRecord, Labels};
-use claviger_core::name::{KeyName, NodeId, RequestId};
+use claviger_core::name::{KeyName, NodeId, RequestId, Revision};
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
@@ -53,7 +53,7 @@ pub struct SimClient {
 }
 
 /// The response to a change: the key, and the revision.
-type KeyResponse = (KeyRecord, u64);
+type KeyResponse = (KeyRecord, Revision);
 
 impl SimClient {
     /// Creates client `number`. `purpose` is part of the seed of its generators, so each instance of a client draws
@@ -144,7 +144,7 @@ impl SimClient {
 
     fn random_read_options(&self, stale_ms: u32) -> ReadOptions {
         let min_revision = if self.prng.is_true_once_in(2) { self.revision } else { 0 };
-        ReadOptions { min_revision, allow_stale_ms: stale_ms }
+        ReadOptions { min_revision: Revision(min_revision), allow_stale_ms: stale_ms }
     }
 
     fn random_allowed_staleness_ms(&self) -> u32 {
@@ -276,7 +276,7 @@ impl SimClient {
         if revision > 0 {
             self.sim.invariants.time.check_response_meets_min_revision(
                 self.number,
-                read_options.min_revision,
+                read_options.min_revision.0,
                 revision,
             );
         }
@@ -414,7 +414,7 @@ impl SimClient {
             move |process, ctx| {
                 Box::pin(async move {
                     let (clear, revision) = process.node.service().decrypt(ctx, request).await?;
-                    Ok((clear.plaintext.expose().to_vec(), revision))
+                    Ok((clear.plaintext.expose().to_vec(), revision.0))
                 })
             },
             |_| stored.version,
@@ -497,7 +497,7 @@ impl EncryptJob {
             ciphertext: sealed.ciphertext,
             plaintext,
             context: context_value,
-            revision,
+            revision: revision.0,
         })
     }
 }
@@ -574,7 +574,7 @@ pub(crate) fn attempt_if_received<T>(result: &CallResult<T>) -> Option<NodeAttem
 /// The outcome and revision of a call that reads or changes a key's metadata.
 fn to_outcome_and_revision(result: CallResult<KeyResponse>) -> (ClientOutcome, u64) {
     match result.answer {
-        Some(Ok((key, revision))) => (ClientOutcome::Key(Box::new(key)), revision),
+        Some(Ok((key, revision))) => (ClientOutcome::Key(Box::new(key)), revision.0),
         Some(Err(error)) => (client_outcome_of_error(&error), 0),
         None if result.received.is_none() => (ClientOutcome::NotDone, 0),
         None => (ClientOutcome::Unknown, 0),

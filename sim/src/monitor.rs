@@ -118,7 +118,7 @@ pub fn check_invariants_on_all_nodes(sim: &Simulation) {
         sim.invariants.time.check_time_monotonic_and_agreed(
             process.id,
             process.incarnation,
-            status.position.revision,
+            status.position.revision.0,
             status.position.cluster_time,
         );
         sim.invariants.time_bound.check_time_within_voter_clocks(

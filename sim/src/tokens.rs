@@ -16,7 +16,7 @@ use claviger_core::decide::{NewCredential, UpdateKeyRequest};
 use claviger_core::error::{Error, TokenRefused};
 use claviger_core::keys::ciphertext::EncryptionContext;
 use claviger_core::keys::key::{Algorithm, Labels};
-use claviger_core::name::{KeyName, NodeId};
+use claviger_core::name::{KeyName, NodeId, Revision};
 use claviger_core::policy::{GrantUse, Operation};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
@@ -121,7 +121,7 @@ impl Program {
     }
 
     /// Returns the revision of the deletion.
-    async fn delete_credential(&self, id: CredentialId) -> Option<u64> {
+    async fn delete_credential(&self, id: CredentialId) -> Option<Revision> {
         let call = self.new_call(&self.sim.root, Operation::DeleteCredential);
         let deleted = call.retry_until_acknowledged(
             &self.sim,
@@ -169,7 +169,7 @@ impl Program {
             version: 0,
             plaintext: SecretBytes::from_vec(b"with a token".to_vec()),
             context: EncryptionContext::empty(),
-            read: ReadOptions { min_revision: 0, allow_stale_ms },
+            read: ReadOptions { min_revision: Revision::ZERO, allow_stale_ms },
         }
     }
 }
@@ -201,7 +201,7 @@ impl Round<'_> {
             0,
             &format!("credential {id} is deleted; {served} of {} uses were served", uses.len()),
         );
-        sim.invariants.revocation.check_no_use_after_deletion(&uses, acknowledged, revision);
+        sim.invariants.revocation.check_no_use_after_deletion(&uses, acknowledged, revision.0);
         Some(())
     }
 
@@ -237,13 +237,14 @@ impl Round<'_> {
             Box::pin(async move {
                 let service = process.node.service();
                 if operation == Operation::Encrypt {
-                    return Ok(service.encrypt(ctx, encrypt).await?.1);
+                    return Ok(service.encrypt(ctx, encrypt).await?.1.0);
                 }
                 let change = UpdateKeyRequest { labels: Some(single_label_with_number(label)), ..Default::default() };
                 Ok(service
                     .update_key(ctx, UpdateKeyParams { name: key_name(), change, idempotency_key: None })
                     .await?
-                    .1)
+                    .1
+                    .0)
             })
         });
         let result = result.await;

@@ -309,6 +309,29 @@ impl Canonical for NodeId {
     }
 }
 
+/// A point in the history of the cluster's state. Each accepted transaction raises it, and the records that it writes get its number
+/// as their [`Version`](crate::record::Version). It is not a Raft log index.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Revision(pub u64);
+
+impl Revision {
+    /// Before the first transaction.
+    pub const ZERO: Revision = Revision(0);
+    pub const MAX: Revision = Revision(u64::MAX);
+}
+
+impl fmt::Display for Revision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+impl fmt::Debug for Revision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.0, f)
+    }
+}
+
 /// Exactly `N` bytes. Upper case is refused, so that each name has one spelling.
 fn from_lowercase_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];

@@ -422,7 +422,7 @@ impl Peers {
 
     fn own_progress(&self) -> ReplicaProgress {
         let position = self.shared_state.view.read().applied_position();
-        ReplicaProgress { index: position.index, revision: position.revision }
+        ReplicaProgress { index: position.index, revision: position.revision.0 }
     }
 
     /// Notices if this node or the sender has missed a change.

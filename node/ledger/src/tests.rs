@@ -11,7 +11,7 @@ use claviger_core::cluster::member_list::Genesis;
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::sign_batch;
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::{NodeId, TxnId};
+use claviger_core::name::{NodeId, Revision, TxnId};
 use claviger_core::record::{RecordKey, Table};
 use claviger_core::time::UnixMs;
 use claviger_core::txn::{Effect, Precondition, Put, SignedBatch, Txn, TxnBatch, TxnOutcome};
@@ -226,8 +226,8 @@ fn change_that_a_crash_takes_from_the_state_is_applied_again_from_the_log() {
         ledger.shutdown().await;
 
         let ledger = rig.start_on_disk(Arc::new(crashed)).await.unwrap();
-        assert_eq!(ledger.applied_position().revision, 1);
-        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, 2);
+        assert_eq!(ledger.applied_position().revision, Revision(1));
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, Revision(2));
         assert_eq!(rig.fatal_errors(), []);
     });
 }
@@ -293,7 +293,7 @@ fn unfinished_init_can_be_abandoned_after_raft_began() {
         assert_eq!(ledger.abandon_genesis().await, Err(PinRefused::InitBegun));
         let ledger = rig.restart(ledger).await;
         assert!(ledger.has_init_begun());
-        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, 1, "a refusal does no harm");
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, Revision(1), "a refusal does no harm");
         assert_eq!(rig.fatal_errors(), [FatalError::Abandoned]);
     });
 }

@@ -5,8 +5,8 @@ use claviger_core::audit::SignedHead;
 use claviger_core::cluster::config::SignedConfig;
 use claviger_core::cluster::member_list::{MemberList, SignedGenesis};
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::{DiskId, Lineage, NodeId, Segment, TxnId};
-use claviger_core::record::{RecordKey, Version};
+use claviger_core::name::{DiskId, Lineage, NodeId, Revision, Segment, TxnId};
+use claviger_core::record::RecordKey;
 use claviger_core::snapshot::CHUNK_BYTES;
 use claviger_core::time::UnixMs;
 use claviger_core::txn::{Checkpoint, SignedBatch, TxnBatch};
@@ -107,7 +107,7 @@ pub trait TxnSigner: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedPosition {
     /// Number of the last accepted transaction.
-    pub revision: Version,
+    pub revision: Revision,
     /// Log index of the last applied entry.
     pub index: u64,
     /// Number of applied transactions, accepted or refused. A new transaction states the count at which it was decided.

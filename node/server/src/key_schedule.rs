@@ -15,9 +15,9 @@ use claviger_core::decide::{
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::keys::key::{KeyRecord, RotationSchedule};
 use claviger_core::mutation;
+use claviger_core::name::Revision;
 use claviger_core::object::ObjectPath;
 use claviger_core::policy::Operation;
-use claviger_core::record::Version;
 use claviger_core::secret::SecretBytes;
 use claviger_core::time::{DAY_MS, UnixMs};
 use claviger_core::txn::Txn;
@@ -59,7 +59,7 @@ struct ScheduleScan<'a> {
     /// The voters' clocks. Fetched once per scan, because each fetch takes a second if a voter is down.
     clocks: Option<VoterClocks>,
     /// Also fetched once.
-    second_region_revision: Option<Version>,
+    second_region_revision: Option<Revision>,
 }
 
 impl ScheduleScan<'_> {
@@ -210,7 +210,7 @@ impl ScheduleScan<'_> {
             self.second_region_revision = Some(service.query_second_region_revision().await);
         }
 
-        let rotation = ScheduledChange::Rotation(key, self.second_region_revision.unwrap_or(0));
+        let rotation = ScheduledChange::Rotation(key, self.second_region_revision.unwrap_or(Revision::ZERO));
         match commit_scheduled_change(service, rotation, clocks).await {
             // `Overloaded`: no new RSA key could be generated in time.
             Err(why @ (Error::InvalidRequest(_) | Error::Unavailable(UnavailableReason::Overloaded))) => {
@@ -240,7 +240,7 @@ fn mutation_ignores_clock_leaps() -> bool {
 #[derive(Clone, Copy)]
 enum ScheduledChange<'a> {
     /// With the revision that the second region has.
-    Rotation(&'a KeyRecord, Version),
+    Rotation(&'a KeyRecord, Revision),
     Rescheduling(&'a KeyRecord),
     ScheduleByRule(&'a KeyRecord, RotationSchedule),
     /// Destroys the version with this number.

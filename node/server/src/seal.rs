@@ -17,7 +17,7 @@ use claviger_core::error::{Error, InternalError, UnavailableReason};
 use claviger_core::keyring::Keyring;
 use claviger_core::keys::material::WrappingKeys;
 use claviger_core::mutation;
-use claviger_core::name::{Digest, Lineage, NodeId};
+use claviger_core::name::{Digest, Lineage, NodeId, Revision};
 use claviger_core::policy::NodeSealState;
 use claviger_core::record::{RecordKey, RecordView, Table, Version};
 use claviger_core::time::UnixMs;
@@ -124,7 +124,7 @@ impl UnsealedKeys {
             clock_confirmed: false,
             rsa_key: None,
             hsm_key: None,
-            second_region_revision: 0,
+            second_region_revision: Revision::ZERO,
             unreadable_records: &*self.unreadable_records,
         }
     }

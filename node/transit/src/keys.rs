@@ -211,7 +211,7 @@ pub async fn update_changed_key_settings(session: &Session, name: KeyName, field
     let change = UpdateKeyRequest {
         next_rotation: None,
         // All labels are replaced, so a change since they were read must not be lost.
-        expected: labels.is_some().then_some(version),
+        expected: labels.is_some().then_some(version.0),
         labels,
         min_decrypt: fields
             .take_number("min_decryption_version")?

@@ -78,6 +78,7 @@ pub(super) async fn serve_pipeline_stream<L>(
         if let Ok((done, _)) = &answer {
             on_response(&process, id, done);
         }
+        let answer = answer.map(|(output, revision)| (output, revision.0));
         let result = PipelineItemResult { id, received, responded: cluster.trace.next_unique_timestamp(), answer };
         if sender.send(result).is_err() {
             return;

@@ -11,7 +11,7 @@ use crate::invariants::Invariant;
 use crate::invariants::ciphertexts::IssuedCiphertext;
 use claviger_core::audit::OutcomeCode;
 use claviger_core::error::Error;
-use claviger_core::name::{KeyName, NodeId};
+use claviger_core::name::{KeyName, NodeId, Revision};
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
@@ -105,7 +105,10 @@ impl SimClient {
     fn random_batch_read_options(&self) -> ReadOptions {
         let allow_stale_ms =
             if self.batch_prng.is_true_once_in(8) { self.batch_prng.in_range(1..2_000) as u32 } else { 0 };
-        ReadOptions { min_revision: if self.batch_prng.is_true_once_in(2) { self.revision } else { 0 }, allow_stale_ms }
+        ReadOptions {
+            min_revision: Revision(if self.batch_prng.is_true_once_in(2) { self.revision } else { 0 }),
+            allow_stale_ms,
+        }
     }
 
     /// A random item of `kind`. `None` if it needs a ciphertext and the key has none yet.
@@ -159,7 +162,7 @@ impl SimClient {
             Box::pin(async move {
                 let (done, revision) = process.node.service().re_encrypt(ctx, request).await?;
                 check_ciphertext_nonce_and_version(&sim, &process, key, &done.ciphertext);
-                Ok((PipelineOutput::ReEncrypted(done), revision))
+                Ok((PipelineOutput::ReEncrypted(done), revision.0))
             })
         });
         let result = result.await;
@@ -590,7 +593,7 @@ async fn execute_batch_on_node(
 }
 
 fn to_item_responses<T>(batched: BatchResponse<T>, done: fn(T) -> PipelineOutput) -> Vec<ItemResponse> {
-    let revision = batched.revision;
+    let revision = batched.revision.0;
     batched.answers.into_iter().map(|answer| answer.map(|one| (done(one), revision))).collect()
 }
 

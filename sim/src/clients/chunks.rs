@@ -10,7 +10,7 @@ use crate::invariants::Invariant;
 use crate::invariants::ciphertexts::IssuedCiphertext;
 use claviger_core::error::Error;
 use claviger_core::keys::ciphertext::{CHUNK_BYTES, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader};
-use claviger_core::name::NodeId;
+use claviger_core::name::{NodeId, Revision};
 use claviger_core::policy::Operation;
 use claviger_server::service::{DecryptStreamRequest, EncryptStreamRequest, PIECE_BYTES_MAX};
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl SimClient {
         let request = ChunkStreamRequest::Encrypt(EncryptStreamRequest {
             name,
             context: stream_context,
-            min_revision: self.revision,
+            min_revision: Revision(self.revision),
         });
         let (node, result) =
             self.send_stream_and_collect_output(key, (Operation::EncryptStream, request), &plaintext).await;
@@ -104,7 +104,7 @@ impl SimClient {
     ) -> (NodeId, StreamResult) {
         let (header, rest) = stream.split_at(STREAM_HEADER_BYTES);
         let name = self.sim.keys[stored.key as usize].clone();
-        let (header, min_revision) = (header.to_vec(), self.revision.max(stored.revision));
+        let (header, min_revision) = (header.to_vec(), Revision(self.revision.max(stored.revision)));
         let request = ChunkStreamRequest::Decrypt(DecryptStreamRequest {
             name,
             context: encryption_context(context_value),

@@ -34,7 +34,7 @@ impl SimRunner {
                     process.id,
                     &history,
                     &final_keys,
-                    view.applied_position().revision,
+                    view.applied_position().revision.0,
                 );
             }
             sim.invariants

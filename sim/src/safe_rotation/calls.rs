@@ -11,7 +11,7 @@ use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::keys::ciphertext::EncryptionContext;
 use claviger_core::keys::key::Algorithm;
-use claviger_core::name::{KeyName, Lineage};
+use claviger_core::name::{KeyName, Lineage, Revision};
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_env::disk::BoxFuture;
@@ -118,7 +118,7 @@ impl<'a> RotationCalls<'a> {
             ciphertext: sealed.ciphertext,
             plaintext,
             context: None,
-            revision,
+            revision: revision.0,
         };
         self.ciphertexts.lock().push(issued);
         Some(())
@@ -148,8 +148,11 @@ impl<'a> RotationCalls<'a> {
         let file = verify_snapshot_file(&bytes).ok()?;
 
         let header = &file.header;
-        let point =
-            BackupPoint { generation: header.generation, revision: header.revision, share_epoch: file.share_epoch() };
+        let point = BackupPoint {
+            generation: header.generation,
+            revision: Revision(header.revision),
+            share_epoch: file.share_epoch(),
+        };
         Some(Backup { bytes, point, lineage: header.lineage })
     }
 

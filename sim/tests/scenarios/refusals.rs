@@ -272,7 +272,7 @@ fn sealed_node_cannot_propose_but_replicates_and_reads() {
         let author = cluster.ledger_of_node(leader).unwrap();
         let result = cluster.run_on_node(leader, async move { author.propose_checkpoint(LIMIT).await }).await.unwrap();
         assert_eq!(result, Ok(TxnOutcome::Accepted(2)));
-        assert_eq!(request_read_index_at(&cluster, sealed).await.unwrap().revision, 2);
+        assert_eq!(request_read_index_at(&cluster, sealed).await.unwrap().revision.0, 2);
         assert!(ledger.status().proven);
     });
 }

@@ -10,8 +10,9 @@ use crate::encrypted_records::read_clear;
 use crate::error::InvalidRequest::BadField;
 use crate::error::{Error, InternalError};
 use crate::feature_level::FeatureLevel;
+use crate::name::Revision;
 use crate::policy::{ConfirmSnapshot, Permit};
-use crate::record::{Collection, RecordKey, RecordView, Table, Version, generation_base_revision};
+use crate::record::{Collection, RecordKey, RecordView, Table, generation_base_revision};
 use crate::txn::{Put, Txn};
 
 const FORMAT: u16 = 1;
@@ -20,7 +21,7 @@ const FORMAT: u16 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupPoint {
     pub generation: u64,
-    pub revision: Version,
+    pub revision: Revision,
     /// 0 in a cluster without custodians.
     pub share_epoch: u32,
 }
@@ -31,12 +32,12 @@ impl BackupPoint {
     }
 
     /// Refuses a state that this generation cannot have had. `revision` is the revision of `view`.
-    pub fn check_against_history(&self, view: &dyn RecordView, revision: Version) -> Result<(), Error> {
+    pub fn check_against_history(&self, view: &dyn RecordView, revision: Revision) -> Result<(), Error> {
         // A backup of an earlier generation may hold changes that a recovery has discarded.
         if newest_config(view)?.is_none_or(|(newest, _)| newest.config.generation != self.generation) {
             return Err(BadField("generation", "is not the cluster's current generation; make a new backup").into());
         }
-        if self.revision <= generation_base_revision(self.generation) || self.revision > revision {
+        if self.revision.0 <= generation_base_revision(self.generation) || self.revision > revision {
             return Err(
                 BadField("revision", "was never reached in this generation; send the snapshot's own revision").into()
             );
@@ -55,13 +56,13 @@ impl BackupPoint {
 
 impl Canonical for BackupPoint {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).u64(self.generation).u64(self.revision).u32(self.share_epoch);
+        w.u16(FORMAT).u64(self.generation).u64(self.revision.0).u32(self.share_epoch);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(BackupPoint { generation: r.u64()?, revision: r.u64()?, share_epoch: r.u32()? })
+        Ok(BackupPoint { generation: r.u64()?, revision: Revision(r.u64()?), share_epoch: r.u32()? })
     }
 }
 
@@ -70,12 +71,14 @@ impl Canonical for BackupPoint {
 struct ShareEpoch {
     epoch: u32,
     /// The revision at which it began.
-    since: Version,
+    since: Revision,
 }
 
 fn read_share_epoch(view: &dyn RecordView) -> Result<ShareEpoch, InternalError> {
     let custodians = read_clear::<Custodians>(view, &RecordKey::singleton(Table::Custodians))?;
-    Ok(custodians.map(|(custodians, since)| ShareEpoch { epoch: custodians.epoch, since }).unwrap_or_default())
+    Ok(custodians
+        .map(|(custodians, since)| ShareEpoch { epoch: custodians.epoch, since: Revision(since) })
+        .unwrap_or_default())
 }
 
 /// Needs no key, so a sealed node can read it too.
@@ -83,7 +86,7 @@ fn read_share_epoch(view: &dyn RecordView) -> Result<ShareEpoch, InternalError> 
 pub struct BackupCoverage {
     pub confirmed: Option<BackupPoint>,
     /// The last revision that added material of a key or an object. 0 if there is none.
-    pub material_revision: Version,
+    pub material_revision: Revision,
     pub share_epoch: u32,
 }
 
@@ -100,18 +103,20 @@ impl BackupCoverage {
 
         Ok(BackupCoverage {
             confirmed: read_clear(view, &BackupPoint::record_key())?.map(|(point, _)| point),
-            material_revision,
+            material_revision: Revision(material_revision),
             share_epoch: read_share_epoch(view)?.epoch,
         })
     }
 
     pub fn lacks_material(&self) -> bool {
-        self.confirmed.map_or(0, |backup| backup.revision) < self.material_revision
+        self.confirmed.map_or(Revision::ZERO, |backup| backup.revision) < self.material_revision
     }
 
     /// The revision up to which the current shares can restore the state. 0 if they open no confirmed backup.
-    pub fn restorable_revision(&self) -> Version {
-        self.confirmed.filter(|backup| backup.share_epoch == self.share_epoch).map_or(0, |backup| backup.revision)
+    pub fn restorable_revision(&self) -> Revision {
+        self.confirmed
+            .filter(|backup| backup.share_epoch == self.share_epoch)
+            .map_or(Revision::ZERO, |backup| backup.revision)
     }
 }
 

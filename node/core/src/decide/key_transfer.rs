@@ -12,9 +12,8 @@ use crate::drbg::Drbg;
 use crate::error::{BrokenRule, Error, InvalidRequest};
 use crate::keys::key::{KeyRecord, KeyVersion, Labels};
 use crate::keys::material::Origin;
-use crate::name::{KeyId, KeyName, MaterialId};
+use crate::name::{KeyId, KeyName, MaterialId, Revision};
 use crate::policy::{ExportKeyVersion, ImportKey, Permit};
-use crate::record::Version;
 use crate::secret::SecretBytes;
 
 /// Identifies a key version as its ciphertexts do. A version that is imported under the same id decrypts them.
@@ -77,7 +76,7 @@ pub struct ImportOutcome {
 pub struct ExistingVersion {
     pub number: u32,
     /// The revision at which the key was last changed.
-    pub key_revision: Version,
+    pub key_revision: Revision,
 }
 
 /// Creates a key with `secret`, or adds a version to a key that was imported. Generated keys accept no import, because
@@ -108,7 +107,10 @@ pub fn import_key(
                 draft.changes_nothing = true;
                 // A retry finds the version again, so no answer is stored.
                 let metadata = TxnMetadata { request: None, ..metadata };
-                let outcome = ImportOutcome { key, existing: Some(ExistingVersion { number, key_revision }) };
+                let outcome = ImportOutcome {
+                    key,
+                    existing: Some(ExistingVersion { number, key_revision: Revision(key_revision) }),
+                };
                 return Ok(draft.finish_into_decision(metadata, &[], outcome, drbg));
             }
 

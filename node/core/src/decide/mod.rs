@@ -145,7 +145,7 @@ use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::keyring::Keyring;
 use crate::keys::material::WrappingKeys;
-use crate::name::{Digest, Lineage, RequestId};
+use crate::name::{Digest, Lineage, RequestId, Revision};
 use crate::record::{Record, RecordKey, RecordView, Table, Version};
 use crate::secret::SecretBytes;
 use crate::time::UnixMs;
@@ -174,7 +174,7 @@ pub struct TxnContext<'a> {
     /// For a decision that has failed with [`NEEDS_HSM_KEY`].
     pub hsm_key: Option<&'a TestedHsmKey>,
     /// The revision that the second region is known to have: 0 until it was asked, and the maximum if there is no such region.
-    pub second_region_revision: Version,
+    pub second_region_revision: Revision,
     pub unreadable_records: &'a dyn UnreadableRecordObserver,
 }
 

@@ -16,7 +16,7 @@ use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::keys::key::{AWAITS_HSM_BACKUP, KeyRecord, KeyVersion, VersionState};
 use crate::mutation;
-use crate::name::KeyName;
+use crate::name::{KeyName, Revision};
 use crate::policy::{Action, ForceRotateKey, Operation, Permit, RotateKey};
 use crate::spiffe::SpiffeId;
 use crate::time::UnixMs;
@@ -166,7 +166,8 @@ pub fn check_next_version_is_safe(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> 
         return Ok(());
     }
 
-    let added = txn_ctx.view.version(&txn_ctx.keyring.material_record_key(&key.id, next.number, &next.material));
+    let material_key = txn_ctx.keyring.material_record_key(&key.id, next.number, &next.material);
+    let added = Revision(txn_ctx.view.version(&material_key));
     if added > BackupCoverage::from_view(txn_ctx.view)?.restorable_revision() && !mutation!(RotatedBeforeBackup) {
         return Err(WAITS_FOR_BACKUP);
     }

@@ -17,7 +17,7 @@ use crate::drbg::{Drbg, Fresh};
 use crate::encrypted_records::{EncryptedRecords, UnreadableRecordObserver};
 use crate::keyring::Keyring;
 use crate::keys::material::WrappingKeys;
-use crate::name::{Digest, DiskId, Identity, KeyHash, KeyName, Lineage, NodeId, RequestId};
+use crate::name::{Digest, DiskId, Identity, KeyHash, KeyName, Lineage, NodeId, RequestId, Revision};
 use crate::policy::{
     Action, Caller, Cluster, DenialReason, GrantRecord, KeyGrant, KeySelector, NodeSealState, Permit, Rights, UseSet,
     authorize,
@@ -224,7 +224,7 @@ impl TestCluster {
             clock_confirmed: false,
             rsa_key: None,
             hsm_key: None,
-            second_region_revision: 0,
+            second_region_revision: Revision::ZERO,
             unreadable_records: &(),
         }
     }

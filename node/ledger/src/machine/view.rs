@@ -12,6 +12,7 @@ use claviger_core::cluster::state::{
 use claviger_core::codec::{Canonical, Malformed};
 use claviger_core::crypto::sha256;
 use claviger_core::feature_level::FeatureLevel;
+use claviger_core::name::Revision;
 use claviger_core::record::{Collection, Record, RecordKey, RecordView, Version};
 use claviger_env::disk::{DiskFailed, DiskReader, Space};
 use std::sync::Arc;
@@ -45,7 +46,7 @@ impl LedgerView {
     pub fn applied_position(&self) -> AppliedPosition {
         let AppliedState { revision, txn_count, time } = self.0.applied_state;
         AppliedPosition {
-            revision,
+            revision: Revision(revision),
             index: self.0.applied_index,
             txn_count,
             cluster_time: time,

@@ -21,7 +21,7 @@ use claviger_core::custody::mandate::{Consent, Mandate, RecoverySource, SignedMa
 use claviger_core::custody::resharing::{Resharing, SignedResharing};
 use claviger_core::custody::share::{Share, ShareContext};
 use claviger_core::drbg::{Drbg, Fresh};
-use claviger_core::name::{Digest, DiskId, Identity, Lineage, NodeId, TxnId};
+use claviger_core::name::{Digest, DiskId, Identity, Lineage, NodeId, Revision, TxnId};
 use claviger_core::record::{RecordKey, RecordView, Table};
 use claviger_core::secret::Secret32;
 use claviger_core::snapshot::file;
@@ -278,7 +278,7 @@ fn survivor_stays_in_recovery_mode_until_its_generation_begins() {
         assert_eq!((ledger.pending_mandate(), current_generation(&ledger)), (None, 2));
         let ledger = rig.restart(ledger).await;
         let position = ledger.wait_for_read_index(LIMIT).await.unwrap();
-        assert_eq!((position.revision, position.txn_count), (SECOND_GENERATION, ACKNOWLEDGED + 1));
+        assert_eq!((position.revision.0, position.txn_count), (SECOND_GENERATION, ACKNOWLEDGED + 1));
     });
 }
 
@@ -432,7 +432,7 @@ fn mandate_for_a_longer_log_or_another_cluster_is_discarded() {
             Mandate { lineage: Lineage([9; 32]), ..mandate.clone() },
         ] {
             ledger = assert_mandate_is_discarded(&rig, ledger, other).await;
-            assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, ACKNOWLEDGED);
+            assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, Revision(ACKNOWLEDGED));
         }
         ledger.store_mandate_and_halt(sign_mandate(unsigned_mandate_for_current_log(&ledger))).await.unwrap();
         assert!(rig.restart(ledger).await.pending_mandate().is_some(), "another one is taken");
@@ -480,7 +480,11 @@ fn restored_snapshot_without_mandate_does_not_block_init() {
         pin_genesis_and_initialize_raft(&ledger).await;
         assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
         let ledger = rig.restart(ledger).await;
-        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, 1, "nothing of the snapshot is in it");
+        assert_eq!(
+            ledger.wait_for_read_index(LIMIT).await.unwrap().revision,
+            Revision(1),
+            "nothing of the snapshot is in it"
+        );
         assert!(matches!(ledger.begin_restore().await.err(), Some(RestoreFailed::NotEmpty)));
     });
 }
@@ -594,7 +598,7 @@ fn survivor_recovery_withstands_a_power_cut_at_any_write() {
             let (mut ledger, stage) = restart_and_detect_stage(&rig).await;
             seen.push(stage);
             if stage == RecoveryStage::NotStarted {
-                assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, ACKNOWLEDGED);
+                assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, Revision(ACKNOWLEDGED));
                 ledger.store_mandate_and_halt(sign_mandate(unsigned_mandate_for_current_log(&ledger))).await.unwrap();
                 ledger = rig.restart(ledger).await;
             }

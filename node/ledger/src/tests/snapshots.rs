@@ -99,7 +99,7 @@ impl TransferFixture {
 
     fn receiver_revision_and_snapshot_index(&self) -> (u64, Option<u64>) {
         let status = self.receiver.status();
-        (status.position.revision, status.installed_index)
+        (status.position.revision.0, status.installed_index)
     }
 
     fn receiver_pair_count(&self, space: Space) -> usize {

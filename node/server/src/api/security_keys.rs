@@ -1,6 +1,7 @@
 //! The security keys of administrators: `claviger.v1.SecurityKeys`.
 
 use super::convert::*;
+use claviger_core::name::Revision;
 use claviger_proto::v1::{self, security_keys_server::SecurityKeys};
 
 implement_service! {
@@ -8,15 +9,15 @@ implement_service! {
         ListSecurityKeys list_security_keys: parse_empty => service.list_security_keys() => list_security_keys_response;
         AddSecurityKey add_security_key:
             parse_add_security_key => service.add_security_key(holder, public, idempotency_key)
-            => |revision| v1::AddSecurityKeyResponse { revision };
+            => |Revision(revision)| v1::AddSecurityKeyResponse { revision };
         RemoveSecurityKey remove_security_key:
             parse_remove_security_key => service.remove_security_key(holder, fingerprint, idempotency_key)
-            => |revision| v1::RemoveSecurityKeyResponse { revision };
+            => |Revision(revision)| v1::RemoveSecurityKeyResponse { revision };
         ReplaceSecurityKeys replace_security_keys:
             parse_replace_security_keys => service.replace_security_keys(holder, public, idempotency_key)
-            => |revision| v1::ReplaceSecurityKeysResponse { revision };
+            => |Revision(revision)| v1::ReplaceSecurityKeysResponse { revision };
         SetSecurityKeyPolicy set_security_key_policy:
             parse_set_security_key_policy => service.set_security_key_policy(required, idempotency_key)
-            => |revision| v1::SetSecurityKeyPolicyResponse { revision };
+            => |Revision(revision)| v1::SetSecurityKeyPolicyResponse { revision };
     }
 }

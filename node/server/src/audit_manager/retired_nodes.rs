@@ -130,7 +130,7 @@ mod tests {
         let revision = node.service().deny_certificate(&ctx, KeyHash([1; 32]), None).await.unwrap();
         cluster.kill_node(3);
         cluster.node(1).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
-        revision
+        revision.0
     }
 
     /// Each record of that change in the logs of nodes 1 and 2, with the record before it.

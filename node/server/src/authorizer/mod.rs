@@ -127,7 +127,7 @@ impl Authorizer {
         if cache.len() >= CACHED_RIGHTS_MAX {
             cache.clear();
         }
-        let current_at_revision = AtomicU64::new(view.applied_position().revision);
+        let current_at_revision = AtomicU64::new(view.applied_position().revision.0);
         cache.insert(cache_key, CachedRights { rights: rights.clone(), current_at_revision });
         Ok(rights)
     }
@@ -141,7 +141,7 @@ impl CachedRights {
 
     /// Compares the records only once for each revision: every accepted transaction has a new revision.
     fn is_current(&self, view: &LedgerView) -> bool {
-        let revision = view.applied_position().revision;
+        let revision = view.applied_position().revision.0;
         if self.current_at_revision.load(Ordering::Relaxed) == revision || mutation!(RightsSeenOnce) {
             return true;
         }

@@ -5,9 +5,8 @@ use crate::service::Service;
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, TxnContext, TxnMetadata};
 use claviger_core::error::Error;
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use claviger_core::policy::Operation;
-use claviger_core::record::Version;
 use claviger_env::{entropy, runtime};
 use futures_util::future::join_all;
 use std::sync::{Arc, Weak};
@@ -58,7 +57,11 @@ async fn finish_safe_rotations(service: &Arc<Service>) -> Result<i64, Error> {
 }
 
 /// Fails if the rotation still waits. This node's records may be old, but the transaction is refused if the key has changed.
-async fn finish_rotation(service: &Arc<Service>, name: &KeyName, second_region_revision: Version) -> Result<(), Error> {
+async fn finish_rotation(
+    service: &Arc<Service>,
+    name: &KeyName,
+    second_region_revision: Revision,
+) -> Result<(), Error> {
     let drbg = || entropy::new_drbg(&*service.env.entropy);
     let mut is_ready = false;
     let cleanup = service.inspect_local_records(|txn_ctx| {

@@ -8,7 +8,7 @@ use claviger_core::cluster::ticket::{JoinTicket, SeedNode};
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, IssuedTicket, JoinTicketRequest, MemberRoleRequest, subject};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
-use claviger_core::name::NodeId;
+use claviger_core::name::{NodeId, Revision};
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{CreateJoinTicket, SetMemberRole};
 use claviger_env::runtime;
@@ -32,7 +32,7 @@ const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct MemberListChange {
     /// The epoch of the new member list.
     pub epoch: u64,
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl ReplayableResult for IssuedTicket {
@@ -48,7 +48,7 @@ impl Membership {
         ctx: &RequestContext,
         req: JoinTicketRequest,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<(JoinTicket, u64), Error> {
+    ) -> Result<(JoinTicket, Revision), Error> {
         ctx.set_audit_subject(subject::for_node(req.node));
 
         let (given, revision) = self

@@ -2,6 +2,7 @@
 
 use super::state::OptionalGauge;
 use claviger_core::decide::BackupCoverage;
+use claviger_core::name::Revision;
 use prometheus_client::registry::Registry;
 
 pub(crate) struct CoverageMetrics {
@@ -36,8 +37,8 @@ impl CoverageMetrics {
     /// None below feature level 9, where the metrics are absent.
     pub fn update(&self, coverage: Option<BackupCoverage>) {
         let Some(coverage) = coverage else { return };
-        *self.confirmed_revision.0.lock() = Some(coverage.confirmed.map_or(0, |backup| backup.revision) as f64);
+        *self.confirmed_revision.0.lock() = Some(coverage.confirmed.map_or(0, |backup| backup.revision.0) as f64);
         *self.material_without_backup.0.lock() = Some(coverage.lacks_material().into());
-        *self.shares_without_backup.0.lock() = Some((coverage.restorable_revision() == 0).into());
+        *self.shares_without_backup.0.lock() = Some((coverage.restorable_revision() == Revision::ZERO).into());
     }
 }

@@ -8,8 +8,8 @@ use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::keys::key::KeyRecord;
+use claviger_core::name::Revision;
 use claviger_core::policy::{Action, Cluster, Operation, Permit};
-use claviger_core::record::Version;
 use claviger_core::txn::{Conflict, Txn, TxnOutcome};
 use claviger_core::{buggify, mutation};
 use claviger_env::{entropy, runtime};
@@ -54,7 +54,7 @@ impl ReplayableResult for KeyRecord {
 /// The outcome of one proposal.
 #[derive(Clone, Copy)]
 enum ProposalOutcome {
-    Accepted(Version),
+    Accepted(Revision),
     Conflict,
 }
 
@@ -66,7 +66,7 @@ impl Service {
         on: A::On,
         idempotency_key: OptionalIdempotencyKey,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<T>, Error>,
-    ) -> Result<(T, Version), Error>
+    ) -> Result<(T, Revision), Error>
     where
         A: Action<On: Clone>,
         T: ReplayableResult,
@@ -230,7 +230,7 @@ impl Service {
         };
 
         match outcome {
-            TxnOutcome::Accepted(revision) => Ok(ProposalOutcome::Accepted(revision)),
+            TxnOutcome::Accepted(version) => Ok(ProposalOutcome::Accepted(Revision(version))),
             TxnOutcome::Refused(Conflict::Moving) => Err(UnavailableReason::MembersChanging.into()),
             TxnOutcome::Refused(Conflict::Unlawful) => {
                 Err(InternalError("a transaction of ours broke the rules").into())
@@ -251,7 +251,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         idempotency_key: &OptionalIdempotencyKey,
-    ) -> Result<Option<(T, Version)>, Error> {
+    ) -> Result<Option<(T, Revision)>, Error> {
         ctx.set_audited_change_id(idempotency_key);
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
@@ -270,7 +270,7 @@ impl Service {
     }
 
     /// As [`Service::try_commit_once`], with the revision of the change.
-    pub(crate) async fn try_commit_once_with_revision(&self, txn: Txn) -> Result<Option<Version>, Error> {
+    pub(crate) async fn try_commit_once_with_revision(&self, txn: Txn) -> Result<Option<Revision>, Error> {
         Ok(match self.propose_and_await_outcome(txn).await? {
             ProposalOutcome::Accepted(revision) => Some(revision),
             ProposalOutcome::Conflict => None,
@@ -313,11 +313,11 @@ fn read_result_stored_for_idempotency_key<A: Action, T: ReplayableResult>(
     permit: &Permit<A>,
     read_view: &ReadView,
     idempotency_key: &OptionalIdempotencyKey,
-) -> Result<Option<(T, Version)>, Error> {
+) -> Result<Option<(T, Revision)>, Error> {
     let Some(key) = idempotency_key else { return Ok(None) };
     let txn_ctx =
         read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, read_view.ledger.applied_position().cluster_time);
-    let Some(StoredOutcome { outcome, version: revision }) = decide::find_stored_outcome(&txn_ctx, permit, key)? else {
+    let Some(StoredOutcome { outcome, version }) = decide::find_stored_outcome(&txn_ctx, permit, key)? else {
         return Ok(None);
     };
     if mutation!(RequestForgotten) {
@@ -325,7 +325,7 @@ fn read_result_stored_for_idempotency_key<A: Action, T: ReplayableResult>(
     }
 
     let outcome = T::from_stored_bytes(&outcome).ok_or(InternalError("a kept answer cannot be read"))?;
-    Ok(Some((outcome, revision)))
+    Ok(Some((outcome, Revision(version))))
 }
 
 fn proposal_error(error: ProposeFailed) -> Error {

@@ -77,6 +77,7 @@ use crate::metrics::Metrics;
 use crate::seal::{Seal, UnsealedKeys};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
+use claviger_core::name::Revision;
 use claviger_core::policy::{AccessRule, Action, Caller, Cluster, NodeSealState, Operation, Permit};
 use claviger_env::watch;
 use claviger_ledger::LedgerEnv;
@@ -96,7 +97,7 @@ const SEND_TIME: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions {
     /// The answer reflects at least this revision.
-    pub min_revision: u64,
+    pub min_revision: Revision,
     /// The answer may be this old; 0 for linearizable. At most [`STALE_MS_MAX`].
     pub allow_stale_ms: u32,
 }
@@ -175,7 +176,7 @@ impl ReadView {
     }
 
     /// The revision that answers computed from this read view report.
-    pub(crate) fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> Revision {
         self.ledger.applied_position().revision
     }
 }
@@ -217,7 +218,7 @@ impl Service {
 
         // The read index covers every revision that was acknowledged before it began. A higher `min_revision` does not exist.
         if position.revision < read.min_revision && !mutation!(RevisionNotAwaited) {
-            return Err(InvalidRequest::RevisionNeverReached(position.revision).into());
+            return Err(InvalidRequest::RevisionNeverReached(position.revision.0).into());
         }
 
         Ok(AgeLimit { confirmed_at: position.started_at, max_age: READ_VIEW_AGE_MAX.max(stale) })
@@ -249,7 +250,7 @@ impl Service {
         }
     }
 
-    fn has_applied_revision(&self, revision: u64) -> bool {
+    fn has_applied_revision(&self, revision: Revision) -> bool {
         self.ledger.applied_position().revision >= revision || mutation!(RevisionNotAwaited)
     }
 

@@ -16,7 +16,7 @@ use claviger_core::decide::{self, ClusterInit, DealtShare};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::keyring::Keyring;
-use claviger_core::name::{DiskId, Identity, Lineage, NodeId, Signature, TxnId, VerifyingKey};
+use claviger_core::name::{DiskId, Identity, Lineage, NodeId, Revision, Signature, TxnId, VerifyingKey};
 use claviger_core::policy::GrantRecord;
 use claviger_core::txn::{SignedBatch, TxnBatch, TxnOutcome};
 use claviger_env::network::{FrameKind, PeerCallFailed, PeerCertificate};
@@ -68,7 +68,7 @@ pub struct InitOutcome {
     /// A file for each custodian with the share, encrypted to them. Not stored anywhere else.
     pub shares: Vec<(Identity, String)>,
     /// The revision of the first transaction.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl Unsealer {
@@ -263,7 +263,7 @@ impl Unsealer {
 
         self.service.ledger.initialize_raft(&voters).await.map_err(|_| INIT_UNFINISHED)?;
         match self.propose_until_decided(id, signed).await {
-            TxnOutcome::Accepted(revision) => Ok(InitOutcome { lineage, shares, revision }),
+            TxnOutcome::Accepted(version) => Ok(InitOutcome { lineage, shares, revision: Revision(version) }),
             TxnOutcome::Refused(_) => Err(InternalError("the founding was refused by our own state machine").into()),
         }
     }

@@ -9,10 +9,10 @@ use claviger_core::custody::key_slot::{KeySlot, SlotKind};
 use claviger_core::decide::{self, Decision, NextRootKey, TxnContext, TxnMetadata, subject};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
-use claviger_core::name::NodeId;
+use claviger_core::name::{NodeId, Revision};
 use claviger_core::policy::action::{AddSlot, ListSlots, RemoveSlot, RequireSlots, RotateBarrier, RotateRoot};
 use claviger_core::policy::{Action, Cluster, Permit};
-use claviger_core::record::{RecordView, Version};
+use claviger_core::record::RecordView;
 use claviger_proto::peer::v1 as peer;
 use claviger_proto::peer::v1::{root_request, root_response};
 use futures_util::future::join_all;
@@ -53,7 +53,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         request: OptionalIdempotencyKey,
-    ) -> Result<(u64, Version), Error> {
+    ) -> Result<(u64, Revision), Error> {
         self.commit_with_new_root::<RotateRoot>(ctx, request, None, decide::rotate_root).await
     }
 
@@ -64,7 +64,7 @@ impl Unsealer {
         request: OptionalIdempotencyKey,
         leaving: Option<NodeId>,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, &NextRootKey, TxnMetadata, &mut Drbg) -> Result<Decision<u64>, Error>,
-    ) -> Result<(u64, Version), Error> {
+    ) -> Result<(u64, Revision), Error> {
         // Authorise first: only then may nodes be given new keys.
         self.service.refuse_early_if_approvals_are_missing::<A>(ctx, &request).await?;
 
@@ -80,7 +80,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         req: AddSlotRequest,
-    ) -> Result<(u64, Version), Error> {
+    ) -> Result<(u64, Revision), Error> {
         let AddSlotRequest { node, idempotency_key } = req;
         ctx.set_audit_subject(subject::for_node(node));
         drop(self.service.await_view_and_authorize_cluster_call::<AddSlot>(ctx).await?);
@@ -112,7 +112,7 @@ impl Unsealer {
     }
 
     /// The slot with which this node's HSM can open it already, and the slot's version.
-    async fn existing_slot_of_own_hsm(&self) -> Result<Option<(u64, Version)>, Error> {
+    async fn existing_slot_of_own_hsm(&self) -> Result<Option<(u64, Revision)>, Error> {
         let unlocked = self.slots_unlockable_by_hsm().await?;
         let view = self.service.ledger.view();
         let own = |slot: &KeySlot| {
@@ -120,7 +120,7 @@ impl Unsealer {
                 && unlocked.contains(&slot.number)
         };
         let there = decide::hsm_slots_allowed_to_unseal(&view, self.service.config.node)?.into_iter().find(own);
-        Ok(there.map(|slot| (slot.number.into(), view.version(&slot.record_key()))))
+        Ok(there.map(|slot| (slot.number.into(), Revision(view.version(&slot.record_key())))))
     }
 
     pub async fn list_slots(&self, ctx: &RequestContext, (): ()) -> Result<Vec<SlotView>, Error> {
@@ -147,7 +147,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         req: RequireSlotsRequest,
-    ) -> Result<(u64, Version), Error> {
+    ) -> Result<(u64, Revision), Error> {
         let RequireSlotsRequest { both, idempotency_key } = req;
         if let Some(done) =
             self.service.find_result_by_idempotency_key::<RequireSlots, u64>(ctx, &idempotency_key).await?
@@ -212,7 +212,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         request: OptionalIdempotencyKey,
-    ) -> Result<(u64, Version), Error> {
+    ) -> Result<(u64, Revision), Error> {
         self.service
             .commit_change::<RotateBarrier, u64>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
                 decide::rotate_barrier(txn_ctx, permit, &self.service.seal.unsealed_keys()?.root, stamp, drbg)
@@ -225,7 +225,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         req: RemoveSlotRequest,
-    ) -> Result<(u64, Version), Error> {
+    ) -> Result<(u64, Revision), Error> {
         let RemoveSlotRequest { slot, node, idempotency_key } = req;
         ctx.set_audit_subject(subject::for_node(node));
         if let Some(done) =

@@ -17,7 +17,7 @@ use claviger_core::custody::mandate::{MANDATE_MS, Mandate, PendingMandate, Recov
 use claviger_core::decide;
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::{Digest, Identity, NodeId};
+use claviger_core::name::{Digest, Identity, NodeId, Revision};
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{BeginRecovery, ConsentToRecovery, GetRecovery};
 use claviger_core::snapshot::SnapshotHeader;
@@ -48,7 +48,7 @@ pub struct RecoveryRequest {
 #[derive(Clone, Copy, Debug)]
 pub struct DataRecency {
     /// The revision at the end of its log.
-    pub revision: u64,
+    pub revision: Revision,
     /// The cluster time of that revision.
     pub time: UnixMs,
     /// Log entries that are known to be lost though a majority had committed them. There may be more.
@@ -242,7 +242,7 @@ impl Unsealer {
     fn data_recency(&self) -> DataRecency {
         let state = self.service.ledger.state_at_log_end();
         let missing_entries = self.service.ledger.missing_committed_entry_count();
-        DataRecency { revision: state.revision, time: state.time, missing_entries }
+        DataRecency { revision: Revision(state.revision), time: state.time, missing_entries }
     }
 
     /// The members of a restored snapshot whose addresses this node does not know. If they still run, there would be two clusters of the

@@ -7,10 +7,9 @@ use crate::service::{ReadOptions, RequestContext};
 use claviger_core::custody::resharing::PendingResharing;
 use claviger_core::decide::{self, AgreeRequest, BegunResharing, ReshareRequest, UnprovenSharesRequest};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
-use claviger_core::name::Identity;
+use claviger_core::name::{Identity, Revision};
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{BeginResharing, ConsentToResharing, GetResharing};
-use claviger_core::record::Version;
 use claviger_env::{entropy, runtime};
 use claviger_ledger::ClusterProof;
 use std::time::Duration;
@@ -69,7 +68,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         req: ReshareRequest,
-    ) -> Result<(NewShares, Version), Error> {
+    ) -> Result<(NewShares, Revision), Error> {
         let (BegunResharing { pending, shares }, version) = self
             .service
             .commit_change::<BeginResharing, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
@@ -107,7 +106,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         consent: ReshareConsent,
-    ) -> Result<(Option<ReshareProgress>, Version), Error> {
+    ) -> Result<(Option<ReshareProgress>, Revision), Error> {
         match consent {
             ReshareConsent::Holder(req) => {
                 let (progress, version) = self.consent_to_resharing(ctx, req).await?;
@@ -125,7 +124,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         req: AgreeRequest,
-    ) -> Result<(ReshareProgress, Version), Error> {
+    ) -> Result<(ReshareProgress, Revision), Error> {
         let (underway, version) = self
             .service
             .commit_change::<ConsentToResharing, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
@@ -154,7 +153,7 @@ impl Unsealer {
         ctx: &RequestContext,
         req: &UnprovenSharesRequest,
         request: OptionalIdempotencyKey,
-    ) -> Result<(u64, Version), Error> {
+    ) -> Result<(u64, Revision), Error> {
         if let Some(done) =
             self.service.find_result_by_idempotency_key::<ConsentToResharing, u64>(ctx, &request).await?
         {

@@ -5,7 +5,7 @@ use crate::service::{OptionalIdempotencyKey, RequestContext};
 use claviger_core::decide;
 use claviger_core::decide::subject;
 use claviger_core::error::{Error, UnavailableReason};
-use claviger_core::name::NodeId;
+use claviger_core::name::{NodeId, Revision};
 use claviger_core::policy::action::RetireMember;
 
 pub struct RetireMemberRequest {
@@ -19,7 +19,7 @@ pub struct RetireOutcome {
     /// Members that did not confirm the change within a few seconds. Until they do, they may still accept the retired node.
     pub unconfirmed: Vec<NodeId>,
     /// The revision of the change.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl Unsealer {

@@ -6,9 +6,9 @@ use crate::service::{ReadOptions, RequestContext};
 use claviger_core::custody::transcript::Transcript;
 use claviger_core::decide::{self, ProveShareRequest, ShareStatus};
 use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::name::Revision;
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{ListShares, ListTranscripts, ProveShare};
-use claviger_core::record::Version;
 use claviger_core::time::UnixMs;
 use claviger_env::{entropy, runtime};
 use claviger_ledger::ClusterProof;
@@ -61,7 +61,7 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         req: ProveShareRequest,
-    ) -> Result<(ShareStatus, Version), Error> {
+    ) -> Result<(ShareStatus, Revision), Error> {
         self.service
             .commit_change::<ProveShare, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
                 decide::verify_and_record_share_proof(txn_ctx, permit, &req, stamp, drbg)

@@ -13,7 +13,7 @@ use claviger_core::custody::mandate::SignedMandate;
 use claviger_core::custody::transcript::PresentedShare;
 use claviger_core::decide;
 use claviger_core::error::{Error, InternalError, InvalidRequest, ShareRefusalReason, ShareRefused, UnavailableReason};
-use claviger_core::name::{CeremonyId, Identity, NodeId, Signature, VerifyingKey};
+use claviger_core::name::{CeremonyId, Identity, NodeId, Revision, Signature, VerifyingKey};
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{
     AbandonInitialize, BeginUnseal, GetCeremony, Initialize, OfferShare, SealAll, SealNode,
@@ -159,7 +159,7 @@ impl Unsealer {
     }
 
     /// Seals every node of the region: each follows the new cluster config.
-    pub async fn seal_all(&self, ctx: &RequestContext, (): ()) -> Result<(u64, u64), Error> {
+    pub async fn seal_all(&self, ctx: &RequestContext, (): ()) -> Result<(u64, Revision), Error> {
         let done = self.service.commit_change::<SealAll, u64>(ctx, Cluster, None, decide::seal_all_nodes).await?;
         self.end_ceremony_and_seal_on_request().await;
         Ok(done)

@@ -8,7 +8,7 @@ use crate::service::{AliasRequest, CreateKeyParams, KeyRequest, OptionalIdempote
 use claviger_core::decide::{AliasList, AliasQuery};
 use claviger_core::keys::alias::AliasRecord;
 use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
-use claviger_core::name::{AliasName, Segment};
+use claviger_core::name::{AliasName, Revision, Segment};
 use claviger_proto::v1;
 
 pub(in crate::api) fn parse_create_key_with_options(
@@ -46,8 +46,8 @@ pub(in crate::api) fn parse_update_key_annotations(
     Ok((KeyRequest { name: parse_key_name(&req.name)?, idempotency_key }, change))
 }
 
-pub(in crate::api) fn update_key_annotations_response(revision: u64) -> v1::UpdateKeyAnnotationsResponse {
-    v1::UpdateKeyAnnotationsResponse { revision }
+pub(in crate::api) fn update_key_annotations_response(revision: Revision) -> v1::UpdateKeyAnnotationsResponse {
+    v1::UpdateKeyAnnotationsResponse { revision: revision.0 }
 }
 
 pub(super) fn annotations_to_proto(
@@ -72,16 +72,16 @@ pub(in crate::api) fn parse_delete_alias(
     Ok((parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn create_alias_response((alias, revision): (AliasRecord, u64)) -> v1::CreateAliasResponse {
-    v1::CreateAliasResponse { alias: Some(alias_to_proto(&alias)), revision }
+pub(in crate::api) fn create_alias_response((alias, revision): (AliasRecord, Revision)) -> v1::CreateAliasResponse {
+    v1::CreateAliasResponse { alias: Some(alias_to_proto(&alias)), revision: revision.0 }
 }
 
-pub(in crate::api) fn update_alias_response((alias, revision): (AliasRecord, u64)) -> v1::UpdateAliasResponse {
-    v1::UpdateAliasResponse { alias: Some(alias_to_proto(&alias)), revision }
+pub(in crate::api) fn update_alias_response((alias, revision): (AliasRecord, Revision)) -> v1::UpdateAliasResponse {
+    v1::UpdateAliasResponse { alias: Some(alias_to_proto(&alias)), revision: revision.0 }
 }
 
-pub(in crate::api) fn delete_alias_response((alias, revision): (AliasRecord, u64)) -> v1::DeleteAliasResponse {
-    v1::DeleteAliasResponse { alias: Some(alias_to_proto(&alias)), revision }
+pub(in crate::api) fn delete_alias_response((alias, revision): (AliasRecord, Revision)) -> v1::DeleteAliasResponse {
+    v1::DeleteAliasResponse { alias: Some(alias_to_proto(&alias)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_list_aliases(req: v1::ListAliasesRequest) -> ConvertResult<(Segment, AliasQuery)> {
@@ -90,9 +90,13 @@ pub(in crate::api) fn parse_list_aliases(req: v1::ListAliasesRequest) -> Convert
     Ok((page.tenant, AliasQuery::Page { after: page.after, limit: page.limit }))
 }
 
-pub(in crate::api) fn list_aliases_response((list, revision): (AliasList, u64)) -> v1::ListAliasesResponse {
+pub(in crate::api) fn list_aliases_response((list, revision): (AliasList, Revision)) -> v1::ListAliasesResponse {
     let next_page_token = list.next.map(Vec::from).unwrap_or_default().into();
-    v1::ListAliasesResponse { aliases: list.aliases.iter().map(alias_to_proto).collect(), next_page_token, revision }
+    v1::ListAliasesResponse {
+        aliases: list.aliases.iter().map(alias_to_proto).collect(),
+        next_page_token,
+        revision: revision.0,
+    }
 }
 
 fn alias_to_proto(alias: &AliasRecord) -> v1::Alias {

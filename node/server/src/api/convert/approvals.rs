@@ -8,7 +8,7 @@ use crate::service::{ApprovalsPage, OptionalIdempotencyKey};
 use claviger_core::approval::{Approval, ApprovalPolicy, ApprovalRecord};
 use claviger_core::codec::Canonical;
 use claviger_core::decide::ApproveRequestRequest;
-use claviger_core::name::{RequestId, Signature};
+use claviger_core::name::{RequestId, Revision, Signature};
 use claviger_core::policy::Operation;
 use claviger_proto::v1;
 
@@ -33,7 +33,7 @@ pub(in crate::api) fn list_approvals_response(approvals: ApprovalsPage) -> v1::L
         next_page_token: pending.next.map_or_else(Vec::new, |next| next.to_vec()).into(),
         custodians: custodians.map_or_else(Vec::new, |custodians| custodians.to_bytes()).into(),
         proof: proof.as_ref().map(proof_to_proto),
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -66,9 +66,9 @@ pub(in crate::api) fn parse_approve_request(req: v1::ApproveRequestRequest) -> C
 }
 
 pub(in crate::api) fn approve_request_response(
-    ((record, required), revision): ((ApprovalRecord, usize), u64),
+    ((record, required), revision): ((ApprovalRecord, usize), Revision),
 ) -> v1::ApproveRequestResponse {
-    v1::ApproveRequestResponse { request: Some(approval_to_proto((record, Some(required)))), revision }
+    v1::ApproveRequestResponse { request: Some(approval_to_proto((record, Some(required)))), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_withdraw_request(
@@ -78,8 +78,8 @@ pub(in crate::api) fn parse_withdraw_request(
     Ok((id, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn withdraw_request_response(revision: u64) -> v1::WithdrawRequestResponse {
-    v1::WithdrawRequestResponse { revision }
+pub(in crate::api) fn withdraw_request_response(revision: Revision) -> v1::WithdrawRequestResponse {
+    v1::WithdrawRequestResponse { revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_set_approval_policy(
@@ -104,6 +104,6 @@ fn parse_approvable_operation(name: &str) -> ConvertResult<Operation> {
     known.ok_or_else(|| bad_request("names of calls that can wait, as SetRole"))
 }
 
-pub(in crate::api) fn set_approval_policy_response(revision: u64) -> v1::SetApprovalPolicyResponse {
-    v1::SetApprovalPolicyResponse { revision }
+pub(in crate::api) fn set_approval_policy_response(revision: Revision) -> v1::SetApprovalPolicyResponse {
+    v1::SetApprovalPolicyResponse { revision: revision.0 }
 }

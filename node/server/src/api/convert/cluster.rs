@@ -11,7 +11,7 @@ use claviger_core::cluster::ticket::JoinTicket;
 use claviger_core::crypto::sha256;
 use claviger_core::decide::{BackupPoint, JoinTicketRequest, MemberRoleRequest};
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::{Lineage, NodeId};
+use claviger_core::name::{Lineage, NodeId, Revision};
 use claviger_core::time::UnixMs;
 use claviger_ledger::RestoredSnapshot;
 use claviger_proto::peer::v1::{PeerSeal, StatusResponse};
@@ -35,14 +35,14 @@ pub(in crate::api) fn get_cluster_status_response(cluster: ClusterView) -> v1::G
         leader: cluster.raft_status.leader.map_or(0, |n| n.0),
         term: cluster.raft_status.term,
         nodes: if cluster.shows_hosts { nodes.collect() } else { nodes.map(without_host).collect() },
-        revision: cluster.raft_status.position.revision,
+        revision: cluster.raft_status.position.revision.0,
         roster_epoch: cluster.member_list_epoch,
         moving: cluster.raft_status.in_joint_consensus,
         feature_level: cluster.feature_level.0,
         disk_budget: cluster.disk_budget.map(disk_budget_to_proto),
         second_region: cluster.second_region.map(|region| v1::SecondRegion {
             nodes: region.nodes.iter().map(|node| node.0).collect(),
-            revision: region.revision,
+            revision: region.revision.0,
         }),
     }
 }
@@ -55,7 +55,7 @@ pub(in crate::api) fn parse_confirm_snapshot(req: v1::ConfirmSnapshotRequest) ->
     let lineage = req.lineage[..].try_into().map(Lineage).map_err(|_| bad_request("a lineage of 32 bytes"))?;
     let point = req.point.map(|point| BackupPoint {
         generation: point.generation,
-        revision: point.revision,
+        revision: Revision(point.revision),
         share_epoch: point.share_epoch,
     });
     Ok(SnapshotConfirmation { lineage, point })
@@ -67,15 +67,15 @@ pub(in crate::api) fn confirm_snapshot_response(recorded: bool) -> v1::ConfirmSn
 
 pub(in crate::api) fn get_backup_status_response(status: BackupStatus) -> v1::GetBackupStatusResponse {
     let to_proto = |BackupPoint { generation, revision, share_epoch }| {
-        message!(v1::BackupPoint { generation, revision, share_epoch })
+        message!(v1::BackupPoint { generation, revision: revision.0, share_epoch })
     };
     v1::GetBackupStatusResponse {
         confirmed: status.coverage.confirmed.map(to_proto),
-        material_revision: status.coverage.material_revision,
+        material_revision: status.coverage.material_revision.0,
         share_epoch: status.coverage.share_epoch,
         generation: status.generation,
         key_policy: Some(super::key_policy::key_policy_to_proto(status.key_policy)),
-        revision: status.revision,
+        revision: status.revision.0,
     }
 }
 
@@ -181,9 +181,9 @@ pub(in crate::api) fn parse_create_join_ticket(
 }
 
 pub(in crate::api) fn create_join_ticket_response(
-    (ticket, revision): (JoinTicket, u64),
+    (ticket, revision): (JoinTicket, Revision),
 ) -> v1::CreateJoinTicketResponse {
-    v1::CreateJoinTicketResponse { ticket: ticket.to_text(), expires_ms: ticket.expires.0, revision }
+    v1::CreateJoinTicketResponse { ticket: ticket.to_text(), expires_ms: ticket.expires.0, revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_set_member_role(
@@ -202,7 +202,7 @@ pub(in crate::api) fn parse_set_member_role(
 }
 
 pub(in crate::api) fn set_member_role_response(change: MemberListChange) -> v1::SetMemberRoleResponse {
-    v1::SetMemberRoleResponse { roster_epoch: change.epoch, revision: change.revision }
+    v1::SetMemberRoleResponse { roster_epoch: change.epoch, revision: change.revision.0 }
 }
 
 pub(in crate::api) fn parse_retire_member(mut req: v1::RetireMemberRequest) -> ConvertResult<RetireMemberRequest> {
@@ -212,7 +212,7 @@ pub(in crate::api) fn parse_retire_member(mut req: v1::RetireMemberRequest) -> C
 
 pub(in crate::api) fn retire_member_response(retired: RetireOutcome) -> v1::RetireMemberResponse {
     let unconfirmed = retired.unconfirmed.iter().map(|node| node.0).collect();
-    v1::RetireMemberResponse { roster_epoch: retired.epoch, unconfirmed, revision: retired.revision }
+    v1::RetireMemberResponse { roster_epoch: retired.epoch, unconfirmed, revision: retired.revision.0 }
 }
 
 pub(in crate::api) fn transfer_leader_response(node: NodeId) -> v1::TransferLeaderResponse {

@@ -14,7 +14,7 @@ use claviger_core::credential::{
 };
 use claviger_core::decide::{CredentialList, NewCredential};
 use claviger_core::keys::aws;
-use claviger_core::name::{BadName, Segment};
+use claviger_core::name::{BadName, Revision, Segment};
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
 use prost::Message;
@@ -75,7 +75,7 @@ pub(in crate::api) fn create_credential_response(created: CreatedCredential) -> 
     v1::CreateCredentialResponse {
         credential: Some(credential_to_proto(created.credential, None)),
         secret: created.secret.map(secret_to_text).unwrap_or_default(),
-        revision: created.revision,
+        revision: created.revision.0,
     }
 }
 
@@ -93,7 +93,7 @@ pub(in crate::api) fn parse_list_credentials(
 }
 
 pub(in crate::api) fn list_credentials_response(
-    (list, revision): (CredentialList, u64),
+    (list, revision): (CredentialList, Revision),
 ) -> v1::ListCredentialsResponse {
     v1::ListCredentialsResponse {
         credentials: list
@@ -102,7 +102,7 @@ pub(in crate::api) fn list_credentials_response(
             .map(|(credential, used)| credential_to_proto(credential, used))
             .collect(),
         next_page_token: list.next.map_or_else(Vec::new, Vec::from).into(),
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -131,9 +131,9 @@ fn skipped_keys_to_proto(skipped: Vec<SkippedKey>) -> (u32, Vec<v1::SkippedKey>)
     (skipped.len() as u32, skipped.into_iter().take(SKIPPED_KEYS_NAMED_MAX).map(to_proto).collect())
 }
 
-pub(in crate::api) fn set_issuer_response((skipped, revision): (Vec<SkippedKey>, u64)) -> v1::SetIssuerResponse {
+pub(in crate::api) fn set_issuer_response((skipped, revision): (Vec<SkippedKey>, Revision)) -> v1::SetIssuerResponse {
     let (skipped_keys, skipped) = skipped_keys_to_proto(skipped);
-    v1::SetIssuerResponse { skipped_keys, skipped, revision }
+    v1::SetIssuerResponse { skipped_keys, skipped, revision: revision.0 }
 }
 
 /// `body` is a `SetIssuerRequest`. None if it names no stored issuer.
@@ -171,8 +171,8 @@ fn issuer_to_proto(issuer: Issuer) -> v1::Issuer {
     }
 }
 
-pub(in crate::api) fn list_issuers_response((issuers, revision): (Issuers, u64)) -> v1::ListIssuersResponse {
-    v1::ListIssuersResponse { issuers: issuers.0.into_iter().map(issuer_to_proto).collect(), revision }
+pub(in crate::api) fn list_issuers_response((issuers, revision): (Issuers, Revision)) -> v1::ListIssuersResponse {
+    v1::ListIssuersResponse { issuers: issuers.0.into_iter().map(issuer_to_proto).collect(), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_set_issuer_keys(mut req: v1::SetIssuerKeysRequest) -> ConvertResult<SetIssuerKeysRequest> {
@@ -183,7 +183,7 @@ pub(in crate::api) fn parse_set_issuer_keys(mut req: v1::SetIssuerKeysRequest) -
 pub(in crate::api) fn set_issuer_keys_response(outcome: IssuerKeysOutcome) -> v1::SetIssuerKeysResponse {
     let IssuerKeysOutcome { changed, skipped, key_ids, former_key_ids, revision } = outcome;
     let (skipped_keys, skipped) = skipped_keys_to_proto(skipped);
-    v1::SetIssuerKeysResponse { changed, skipped_keys, skipped, key_ids, former_key_ids, revision }
+    v1::SetIssuerKeysResponse { changed, skipped_keys, skipped, key_ids, former_key_ids, revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_login(req: v1::LoginRequest) -> ConvertResult<Option<u64>> {

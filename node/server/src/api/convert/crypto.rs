@@ -12,7 +12,7 @@ use crate::service::{
 use claviger_core::crypto::PLAINTEXT_BYTES_MAX;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::ciphertext::{OVERHEAD_BYTES, StreamHeader};
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
@@ -39,8 +39,8 @@ fn parse_encrypt_item(req: v1::EncryptRequest, names: &mut KeyNameParser) -> Con
     })
 }
 
-pub(in crate::api) fn encrypt_response((encrypted, revision): (EncryptOutput, u64)) -> v1::EncryptResponse {
-    v1::EncryptResponse { ciphertext: encrypted.ciphertext.into(), version: encrypted.version, revision }
+pub(in crate::api) fn encrypt_response((encrypted, revision): (EncryptOutput, Revision)) -> v1::EncryptResponse {
+    v1::EncryptResponse { ciphertext: encrypted.ciphertext.into(), version: encrypted.version, revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_decrypt(req: v1::DecryptRequest) -> ConvertResult<DecryptRequest> {
@@ -65,8 +65,12 @@ fn check_ciphertext_length(bytes: Vec<u8>) -> ConvertResult<Vec<u8>> {
     Ok(bytes)
 }
 
-pub(in crate::api) fn decrypt_response((decrypted, revision): (DecryptOutput, u64)) -> v1::DecryptResponse {
-    v1::DecryptResponse { plaintext: decrypted.plaintext.expose_owned().into(), version: decrypted.version, revision }
+pub(in crate::api) fn decrypt_response((decrypted, revision): (DecryptOutput, Revision)) -> v1::DecryptResponse {
+    v1::DecryptResponse {
+        plaintext: decrypted.plaintext.expose_owned().into(),
+        version: decrypted.version,
+        revision: revision.0,
+    }
 }
 
 pub(in crate::api) fn parse_re_encrypt(req: v1::ReEncryptRequest) -> ConvertResult<ReEncryptRequest> {
@@ -90,9 +94,9 @@ fn parse_optional_destination_key(name: &str) -> ConvertResult<Option<KeyName>> 
     if name.is_empty() { Ok(None) } else { Ok(Some(parse_name("destination", name)?)) }
 }
 
-pub(in crate::api) fn re_encrypt_response((encrypted, revision): (ReEncryptOutput, u64)) -> v1::ReEncryptResponse {
+pub(in crate::api) fn re_encrypt_response((encrypted, revision): (ReEncryptOutput, Revision)) -> v1::ReEncryptResponse {
     let ReEncryptOutput { ciphertext, version, source_version } = encrypted;
-    v1::ReEncryptResponse { ciphertext: ciphertext.into(), version, source_version, revision }
+    v1::ReEncryptResponse { ciphertext: ciphertext.into(), version, source_version, revision: revision.0 }
 }
 
 /// Refuses read options of an item: they apply to a whole batch.
@@ -116,7 +120,7 @@ pub(in crate::api) fn batch_encrypt_response(output: BatchResponse<EncryptOutput
         good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Encrypt)))
     };
     let result = |answer| v1::BatchEncryptResult { outcome: Some(outcome(answer)) };
-    v1::BatchEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
+    v1::BatchEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_batch_decrypt(req: v1::BatchDecryptRequest) -> ConvertResult<BatchRequest<DecryptRequest>> {
@@ -135,7 +139,7 @@ pub(in crate::api) fn batch_decrypt_response(output: BatchResponse<DecryptOutput
         good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Decrypt)))
     };
     let result = |answer| v1::BatchDecryptResult { outcome: Some(outcome(answer)) };
-    v1::BatchDecryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
+    v1::BatchDecryptResponse { results: output.answers.into_iter().map(result).collect(), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_batch_re_encrypt(
@@ -156,7 +160,7 @@ pub(in crate::api) fn batch_re_encrypt_response(output: BatchResponse<ReEncryptO
         good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::ReEncrypt)))
     };
     let result = |answer| v1::BatchReEncryptResult { outcome: Some(outcome(answer)) };
-    v1::BatchReEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
+    v1::BatchReEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision: revision.0 }
 }
 
 /// Fails if the frame has no item. An invalid item does not fail the stream: only that item gets an error.
@@ -195,7 +199,7 @@ pub(in crate::api) fn parse_encrypt_stream_frame(
         Part::Plaintext(bytes) => Ok(StreamInput::Bytes(parse_bounded_frame_bytes(bytes.into())?)),
         Part::Start(v1::EncryptStreamStart { name, context: pairs, min_revision }) => {
             let (name, context) = (parse_key_name(&name)?, parse_encryption_context(&pairs)?);
-            Ok(StreamInput::Start(EncryptStreamRequest { name, context, min_revision }))
+            Ok(StreamInput::Start(EncryptStreamRequest { name, context, min_revision: Revision(min_revision) }))
         }
     }
 }
@@ -208,7 +212,12 @@ pub(in crate::api) fn parse_decrypt_stream_frame(
         Part::Ciphertext(bytes) => Ok(StreamInput::Bytes(parse_bounded_frame_bytes(bytes.into())?)),
         Part::Start(v1::DecryptStreamStart { name, context: pairs, header, min_revision }) => {
             let (name, context) = (parse_key_name(&name)?, parse_encryption_context(&pairs)?);
-            Ok(StreamInput::Start(DecryptStreamRequest { name, context, header: header.into(), min_revision }))
+            Ok(StreamInput::Start(DecryptStreamRequest {
+                name,
+                context,
+                header: header.into(),
+                min_revision: Revision(min_revision),
+            }))
         }
     }
 }
@@ -222,18 +231,18 @@ fn parse_bounded_frame_bytes(bytes: Vec<u8>) -> ConvertResult<SecretBytes> {
 
 pub(in crate::api) fn encrypt_stream_started_response(
     header: &StreamHeader,
-    revision: u64,
+    revision: Revision,
 ) -> v1::EncryptStreamResponse {
     let (version, header) = (header.header().version, header.as_bytes().to_vec().into());
-    let started = v1::EncryptStreamStarted { header, version, revision };
+    let started = v1::EncryptStreamStarted { header, version, revision: revision.0 };
     v1::EncryptStreamResponse { part: Some(encrypt_stream_response::Part::Started(started)) }
 }
 
 pub(in crate::api) fn decrypt_stream_started_response(
     header: &StreamHeader,
-    revision: u64,
+    revision: Revision,
 ) -> v1::DecryptStreamResponse {
-    let started = v1::DecryptStreamStarted { version: header.header().version, revision };
+    let started = v1::DecryptStreamStarted { version: header.header().version, revision: revision.0 };
     v1::DecryptStreamResponse { part: Some(decrypt_stream_response::Part::Started(started)) }
 }
 

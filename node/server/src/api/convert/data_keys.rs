@@ -4,6 +4,7 @@ use super::{ConvertResult, parse_encryption_context, parse_key_name, parse_read_
 use crate::service::{DATA_KEY_BYTES_MIN, DataKeyRequest, GeneratedDataKey, MessageKeyRequest, RANDOM_BYTES_MAX};
 use claviger_core::error::InvalidRequest;
 use claviger_core::keys::ciphertext::StreamMessageKey;
+use claviger_core::name::Revision;
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
 
@@ -27,14 +28,14 @@ pub(in crate::api) fn parse_generate_data_key(req: v1::GenerateDataKeyRequest) -
 }
 
 pub(in crate::api) fn generate_data_key_response(
-    (data_key, revision): (GeneratedDataKey, u64),
+    (data_key, revision): (GeneratedDataKey, Revision),
 ) -> v1::GenerateDataKeyResponse {
     let GeneratedDataKey { plaintext, encrypted } = data_key;
     v1::GenerateDataKeyResponse {
         plaintext: plaintext.map(SecretBytes::expose_owned).unwrap_or_default().into(),
         ciphertext: encrypted.ciphertext.into(),
         version: encrypted.version,
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -57,14 +58,14 @@ pub(in crate::api) fn parse_generate_message_key(
 }
 
 pub(in crate::api) fn generate_message_key_response(
-    (stream_key, revision): (StreamMessageKey, u64),
+    (stream_key, revision): (StreamMessageKey, Revision),
 ) -> v1::GenerateMessageKeyResponse {
     v1::GenerateMessageKeyResponse {
         header: stream_key.header.as_bytes().to_vec().into(),
         message_key: stream_key.key.expose().to_vec().into(),
         associated_data: stream_key.aad.0.to_vec().into(),
         version: stream_key.header.header().version,
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -72,7 +73,7 @@ pub(in crate::api) fn parse_generate_file_key(req: v1::GenerateFileKeyRequest) -
     parse_generate_message_key(v1::GenerateMessageKeyRequest { name: req.name, context: req.context, read: req.read })
 }
 
-pub(in crate::api) fn generate_file_key_response(output: (StreamMessageKey, u64)) -> v1::GenerateFileKeyResponse {
+pub(in crate::api) fn generate_file_key_response(output: (StreamMessageKey, Revision)) -> v1::GenerateFileKeyResponse {
     let v1::GenerateMessageKeyResponse { header, message_key, associated_data, version, revision } =
         generate_message_key_response(output);
     v1::GenerateFileKeyResponse { header, message_key, associated_data, version, revision }
@@ -84,12 +85,12 @@ pub(in crate::api) fn parse_open_message_key(req: v1::OpenMessageKeyRequest) -> 
 }
 
 pub(in crate::api) fn open_message_key_response(
-    (stream_key, revision): (StreamMessageKey, u64),
+    (stream_key, revision): (StreamMessageKey, Revision),
 ) -> v1::OpenMessageKeyResponse {
     v1::OpenMessageKeyResponse {
         message_key: stream_key.key.expose().to_vec().into(),
         associated_data: stream_key.aad.0.to_vec().into(),
         version: stream_key.header.header().version,
-        revision,
+        revision: revision.0,
     }
 }

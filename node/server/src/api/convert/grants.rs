@@ -5,6 +5,7 @@ use super::{ConvertResult, bad_request, parse_fixed_length_bytes, parse_name, pa
 use crate::service::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};
 use claviger_core::decide::{GrantChange, GrantList, subject};
 use claviger_core::error::InvalidRequest;
+use claviger_core::name::Revision;
 use claviger_core::policy::{GRANTS_MAX, GrantRecord, GrantUse, KeyGrant};
 use claviger_proto::v1;
 
@@ -67,12 +68,12 @@ fn grantee_to_proto(record: &GrantRecord) -> v1::GranteeGrants {
     v1::GranteeGrants { grantee: record.grantee.to_string(), grants: grants_to_proto(&record.grants) }
 }
 
-pub(in crate::api) fn add_grants_response((record, revision): (GrantRecord, u64)) -> v1::AddGrantsResponse {
-    v1::AddGrantsResponse { grants: grants_to_proto(&record.grants), revision }
+pub(in crate::api) fn add_grants_response((record, revision): (GrantRecord, Revision)) -> v1::AddGrantsResponse {
+    v1::AddGrantsResponse { grants: grants_to_proto(&record.grants), revision: revision.0 }
 }
 
-pub(in crate::api) fn remove_grants_response((record, revision): (GrantRecord, u64)) -> v1::RemoveGrantsResponse {
-    v1::RemoveGrantsResponse { grants: grants_to_proto(&record.grants), revision }
+pub(in crate::api) fn remove_grants_response((record, revision): (GrantRecord, Revision)) -> v1::RemoveGrantsResponse {
+    v1::RemoveGrantsResponse { grants: grants_to_proto(&record.grants), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_list_grants(req: v1::ListGrantsRequest) -> ConvertResult<ListGrantsRequest> {
@@ -88,11 +89,11 @@ pub(in crate::api) fn parse_list_grants(req: v1::ListGrantsRequest) -> ConvertRe
     })
 }
 
-pub(in crate::api) fn list_grants_response((list, revision): (GrantList, u64)) -> v1::ListGrantsResponse {
+pub(in crate::api) fn list_grants_response((list, revision): (GrantList, Revision)) -> v1::ListGrantsResponse {
     v1::ListGrantsResponse {
         grantees: list.records.iter().map(grantee_to_proto).collect(),
         next_page_token: list.next.map_or_else(Vec::new, Vec::from).into(),
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -102,6 +103,6 @@ pub(in crate::api) fn get_caller_response(summary: CallerSummary) -> v1::GetCall
         key_hash: summary.caller.key_hash().0.to_vec().into(),
         kinds: summary.roles.iter().map(role_kind_to_proto).collect(),
         grantees: summary.records.iter().map(grantee_to_proto).collect(),
-        revision: summary.revision,
+        revision: summary.revision.0,
     }
 }

@@ -5,6 +5,7 @@ use crate::service::UpdateKeyPolicyParams;
 use claviger_core::algorithm::{Algorithm, AlgorithmSet};
 use claviger_core::decide::{ClusterKeyPolicy, UpdateKeyPolicyRequest};
 use claviger_core::keys::rules::{KeyRules, KeyRulesChange};
+use claviger_core::name::Revision;
 use claviger_proto::v1;
 
 pub(in crate::api) fn parse_update_key_policy(
@@ -35,9 +36,9 @@ fn parse_algorithm_set(numbers: &[i32]) -> ConvertResult<AlgorithmSet> {
 }
 
 pub(in crate::api) fn update_key_policy_response(
-    (policy, revision): (ClusterKeyPolicy, u64),
+    (policy, revision): (ClusterKeyPolicy, Revision),
 ) -> v1::UpdateKeyPolicyResponse {
-    v1::UpdateKeyPolicyResponse { policy: Some(key_policy_to_proto(policy)), revision }
+    v1::UpdateKeyPolicyResponse { policy: Some(key_policy_to_proto(policy)), revision: revision.0 }
 }
 
 pub(super) fn key_policy_to_proto(policy: ClusterKeyPolicy) -> v1::KeyPolicy {

@@ -13,6 +13,7 @@ use claviger_core::crypto::hsm_key::{HSM_ID_BYTES_MAX, HsmExport, HsmKeyType};
 use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
 use claviger_core::decide::{AttachKeyRequest, ImportKeyRequest, ImportOutcome, VersionId};
+use claviger_core::name::Revision;
 use claviger_proto::v1;
 
 fn require_nonzero_version(version: u32) -> ConvertResult<u32> {
@@ -41,7 +42,7 @@ pub(in crate::api) fn parse_enable_key_version(
 }
 
 pub(in crate::api) fn enable_key_version_response(key: KeyWithRevision) -> v1::EnableKeyVersionResponse {
-    v1::EnableKeyVersionResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::EnableKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_disable_key_version(
@@ -56,7 +57,7 @@ pub(in crate::api) fn parse_disable_key_version(
 }
 
 pub(in crate::api) fn disable_key_version_response(key: KeyWithRevision) -> v1::DisableKeyVersionResponse {
-    v1::DisableKeyVersionResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::DisableKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_destroy_key_version(
@@ -71,7 +72,7 @@ pub(in crate::api) fn parse_destroy_key_version(
 }
 
 pub(in crate::api) fn destroy_key_version_response(key: KeyWithRevision) -> v1::DestroyKeyVersionResponse {
-    v1::DestroyKeyVersionResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::DestroyKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_restore_key_version(
@@ -86,7 +87,7 @@ pub(in crate::api) fn parse_restore_key_version(
 }
 
 pub(in crate::api) fn restore_key_version_response(key: KeyWithRevision) -> v1::RestoreKeyVersionResponse {
-    v1::RestoreKeyVersionResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::RestoreKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> ConvertResult<ImportRequest> {
@@ -109,11 +110,11 @@ pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> Convert
     })
 }
 
-pub(in crate::api) fn import_key_response((outcome, revision): (ImportOutcome, u64)) -> v1::ImportKeyResponse {
+pub(in crate::api) fn import_key_response((outcome, revision): (ImportOutcome, Revision)) -> v1::ImportKeyResponse {
     let key_revision = outcome.existing.map_or(revision, |existing| existing.key_revision);
     v1::ImportKeyResponse {
         key: Some(key_to_proto((outcome.key, key_revision))),
-        revision,
+        revision: revision.0,
         existing_version: outcome.existing.map_or(0, |existing| existing.number),
     }
 }
@@ -144,7 +145,7 @@ pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> Convert
 }
 
 pub(in crate::api) fn attach_key_response(key: KeyWithRevision) -> v1::AttachKeyResponse {
-    v1::AttachKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::AttachKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_confirm_hsm_backup(
@@ -159,7 +160,7 @@ pub(in crate::api) fn parse_confirm_hsm_backup(
 }
 
 pub(in crate::api) fn confirm_hsm_backup_response(key: KeyWithRevision) -> v1::ConfirmHsmBackupResponse {
-    v1::ConfirmHsmBackupResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::ConfirmHsmBackupResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 /// Requires exactly one block, so that custodians cannot be shown a different key from the one that is used.
@@ -183,12 +184,12 @@ pub(in crate::api) fn parse_export_key_version(mut req: v1::ExportKeyVersionRequ
 }
 
 pub(in crate::api) fn export_key_version_response(
-    (key, revision): (ExportedKeyVersion, u64),
+    (key, revision): (ExportedKeyVersion, Revision),
 ) -> v1::ExportKeyVersionResponse {
     v1::ExportKeyVersionResponse {
         wrapped_key: key.wrapped.into(),
         algorithm: key.algorithm as i32,
         version_id: key.id.to_bytes().into(),
-        revision,
+        revision: revision.0,
     }
 }

@@ -36,7 +36,7 @@ pub(in crate::api) fn parse_create_key(mut req: v1::CreateKeyRequest) -> Convert
 }
 
 pub(in crate::api) fn create_key_response(key: KeyWithRevision) -> v1::CreateKeyResponse {
-    v1::CreateKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::CreateKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_get_key(req: v1::GetKeyRequest) -> ConvertResult<(KeyName, ReadOptions)> {
@@ -57,7 +57,7 @@ pub(in crate::api) fn get_key_response(details: KeyDetails) -> v1::GetKeyRespons
     }
     v1::GetKeyResponse {
         key: Some(key),
-        revision,
+        revision: revision.0,
         annotations: Some(super::annotations::annotations_to_proto(annotations)),
     }
 }
@@ -80,7 +80,7 @@ pub(in crate::api) fn list_keys_response(page: KeyPage) -> v1::ListKeysResponse 
     v1::ListKeysResponse {
         keys: page.keys.into_iter().map(key_to_proto).collect(),
         next_page_token: page.next.map_or_else(Vec::new, |n| n.to_vec()).into(),
-        revision: page.revision,
+        revision: page.revision.0,
         unreadable_keys: page.unreadable,
         waiting_rotations: page.waiting_rotations.iter().map(KeyName::to_string).collect(),
     }
@@ -103,7 +103,7 @@ pub(in crate::api) fn parse_update_key(mut req: v1::UpdateKeyRequest) -> Convert
 }
 
 pub(in crate::api) fn update_key_response(key: KeyWithRevision) -> v1::UpdateKeyResponse {
-    v1::UpdateKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::UpdateKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_enable_key(mut req: v1::EnableKeyRequest) -> ConvertResult<KeyRequest> {
@@ -114,7 +114,7 @@ pub(in crate::api) fn parse_enable_key(mut req: v1::EnableKeyRequest) -> Convert
 }
 
 pub(in crate::api) fn enable_key_response(key: KeyWithRevision) -> v1::EnableKeyResponse {
-    v1::EnableKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::EnableKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_disable_key(mut req: v1::DisableKeyRequest) -> ConvertResult<KeyRequest> {
@@ -125,7 +125,7 @@ pub(in crate::api) fn parse_disable_key(mut req: v1::DisableKeyRequest) -> Conve
 }
 
 pub(in crate::api) fn disable_key_response(key: KeyWithRevision) -> v1::DisableKeyResponse {
-    v1::DisableKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::DisableKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_rotate_key(mut req: v1::RotateKeyRequest) -> ConvertResult<KeyRequest> {
@@ -140,7 +140,7 @@ pub(in crate::api) fn parse_force_rotate_key(req: v1::ForceRotateKeyRequest) -> 
 }
 
 pub(in crate::api) fn rotate_key_response(key: KeyWithRevision) -> v1::RotateKeyResponse {
-    v1::RotateKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::RotateKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(in crate::api) fn parse_prepare_key_version(mut req: v1::PrepareKeyVersionRequest) -> ConvertResult<KeyRequest> {
@@ -151,7 +151,7 @@ pub(in crate::api) fn parse_prepare_key_version(mut req: v1::PrepareKeyVersionRe
 }
 
 pub(in crate::api) fn prepare_key_version_response(key: KeyWithRevision) -> v1::PrepareKeyVersionResponse {
-    v1::PrepareKeyVersionResponse { revision: key.1, key: Some(key_to_proto(key)) }
+    v1::PrepareKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
 }
 
 pub(super) fn key_to_proto((key, revision): KeyWithRevision) -> v1::Key {
@@ -171,7 +171,7 @@ pub(super) fn key_to_proto((key, revision): KeyWithRevision) -> v1::Key {
         labels: key.labels.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
         create_time: Some(timestamp_to_proto(key.created)),
         update_time: Some(timestamp_to_proto(key.updated)),
-        revision,
+        revision: revision.0,
         rotation_period: key.policy.rotation.and_then(|rotation| duration_to_proto(rotation.period_ms)),
         next_rotation_time: key.policy.rotation.map(|rotation| timestamp_to_proto(rotation.next)),
         destroy_scheduled_duration: duration_to_proto(key.policy.destroy_wait_ms),

@@ -47,7 +47,7 @@ use claviger_core::decide::IdempotencyKey;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::ciphertext::{CONTEXT_PAIRS_MAX, EncryptionContext};
 use claviger_core::keys::key::{LABELS_MAX, Labels};
-use claviger_core::name::{BadName, KeyName, RequestId};
+use claviger_core::name::{BadName, KeyName, RequestId, Revision};
 use claviger_core::time::UnixMs;
 use claviger_ledger::ClusterProof;
 use claviger_proto::v1;
@@ -107,7 +107,7 @@ impl KeyNameParser {
 
 fn parse_read_options(read: Option<v1::ReadOptions>) -> ReadOptions {
     read.map_or_else(ReadOptions::default, |r| ReadOptions {
-        min_revision: r.min_revision,
+        min_revision: Revision(r.min_revision),
         allow_stale_ms: r.allow_stale_ms,
     })
 }

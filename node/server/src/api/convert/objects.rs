@@ -9,7 +9,7 @@ use bytes::Bytes;
 use claviger_core::crypto::raw::{self, CipherInput, CipherMode, MacInput, RawCiphertext};
 use claviger_core::decide::{NewObject, ObjectList, ObjectQuery, RestorableObjectList};
 use claviger_core::error::InvalidRequest;
-use claviger_core::name::Segment;
+use claviger_core::name::{Revision, Segment};
 use claviger_core::object::{
     ObjectAttribute, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectSpec, RestorableObject,
 };
@@ -86,7 +86,7 @@ pub(in crate::api) fn parse_list_restorable_objects(
 }
 
 pub(in crate::api) fn list_restorable_objects_response(
-    (list, revision): (RestorableObjectList, u64),
+    (list, revision): (RestorableObjectList, Revision),
 ) -> v1::ListRestorableObjectsResponse {
     let out = |one: RestorableObject| v1::RestorableObject {
         object: Some(object_to_proto(one.object)),
@@ -96,7 +96,7 @@ pub(in crate::api) fn list_restorable_objects_response(
     v1::ListRestorableObjectsResponse {
         objects: list.objects.into_iter().map(out).collect(),
         next_page_token,
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -112,13 +112,13 @@ pub(in crate::api) fn parse_list_objects(req: v1::ListObjectsRequest) -> Convert
     ))
 }
 
-pub(in crate::api) fn list_objects_response((list, revision): (ObjectList, u64)) -> v1::ListObjectsResponse {
+pub(in crate::api) fn list_objects_response((list, revision): (ObjectList, Revision)) -> v1::ListObjectsResponse {
     let next_page_token = list.next.map_or_else(Vec::new, Vec::from).into();
     v1::ListObjectsResponse {
         objects: list.objects.into_iter().map(object_to_proto).collect(),
         unreadable_objects: list.unreadable,
         next_page_token,
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -127,12 +127,12 @@ pub(in crate::api) fn parse_export_object(req: v1::ExportObjectRequest) -> Conve
 }
 
 pub(in crate::api) fn export_object_response(
-    ((object, material), revision): ((ObjectRecord, SecretBytes), u64),
+    ((object, material), revision): ((ObjectRecord, SecretBytes), Revision),
 ) -> v1::ExportObjectResponse {
     v1::ExportObjectResponse {
         object: Some(object_to_proto(object)),
         material: material.expose_owned().into(),
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -140,16 +140,16 @@ pub(in crate::api) fn parse_encrypt_raw(req: v1::EncryptRawRequest) -> ConvertRe
     Ok((parse_name("name", &req.name)?, parse_cipher_input(req.mode(), [req.iv, req.associated_data, req.data])?))
 }
 
-pub(in crate::api) fn encrypt_raw_response((encrypted, revision): (RawCiphertext, u64)) -> v1::EncryptRawResponse {
-    v1::EncryptRawResponse { data: encrypted.ciphertext.into(), iv: encrypted.iv.into(), revision }
+pub(in crate::api) fn encrypt_raw_response((encrypted, revision): (RawCiphertext, Revision)) -> v1::EncryptRawResponse {
+    v1::EncryptRawResponse { data: encrypted.ciphertext.into(), iv: encrypted.iv.into(), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_decrypt_raw(req: v1::DecryptRawRequest) -> ConvertResult<(ObjectPath, CipherInput)> {
     Ok((parse_name("name", &req.name)?, parse_cipher_input(req.mode(), [req.iv, req.associated_data, req.data])?))
 }
 
-pub(in crate::api) fn decrypt_raw_response((plaintext, revision): (SecretBytes, u64)) -> v1::DecryptRawResponse {
-    v1::DecryptRawResponse { data: plaintext.expose_owned().into(), revision }
+pub(in crate::api) fn decrypt_raw_response((plaintext, revision): (SecretBytes, Revision)) -> v1::DecryptRawResponse {
+    v1::DecryptRawResponse { data: plaintext.expose_owned().into(), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_mac_raw(req: v1::MacRawRequest) -> ConvertResult<(ObjectPath, MacInput)> {
@@ -162,15 +162,15 @@ pub(in crate::api) fn parse_mac_raw(req: v1::MacRawRequest) -> ConvertResult<(Ob
     ))
 }
 
-pub(in crate::api) fn mac_raw_response((mac, revision): (Vec<u8>, u64)) -> v1::MacRawResponse {
-    v1::MacRawResponse { mac: mac.into(), revision }
+pub(in crate::api) fn mac_raw_response((mac, revision): (Vec<u8>, Revision)) -> v1::MacRawResponse {
+    v1::MacRawResponse { mac: mac.into(), revision: revision.0 }
 }
 
 /// Defines the converters for the responses that hold one object.
 macro_rules! with_object {
     ($($done:ident $answer:ident,)+) => {$(
-        pub(in crate::api) fn $done((object, revision): (ObjectRecord, u64)) -> v1::$answer {
-            v1::$answer { object: Some(object_to_proto(object)), revision }
+        pub(in crate::api) fn $done((object, revision): (ObjectRecord, Revision)) -> v1::$answer {
+            v1::$answer { object: Some(object_to_proto(object)), revision: revision.0 }
         }
     )+};
 }

@@ -9,7 +9,7 @@ use claviger_core::custody::consent;
 use claviger_core::custody::resharing::PendingResharing;
 use claviger_core::decide::{AgreeRequest, ReshareRequest, UnprovenSharesRequest};
 use claviger_core::error::InvalidRequest;
-use claviger_core::name::{Digest, Signature};
+use claviger_core::name::{Digest, Revision, Signature};
 use claviger_proto::v1;
 
 pub(in crate::api) fn parse_begin_resharing(req: v1::BeginResharingRequest) -> ConvertResult<ReshareRequest> {
@@ -23,11 +23,13 @@ pub(in crate::api) fn parse_begin_resharing(req: v1::BeginResharingRequest) -> C
     })
 }
 
-pub(in crate::api) fn begin_resharing_response((new_shares, revision): (NewShares, u64)) -> v1::BeginResharingResponse {
+pub(in crate::api) fn begin_resharing_response(
+    (new_shares, revision): (NewShares, Revision),
+) -> v1::BeginResharingResponse {
     v1::BeginResharingResponse {
         resharing: Some(resharing_to_proto(&new_shares.underway, false)),
         shares: new_shares.shares.into_iter().map(share_file_to_proto).collect(),
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -78,11 +80,11 @@ pub(super) fn parse_share_signature(given: v1::ShareSignature) -> ConvertResult<
 }
 
 pub(in crate::api) fn consent_to_resharing_response(
-    (agreed, revision): (Option<ReshareProgress>, u64),
+    (agreed, revision): (Option<ReshareProgress>, Revision),
 ) -> v1::ConsentToResharingResponse {
     let finished = || v1::Resharing { done: true, ..Default::default() };
     let resharing = agreed.map_or_else(finished, |agreed| resharing_to_proto(&agreed.underway, agreed.done));
-    v1::ConsentToResharingResponse { resharing: Some(resharing), revision }
+    v1::ConsentToResharingResponse { resharing: Some(resharing), revision: revision.0 }
 }
 
 fn resharing_to_proto(underway: &PendingResharing, done: bool) -> v1::Resharing {

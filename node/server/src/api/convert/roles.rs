@@ -8,7 +8,7 @@ use crate::service::{DeleteRoleRequest, OptionalIdempotencyKey, RolePage, RoleWi
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{CallerRoles, RoleCursor, subject};
 use claviger_core::error::InvalidRequest;
-use claviger_core::name::KeyHash;
+use claviger_core::name::{KeyHash, Revision};
 use claviger_core::policy::{DeniedRecord, GRANTS_MAX, GrantUse, KeyGrant, RoleKind, RoleSet, UseSet};
 use claviger_core::spiffe::Grantee;
 use claviger_proto::v1;
@@ -22,7 +22,7 @@ pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResu
     let kinds = role.kinds.iter().map(|number| parse_role_kind(*number)).collect::<ConvertResult<RoleSet>>()?;
     let grants = role.keys.iter().map(parse_key_grant).collect::<ConvertResult<_>>()?;
     let role = CallerRoles { grantee: parse_name("role.identity", &role.identity)?, kinds, grants };
-    Ok(SetRoleRequest { role, expected: req.expected_revision, idempotency_key })
+    Ok(SetRoleRequest { role, expected: req.expected_revision.map(Revision), idempotency_key })
 }
 
 /// Converts the number itself: the generated accessor of the list skips unknown numbers.
@@ -89,20 +89,20 @@ fn role_to_proto((role, revision): RoleWithRevision) -> v1::Role {
         identity: role.grantee.to_string(),
         kinds: role.kinds.iter().map(role_kind_to_proto).collect(),
         keys: role.grants.iter().map(grant).collect(),
-        revision,
+        revision: revision.0,
     }
 }
 
 pub(in crate::api) fn set_role_response(role: RoleWithRevision) -> v1::SetRoleResponse {
-    v1::SetRoleResponse { revision: role.1, role: Some(role_to_proto(role)) }
+    v1::SetRoleResponse { revision: role.1.0, role: Some(role_to_proto(role)) }
 }
 
 pub(in crate::api) fn parse_get_role(req: v1::GetRoleRequest) -> ConvertResult<Grantee> {
     parse_name("identity", &req.identity)
 }
 
-pub(in crate::api) fn get_role_response((role, revision): (RoleWithRevision, u64)) -> v1::GetRoleResponse {
-    v1::GetRoleResponse { role: Some(role_to_proto(role)), revision }
+pub(in crate::api) fn get_role_response((role, revision): (RoleWithRevision, Revision)) -> v1::GetRoleResponse {
+    v1::GetRoleResponse { role: Some(role_to_proto(role)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_list_roles(req: v1::ListRolesRequest) -> ConvertResult<(usize, Option<RoleCursor>)> {
@@ -120,7 +120,7 @@ pub(in crate::api) fn list_roles_response(page: RolePage) -> v1::ListRolesRespon
     v1::ListRolesResponse {
         roles: page.roles.into_iter().map(role_to_proto).collect(),
         next_page_token: page.next.map_or_else(Vec::new, |n| n.to_bytes()).into(),
-        revision: page.revision,
+        revision: page.revision.0,
     }
 }
 
@@ -128,13 +128,13 @@ pub(in crate::api) fn parse_delete_role(mut req: v1::DeleteRoleRequest) -> Conve
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     Ok(DeleteRoleRequest {
         grantee: parse_name("identity", &req.identity)?,
-        expected: req.expected_revision,
+        expected: req.expected_revision.map(Revision),
         idempotency_key,
     })
 }
 
-pub(in crate::api) fn delete_role_response(revision: u64) -> v1::DeleteRoleResponse {
-    v1::DeleteRoleResponse { revision }
+pub(in crate::api) fn delete_role_response(revision: Revision) -> v1::DeleteRoleResponse {
+    v1::DeleteRoleResponse { revision: revision.0 }
 }
 
 fn parse_key_hash(bytes: &[u8]) -> ConvertResult<KeyHash> {
@@ -147,8 +147,8 @@ pub(in crate::api) fn parse_deny_certificate(
     Ok((parse_key_hash(&req.key_hash)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn deny_certificate_response(revision: u64) -> v1::DenyCertificateResponse {
-    v1::DenyCertificateResponse { revision }
+pub(in crate::api) fn deny_certificate_response(revision: Revision) -> v1::DenyCertificateResponse {
+    v1::DenyCertificateResponse { revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_allow_certificate(
@@ -157,12 +157,12 @@ pub(in crate::api) fn parse_allow_certificate(
     Ok((parse_key_hash(&req.key_hash)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn allow_certificate_response(revision: u64) -> v1::AllowCertificateResponse {
-    v1::AllowCertificateResponse { revision }
+pub(in crate::api) fn allow_certificate_response(revision: Revision) -> v1::AllowCertificateResponse {
+    v1::AllowCertificateResponse { revision: revision.0 }
 }
 
 pub(in crate::api) fn list_denied_certificates_response(
-    (denied, revision): (Vec<DeniedRecord>, u64),
+    (denied, revision): (Vec<DeniedRecord>, Revision),
 ) -> v1::ListDeniedCertificatesResponse {
     let key_hashes = denied.iter().map(|one| one.key_hash.0.to_vec().into()).collect();
     let certificate = |one: &DeniedRecord| v1::DeniedCertificate {
@@ -170,7 +170,11 @@ pub(in crate::api) fn list_denied_certificates_response(
         denied_by: one.denied_by.to_string(),
         deny_time: Some(timestamp_to_proto(one.since)),
     };
-    v1::ListDeniedCertificatesResponse { key_hashes, revision, certificates: denied.iter().map(certificate).collect() }
+    v1::ListDeniedCertificatesResponse {
+        key_hashes,
+        revision: revision.0,
+        certificates: denied.iter().map(certificate).collect(),
+    }
 }
 
 #[cfg(test)]

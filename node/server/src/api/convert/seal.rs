@@ -18,7 +18,7 @@ use claviger_core::custody::consent::ConsentTally;
 use claviger_core::custody::key_slot::SlotKind;
 use claviger_core::decide::check_spare_shares;
 use claviger_core::error::InvalidRequest;
-use claviger_core::name::{CeremonyId, Digest, Identity, NodeId, Signature, VerifyingKey};
+use claviger_core::name::{CeremonyId, Digest, Identity, NodeId, Revision, Signature, VerifyingKey};
 use claviger_core::policy::NodeSealState;
 use claviger_core::time::UnixMs;
 use claviger_env::network::PortState;
@@ -148,7 +148,7 @@ pub(in crate::api) fn initialize_response(outcome: InitOutcome) -> v1::Initializ
     v1::InitializeResponse {
         lineage: outcome.lineage.0.to_vec().into(),
         shares: outcome.shares.into_iter().map(share_file_to_proto).collect(),
-        revision: outcome.revision,
+        revision: outcome.revision.0,
     }
 }
 
@@ -229,7 +229,7 @@ fn recovery_to_proto(recovery: &RecoveryStatus) -> v1::Recovery {
         given: recovery.is_complete,
         snapshot: recovery.snapshot.as_ref().map_or_else(Vec::new, Canonical::to_bytes).into(),
         unasked: recovery.confirmed_lost.iter().map(|node| node.0).collect(),
-        revision: recovery.recency.map_or(0, |reach| reach.revision),
+        revision: recovery.recency.map_or(0, |reach| reach.revision.0),
         time: recovery.recency.map(|reach| timestamp_to_proto(reach.time)),
         missing_entries: recovery.recency.map_or(0, |reach| reach.missing_entries),
         answers: recovery.answers.iter().map(member_probe_result_to_proto).collect(),
@@ -316,8 +316,8 @@ pub(in crate::api) fn parse_rotate_root(mut req: v1::RotateRootRequest) -> Conve
     take_idempotency_key(&mut req, |req| &mut req.request_id)
 }
 
-pub(in crate::api) fn rotate_root_response((root, revision): (u64, u64)) -> v1::RotateRootResponse {
-    v1::RotateRootResponse { root: root.try_into().unwrap_or(u32::MAX), revision }
+pub(in crate::api) fn rotate_root_response((root, revision): (u64, Revision)) -> v1::RotateRootResponse {
+    v1::RotateRootResponse { root: root.try_into().unwrap_or(u32::MAX), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_add_slot(mut req: v1::AddSlotRequest) -> ConvertResult<AddSlotRequest> {
@@ -325,8 +325,8 @@ pub(in crate::api) fn parse_add_slot(mut req: v1::AddSlotRequest) -> ConvertResu
     Ok(AddSlotRequest { node: NodeId(req.node), idempotency_key })
 }
 
-pub(in crate::api) fn add_slot_response((slot, revision): (u64, u64)) -> v1::AddSlotResponse {
-    v1::AddSlotResponse { slot: slot.try_into().unwrap_or(u32::MAX), revision }
+pub(in crate::api) fn add_slot_response((slot, revision): (u64, Revision)) -> v1::AddSlotResponse {
+    v1::AddSlotResponse { slot: slot.try_into().unwrap_or(u32::MAX), revision: revision.0 }
 }
 
 pub(in crate::api) fn list_slots_response(slots: Vec<SlotView>) -> v1::ListSlotsResponse {
@@ -349,8 +349,8 @@ pub(in crate::api) fn parse_remove_slot(mut req: v1::RemoveSlotRequest) -> Conve
     Ok(RemoveSlotRequest { slot: req.slot, node: NodeId(req.node), idempotency_key })
 }
 
-pub(in crate::api) fn remove_slot_response((_, revision): (u64, u64)) -> v1::RemoveSlotResponse {
-    v1::RemoveSlotResponse { revision }
+pub(in crate::api) fn remove_slot_response((_, revision): (u64, Revision)) -> v1::RemoveSlotResponse {
+    v1::RemoveSlotResponse { revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_require_slots(mut req: v1::RequireSlotsRequest) -> ConvertResult<RequireSlotsRequest> {
@@ -365,22 +365,22 @@ pub(in crate::api) fn parse_require_slots(mut req: v1::RequireSlotsRequest) -> C
     Ok(RequireSlotsRequest { both, idempotency_key })
 }
 
-pub(in crate::api) fn require_slots_response((root, revision): (u64, u64)) -> v1::RequireSlotsResponse {
-    v1::RequireSlotsResponse { root: root.try_into().unwrap_or(u32::MAX), revision }
+pub(in crate::api) fn require_slots_response((root, revision): (u64, Revision)) -> v1::RequireSlotsResponse {
+    v1::RequireSlotsResponse { root: root.try_into().unwrap_or(u32::MAX), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_rotate_barrier(mut req: v1::RotateBarrierRequest) -> ConvertResult<OptionalIdempotencyKey> {
     take_idempotency_key(&mut req, |req| &mut req.request_id)
 }
 
-pub(in crate::api) fn rotate_barrier_response((term, revision): (u64, u64)) -> v1::RotateBarrierResponse {
-    v1::RotateBarrierResponse { term: term.try_into().unwrap_or(u32::MAX), revision }
+pub(in crate::api) fn rotate_barrier_response((term, revision): (u64, Revision)) -> v1::RotateBarrierResponse {
+    v1::RotateBarrierResponse { term: term.try_into().unwrap_or(u32::MAX), revision: revision.0 }
 }
 
 pub(in crate::api) fn seal_node_response(node: NodeId) -> v1::SealNodeResponse {
     v1::SealNodeResponse { node: node.0 }
 }
 
-pub(in crate::api) fn seal_all_response((seal_epoch, revision): (u64, u64)) -> v1::SealAllResponse {
-    v1::SealAllResponse { seal_epoch, revision }
+pub(in crate::api) fn seal_all_response((seal_epoch, revision): (u64, Revision)) -> v1::SealAllResponse {
+    v1::SealAllResponse { seal_epoch, revision: revision.0 }
 }

@@ -2,12 +2,12 @@
 
 use super::{ConvertResult, bad_field, parse_name, take_idempotency_key, timestamp_to_proto};
 use crate::service::OptionalIdempotencyKey;
-use claviger_core::name::Identity;
+use claviger_core::name::{Identity, Revision};
 use claviger_core::security_key::{SecurityKey, SecurityKeys, SshPublicKey};
 use claviger_proto::v1;
 
 pub(in crate::api) fn list_security_keys_response(
-    (record, revision): (SecurityKeys, u64),
+    (record, revision): (SecurityKeys, Revision),
 ) -> v1::ListSecurityKeysResponse {
     let key_to_proto = |key: &SecurityKey| v1::SecurityKey {
         identity: key.holder.to_string(),
@@ -17,7 +17,7 @@ pub(in crate::api) fn list_security_keys_response(
         add_time: Some(timestamp_to_proto(key.added)),
     };
     let keys = record.keys.iter().map(key_to_proto).collect();
-    v1::ListSecurityKeysResponse { keys, required_time: record.required.map(timestamp_to_proto), revision }
+    v1::ListSecurityKeysResponse { keys, required_time: record.required.map(timestamp_to_proto), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_add_security_key(

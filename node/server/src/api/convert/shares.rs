@@ -8,6 +8,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::custody::duties::DUTIES;
 use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::decide::{ProveShareRequest, ShareStatus};
+use claviger_core::name::Revision;
 use claviger_core::time::UnixMs;
 use claviger_ledger::ClusterProof;
 use claviger_proto::v1;
@@ -46,11 +47,11 @@ pub(in crate::api) fn parse_prove_share(req: v1::ProveShareRequest) -> ConvertRe
     Ok(ProveShareRequest { time: UnixMs(req.time_ms), proof: parse_share_signature(proof)? })
 }
 
-pub(in crate::api) fn prove_share_response((shares, revision): (ShareStatus, u64)) -> v1::ProveShareResponse {
+pub(in crate::api) fn prove_share_response((shares, revision): (ShareStatus, Revision)) -> v1::ProveShareResponse {
     v1::ProveShareResponse {
         shares: share_holder_statuses_to_proto(&shares),
         threshold: shares.custodians.threshold.into(),
-        revision,
+        revision: revision.0,
     }
 }
 

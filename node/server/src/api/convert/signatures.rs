@@ -6,7 +6,7 @@ use crate::service::{DecapsulateRequest, KeyVersionRef, ReadOptions, SignRequest
 use claviger_core::algorithm::HashAlgorithm;
 use claviger_core::crypto::private::{DATA_BYTES_MAX, SignInput, VALUE_BYTES_MAX};
 use claviger_core::crypto::scheme::{SignaturePadding, SignatureScheme};
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use claviger_proto::v1;
 use pem::{EncodeConfig, LineEnding, Pem};
 
@@ -70,8 +70,8 @@ fn parse_scheme(scheme: v1::SignatureScheme) -> ConvertResult<SignatureScheme> {
     Ok(SignatureScheme { hash, padding })
 }
 
-pub(in crate::api) fn sign_response((signed, revision): (VersionedSignature, u64)) -> v1::SignResponse {
-    v1::SignResponse { signature: signed.signature.into(), version: signed.version, revision }
+pub(in crate::api) fn sign_response((signed, revision): (VersionedSignature, Revision)) -> v1::SignResponse {
+    v1::SignResponse { signature: signed.signature.into(), version: signed.version, revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_verify(req: v1::VerifyRequest) -> ConvertResult<(SignRequest, VersionedSignature)> {
@@ -81,8 +81,8 @@ pub(in crate::api) fn parse_verify(req: v1::VerifyRequest) -> ConvertResult<(Sig
     Ok((parse_sign(v1::SignRequest { name, data, digest, read })?, signed))
 }
 
-pub(in crate::api) fn verify_response((version, revision): (u32, u64)) -> v1::VerifyResponse {
-    v1::VerifyResponse { version, revision }
+pub(in crate::api) fn verify_response((version, revision): (u32, Revision)) -> v1::VerifyResponse {
+    v1::VerifyResponse { version, revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_decapsulate(req: v1::DecapsulateRequest) -> ConvertResult<DecapsulateRequest> {
@@ -91,17 +91,21 @@ pub(in crate::api) fn parse_decapsulate(req: v1::DecapsulateRequest) -> ConvertR
     Ok(DecapsulateRequest { key, ciphertext: parse_bounded_bytes("ciphertext", req.ciphertext, VALUE_BYTES_MAX)? })
 }
 
-pub(in crate::api) fn decapsulate_response((shared, revision): (DecryptOutput, u64)) -> v1::DecapsulateResponse {
-    v1::DecapsulateResponse { shared_secret: shared.plaintext.expose_owned().into(), version: shared.version, revision }
+pub(in crate::api) fn decapsulate_response((shared, revision): (DecryptOutput, Revision)) -> v1::DecapsulateResponse {
+    v1::DecapsulateResponse {
+        shared_secret: shared.plaintext.expose_owned().into(),
+        version: shared.version,
+        revision: revision.0,
+    }
 }
 
 pub(in crate::api) fn parse_get_public_key(req: v1::GetPublicKeyRequest) -> ConvertResult<KeyVersionRef> {
     Ok(KeyVersionRef { name: parse_key_name(&req.name)?, version: req.version, read: parse_read_options(req.read) })
 }
 
-pub(in crate::api) fn get_public_key_response((key, revision): (PublicKey, u64)) -> v1::GetPublicKeyResponse {
+pub(in crate::api) fn get_public_key_response((key, revision): (PublicKey, Revision)) -> v1::GetPublicKeyResponse {
     let pem = pem::encode_config(&Pem::new("PUBLIC KEY", key.der), EncodeConfig::new().set_line_ending(LineEnding::LF));
-    v1::GetPublicKeyResponse { pem, algorithm: key.algorithm as i32, version: key.version, revision }
+    v1::GetPublicKeyResponse { pem, algorithm: key.algorithm as i32, version: key.version, revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_get_public_key_set(
@@ -110,6 +114,8 @@ pub(in crate::api) fn parse_get_public_key_set(
     Ok((parse_key_name(&req.name)?, parse_read_options(req.read)))
 }
 
-pub(in crate::api) fn get_public_key_set_response((set, revision): (PublicKeySet, u64)) -> v1::GetPublicKeySetResponse {
-    v1::GetPublicKeySetResponse { jwks: set.jwks, primary_version: set.primary, revision }
+pub(in crate::api) fn get_public_key_set_response(
+    (set, revision): (PublicKeySet, Revision),
+) -> v1::GetPublicKeySetResponse {
+    v1::GetPublicKeySetResponse { jwks: set.jwks, primary_version: set.primary, revision: revision.0 }
 }

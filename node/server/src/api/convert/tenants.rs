@@ -6,7 +6,7 @@ use super::{
 };
 use crate::service::{OptionalIdempotencyKey, ReadOptions, TenantWithRevision};
 use claviger_core::decide::{TenantList, UpdateTenantRequest};
-use claviger_core::name::Segment;
+use claviger_core::name::{Revision, Segment};
 use claviger_core::record::TenantTag;
 use claviger_proto::v1;
 
@@ -17,13 +17,13 @@ pub(in crate::api) fn parse_list_tenants(req: v1::ListTenantsRequest) -> Convert
     }
 }
 
-pub(in crate::api) fn list_tenants_response((list, revision): (TenantList, u64)) -> v1::ListTenantsResponse {
+pub(in crate::api) fn list_tenants_response((list, revision): (TenantList, Revision)) -> v1::ListTenantsResponse {
     let full_names = |names: &[Segment]| names.iter().map(|tenant| format!("tenants/{tenant}")).collect();
     v1::ListTenantsResponse {
         names: full_names(&list.with_keys),
         names_with_only_objects: full_names(&list.with_only_objects),
         next_page_token: list.next.map_or_else(Vec::new, |tag| tag.0.to_vec()).into(),
-        revision,
+        revision: revision.0,
     }
 }
 
@@ -32,7 +32,7 @@ pub(in crate::api) fn parse_get_tenant(req: v1::GetTenantRequest) -> ConvertResu
 }
 
 pub(in crate::api) fn get_tenant_response(tenant: TenantWithRevision) -> v1::GetTenantResponse {
-    v1::GetTenantResponse { revision: tenant.revision, tenant: Some(tenant_to_proto(tenant)) }
+    v1::GetTenantResponse { revision: tenant.revision.0, tenant: Some(tenant_to_proto(tenant)) }
 }
 
 pub(in crate::api) fn parse_update_tenant(
@@ -47,7 +47,7 @@ pub(in crate::api) fn parse_update_tenant(
 }
 
 pub(in crate::api) fn update_tenant_response(tenant: TenantWithRevision) -> v1::UpdateTenantResponse {
-    v1::UpdateTenantResponse { revision: tenant.revision, tenant: Some(tenant_to_proto(tenant)) }
+    v1::UpdateTenantResponse { revision: tenant.revision.0, tenant: Some(tenant_to_proto(tenant)) }
 }
 
 pub(in crate::api) fn parse_set_object_quota(
@@ -61,7 +61,7 @@ pub(in crate::api) fn parse_set_object_quota(
 }
 
 pub(in crate::api) fn set_object_quota_response(tenant: TenantWithRevision) -> v1::SetObjectQuotaResponse {
-    v1::SetObjectQuotaResponse { revision: tenant.revision, tenant: Some(tenant_to_proto(tenant)) }
+    v1::SetObjectQuotaResponse { revision: tenant.revision.0, tenant: Some(tenant_to_proto(tenant)) }
 }
 
 fn parse_tenant_name(name: &str) -> ConvertResult<Segment> {

@@ -6,6 +6,7 @@ use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::keys::ciphertext::{
     CHUNK_BYTES, EncryptionContext, OVERHEAD_BYTES, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES,
 };
+use claviger_core::name::Revision;
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1::{
@@ -407,7 +408,7 @@ where
     let req = EncryptStreamRequest {
         name: full_key_name("a").parse().unwrap(),
         context: EncryptionContext::empty(),
-        min_revision: 0,
+        min_revision: Revision::ZERO,
     };
     let pieces = stream::once(std::future::ready(Ok(StreamInput::Start(req)))).chain(pieces);
     let service = test_node.node.service();

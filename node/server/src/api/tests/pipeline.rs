@@ -7,6 +7,7 @@ use crate::service::{
 };
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::ciphertext::EncryptionContext;
+use claviger_core::name::Revision;
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1::{pipeline_request::Ask, pipeline_response::Outcome};
@@ -258,7 +259,7 @@ async fn open_endless_pipeline(
             name,
             plaintext,
             context: EncryptionContext::empty(),
-            read: ReadOptions { min_revision: 0, allow_stale_ms },
+            read: ReadOptions { min_revision: Revision::ZERO, allow_stale_ms },
         };
         let id = count.fetch_add(1, Ordering::Relaxed) as u64;
         Ok(PipelineItem { id, req: PipelineRequest::Encrypt(Ok(req)) })

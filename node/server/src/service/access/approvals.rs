@@ -8,10 +8,9 @@ use claviger_core::cluster::member_list::Custodians;
 use claviger_core::credential::{CREDENTIALS_MAX, Credential, Issuers};
 use claviger_core::decide::{self, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest};
 use claviger_core::error::{Error, UnavailableReason};
-use claviger_core::name::RequestId;
+use claviger_core::name::{RequestId, Revision};
 use claviger_core::policy::action::{ApproveRequest, ListApprovals, SetApprovalPolicy, WithdrawRequest};
 use claviger_core::policy::{Action, Cluster, Operation};
-use claviger_core::record::Version;
 use claviger_env::entropy;
 use claviger_ledger::ClusterProof;
 
@@ -30,7 +29,7 @@ pub struct ApprovalsPage {
     pub issuers: Issuers,
     pub credentials: Vec<Credential>,
     /// The revision that it reflects.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl ReplayableResult for (ApprovalRecord, usize) {
@@ -78,7 +77,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: ApproveRequestRequest,
-    ) -> Result<((ApprovalRecord, usize), Version), Error> {
+    ) -> Result<((ApprovalRecord, usize), Revision), Error> {
         self.commit_change::<ApproveRequest, _>(ctx, Cluster, None, |txn_ctx, permit, metadata, drbg| {
             decide::add_custodian_approval(txn_ctx, permit, &req, metadata, drbg)
         })
@@ -90,7 +89,7 @@ impl Service {
         ctx: &RequestContext,
         id: RequestId,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         let change = self.commit_change::<WithdrawRequest, ()>(
             ctx,
             Cluster,
@@ -143,7 +142,7 @@ impl Service {
         ctx: &RequestContext,
         policy: ApprovalPolicy,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         let change = self.commit_change::<SetApprovalPolicy, ()>(
             ctx,
             Cluster,

@@ -8,11 +8,11 @@ use claviger_core::codec::Canonical;
 use claviger_core::credential::{CREDENTIALS_MAX, Credential, CredentialId, Issuer, IssuerKey, Issuers};
 use claviger_core::decide::{self, CredentialList, NewCredential, subject};
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_core::name::Segment;
+use claviger_core::name::{Revision, Segment};
 use claviger_core::policy::{
     Cluster, CreateCredential, DeleteCredential, DeleteIssuer, ListCredentials, ListIssuers, SetIssuer, SetIssuerKeys,
 };
-use claviger_core::record::{Collection, RecordView, Table, TenantTag, Version};
+use claviger_core::record::{Collection, RecordView, Table, TenantTag};
 use claviger_core::secret::SecretBytes;
 use claviger_core::time::DAY_MS;
 
@@ -25,7 +25,7 @@ pub struct CreatedCredential {
     pub credential: Credential,
     /// None for a subject, whose secret stays in the cluster.
     pub secret: Option<SecretBytes>,
-    pub revision: Version,
+    pub revision: Revision,
 }
 
 pub struct SetIssuerRequest {
@@ -48,7 +48,7 @@ pub struct IssuerKeysOutcome {
     pub skipped: Vec<SkippedKey>,
     pub key_ids: Vec<String>,
     pub former_key_ids: Vec<String>,
-    pub revision: Version,
+    pub revision: Revision,
 }
 
 impl ReplayableResult for CredentialId {
@@ -106,7 +106,7 @@ impl Service {
         ctx: &RequestContext,
         id: CredentialId,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         ctx.set_audit_subject(subject::for_credential(&id));
 
         let change = self.commit_change::<DeleteCredential, ()>(
@@ -130,7 +130,7 @@ impl Service {
         ctx: &RequestContext,
         after: Option<[u8; 32]>,
         limit: usize,
-    ) -> Result<(CredentialList, u64), Error> {
+    ) -> Result<(CredentialList, Revision), Error> {
         let read_view = self.await_view_and_authorize_cluster_call::<ListCredentials>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
 
@@ -142,7 +142,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: SetIssuerRequest,
-    ) -> Result<(Vec<SkippedKey>, Version), Error> {
+    ) -> Result<(Vec<SkippedKey>, Revision), Error> {
         let SetIssuerRequest { mut issuer, keys, idempotency_key } = req;
         ctx.set_audit_subject(subject::for_issuer(&issuer.name));
 
@@ -167,7 +167,7 @@ impl Service {
         ctx: &RequestContext,
         name: Segment,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         ctx.set_audit_subject(subject::for_issuer(&name));
 
         let change =
@@ -178,7 +178,7 @@ impl Service {
     }
 
     /// Also returns the revision that the answer reflects.
-    pub async fn list_issuers(&self, ctx: &RequestContext) -> Result<(Issuers, u64), Error> {
+    pub async fn list_issuers(&self, ctx: &RequestContext) -> Result<(Issuers, Revision), Error> {
         let read_view = self.await_view_and_authorize_cluster_call::<ListIssuers>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
 

@@ -6,10 +6,9 @@ use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, Decision, GrantChange, GrantList, TxnContext, TxnMetadata, subject};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::Error;
-use claviger_core::name::Segment;
+use claviger_core::name::{Revision, Segment};
 use claviger_core::policy::action::{GetCaller, ListGrants};
 use claviger_core::policy::{Action, Caller, Cluster, GrantRecord, Permit, RoleSet};
-use claviger_core::record::Version;
 use claviger_core::spiffe::Grantee;
 
 pub struct ChangeGrantsRequest {
@@ -34,7 +33,7 @@ pub struct CallerSummary {
     pub roles: RoleSet,
     /// The caller's own grants, and then those of the patterns that cover it.
     pub records: Vec<GrantRecord>,
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl ReplayableResult for GrantRecord {
@@ -49,7 +48,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: ChangeGrantsRequest,
-    ) -> Result<(GrantRecord, Version), Error> {
+    ) -> Result<(GrantRecord, Revision), Error> {
         ctx.set_audit_details(subject::changed_grant_texts(&[], &req.change.grants));
         self.change_grants(ctx, req, decide::add_grants).await
     }
@@ -59,7 +58,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: ChangeGrantsRequest,
-    ) -> Result<(GrantRecord, Version), Error> {
+    ) -> Result<(GrantRecord, Revision), Error> {
         ctx.set_audit_details(subject::changed_grant_texts(&req.change.grants, &[]));
         self.change_grants(ctx, req, decide::remove_grants).await
     }
@@ -76,7 +75,7 @@ impl Service {
             TxnMetadata,
             &mut Drbg,
         ) -> Result<Decision<GrantRecord>, Error>,
-    ) -> Result<(GrantRecord, Version), Error> {
+    ) -> Result<(GrantRecord, Revision), Error> {
         let ChangeGrantsRequest { tenant, change, idempotency_key } = req;
         ctx.set_audit_subject(change.grantee.to_string());
 
@@ -94,7 +93,11 @@ impl Service {
     }
 
     /// Also returns the revision that the answer reflects.
-    pub async fn list_grants(&self, ctx: &RequestContext, req: ListGrantsRequest) -> Result<(GrantList, u64), Error> {
+    pub async fn list_grants(
+        &self,
+        ctx: &RequestContext,
+        req: ListGrantsRequest,
+    ) -> Result<(GrantList, Revision), Error> {
         if let Some(tenant) = &req.tenant {
             ctx.set_audit_subject(subject::for_tenant_keys(tenant));
         }

@@ -4,7 +4,7 @@ use crate::service::change::OptionalIdempotencyKey;
 use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::decide::{self, CallerRoles, RoleCursor, RoleDeletion, subject};
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_core::name::KeyHash;
+use claviger_core::name::{KeyHash, Revision};
 use claviger_core::policy::action::{
     AllowCertificate, DeleteRole, DenyCertificate, GetRole, ListDeniedCertificates, ListRoles, SetRole,
 };
@@ -13,35 +13,35 @@ use claviger_core::record::Version;
 use claviger_core::spiffe::Grantee;
 
 /// The roles of an identity, and the revision at which they were written.
-pub type RoleWithRevision = (CallerRoles, Version);
+pub type RoleWithRevision = (CallerRoles, Revision);
 
 pub struct SetRoleRequest {
     /// Replaces all rights of the identity.
     pub role: CallerRoles,
     /// Refuses the change unless the identity's rights are at this revision, if given; 0 if it must have none.
-    pub expected: Option<Version>,
+    pub expected: Option<Revision>,
     pub idempotency_key: OptionalIdempotencyKey,
 }
 
 pub struct DeleteRoleRequest {
     pub grantee: Grantee,
     /// As in [`SetRoleRequest`]. With it, `reencrypt` and `administer` stay.
-    pub expected: Option<Version>,
+    pub expected: Option<Revision>,
     pub idempotency_key: OptionalIdempotencyKey,
 }
 
 /// Refuses the change if the rights have changed since the caller read them.
 fn check_role_has_expected_revision(
-    expected: Option<Version>,
-    before: Option<&RoleWithRevision>,
+    expected: Option<Revision>,
+    before: Option<&(CallerRoles, Version)>,
 ) -> Result<(), InvalidRequest> {
-    let revision = before.and_then(hide_rights_unknown_to_roles).map_or(0, |(_, revision)| revision);
+    let revision = before.and_then(hide_rights_unknown_to_roles).map_or(Revision::ZERO, |(_, revision)| revision);
     if expected.is_some_and(|expected| expected != revision) { Err(InvalidRequest::Stale) } else { Ok(()) }
 }
 
-fn hide_rights_unknown_to_roles(stored: &RoleWithRevision) -> Option<RoleWithRevision> {
-    let (role, revision) = stored;
-    Some((role.without_rights_unknown_to_roles()?, *revision))
+fn hide_rights_unknown_to_roles(stored: &(CallerRoles, Version)) -> Option<RoleWithRevision> {
+    let (role, version) = stored;
+    Some((role.without_rights_unknown_to_roles()?, Revision(*version)))
 }
 
 pub struct RolePage {
@@ -49,7 +49,7 @@ pub struct RolePage {
     /// Where the next page begins, if there is one.
     pub next: Option<RoleCursor>,
     /// The revision that it reflects.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl Service {
@@ -84,7 +84,7 @@ impl Service {
     }
 
     /// Removes all rights of an identity.
-    pub async fn delete_role(&self, ctx: &RequestContext, req: DeleteRoleRequest) -> Result<u64, Error> {
+    pub async fn delete_role(&self, ctx: &RequestContext, req: DeleteRoleRequest) -> Result<Revision, Error> {
         let DeleteRoleRequest { grantee, expected, idempotency_key } = req;
         let deletion = if expected.is_some() { RoleDeletion::RightsKnownToRoles } else { RoleDeletion::Everything };
         ctx.set_audit_subject(grantee.to_string());
@@ -113,7 +113,7 @@ impl Service {
         ctx: &RequestContext,
         key: KeyHash,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<u64, Error> {
+    ) -> Result<Revision, Error> {
         ctx.set_audit_subject(subject::for_certificate(&key));
 
         let (_, revision) = self
@@ -130,7 +130,7 @@ impl Service {
         ctx: &RequestContext,
         key: KeyHash,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<u64, Error> {
+    ) -> Result<Revision, Error> {
         ctx.set_audit_subject(subject::for_certificate(&key));
 
         let (_, revision) = self
@@ -142,7 +142,11 @@ impl Service {
     }
 
     /// Also returns the revision that the answer reflects.
-    pub async fn get_role(&self, ctx: &RequestContext, grantee: Grantee) -> Result<(RoleWithRevision, u64), Error> {
+    pub async fn get_role(
+        &self,
+        ctx: &RequestContext,
+        grantee: Grantee,
+    ) -> Result<(RoleWithRevision, Revision), Error> {
         ctx.set_audit_subject(grantee.to_string());
         let read_view = self.await_view_and_authorize_cluster_call::<GetRole>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
@@ -169,7 +173,7 @@ impl Service {
         Ok(RolePage { roles, next: list.next, revision: read_view.revision() })
     }
 
-    pub async fn list_denied_certificates(&self, ctx: &RequestContext) -> Result<(Vec<DeniedRecord>, u64), Error> {
+    pub async fn list_denied_certificates(&self, ctx: &RequestContext) -> Result<(Vec<DeniedRecord>, Revision), Error> {
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListDeniedCertificates>(ctx.caller()?, Cluster, &read_view)?);
         ctx.bind_answer_to_read_view(&read_view);

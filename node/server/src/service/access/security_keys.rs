@@ -3,16 +3,15 @@
 use crate::service::{OptionalIdempotencyKey, RequestContext, Service};
 use claviger_core::decide;
 use claviger_core::error::Error;
-use claviger_core::name::Identity;
+use claviger_core::name::{Identity, Revision};
 use claviger_core::policy::{
     AddSecurityKey, Cluster, ListSecurityKeys, RemoveSecurityKey, ReplaceSecurityKeys, SetSecurityKeyPolicy,
 };
-use claviger_core::record::Version;
 use claviger_core::security_key::{SecurityKeys, SshPublicKey};
 
 impl Service {
     /// Also returns the revision that the answer reflects.
-    pub async fn list_security_keys(&self, ctx: &RequestContext) -> Result<(SecurityKeys, u64), Error> {
+    pub async fn list_security_keys(&self, ctx: &RequestContext) -> Result<(SecurityKeys, Revision), Error> {
         let read_view = self.await_view_and_authorize_cluster_call::<ListSecurityKeys>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
 
@@ -25,7 +24,7 @@ impl Service {
         holder: Identity,
         public: SshPublicKey,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         ctx.set_audit_subject(holder.to_string());
 
         let change = self.commit_change::<AddSecurityKey, ()>(
@@ -45,7 +44,7 @@ impl Service {
         holder: Identity,
         fingerprint: String,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         ctx.set_audit_subject(holder.to_string());
 
         let change = self.commit_change::<RemoveSecurityKey, ()>(
@@ -65,7 +64,7 @@ impl Service {
         holder: Identity,
         public: SshPublicKey,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         ctx.set_audit_subject(holder.to_string());
 
         let change = self.commit_change::<ReplaceSecurityKeys, ()>(
@@ -84,7 +83,7 @@ impl Service {
         ctx: &RequestContext,
         required: bool,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         let change = self.commit_change::<SetSecurityKeyPolicy, ()>(
             ctx,
             Cluster,

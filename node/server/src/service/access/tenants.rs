@@ -6,7 +6,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, TenantList, UpdateTenantRequest, subject};
 use claviger_core::error::Error;
 use claviger_core::keys::key::TenantPolicy;
-use claviger_core::name::Segment;
+use claviger_core::name::{Revision, Segment};
 use claviger_core::policy::{Cluster, GetTenant, ListKeys, ListTenants};
 use claviger_core::record::TenantTag;
 
@@ -17,7 +17,7 @@ pub struct TenantWithRevision {
     pub tenant: Segment,
     pub policy: TenantPolicy,
     /// The revision of the answer.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl ReplayableResult for TenantPolicy {
@@ -28,7 +28,7 @@ impl ReplayableResult for TenantPolicy {
 
 impl Service {
     /// One page, and the revision that the answer reflects.
-    pub async fn list_tenants(&self, ctx: &RequestContext, after: TenantTag) -> Result<(TenantList, u64), Error> {
+    pub async fn list_tenants(&self, ctx: &RequestContext, after: TenantTag) -> Result<(TenantList, Revision), Error> {
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListTenants>(ctx.caller()?, Cluster, &read_view)?);
         ctx.bind_answer_to_read_view(&read_view);

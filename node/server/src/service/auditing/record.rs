@@ -9,7 +9,7 @@ use claviger_core::crypto::sha256;
 use claviger_core::decide::subject;
 use claviger_core::error::{Error, TokenRefused, Unauthenticated, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::{Digest, Identity, KeyHash, KeyName, RequestId, TxnId, VerifyingKey};
+use claviger_core::name::{Digest, Identity, KeyHash, KeyName, RequestId, Revision, TxnId, VerifyingKey};
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
 use std::net::IpAddr;
@@ -24,7 +24,7 @@ pub(crate) struct AuditRecordFields<'a> {
     pub subject: Option<&'a String>,
     pub detail: Option<&'a String>,
     pub outcome: OutcomeCode,
-    pub revision: u64,
+    pub revision: Revision,
     /// The `request_id` of a change.
     pub change_id: Option<RequestId>,
     /// The proposed transaction, and the hash of the audit record that is stored with it.
@@ -44,7 +44,7 @@ impl AuditRecordFields<'_> {
             subject: None,
             detail: None,
             outcome,
-            revision: 0,
+            revision: Revision::ZERO,
             change_id: None,
             proposed: None,
         }
@@ -109,7 +109,7 @@ impl Service {
             resource,
             destination,
             outcome: fields.outcome,
-            revision: fields.revision,
+            revision: fields.revision.0,
             count: 1,
             txn: fields.proposed.map(|(txn, _)| txn),
             intent: fields.proposed.map(|(_, intent)| intent),

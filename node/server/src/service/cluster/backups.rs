@@ -5,10 +5,9 @@ use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::decide::{self, BackupCoverage, BackupPoint, ClusterKeyPolicy};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::Lineage;
+use claviger_core::name::{Lineage, Revision};
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{ConfirmSnapshot, GetBackupStatus};
-use claviger_core::record::Version;
 use claviger_env::entropy;
 
 pub struct SnapshotConfirmation {
@@ -21,7 +20,7 @@ pub struct BackupStatus {
     pub coverage: BackupCoverage,
     pub key_policy: ClusterKeyPolicy,
     pub generation: u64,
-    pub revision: Version,
+    pub revision: Revision,
 }
 
 impl Service {

@@ -95,7 +95,7 @@ impl Service {
 
         match self.call_peer::<_, peer::StatusResponse>(node, FrameKind::Status, &STATUS_REQUEST, STATUS_WAIT).await {
             Ok((_, mut report)) => {
-                let progress = ReplicaProgress { index: own.position.index, revision: own.position.revision };
+                let progress = ReplicaProgress { index: own.position.index, revision: own.position.revision.0 };
                 if has_diverged(&report, progress, generation) {
                     self.ledger.record_diverged_member(node);
                     report.serving = Some(false);
@@ -152,7 +152,7 @@ impl Service {
             term: status.term,
             last_log_index: end.map_or(0, |end| end.index),
             applied_index: status.applied_index,
-            revision: status.position.revision,
+            revision: status.position.revision.0,
             version: self.config.version.into(),
             commit: self.config.commit.into(),
             reload_failed: self.certificate_status.lock().reload_failed,

@@ -3,14 +3,13 @@
 use super::node_status::DIVERGED;
 use crate::service::{NodeStatusView, Service};
 use claviger_core::cluster::member_list::MemberRole;
-use claviger_core::name::{NodeId, Segment};
-use claviger_core::record::Version;
+use claviger_core::name::{NodeId, Revision, Segment};
 use futures_util::future::join_all;
 
 pub struct SecondRegion {
     pub nodes: Vec<NodeId>,
     /// The highest revision among them, because a takeover continues from the node that has the most.
-    pub revision: Version,
+    pub revision: Revision,
 }
 
 struct PlacedMember {
@@ -31,13 +30,13 @@ impl Service {
             statuses.iter().filter(|status| nodes.contains(&status.node)).filter_map(|status| status.report.as_ref());
         let revision =
             reports.filter(|report| report.not_serving_reason != DIVERGED).map(|report| report.revision).max();
-        Some(SecondRegion { nodes, revision: revision.unwrap_or(0) })
+        Some(SecondRegion { nodes, revision: Revision(revision.unwrap_or(0)) })
     }
 
     /// The value for `TxnContext::second_region_revision`.
-    pub(crate) async fn query_second_region_revision(&self) -> Version {
+    pub(crate) async fn query_second_region_revision(&self) -> Revision {
         let statuses = join_all(self.list_far_members().into_iter().map(|node| self.query_node_status(node))).await;
-        self.find_second_region(&statuses).map_or(Version::MAX, |region| region.revision)
+        self.find_second_region(&statuses).map_or(Revision::MAX, |region| region.revision)
     }
 
     pub(in crate::service) fn has_second_region(&self) -> bool {

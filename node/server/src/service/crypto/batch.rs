@@ -12,6 +12,7 @@ use crate::service::{ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::audit::OutcomeCode;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
+use claviger_core::name::Revision;
 use claviger_core::policy::action::{BatchDecrypt, BatchEncrypt, BatchReEncrypt};
 use claviger_core::policy::{Action, Cluster};
 use claviger_core::record::RecordView;
@@ -32,7 +33,7 @@ pub struct BatchResponse<T> {
     /// One for each item, in order.
     pub answers: Vec<Result<T, Error>>,
     /// The revision that all answers reflect.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 #[allow(private_bounds, reason = "only this module decides which requests a batch may hold")]

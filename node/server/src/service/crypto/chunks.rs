@@ -20,7 +20,7 @@ use crate::service::request::caller_limit::Admission;
 use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::keys::ciphertext::{Chunker, EncryptionContext, StreamHeader, StreamOpener, StreamSealer};
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use claviger_core::policy::Caller;
 use claviger_core::secret::SecretBytes;
 use claviger_env::disk::BoxFuture;
@@ -47,7 +47,7 @@ pub struct EncryptStreamRequest {
     /// Authenticated with every chunk.
     pub context: EncryptionContext,
     /// The read view reflects at least this revision.
-    pub min_revision: u64,
+    pub min_revision: Revision,
 }
 
 pub struct DecryptStreamRequest {
@@ -57,7 +57,7 @@ pub struct DecryptStreamRequest {
     /// The first 112 bytes of the encrypted stream. The pieces hold the rest.
     pub header: Vec<u8>,
     /// The read view reflects at least this revision.
-    pub min_revision: u64,
+    pub min_revision: Revision,
 }
 
 /// The start of an encryption or decryption.
@@ -66,7 +66,7 @@ pub trait StreamStart: Send + Sync + 'static {
     fn name(&self) -> &KeyName;
     fn context(&self) -> &EncryptionContext;
     /// The read view must reflect at least this revision.
-    fn min_revision(&self) -> u64;
+    fn min_revision(&self) -> Revision;
     /// Authorizes the caller and begins.
     #[doc(hidden)]
     fn authorize_and_create_processor(&self, access: &CallerAccess<'_>) -> Result<Self::Processor, Error>;
@@ -80,7 +80,7 @@ impl StreamStart for EncryptStreamRequest {
     fn context(&self) -> &EncryptionContext {
         &self.context
     }
-    fn min_revision(&self) -> u64 {
+    fn min_revision(&self) -> Revision {
         self.min_revision
     }
     fn authorize_and_create_processor(&self, access: &CallerAccess<'_>) -> Result<StreamSealer, Error> {
@@ -96,7 +96,7 @@ impl StreamStart for DecryptStreamRequest {
     fn context(&self) -> &EncryptionContext {
         &self.context
     }
-    fn min_revision(&self) -> u64 {
+    fn min_revision(&self) -> Revision {
         self.min_revision
     }
     fn authorize_and_create_processor(&self, access: &CallerAccess<'_>) -> Result<StreamOpener, Error> {
@@ -116,7 +116,7 @@ pub struct ChunkStream<C, P> {
     name: KeyName,
     header: StreamHeader,
     /// The revision at which the stream was opened.
-    revision: u64,
+    revision: Revision,
     /// The request that all chunks belong to; none once it is recorded.
     ctx: Option<RequestContext>,
     pieces: P,
@@ -203,7 +203,7 @@ impl<C, P> ChunkStream<C, P> {
     }
 
     /// The revision at which the stream was opened.
-    pub fn revision(&self) -> u64 {
+    pub fn revision(&self) -> Revision {
         self.revision
     }
 }

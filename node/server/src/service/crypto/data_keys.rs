@@ -7,7 +7,7 @@ use crate::service::auditing::items::KeyNames;
 use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::error::Error;
 use claviger_core::keys::ciphertext::{EncryptionContext, StreamMessageKey};
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use claviger_core::policy::Operation;
 use claviger_core::policy::action::{
     Encrypt, GenerateDataKey, GenerateFileKey, GenerateMessageKey, GenerateRandomBytes, OpenMessageKey,
@@ -111,7 +111,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: DataKeyRequest,
-    ) -> Result<(GeneratedDataKey, u64), Error> {
+    ) -> Result<(GeneratedDataKey, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
@@ -121,7 +121,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: MessageKeyRequest,
-    ) -> Result<(StreamMessageKey, u64), Error> {
+    ) -> Result<(StreamMessageKey, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
@@ -131,7 +131,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: MessageKeyRequest,
-    ) -> Result<(StreamMessageKey, u64), Error> {
+    ) -> Result<(StreamMessageKey, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.check_seal_state_permits_operation(ctx.operation())?;
         self.feature_level.await_bound_streams().await;

@@ -12,7 +12,7 @@ use crate::service::{ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::crypto::scheme::OaepHash;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::keys::ciphertext::EncryptionContext;
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use claviger_core::policy::Operation;
 use claviger_core::policy::action::{Decrypt, Encrypt, ReEncrypt};
 use claviger_core::secret::SecretBytes;
@@ -197,13 +197,13 @@ struct FinishedWork<T, W> {
 
 impl Service {
     /// Also returns the revision that the answer reflects.
-    pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(EncryptOutput, u64), Error> {
+    pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(EncryptOutput, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// Also returns the revision that the answer reflects.
-    pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(DecryptOutput, u64), Error> {
+    pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(DecryptOutput, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
@@ -214,7 +214,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: ReEncryptRequest,
-    ) -> Result<(ReEncryptOutput, u64), Error> {
+    ) -> Result<(ReEncryptOutput, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
@@ -225,7 +225,7 @@ impl Service {
         ctx: &RequestContext,
         req: EncryptRequest,
         oaep: OaepHash,
-    ) -> Result<(EncryptOutput, u64), Error> {
+    ) -> Result<(EncryptOutput, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
     }
@@ -236,7 +236,7 @@ impl Service {
         ctx: &RequestContext,
         req: DecryptRequest,
         oaep: OaepHash,
-    ) -> Result<(DecryptOutput, u64), Error> {
+    ) -> Result<(DecryptOutput, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
     }
@@ -247,7 +247,7 @@ impl Service {
         ctx: &RequestContext,
         req: ReEncryptRequest,
         oaep: [OaepHash; 2],
-    ) -> Result<(ReEncryptOutput, u64), Error> {
+    ) -> Result<(ReEncryptOutput, Revision), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
     }
@@ -259,7 +259,7 @@ impl Service {
         ctx: &RequestContext,
         read: ReadOptions,
         mut work: impl Fn(&CallerAccess<'_>) -> Result<T, Error> + Send + 'static,
-    ) -> Result<(T, u64), Error> {
+    ) -> Result<(T, Revision), Error> {
         let mut attempts = ReadAttempts::new(ctx, read);
         let hsm_keys = HsmMessageKeys::default();
         let mut reusable_limit = None;

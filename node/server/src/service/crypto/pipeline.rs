@@ -22,6 +22,7 @@ use crate::service::hsm::derivation::DERIVATION_WAIT;
 use crate::service::request::context::{Audited, PendingResponse};
 use crate::service::{AgeLimit, ReadOptions, ReadView, RequestContext, Service, check_seal_state_allows};
 use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::name::Revision;
 use claviger_core::policy::action::Pipeline as MayPipeline;
 use claviger_core::policy::{Caller, Cluster, NodeSealState, Operation};
 use claviger_env::disk::BoxFuture;
@@ -66,7 +67,7 @@ pub struct PipelineItemAnswer {
 }
 
 /// The result of an item, and the revision that it reflects.
-pub type ItemOutcome = Audited<Result<(PipelineOutput, u64), Error>>;
+pub type ItemOutcome = Audited<Result<(PipelineOutput, Revision), Error>>;
 
 /// Proof that this caller may open a pipeline.
 pub struct PipelinePermit {
@@ -100,7 +101,7 @@ struct ComputedItem {
     req: Box<PipelineRequest>,
     bytes: usize,
     attempts: usize,
-    pending: PendingResponse<(PipelineOutput, u64)>,
+    pending: PendingResponse<(PipelineOutput, Revision)>,
 }
 
 /// Items of one group that were computed together.
@@ -190,7 +191,7 @@ impl Service {
         caller: &Caller,
         group: &ItemGroup,
         items: Vec<QueuedItem>,
-    ) -> (Vec<Result<(PipelineOutput, u64), Error>>, Vec<QueuedItem>) {
+    ) -> (Vec<Result<(PipelineOutput, Revision), Error>>, Vec<QueuedItem>) {
         let execute_all = |items: &[QueuedItem], read_view: &ReadView, access: &CallerAccess<'_>| -> Vec<_> {
             items.iter().map(|item| execute_item(&item.ctx, &item.req, read_view, access)).collect()
         };
@@ -272,7 +273,7 @@ fn execute_item(
     req: &PipelineRequest,
     read_view: &ReadView,
     access: &CallerAccess<'_>,
-) -> Result<(PipelineOutput, u64), Error> {
+) -> Result<(PipelineOutput, Revision), Error> {
     let output = match req {
         PipelineRequest::Encrypt(Ok(req)) => PipelineOutput::Encrypted(req.execute(access)?),
         PipelineRequest::Decrypt(Ok(req)) => PipelineOutput::Decrypted(req.execute(access)?),

@@ -9,7 +9,7 @@ use claviger_core::crypto::jose;
 use claviger_core::crypto::private::SignInput;
 use claviger_core::crypto::scheme::SignatureScheme;
 use claviger_core::error::{Error, InternalError, UnavailableReason};
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -40,7 +40,7 @@ pub struct DecapsulateRequest {
 }
 
 impl Service {
-    pub async fn sign(&self, ctx: &RequestContext, req: SignRequest) -> Result<(VersionedSignature, u64), Error> {
+    pub async fn sign(&self, ctx: &RequestContext, req: SignRequest) -> Result<(VersionedSignature, Revision), Error> {
         ctx.set_audited_key(&req.name);
         let signing = self.run_signing(ctx, req.read, SignatureEncoding::Der, move |access| {
             let permit = access.authorize(req.name.clone())?;
@@ -53,7 +53,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: SignVersionRequest,
-    ) -> Result<(VersionedSignature, u64), Error> {
+    ) -> Result<(VersionedSignature, Revision), Error> {
         ctx.set_audited_key(&req.sign.name);
         let SignVersionRequest { sign, version, format } = req;
 
@@ -71,7 +71,7 @@ impl Service {
         read: ReadOptions,
         format: SignatureEncoding,
         work: impl Fn(&CallerAccess<'_>) -> Result<Signing, Error> + Send + Sync + 'static,
-    ) -> Result<(VersionedSignature, u64), Error> {
+    ) -> Result<(VersionedSignature, Revision), Error> {
         let work = Arc::new(work);
         let run_work = || {
             let work = work.clone();
@@ -107,7 +107,7 @@ impl Service {
         ctx: &RequestContext,
         req: SignRequest,
         signed: VersionedSignature,
-    ) -> Result<(u32, u64), Error> {
+    ) -> Result<(u32, Revision), Error> {
         ctx.set_audited_key(&req.name);
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
@@ -120,7 +120,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: DecapsulateRequest,
-    ) -> Result<(DecryptOutput, u64), Error> {
+    ) -> Result<(DecryptOutput, Revision), Error> {
         ctx.set_audited_key(&req.key.name);
         self.run_key_operation(ctx, req.key.read, move |access| {
             let permit = access.authorize(req.key.name.clone())?;
@@ -129,7 +129,11 @@ impl Service {
         .await
     }
 
-    pub async fn get_public_key(&self, ctx: &RequestContext, req: KeyVersionRef) -> Result<(PublicKey, u64), Error> {
+    pub async fn get_public_key(
+        &self,
+        ctx: &RequestContext,
+        req: KeyVersionRef,
+    ) -> Result<(PublicKey, Revision), Error> {
         ctx.set_audited_key(&req.name);
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
@@ -143,7 +147,7 @@ impl Service {
         ctx: &RequestContext,
         name: KeyName,
         read: ReadOptions,
-    ) -> Result<(PublicKeySet, u64), Error> {
+    ) -> Result<(PublicKeySet, Revision), Error> {
         ctx.set_audited_key(&name);
         self.run_key_operation(ctx, read, move |access| {
             let permit = access.authorize(name.clone())?;

@@ -8,9 +8,8 @@ use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::alias::AliasRecord;
 use claviger_core::keys::key::KeyRecord;
 use claviger_core::mutation;
-use claviger_core::name::{AliasName, KeyName, Segment, ShortAliasName, ShortKeyName};
+use claviger_core::name::{AliasName, KeyName, Revision, Segment, ShortAliasName, ShortKeyName};
 use claviger_core::policy::{Caller, GetKey, ListAliases};
-use claviger_core::record::Version;
 use std::time::Duration;
 
 pub struct AliasRequest {
@@ -35,7 +34,11 @@ impl ReplayableResult for AliasRecord {
 }
 
 impl Service {
-    pub async fn create_alias(&self, ctx: &RequestContext, req: AliasRequest) -> Result<(AliasRecord, Version), Error> {
+    pub async fn create_alias(
+        &self,
+        ctx: &RequestContext,
+        req: AliasRequest,
+    ) -> Result<(AliasRecord, Revision), Error> {
         ctx.set_audit_subject(req.name.to_string());
         let (alias, key) = req.short_names()?;
         ctx.set_audit_details(subject::for_alias_change(None, Some(&req.key)));
@@ -46,7 +49,11 @@ impl Service {
         .await
     }
 
-    pub async fn update_alias(&self, ctx: &RequestContext, req: AliasRequest) -> Result<(AliasRecord, Version), Error> {
+    pub async fn update_alias(
+        &self,
+        ctx: &RequestContext,
+        req: AliasRequest,
+    ) -> Result<(AliasRecord, Revision), Error> {
         ctx.set_audit_subject(req.name.to_string());
         let (alias, key) = req.short_names()?;
 
@@ -63,7 +70,7 @@ impl Service {
         ctx: &RequestContext,
         name: AliasName,
         idempotency_key: OptionalIdempotencyKey,
-    ) -> Result<(AliasRecord, Version), Error> {
+    ) -> Result<(AliasRecord, Revision), Error> {
         ctx.set_audit_subject(name.to_string());
 
         self.commit_change(ctx, name.tenant, idempotency_key, |txn_ctx, permit, metadata, drbg| {
@@ -80,7 +87,7 @@ impl Service {
         ctx: &RequestContext,
         tenant: Segment,
         query: AliasQuery,
-    ) -> Result<(AliasList, u64), Error> {
+    ) -> Result<(AliasList, Revision), Error> {
         ctx.set_audit_subject(subject::for_tenant_keys(&tenant));
 
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
@@ -126,7 +133,7 @@ impl Service {
             Box::pin(self.await_freshness(ReadOptions::default(), self.default_read_timeouts())).await?;
         }
         // That read index began after the request arrived, so the call is linearizable without a second one.
-        let read = ReadOptions { min_revision: 0, allow_stale_ms: STALE_MS_MAX };
+        let read = ReadOptions { min_revision: Revision::ZERO, allow_stale_ms: STALE_MS_MAX };
 
         let opened = self.seal.unsealed_keys()?;
         let view = self.ledger.view();

@@ -14,19 +14,18 @@ use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
 use claviger_core::keys::key::{Algorithm, KEY_SIZE_LABEL, KeyRecord, Labels, LastUse, MIN_ENCRYPTION_LABEL};
 use claviger_core::keys::material::Origin;
 use claviger_core::keys::rules::PERIOD_MS_MAX;
-use claviger_core::name::{KeyName, Segment};
+use claviger_core::name::{KeyName, Revision, Segment};
 use claviger_core::policy::action::{
     CreateKey, DisableKey, EnableKey, Encrypt, GetKey, ListKeys, PrepareKeyVersion, UpdateKey,
 };
 use claviger_core::policy::{Action, Caller, Operation, Permit};
-use claviger_core::record::Version;
 use std::collections::BTreeMap;
 
 /// With the value `true`, Transit encrypts with the key only if it gets a context. Stored keys depend on this name.
 pub const DERIVED_LABEL: &str = "transit-derived";
 
 /// A key, and the version at which it was written.
-pub type KeyWithRevision = (KeyRecord, Version);
+pub type KeyWithRevision = (KeyRecord, Revision);
 
 pub struct CreateKeyParams {
     pub name: KeyName,
@@ -60,9 +59,9 @@ pub struct ListKeysParams {
 pub struct KeyDetails {
     pub key: KeyRecord,
     /// The revision at which the key was written.
-    pub key_revision: Version,
+    pub key_revision: Revision,
     /// The revision that the answer reflects.
-    pub revision: u64,
+    pub revision: Revision,
     pub last_use: LastUse,
     pub annotations: KeyAnnotations,
     /// The reference of each attached version that is not destroyed, by its number.
@@ -78,7 +77,7 @@ pub struct KeyPage {
     pub unreadable: u32,
     pub waiting_rotations: Vec<KeyName>,
     /// The revision that it reflects.
-    pub revision: u64,
+    pub revision: Revision,
 }
 
 impl Service {
@@ -124,7 +123,7 @@ impl Service {
         ctx: &RequestContext,
         req: KeyRequest,
         change: AnnotationChange,
-    ) -> Result<Version, Error> {
+    ) -> Result<Revision, Error> {
         ctx.set_audited_key(&req.name);
 
         let commit = self.commit_change(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
@@ -237,7 +236,7 @@ impl Service {
         ctx.bind_answer_to_read_view(&read_view);
 
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-        let (key, key_revision) = decide::read_key(&txn_ctx, permit.key_name())?.ok_or(InvalidRequest::NotFound)?;
+        let (key, record_version) = decide::read_key(&txn_ctx, permit.key_name())?.ok_or(InvalidRequest::NotFound)?;
         let last_use = decide::read_last_use(&txn_ctx, permit.key_name())?;
         let mut annotations = decide::read_annotations(&txn_ctx, permit.key_name())?;
         if key.is_destroyed() {
@@ -251,6 +250,7 @@ impl Service {
             }
         }
 
+        let key_revision = Revision(record_version);
         Ok(KeyDetails { key, key_revision, revision: read_view.revision(), last_use, annotations, attached })
     }
 
@@ -329,7 +329,7 @@ impl Service {
         let waiting_rotations = waiting.map(|(key, _)| key.name.clone()).collect();
 
         Ok(KeyPage {
-            keys: list.keys,
+            keys: list.keys.into_iter().map(|(key, version)| (key, Revision(version))).collect(),
             next: list.next,
             unreadable: list.unreadable,
             waiting_rotations,

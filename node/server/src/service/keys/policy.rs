@@ -6,9 +6,8 @@ use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, ClusterKeyPolicy, UpdateKeyPolicyRequest, subject};
 use claviger_core::error::Error;
 use claviger_core::keys::rules::KeyRules;
-use claviger_core::name::Segment;
+use claviger_core::name::{Revision, Segment};
 use claviger_core::policy::Cluster;
-use claviger_core::record::Version;
 
 pub struct UpdateKeyPolicyParams {
     pub change: UpdateKeyPolicyRequest,
@@ -26,7 +25,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: UpdateKeyPolicyParams,
-    ) -> Result<(ClusterKeyPolicy, Version), Error> {
+    ) -> Result<(ClusterKeyPolicy, Revision), Error> {
         let UpdateKeyPolicyParams { change, idempotency_key } = req;
         if let Some(tenant) = &change.tenant {
             ctx.set_audit_subject(subject::for_tenant_keys(tenant));

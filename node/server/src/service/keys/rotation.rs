@@ -4,7 +4,7 @@ use crate::service::{KeyRequest, KeyWithRevision, RequestContext, Service};
 use claviger_core::decide::{self, NEEDS_PREPARED_VERSION, TxnContext, WAITS_FOR_BACKUP, WAITS_FOR_SECOND_REGION};
 use claviger_core::error::Error;
 use claviger_core::keys::key::{KeyRecord, VERSIONS_MANY, VERSIONS_MAX};
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use claviger_core::policy::Operation;
 use claviger_env::runtime;
 use std::sync::OnceLock;
@@ -62,7 +62,7 @@ impl Service {
         // The last attempt needs time too, or the caller would learn only that its deadline has passed.
         let wait_max = ctx.time_left_up_to(COPY_WAIT_MAX).saturating_sub(2 * POLL_EVERY);
 
-        let mut second_region_revision = 0;
+        let mut second_region_revision = Revision::ZERO;
         loop {
             let time_left = wait_max.saturating_sub(self.elapsed_since(started));
             if step == NEEDS_PREPARED_VERSION {
@@ -75,7 +75,7 @@ impl Service {
 
             if step == WAITS_FOR_SECOND_REGION || !self.has_second_region() {
                 let asked = runtime::timeout(time_left, self.query_second_region_revision());
-                second_region_revision = asked.await.unwrap_or(0);
+                second_region_revision = asked.await.unwrap_or(Revision::ZERO);
             }
 
             let attempt = self.commit_new_key_version(

@@ -8,8 +8,7 @@ use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::decide::{self, ImportKeyRequest, ImportOutcome, subject};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::key::KeyRecord;
-use claviger_core::name::KeyName;
-use claviger_core::record::Version;
+use claviger_core::name::{KeyName, Revision};
 
 pub struct ImportRequest {
     pub name: KeyName,
@@ -39,7 +38,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: ImportRequest,
-    ) -> Result<(ImportOutcome, Version), Error> {
+    ) -> Result<(ImportOutcome, Revision), Error> {
         ctx.set_audited_keys(KeyNames::pair(&req.name, &req.wrapping_key));
         if req.wrapping_key.tenant != req.name.tenant {
             return Err(
@@ -68,7 +67,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: ExportRequest,
-    ) -> Result<(ExportedKeyVersion, u64), Error> {
+    ) -> Result<(ExportedKeyVersion, Revision), Error> {
         ctx.set_audited_key(&req.name);
         ctx.set_audit_details(vec![subject::for_key_version(Some(req.version))]);
 

@@ -8,7 +8,7 @@ use claviger_core::crypto::raw::{self, CipherInput, MacInput, RawCiphertext};
 use claviger_core::crypto::sha256;
 use claviger_core::decide::{self, NewObject, ObjectList, ObjectQuery, RestorableObjectList, TxnContext, subject};
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_core::name::{Digest, ObjectId, Segment};
+use claviger_core::name::{Digest, ObjectId, Revision, Segment};
 use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectState};
 use claviger_core::policy::action::{DecryptRaw, EncryptRaw, ExportObject, GetObject, MacRaw};
 use claviger_core::policy::{Action, Permit};
@@ -19,7 +19,7 @@ const SEARCH_PAGE_OBJECTS: usize = 256;
 /// A search that is not by name reads this many pages at most: about 100,000 objects.
 const SEARCH_PAGES_MAX: usize = 400;
 
-pub(in crate::service) type ResultWithRevision<T> = Result<(T, u64), Error>;
+pub(in crate::service) type ResultWithRevision<T> = Result<(T, Revision), Error>;
 
 pub struct NewObjectRequest {
     pub tenant: Segment,
@@ -254,7 +254,7 @@ impl Service {
     ) -> ResultWithRevision<ObjectRecord> {
         if ctx.allow_stale_ms > 0 {
             ctx.set_audit_subject(path.to_string());
-            let read = ReadOptions { min_revision: 0, allow_stale_ms: ctx.allow_stale_ms };
+            let read = ReadOptions { min_revision: Revision::ZERO, allow_stale_ms: ctx.allow_stale_ms };
             match self.read_object(ctx, path.clone(), read).await {
                 Ok(found) if has_attributes(&found.0) => return Ok(found),
                 Err(error @ Error::Unavailable(_)) => return Err(error),

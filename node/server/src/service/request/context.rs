@@ -14,7 +14,7 @@ use claviger_core::decide::{ChangeRequest, IdempotencyKey};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::mutation;
-use claviger_core::name::{Digest, KeyName, RequestId, TxnId};
+use claviger_core::name::{Digest, KeyName, RequestId, Revision, TxnId};
 use claviger_core::policy::{Caller, Operation};
 use claviger_core::record::TenantTag;
 use claviger_core::security_key::Confirmation;
@@ -67,7 +67,7 @@ struct RequestState {
     proposed_tags: (Option<ResourceTag>, Option<TenantTag>),
     /// Hands the request, if it is dropped, to the task that awaits the outcome of its transaction.
     handover: Option<oneshot::Sender<RequestContext>>,
-    revision: u64,
+    revision: Revision,
     age_limit: Option<AgeLimit>,
     /// True if the answer was made with the node's keys.
     used_keys: bool,
@@ -405,7 +405,7 @@ impl RequestContext {
     }
 
     /// Sets the revision that the answer reflects.
-    pub fn set_answer_revision(&self, revision: u64) {
+    pub fn set_answer_revision(&self, revision: Revision) {
         self.state.lock().revision = revision;
     }
 
@@ -443,7 +443,7 @@ impl RequestContext {
 
     /// Records that an earlier attempt of the same request succeeded. Any transaction that this attempt proposed was
     /// refused.
-    pub(crate) fn mark_as_replay_of_earlier_result(&self, revision: u64) {
+    pub(crate) fn mark_as_replay_of_earlier_result(&self, revision: Revision) {
         self.state.lock().proposed = None;
         self.set_answer_revision(revision);
     }

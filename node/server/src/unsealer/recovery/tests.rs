@@ -13,7 +13,7 @@ use crate::unsealer::resharing::tests::reshare_and_consent_without_activating;
 use claviger_core::custody::key_slot::SlotKind;
 use claviger_core::decide;
 use claviger_core::error::{Error, InvalidRequest, ShareRefusalReason, UnavailableReason};
-use claviger_core::name::NodeId;
+use claviger_core::name::{NodeId, Revision};
 use claviger_core::policy::Operation;
 use claviger_env::memory_disk::MemoryDisk;
 use claviger_env::network::{Frame, FrameKind, PeerCertificate};
@@ -545,8 +545,8 @@ fn a_revision_that_was_never_reached_is_refused_at_once() {
         };
         for stale_ms in [0, 2_000] {
             assert_eq!(read(reached, stale_ms).await.0, None);
-            let (error, took) = read(reached + 1_000, stale_ms).await;
-            let refused = matches!(error, Some(Error::InvalidRequest(InvalidRequest::RevisionNeverReached(newest))) if newest >= reached);
+            let (error, took) = read(Revision(reached.0 + 1_000), stale_ms).await;
+            let refused = matches!(error, Some(Error::InvalidRequest(InvalidRequest::RevisionNeverReached(newest))) if newest >= reached.0);
             assert!(refused, "{error:?}");
             assert!(took < Duration::from_secs(1), "at once: {took:?}");
         }

@@ -5,6 +5,7 @@ use crate::service::Service;
 use crate::service::auditing::items::AuditItemGroup;
 use crate::service::auditing::record::AuditRecordFields;
 use claviger_core::audit::{AuditRecord, OutcomeCode};
+use claviger_core::name::Revision;
 use claviger_core::policy::Operation;
 use parking_lot::MutexGuard;
 
@@ -13,7 +14,8 @@ impl RequestContext {
     pub fn build_intent_audit_record(&self) -> AuditRecord {
         let state = self.state.lock();
         let fields = self.audit_fields(&state, OutcomeCode::Pending);
-        let record = self.service.build_audit_record(&AuditRecordFields { revision: 0, proposed: None, ..fields });
+        let record =
+            self.service.build_audit_record(&AuditRecordFields { revision: Revision::ZERO, proposed: None, ..fields });
 
         // The details are final only when the transaction is decided. So an intent takes no more than its tenant from them.
         let is_final = state.keys.names.destination.is_some() || self.operation == Operation::SetIssuerKeys;

@@ -86,7 +86,7 @@ fn two_learners_recover_together_and_are_opened_without_shares() {
         cluster.kill_node(1);
         let (survivor, other) = survivors_by_log_length(&cluster);
         let recovery = cluster.begin_recovery_with_staying(survivor, &[other]).await.unwrap();
-        assert!(recovery.recency.is_some_and(|reach| reach.revision > 0));
+        assert!(recovery.recency.is_some_and(|reach| reach.revision.0 > 0));
         cluster.sign_mandate(survivor, 0, &recovery).await.unwrap();
         assert!(
             refusal_message(cluster.begin_recovery(survivor).await).contains("custodians are signing"),
