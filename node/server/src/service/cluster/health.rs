@@ -1,7 +1,8 @@
 //! Whether this node can answer calls that use keys. gRPC health, Transit, KMIP, the status and a metric all report this one value.
 
 use crate::seal::Seal;
-use crate::service::{READ_VIEW_AGE_MAX, Service, to_unavailable_reason};
+use crate::service::read_view::READ_VIEW_AGE_MAX;
+use crate::service::{Service, to_unavailable_reason};
 use claviger_core::error::UnavailableReason;
 use claviger_core::policy::NodeSealState;
 use claviger_env::clock::Clock;
