@@ -213,9 +213,11 @@ fn refuses_key_update_with_stale_expected_version() {
     let before = cluster.digest_of_all_records();
     assert_eq!(update(&mut cluster, version + 1), Err(InvalidRequest::Stale.into()));
     assert_eq!(cluster.digest_of_all_records(), before);
+
     let newer = update(&mut cluster, version).unwrap();
     assert_eq!(update(&mut cluster, version), Err(InvalidRequest::Stale.into()));
     assert_eq!(update(&mut cluster, newer), Ok(newer + 1));
+
     let mut drbg = cluster.fork_drbg();
     let nothing = UpdateKeyRequest::default();
     let refused = update_key(
@@ -448,6 +450,7 @@ fn roles_are_set_read_listed_and_deleted() {
             .kinds
             .contains(RoleKind::KeyUser)
     );
+
     let mut seen = Vec::new();
     let mut after = None;
     let mut pages = 0;
@@ -465,6 +468,7 @@ fn roles_are_set_read_listed_and_deleted() {
     all.extend(to_strings(&[ADMIN, SECOND, USER]));
     all.sort();
     assert_eq!((seen, pages), (all, 4));
+
     apply_delete_role(&mut cluster, SECOND).unwrap();
     assert_eq!(read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(SECOND).into()), Ok(None));
     assert_eq!(apply_delete_role(&mut cluster, SECOND), Err(InvalidRequest::NotFound.into()));
@@ -510,6 +514,7 @@ fn refuses_roles_that_contradict_themselves() {
     }
     let both = with(&[RoleKind::KeyUser, RoleKind::Administrator], vec![grant.clone()]);
     assert_eq!(apply_set_role(&mut cluster, both), Err(InvalidRequest::RolesExclude.into()));
+
     let key = |n: usize| KeyGrant { keys: KeySelector::Key(format!("k{n}").parse().unwrap()), ..grant.clone() };
     let many = with(&[RoleKind::KeyUser], (0..=GRANTS_MAX).map(key).collect());
     assert_eq!(
@@ -517,6 +522,7 @@ fn refuses_roles_that_contradict_themselves() {
         Err(InvalidRequest::TooManyInRequest("keys of one key user").into())
     );
     assert_eq!(cluster.digest_of_all_records(), before);
+
     apply_set_role(&mut cluster, with(&[RoleKind::KeyUser], (0..GRANTS_MAX).map(key).collect())).unwrap();
 }
 
@@ -528,6 +534,7 @@ fn refuses_to_lose_the_last_administrator() {
         apply_set_role(&mut cluster, make_role(ADMIN, &[RoleKind::Auditor])),
         Err(InvalidRequest::LastAdministrator.into())
     );
+
     apply_set_role(&mut cluster, make_role(SECOND, &[RoleKind::Administrator])).unwrap();
     // Both administrators remove themselves at the same time: each relies on the other.
     let mut drbg = cluster.fork_drbg();
@@ -673,6 +680,7 @@ fn init_validates_request_and_requires_empty_state() {
         ),
         Err(Error::Internal(_))
     ));
+
     signed_genesis.genesis.txn_public = other.public_txn_key().public;
     for bad in [init(&signed_genesis, vec![], file()), init(&signed_genesis, vec![parse_identity(ADMIN)], None)] {
         assert!(matches!(

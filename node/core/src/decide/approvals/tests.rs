@@ -216,15 +216,19 @@ fn approval_rejects_own_request_bad_signature_and_other_requester() {
     cluster.apply(&decided.txn).unwrap();
     let alice = custodian_identity("alice").to_string();
     assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, &alice, "new")), 2);
+
     let new = newest_pending_call_with_body(&cluster, "new");
     assert_eq!(sign_and_approve(&mut cluster, "alice", &new).map(drop), Err(InvalidRequest::OwnRequest.into()));
+
     let wrong = ApproveRequestRequest { id: new.approval_id(), signature: Signature([1; 64]) };
     assert!(matches!(
         submit_approval(&mut cluster, "bob", wrong),
         Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))
     ));
+
     let swapped = PendingApproval { body: b"other".to_vec(), ..new.clone() };
     assert_eq!(sign_and_approve(&mut cluster, "bob", &swapped).map(drop), Err(InvalidRequest::NotFound.into()));
+
     sign_and_approve(&mut cluster, "bob", &new).unwrap();
     sign_and_approve(&mut cluster, "dave", &new).unwrap();
     assert_eq!(
@@ -267,6 +271,7 @@ fn approval_is_void_once_its_certificate_is_denied() {
 fn only_approvals_of_current_custodians_count() {
     let mut cluster = cluster_with_role_approvals();
     assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 2);
+
     let new = newest_pending_call_with_body(&cluster, "new");
     sign_and_approve(&mut cluster, "alice", &new).unwrap();
     sign_and_approve(&mut cluster, "bob", &new).unwrap();
@@ -282,6 +287,7 @@ fn only_approvals_of_current_custodians_count() {
     .unwrap();
     cluster.apply(&decided.txn).unwrap();
     assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 1);
+
     let reshared = apply_begin_resharing(&mut cluster, 2, &["alice", "carol", "dave"]).unwrap();
     prove_all_new_shares_and_agree(&mut cluster, &reshared);
     let next = RootKey::new(2, Secret32::from_fresh(cluster.fork_drbg().fresh()));
@@ -348,6 +354,7 @@ fn pending_approvals_are_bounded_and_expire() {
     let refused = try_grant_operator_role(&mut cluster, ADMIN, &calls[WAITING_OF_ADMINISTRATOR_MAX]);
     assert!(matches!(refused, Err(Error::InvalidRequest(InvalidRequest::TooMany(_)))), "{refused:?}");
     assert_eq!(cluster.count_live_records(Table::PendingApproval), WAITING_OF_ADMINISTRATOR_MAX);
+
     sign_and_approve(&mut cluster, "bob", &filed[1]).expect("the oldest request without an approval still waits");
     let expires = |cluster: &mut TestCluster| {
         let mut drbg = cluster.fork_drbg();
@@ -360,6 +367,7 @@ fn pending_approvals_are_bounded_and_expire() {
         (try_grant_operator_role(&mut cluster, ADMIN, &calls[0]), expires(&mut cluster)),
         (Ok(()), WAITING_OF_ADMINISTRATOR_MAX)
     );
+
     cluster.now = cluster.now.plus_ms(APPROVAL_MS);
     assert_eq!(
         sign_and_approve(&mut cluster, "alice", &filed[2]).map(drop),
@@ -367,6 +375,7 @@ fn pending_approvals_are_bounded_and_expire() {
         "too late"
     );
     assert_eq!(expires(&mut cluster), 1, "what was carried out is kept");
+
     cluster.now = cluster.now.plus_ms(DONE_MS);
     assert_eq!(expires(&mut cluster), 0);
 }
@@ -375,6 +384,7 @@ fn pending_approvals_are_bounded_and_expire() {
 fn withdrawing_pending_call_discards_its_approvals() {
     let mut cluster = cluster_with_role_approvals();
     assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 2);
+
     let new = newest_pending_call_with_body(&cluster, "new");
     sign_and_approve(&mut cluster, "alice", &new).unwrap();
     sign_and_approve(&mut cluster, "bob", &new).unwrap();

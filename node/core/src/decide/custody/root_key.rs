@@ -206,6 +206,7 @@ mod tests {
         let old = read_slots(&cluster.records).unwrap();
         let slot_kek = cluster.slot_kek_from_three_shares(1);
         assert_eq!(apply_root_rotation(&mut cluster, &test_root(2)), Ok(2));
+
         let head = cluster.config_chain().newest_config().unwrap().config.clone();
         let [slot] = &read_slots(&cluster.records).unwrap()[..] else { panic!("there is one slot") };
         let opened = slot.unlock_root_key(&slot_kek, &cluster.lineage, &head.root_commitment).unwrap();
@@ -214,6 +215,7 @@ mod tests {
             old[0].unlock_root_key(&slot_kek, &cluster.lineage, &head.root_commitment).is_none(),
             "a copy holds the old one"
         );
+
         let sealed = cluster.records.record(&RecordKey::singleton(Table::Keyring)).unwrap().value;
         let keyring = Keyring::open(&opened, &cluster.lineage, &sealed).unwrap();
         let numbers = |keyring: &Keyring| {
@@ -221,12 +223,14 @@ mod tests {
         };
         assert_eq!(numbers(&keyring), numbers(&cluster.keyring).map(|number| number + 1));
         assert_eq!(keyring.public_txn_key(), head.txn_key);
+
         let wrapping_keys = keyring.wrapping_keys_record_key();
         let record = cluster.records.record(&wrapping_keys).unwrap();
         assert!(
             keyring.open_record(&cluster.lineage, &wrapping_keys, &record.value).is_ok(),
             "sealed under the term before"
         );
+
         cluster.keyring = keyring;
         assert_eq!(apply_root_rotation(&mut cluster, &test_root(3)), Ok(3));
     }

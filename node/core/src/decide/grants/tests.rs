@@ -178,6 +178,7 @@ fn tenant_administrator_manages_own_tenant_only_and_uses_no_key() {
     }
     assert!(is_failed_precondition(cluster.grant(TINA, TINA, "shop/keys/a=decrypt")));
     assert!(is_failed_precondition(cluster.replace_role(TINA, RoleKind::KeyUser, &["shop/objects/*=export"])));
+
     cluster.grant(BEN, TINA, "bank/keys/a=decrypt").unwrap();
     assert!(cluster.may::<Decrypt>(TINA, key("bank/keys/a")));
 }
@@ -359,6 +360,7 @@ fn tenant_administrator_needs_a_security_key_and_loses_it_with_the_right() {
     let required = SecurityKeys { required: Some(cluster.now), keys: Vec::new() };
     cluster.put_clear(SecurityKeys::record_key(), required.to_bytes());
     assert_eq!(cluster.grant_waits(TINA), Err(ConfirmationRefused::NoKey.into()));
+
     let mut drbg = cluster.fork_drbg();
     let (public, _) = samples::keys_and_signatures().into_iter().next().unwrap();
     let holder = TINA.parse().unwrap();
@@ -372,12 +374,14 @@ fn tenant_administrator_needs_a_security_key_and_loses_it_with_the_right() {
     );
     cluster.apply(&added.unwrap().txn).unwrap();
     assert_eq!(cluster.grant_waits(TINA), Err(InvalidRequest::Unconfirmed.into()));
+
     let change = change_of(TINA, "shop/keys/*=administer");
     let permit = cluster.admin_permit("shop".parse().unwrap());
     let removal = remove_grants(&cluster.txn_ctx(), permit, &change, TxnMetadata::default(), &mut drbg).unwrap();
     let unconfirmed = cluster.check_call(ADMIN, Operation::RemoveGrants, Some(removal.txn)).err();
     assert_eq!(unconfirmed, Some(ConfirmationRefused::NoKey.into()));
     assert!(cluster.check_call(ADMIN, Operation::RemoveGrants, None).is_ok(), "other rights are taken without a key");
+
     cluster.grant(ADMIN, TINA, "bank/keys/*=administer").unwrap();
     for (tenant, keys_left) in [("shop", 1), ("bank", 0)] {
         cluster.revoke(ADMIN, TINA, &format!("{tenant}/keys/*=administer")).unwrap();

@@ -68,8 +68,10 @@ fn new_node_replaces_voter_and_retirement_rotates_keys() {
     let ticket = issue_ticket(&mut cluster, 2);
     assert!(join_with_ticket(&mut cluster, &ticket, &test_learner(2)).unwrap());
     assert_eq!(set_node_role(&mut cluster, 2, MemberRole::Voter, Some(1)).unwrap(), 3);
+
     let now = read_member_list(&cluster.records).unwrap();
     assert_eq!((now.voters(), now.previous_voters.clone()), ([NodeId(2)].into(), [NodeId(1)].into()));
+
     let before = cluster.keyring.public_txn_key();
     let old = cluster.config_chain().newest_config().unwrap().config.clone();
     let kept = read_slots(&cluster.records).unwrap()[0].unlock_root_key(
@@ -92,14 +94,18 @@ fn new_node_replaces_voter_and_retirement_rotates_keys() {
     };
     let had = retires(&cluster, 1).map(|decision| decision.outcome);
     assert_eq!(had, Err(UnavailableReason::Contended.into()), "the retiring node must not hold the next root key");
+
     let decision = retires(&cluster, 2).unwrap();
     assert_eq!(decision.outcome, 4);
+
     cluster.apply(&decision.txn).unwrap();
     let head = cluster.config_chain().newest_config().unwrap().config.clone();
     assert_eq!(head.txn_key.number, before.number + 1, "the chain follows, and names another transaction key");
+
     let sealed = cluster.records.record(&RecordKey::singleton(Table::Keyring)).unwrap().value;
     let renewed = crate::keyring::Keyring::open(&root, &cluster.lineage, &sealed).unwrap();
     assert_eq!((renewed.public_txn_key(), sha256(&[&sealed])), (head.txn_key, head.keyring));
+
     let opened = crate::keyring::Keyring::open(&kept.unwrap(), &cluster.lineage, &sealed);
     assert!(opened.is_none(), "the retired node receives this entry, but cannot decrypt it");
     assert_ne!(renewed.audit_tag(b"x").0, cluster.keyring.audit_tag(b"x").0);
@@ -124,6 +130,7 @@ fn refuses_tickets_that_are_used_expired_or_for_another_node() {
         Err(InvalidRequest::NotFound.into()),
         "another number"
     );
+
     let thief = Member { key: signing_key_from_seed(1).public_key(), ..test_learner(2) };
     assert!(
         matches!(
@@ -132,6 +139,7 @@ fn refuses_tickets_that_are_used_expired_or_for_another_node() {
         ),
         "a known key"
     );
+
     let late = cluster.now;
     cluster.now = late.plus_ms(1_000);
     assert_eq!(
@@ -139,6 +147,7 @@ fn refuses_tickets_that_are_used_expired_or_for_another_node() {
         Err(InvalidRequest::NotFound.into()),
         "expired"
     );
+
     cluster.now = late;
     assert_eq!(
         (
@@ -147,6 +156,7 @@ fn refuses_tickets_that_are_used_expired_or_for_another_node() {
         ),
         (Ok(true), Ok(false))
     );
+
     let other_disk = Member { disk: DiskId([9; 16]), ..test_learner(2) };
     assert_eq!(join_with_ticket(&mut cluster, &ticket, &other_disk), Err(InvalidRequest::NotFound.into()), "spent");
 }
@@ -193,6 +203,7 @@ fn refuses_member_changes_that_do_nothing_or_leave_no_voter() {
             && bad(set_node_role(&mut cluster, 1, MemberRole::Learner, None))
     );
     assert_eq!(set_node_role(&mut cluster, 9, MemberRole::Voter, None), Err(InvalidRequest::NotFound.into()));
+
     let mut drbg = cluster.fork_drbg();
     let next = test_cluster::next_root_on_node_1(&RootKey::new(2, Secret32::copy_from(&[7; 32]).unwrap()));
     let retired = retire_learner_and_rotate_root(
@@ -204,6 +215,7 @@ fn refuses_member_changes_that_do_nothing_or_leave_no_voter() {
         &mut drbg,
     );
     assert!(bad(retired.map(|decision| decision.outcome)), "a voter becomes a learner first");
+
     for req in
         [JoinTicketRequest { node: NodeId(1), good_for_ms: 1 }, JoinTicketRequest { node: NodeId(2), good_for_ms: 0 }]
     {

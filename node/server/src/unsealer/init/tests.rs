@@ -57,6 +57,7 @@ fn interrupted_init_can_be_abandoned_and_repeated() {
             "what is left of it is in the way"
         );
         assert!(abandon().await.is_err(), "nobody knows what the third has");
+
         cluster.set_cut_off_nodes(&[]);
         abandon().await.unwrap();
         first.init_cluster_without_caller(cluster.init_request()).await.unwrap();

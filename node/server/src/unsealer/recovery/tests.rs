@@ -109,21 +109,26 @@ fn mandate_signatures_are_refused_once_most_voters_answer_again() {
     run_with_paused_clock(async {
         let cluster = TestCluster::start_initialized_and_sealed().await;
         assert!(refusal_message(cluster.begin_recovery(1).await).contains("still answer"));
+
         cluster.set_cut_off_nodes(&[1]);
         let recovery = cluster.begin_recovery(1).await.unwrap();
         assert!(!cluster.sign_mandate(1, 0, &recovery).await.unwrap().is_complete);
+
         cluster.set_cut_off_nodes(&[]);
         assert!(refusal_message(cluster.sign_mandate(1, 1, &recovery).await).contains("still answer"));
         assert_eq!(refusal_message(cluster.get_recovery(1).await), "nothing is asked for");
+
         cluster.set_cut_off_nodes(&[1]);
         assert_eq!(
             refusal_message(cluster.sign_mandate(1, 1, &recovery).await),
             "nothing is asked for",
             "it is over for good"
         );
+
         let second_recovery = cluster.begin_recovery(1).await.unwrap();
         assert_eq!(second_recovery.gathering.consent_tally().signed.len(), 0);
         assert!(cluster.sign_mandate(1, 1, &recovery).await.is_err(), "that was another one");
+
         let twice = (
             cluster.sign_mandate(1, 0, &second_recovery).await.is_ok(),
             cluster.sign_mandate(1, 0, &second_recovery).await.err(),
@@ -175,15 +180,18 @@ fn mandate_signed_with_replaced_shares_can_be_superseded() {
         };
         cluster.set_cut_off_nodes(&[last]);
         assert!(service.try_commit_once(swap).await.is_err(), "nobody confirms it");
+
         drop(node);
         let node = cluster.isolate_and_restart_with_mandate(last).await;
         node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         cluster.shares = dealt.shares;
         assert!(refusal_message(unseal_with_shares(&cluster, &node).await).contains("a mandate that follows"));
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (1, false));
+
         drop(node);
         let node = cluster.isolate_and_restart_with_mandate(last).await;
         assert!(refusal_message(cluster.begin_recovery(last).await).contains("open it"), "it has a good one now");
+
         node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         unseal_with_shares(&cluster, &node).await.unwrap();
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (2, true));
@@ -198,14 +206,17 @@ fn there_is_no_second_survivor_where_the_first_one_can_be_reached() {
         cluster.kill_node(3);
         cluster.set_cut_off_nodes(&[]);
         assert!(refusal_message(cluster.begin_recovery(2).await).contains("has a mandate already"));
+
         cluster.set_cut_off_nodes(&[1]);
         let recovery = cluster.begin_recovery(2).await.unwrap();
         cluster.set_cut_off_nodes(&[]);
         assert!(refusal_message(cluster.sign_mandate(2, 0, &recovery).await).contains("has a mandate already"));
+
         cluster.set_cut_off_nodes(&[1]);
         let recovery = cluster.begin_recovery(2).await.unwrap();
         cluster.sign_mandate(2, 0, &recovery).await.unwrap();
         assert!(cluster.sign_mandate(2, 1, &recovery).await.unwrap().is_complete);
+
         cluster.kill_node(2);
         let second = cluster.start_node(2).await;
         second.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
@@ -347,13 +358,16 @@ fn rehearsal_node_refuses_peers_and_exits_when_it_reaches_real_cluster() {
         cluster.set_cut_off_nodes(&[9]);
         let recovery = cluster.begin_rehearsal(9).await.unwrap();
         assert!(recovery.gathering.mandate().is_rehearsal());
+
         cluster.sign_mandate(9, 0, &recovery).await.unwrap();
         assert!(cluster.sign_mandate(9, 1, &recovery).await.unwrap().is_complete);
+
         cluster.node(9).wait_for_exit().await;
         cluster.kill_node(9);
         let node = cluster.start_node(9).await;
         node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         assert!(refusal_message(cluster.begin_rehearsal(9).await).contains("has its mandate already: open it"));
+
         let from = PeerCertificate { key: deterministic_signing_key(1).public_key(), claimed_id: NodeId(1) };
         let assert_refuses_all_frames = async || {
             for kind in FrameKind::ALL {
@@ -362,20 +376,25 @@ fn rehearsal_node_refuses_peers_and_exits_when_it_reaches_real_cluster() {
             }
         };
         assert_refuses_all_frames().await;
+
         unseal_with_shares(&cluster, &node).await.unwrap();
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (2, true));
         assert_refuses_all_frames().await;
+
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SaveSnapshot);
         assert!(
             refusal_message(node.service().begin_snapshot_export(&ctx).await.map(drop))
                 .contains("save the real cluster")
         );
+
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::CreateJoinTicket);
         let req = decide::JoinTicketRequest { node: NodeId(10), good_for_ms: 60_000 };
         let ticket = node.membership().create_join_ticket(&ctx, req, None).await;
         assert!(refusal_message(ticket).contains("takes no changes"));
+
         cluster.set_cut_off_nodes(&[]);
         assert!(node.wait_for_exit().await.reason.contains("has reached the real cluster"));
+
         let real = cluster.node(1);
         unseal_with_shares(&cluster, &real).await.unwrap();
         assert_eq!((real.ledger().config_chain().generation(), real.is_open()), (1, true), "the real cluster goes on");

@@ -67,6 +67,7 @@ fn last_consent_activates_new_shares_and_invalidates_old_ones() {
         }
         let late = consent_request(&cluster, &dealt, 2, true);
         assert_eq!(send_consent(&cluster, &cluster.node(1), 2, late).await, Err(InvalidRequest::NoCeremony.into()));
+
         for n in 1..=3 {
             wait_for_share_epoch(&cluster.node(n), 2).await;
             assert_eq!(share_epoch_and_root_number(&cluster.node(n)), (2, 2));
@@ -78,6 +79,7 @@ fn last_consent_activates_new_shares_and_invalidates_old_ones() {
             unseal_with_shares(&cluster, &back).await,
             Err(Error::InvalidRequest(InvalidRequest::Share(_)))
         ));
+
         cluster.shares = dealt.shares;
         unseal_with_shares(&cluster, &back).await.unwrap();
         assert_eq!(share_epoch_and_root_number(&back), (2, 2));

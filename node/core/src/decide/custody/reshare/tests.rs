@@ -117,14 +117,18 @@ fn new_shares_replace_old_ones_once_all_are_verified_and_enough_agree() {
         agree_with_old_share(&mut cluster, &digest, who).unwrap();
     }
     assert!(finishing_txn_if_complete(&mut cluster, &test_root(2)).is_none(), "one new share is not verified");
+
     let pending = prove_new_share(&mut cluster, &digest, &reshared.shares[0]);
     let agreed = pending.old_holders_consent_tally();
     assert_eq!((pending.new_holders_proof_tally().missing.len(), agreed.signed.len(), agreed.missing.len()), (0, 3, 2));
+
     let last = (&pending.resharing().next.holders[0].keys.identity, cluster.txn_ctx().display_time());
     assert_eq!(pending.new_holders_proof_tally().signed.last(), Some(&last), "in the order of arrival");
+
     let new = apply_share_swap(&mut cluster, reshared, &test_root(2));
     let head = cluster.config_chain().newest_config().unwrap().config.clone();
     assert_eq!((head.root, head.generation), (2, before.generation));
+
     let [slot] = &read_slots(&cluster.records).unwrap()[..] else { panic!("the old slot is gone") };
     let opened = slot.unlock_root_key(&new, &cluster.lineage, &head.root_commitment).unwrap();
     assert_eq!(opened.secret().expose(), test_root(2).secret().expose());
@@ -136,6 +140,7 @@ fn new_shares_replace_old_ones_once_all_are_verified_and_enough_agree() {
         (read_custodians(&cluster.records).unwrap().epoch, cluster.count_live_records(Table::Resharing)),
         (2, 0)
     );
+
     let mut drbg = cluster.fork_drbg();
     let next = next_root_on_node_1(&test_root(3));
     let rotated =
@@ -193,6 +198,7 @@ fn consent_counts_only_from_the_holder_and_for_the_current_resharing() {
         Err(InvalidRequest::NoCeremony.into()),
         "others were dealt since"
     );
+
     let alice = custodian_identity("alice");
     let bob = custodian_identity("bob");
     let refusal_reason = |answer: Result<PendingResharing, Error>| match answer {
@@ -214,6 +220,7 @@ fn consent_counts_only_from_the_holder_and_for_the_current_resharing() {
         Some(ShareRefusalReason::NotACustodian)
     );
     assert_eq!(submit(&alice, [Some(new.clone()), Some(old.clone())]), None);
+
     let record_key = RecordKey::singleton(Table::Resharing);
     let before = cluster.records.version(&record_key);
     let again = submit_signatures(&mut cluster, &alice, &digest, [Some(new), Some(old)]).unwrap();
@@ -346,8 +353,10 @@ fn administrator_cannot_replace_the_resharing_of_another() {
         Err(InvalidRequest::FailedPrecondition(RESHARING_BY_ANOTHER_ADMIN).into())
     );
     assert_eq!(begin_as(&mut cluster, &other.to_string()), Ok(()), "they may replace their own");
+
     set_roles(&mut cluster, RoleSet::default().with(RoleKind::Auditor));
     assert_eq!(begin_as(&mut cluster, ADMIN), Ok(()), "a former administrator's resharing does not block");
+
     set_roles(&mut cluster, RoleSet::default().with(RoleKind::Administrator));
     cluster.now = cluster.now.plus_ms(RESHARING_MS);
     assert_eq!(begin_as(&mut cluster, &other.to_string()), Ok(()), "an expired resharing does not block");

@@ -128,6 +128,7 @@ mod tests {
         let (mut cluster, reshared, req) = setup_partial_resharing(3, 3);
         cluster.now = cluster.now.plus_ms(RESHARING_MS);
         assert!(pending_resharing(&cluster.txn_ctx()).unwrap().is_none(), "the resharing has expired");
+
         let mut drbg = cluster.fork_drbg();
         let next = test_root(2);
         let decision = finish_resharing_with_unproven_shares(
@@ -140,6 +141,7 @@ mod tests {
         )
         .unwrap();
         assert!(cluster.config_chain().with_txn(&decision.txn).is_some(), "nodes of every release take it");
+
         cluster.apply(&decision.txn).unwrap();
         let head = cluster.config_chain().newest_config().unwrap().config.clone();
         let [slot] = &crate::decide::read_slots(&cluster.records).unwrap()[..] else { panic!("the old slot is gone") };
@@ -148,6 +150,7 @@ mod tests {
             .unlock_root_key(&cluster.slot_kek_from_three_shares(slot.number), &cluster.lineage, &head.root_commitment)
             .unwrap();
         assert_eq!(opened.secret().expose(), next.secret().expose());
+
         let proven = read_share_status(&cluster.records).unwrap().proven;
         assert_eq!(proven.shares.iter().map(|share| share.index).collect::<Vec<_>>(), [1, 2, 3]);
     }

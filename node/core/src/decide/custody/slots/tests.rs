@@ -178,13 +178,16 @@ fn copy_of_a_removed_slot_cannot_unlock_the_new_root_key() {
         "the custodians'"
     );
     assert_eq!(remove(&mut cluster, three).map(drop), Err(InvalidRequest::NotFound.into()));
+
     let other = remove(&mut cluster, (2, NodeId(8))).map(drop);
     assert!(
         matches!(other, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))),
         "the slot belongs to another node"
     );
+
     let txn = remove(&mut cluster, two).unwrap();
     assert_chain_accepts_and_apply(&mut cluster, &txn);
+
     reload_keyring(&mut cluster, &next);
     assert_eq!(
         (
@@ -194,6 +197,7 @@ fn copy_of_a_removed_slot_cannot_unlock_the_new_root_key() {
         ),
         (None, 1, 1)
     );
+
     cluster.put_clear(slot.record_key(), slot.to_bytes());
     assert_eq!(root_number_unlocked_by_hsm(&cluster, 7), None, "the root key was rotated");
     assert_eq!(unlock_root_with_shares(&cluster).number(), 2);
@@ -269,6 +273,7 @@ fn when_both_are_required_neither_custodians_nor_hsms_unlock_alone() {
         (Some(2), Some(2))
     );
     assert_eq!(root_number_unlocked_by_shares_and_hsm(&cluster, 9), None);
+
     let mut drbg = cluster.fork_drbg();
     let third = new_hsm_slot_for_root(&mut cluster, NodeId(2), 9, &next);
     let added = add_hsm_slot(
@@ -281,6 +286,7 @@ fn when_both_are_required_neither_custodians_nor_hsms_unlock_alone() {
     )
     .unwrap();
     assert_chain_accepts_and_apply(&mut cluster, &added.txn);
+
     reload_keyring(&mut cluster, &next);
     assert_eq!(
         [7, 8, 9].map(|key| root_number_unlocked_by_shares_and_hsm(&cluster, key)),
@@ -288,6 +294,7 @@ fn when_both_are_required_neither_custodians_nor_hsms_unlock_alone() {
         "an added slot gets a half too"
     );
     assert_eq!(root_number_unlocked_by_hsm(&cluster, 9), None);
+
     let last = RootKey::new(3, Secret32::copy_from(&[3; 32]).unwrap());
     assert_eq!(apply_slot_requirement(&mut cluster, false, &last), Ok(3));
     assert_eq!(
@@ -343,6 +350,7 @@ fn retiring_a_member_removes_its_hsm_slots() {
         &mut drbg,
     );
     assert_chain_accepts_and_apply(&mut cluster, &left.unwrap().txn);
+
     reload_keyring(&mut cluster, &root);
     assert_eq!(
         (

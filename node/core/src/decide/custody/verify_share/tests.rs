@@ -110,6 +110,7 @@ fn share_proof_is_refused_if_forged_stale_or_from_another_holder() {
     let req = signed_proof_request(&cluster, 0, cluster.now);
     let before = cluster.digest_of_all_records();
     assert_eq!(apply_share_proof(&mut cluster, "bob", &req), Err(Some(ShareRefusalReason::NotTheHolder)));
+
     let request_with_index = |index| ProveShareRequest { time: now, proof: Consent { index, ..req.proof.clone() } };
     assert_eq!(
         apply_share_proof(&mut cluster, "bob", &request_with_index(2)),
@@ -119,6 +120,7 @@ fn share_proof_is_refused_if_forged_stale_or_from_another_holder() {
         apply_share_proof(&mut cluster, "bob", &request_with_index(9)),
         Err(Some(ShareRefusalReason::WrongIndex))
     );
+
     let by_share = req.proof.clone();
     let by_hand = req.proof.clone();
     for proof in [
@@ -136,6 +138,7 @@ fn share_proof_is_refused_if_forged_stale_or_from_another_holder() {
         Err(Some(ShareRefusalReason::WrongProof)),
         "signed for another moment"
     );
+
     cluster.now = now.plus_ms(PROOF_TIME_SKEW_MS_MAX + 1);
     assert_eq!(
         apply_share_proof(&mut cluster, "alice", &req),
