@@ -277,20 +277,24 @@ fn unfinished_init_can_be_abandoned_after_raft_began() {
         runtime::sleep(LIMIT).await;
         assert!(ledger.status().last_log_index >= 1, "membership and a leader's blank entry are there");
         assert!(!ledger.has_init_begun());
+
         assert_eq!(ledger.abandon_genesis().await, Ok(()));
         assert_eq!(rig.fatal_errors(), [FatalError::Abandoned]);
         assert_eq!(ledger.pinned_genesis(), None);
         assert_eq!(ledger.pin_genesis(&test_genesis()).await, Err(PinRefused::InitBegun), "not before the next start");
+
         let disk = ledger.disk_id();
         let ledger = rig.restart(ledger).await;
         assert_eq!((ledger.pinned_genesis(), ledger.disk_id(), ledger.start_count()), (None, disk, 2));
         for space in [Space::Log, Space::Raft, Space::Records, Space::Machine] {
             assert_eq!(rig.disk.scan(space, &[], None, 9), Ok(vec![]), "{space:?}");
         }
+
         pin_genesis_and_initialize_raft(&ledger).await;
         assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
         assert!(ledger.has_init_begun());
         assert_eq!(ledger.abandon_genesis().await, Err(PinRefused::InitBegun));
+
         let ledger = rig.restart(ledger).await;
         assert!(ledger.has_init_begun());
         assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, Revision(1), "a refusal does no harm");
@@ -450,10 +454,12 @@ fn start_fails_on_a_log_with_a_gap_or_a_misplaced_entry() {
             ledger.propose(empty_txn(&ledger, 0xc0 + id), LIMIT).await.unwrap();
         }
         ledger.shutdown().await;
+
         let entries = || rig.disk.scan(Space::Log, &[], None, 100).unwrap();
         let held = entries();
         let place = |index: usize| (Space::Log, entries()[index].0.clone());
         assert!(held.len() > 5, "the first membership, a blank entry, and five batches");
+
         for index in 1..held.len() - 1 {
             let at = place(index);
             let gone = rig.disk.pairs.lock().0.remove(&at).unwrap();
@@ -468,6 +474,7 @@ fn start_fails_on_a_log_with_a_gap_or_a_misplaced_entry() {
             );
             rig.disk.pairs.lock().0.insert(at, gone);
         }
+
         let ledger = rig.start_uninitialized_with_signer().await;
         assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().txn_count, 5);
     });

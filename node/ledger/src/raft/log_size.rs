@@ -113,13 +113,17 @@ mod tests {
             ),
             (15, 15, 13)
         );
+
         log.push(17, 7);
         assert_eq!(log.size().bytes, 27);
+
         log.purge_before(99);
         assert_eq!((log.first, log.size()), (99, LogExtent { entries: 0, bytes: 0 }));
+
         log.push(99, 1);
         log.truncate_from(0);
         assert_eq!(log.size().entries, 0);
+
         log.push(500, 3);
         assert_eq!(
             (log.first, log.size()),

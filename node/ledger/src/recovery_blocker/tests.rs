@@ -44,6 +44,7 @@ fn blocker_in_cluster(
         opener: "spiffe://test/claviger/operator/root".parse().unwrap(),
         stay: BTreeSet::new(),
     };
+
     let active_mandate = mandated.then_some(&mandate);
     let own = ClusterStateReport { mandated: if mandated { 2 } else { 0 }, ..report_from(node, 10) };
     let own = [own.clone(), own];
@@ -58,6 +59,7 @@ fn blocker_in_cluster(
         active_mandate,
         stay,
     };
+
     find_blocker_in_reports(&candidate, reports.to_vec())
 }
 
@@ -113,6 +115,7 @@ fn region_may_recover_if_all_its_nodes_answer_and_none_is_ahead() {
         None,
         "node 6 was lost after custodians had signed"
     );
+
     for mandated in [false, true] {
         let blocker = |six: ClusterStateReport| blocker_for_learner_region(mandated, &[five.clone(), six]);
         assert_eq!(blocker(report_from(6, 11)), Some(RecoveryBlocker::LongerLog(NodeId(6))));
@@ -304,6 +307,7 @@ fn exactly_one_of_a_surviving_voter_and_learner_may_recover() {
     let mut members = [1, 2, 3, 4].map(voter);
     members[3].role = MemberRole::Learner;
     let member_list = MemberList::initial(members.into());
+
     let blocker = |node: u64, own: u64, other: ClusterStateReport| {
         let report = report_from(node, own);
         let end = Some(SnapshotLogId { term: 1, leader: 1, index: own });
@@ -322,6 +326,7 @@ fn exactly_one_of_a_surviving_voter_and_learner_may_recover() {
         };
         find_blocker_in_reports(&candidate, vec![other])
     };
+
     for (voter, learner) in [(10, 9), (10, 10), (10, 11)] {
         let one = blocker(1, voter, report_from(4, learner));
         let four = blocker(4, learner, report_from(1, voter));

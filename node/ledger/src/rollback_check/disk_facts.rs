@@ -262,11 +262,13 @@ mod tests {
             Some(RollbackLoss::DuplicateStart { start: 3 }),
             "two starts with one number"
         );
+
         assert!(matches!(
             lost(DiskState { vote: Some(ballot_in_term(4)), ..sample_disk_state() }),
             Some(RollbackLoss::Vote { .. })
         ));
         assert!(matches!(lost(DiskState { vote: None, ..sample_disk_state() }), Some(RollbackLoss::Vote { .. })));
+
         assert!(
             matches!(
                 lost(DiskState { last: Some(log_position(5, 29)), ..sample_disk_state() }),

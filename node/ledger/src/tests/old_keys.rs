@@ -66,6 +66,7 @@ fn removal_waits_for_a_view_that_was_pinned_during_a_slow_purge() {
             let disk = QueuedDisk::new(rig.disk.clone());
             let ledger = rig.start_on_disk(Arc::new(disk.clone())).await.unwrap();
             ledger.set_txn_signer(Some(Arc::new(TestSigner)));
+
             let change_roles = async {
                 for id in 2..=150 {
                     let key = RecordKey::from_number(Table::RoleBinding, id.into());
@@ -81,12 +82,14 @@ fn removal_waits_for_a_view_that_was_pinned_during_a_slow_purge() {
                     ledger.propose_checkpoint(LIMIT * 4).await.unwrap();
                 }
             };
+
             let pin_view = async {
                 disk.wait_for_purge().await;
                 runtime::sleep(PURGE_TIME / 2).await;
                 let _view = ledger.disk().pin_view();
                 runtime::sleep(Duration::from_secs(10)).await;
             };
+
             futures_util::join!(change_roles, pin_view);
             assert_eq!(disk.compactions_with_old_log(), [false], "with changes every {pause_ms} ms");
         });

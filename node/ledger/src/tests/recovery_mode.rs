@@ -195,6 +195,7 @@ pub(super) fn new_generation_batch(ledger: &Ledger, mandate: SignedMandate) -> S
         mandate: Some(Box::new(mandate)),
         ..head.config.clone()
     };
+
     let place = RecordKey::from_number(Table::ClusterConfig, config.number);
     let signed_config =
         sign_config_as_survivor(&signing_key(ledger.node_id().0 as u8), sign_config(&signing_key(100), config))
@@ -204,6 +205,7 @@ pub(super) fn new_generation_batch(ledger: &Ledger, mandate: SignedMandate) -> S
         Put { key: RecordKey::singleton(Table::MemberList), value: member_list },
     ];
     let preconditions = puts.iter().map(|put| Precondition::Exact(put.key, view.version(&put.key))).collect();
+
     let txn = Txn { puts, preconditions, ..empty_txn(ledger, 0xee) };
     assert_eq!((txn.id, &txn.effect), (TxnId([0xee; 16]), &Effect::Records));
     let lineage = head.config.lineage;
@@ -589,14 +591,17 @@ fn survivor_recovery_withstands_a_power_cut_at_any_write() {
             ledger.wait_for_read_index(LIMIT).await.unwrap();
             let mandate = unsigned_mandate_for_current_log(&ledger);
             let before = rig.disk.scan(Space::Log, &[], None, 1_000).unwrap().len();
+
             power_cut_disk.set_writes_left(left);
             let whole = recover_until_power_cut(&rig, &power_cut_disk, ledger, mandate).await;
             assert_mandate_applied_atomically(&rig, before);
+
             if left % 2 == 0 {
                 power_cut_disk.discard_unsynced_appends();
             }
             let (mut ledger, stage) = restart_and_detect_stage(&rig).await;
             seen.push(stage);
+
             if stage == RecoveryStage::NotStarted {
                 assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, Revision(ACKNOWLEDGED));
                 ledger.store_mandate_and_halt(sign_mandate(unsigned_mandate_for_current_log(&ledger))).await.unwrap();
@@ -625,6 +630,7 @@ fn snapshot_recovery_withstands_a_power_cut_at_any_write() {
             let rig = restore_target_rig();
             let power_cut_disk = PowerCutDisk::new(rig.disk.clone(), i64::MAX);
             let ledger = rig.start_on_disk(Arc::new(power_cut_disk.clone())).await.unwrap();
+
             power_cut_disk.set_writes_left(left);
             let whole = match restore_snapshot_and_draft_mandate(&ledger, &bytes).await {
                 Ok(mandate) => recover_until_power_cut(&rig, &power_cut_disk, ledger, mandate).await,
@@ -634,11 +640,13 @@ fn snapshot_recovery_withstands_a_power_cut_at_any_write() {
                 }
             };
             assert_mandate_applied_atomically(&rig, 0);
+
             if left % 2 == 0 {
                 power_cut_disk.discard_unsynced_appends();
             }
             let (mut ledger, stage) = restart_and_detect_stage(&rig).await;
             seen.push(stage);
+
             if stage == RecoveryStage::NotStarted {
                 assert_eq!((ledger.lineage(), ledger.log_end()), (None, None));
                 let mandate = restore_snapshot_and_draft_mandate(&ledger, &bytes).await.unwrap();

@@ -19,7 +19,9 @@ use claviger_env::disk::{Disk, DiskReader, Space};
 use claviger_proto::peer::v1 as pb;
 use std::sync::Arc;
 
-type SnapshotParts = Vec<(Vec<u8>, Digest)>;
+/// A part and its digest, as the chunker returns them.
+type EncodedPart = (Vec<u8>, Digest);
+type SnapshotParts = Vec<EncodedPart>;
 
 /// A node with some state, and one that has only the genesis.
 struct TransferFixture {
@@ -63,8 +65,9 @@ impl TransferFixture {
     async fn send_part(
         &self,
         snapshot_sender: &SnapshotSender,
-        (part, digest): &(Vec<u8>, Digest),
+        part: &EncodedPart,
     ) -> Result<ReceiveOutcome, FrameRejection> {
+        let (part, digest) = part;
         let part = pb::SnapshotPart {
             vote: Some(self.vote.to_wire()),
             image: Bytes::copy_from_slice(&snapshot_sender.header().snapshot_id().0),
@@ -75,7 +78,7 @@ impl TransferFixture {
     }
 
     /// Sends parts, none of which is the end. Returns how many chunks the receiver has then.
-    async fn send_chunks(&self, snapshot_sender: &SnapshotSender, parts: &[(Vec<u8>, Digest)]) -> u64 {
+    async fn send_chunks(&self, snapshot_sender: &SnapshotSender, parts: &[EncodedPart]) -> u64 {
         let mut chunk_count = 0;
         for part in parts {
             match self.send_part(snapshot_sender, part).await {
@@ -121,6 +124,7 @@ fn transfer_resumes_after_the_receiver_restarts() {
         assert_eq!(fixture.send_offer(&snapshot_sender, false).await, Ok(0));
         assert_eq!(fixture.send_chunks(&snapshot_sender, &chunks[..3]).await, 3);
         assert_eq!(fixture.receiver_revision_and_snapshot_index(), (0, None), "nothing of it is the state");
+
         let fixture = fixture.restart_receiver().await;
         assert_eq!(
             fixture.send_part(&snapshot_sender, &chunks[3]).await.err(),
@@ -134,12 +138,14 @@ fn transfer_resumes_after_the_receiver_restarts() {
             3,
             "one that is here already comes again"
         );
+
         fixture.send_chunks(&snapshot_sender, &chunks[3..]).await;
         let whole = fixture.send_part(&snapshot_sender, end).await.unwrap();
         assert_eq!(
             (fixture.receiver_revision_and_snapshot_index(), fixture.send_offer(&snapshot_sender, false).await),
             ((0, None), Err(FrameRejection::BusyWithSnapshot))
         );
+
         fixture.install_snapshot_on_receiver(whole).await;
         assert!(!fixture.receiver.is_state_trusted(), "no other node has confirmed its state");
         assert_eq!(
@@ -147,6 +153,7 @@ fn transfer_resumes_after_the_receiver_restarts() {
             (21, snapshot_sender.last_log_id().map(|last| last.index))
         );
         assert_same_state(&fixture.sender, &fixture.receiver);
+
         let fixture = fixture.restart_receiver().await;
         assert_same_state(&fixture.sender, &fixture.receiver);
         assert_eq!(
@@ -187,12 +194,14 @@ fn flipped_bit_in_staged_snapshot_is_detected_before_install() {
         let (end, chunks) = parts.split_last().unwrap();
         fixture.send_offer(&snapshot_sender, false).await.unwrap();
         fixture.send_chunks(&snapshot_sender, chunks).await;
+
         let staged: Vec<_> = [Space::RecordsOdd, Space::MachineOdd]
             .into_iter()
             .flat_map(|space| {
                 fixture.rig.disk.scan(space, &[], None, 1_000).unwrap().into_iter().map(move |(k, v)| (space, k, v))
             })
             .collect();
+
         for (times, (space, key, value)) in staged.into_iter().enumerate() {
             let mut flipped = value.to_vec();
             let at = times % flipped.len().max(1);
@@ -215,6 +224,7 @@ fn flipped_bit_in_staged_snapshot_is_detected_before_install() {
             assert_eq!(fixture.send_offer(&snapshot_sender, false).await, Ok(0));
             fixture.send_chunks(&snapshot_sender, chunks).await;
         }
+
         let whole = fixture.send_part(&snapshot_sender, end).await.unwrap();
         fixture.install_snapshot_on_receiver(whole).await;
         assert_same_state(&fixture.sender, &fixture.receiver);
@@ -260,11 +270,13 @@ fn snapshot_pair_with_an_invalid_key_is_refused() {
             (SnapshotTable::Machine, b"l".to_vec()),
             (SnapshotTable::Machine, vec![b'o'; 30]),
         ];
+
         for (refused, (table, key)) in (1..).zip(strays) {
             assert_eq!(fixture.send_offer(&snapshot_sender, true).await, Ok(0));
             let pair = SnapshotPair { table, key: key.clone(), value: vec![0; 50] };
             let mut progress = SnapshotProgress::new(snapshot_sender.header().snapshot_id());
             let stray = progress.count_and_encode_chunk(SnapshotChunk { number: 0, pairs: vec![pair] }).unwrap();
+
             assert_eq!(
                 fixture.send_part(&snapshot_sender, &stray).await.err(),
                 Some(FrameRejection::Unreadable),
@@ -287,6 +299,7 @@ fn newer_snapshot_restarts_transfer_but_older_snapshot_or_leader_does_not() {
         let (old, old_parts) = fixture.take_snapshot_and_cut_into_parts().await;
         fixture.sender.propose(empty_txn(&fixture.sender, 99), LIMIT).await.unwrap();
         let (new, new_parts) = fixture.take_snapshot_and_cut_into_parts().await;
+
         fixture.send_offer(&old, false).await.unwrap();
         fixture.send_chunks(&old, &old_parts[..2]).await;
         assert_eq!(fixture.send_offer(&new, false).await, Ok(0));
@@ -297,12 +310,14 @@ fn newer_snapshot_restarts_transfer_but_older_snapshot_or_leader_does_not() {
             Err(FrameRejection::BusyWithSnapshot),
             "what the leader offered before"
         );
+
         fixture.vote = Vote::new_committed(4, 3);
         assert_eq!(
             fixture.send_offer(&new, false).await,
             Err(FrameRejection::BusyWithSnapshot),
             "a leader that was overtaken"
         );
+
         fixture.vote = Vote::new_committed(6, 3);
         assert_eq!(fixture.send_offer(&new, false).await, Ok(2), "the next leader has the same state");
         assert_eq!(fixture.send_offer(&new, true).await, Ok(0));

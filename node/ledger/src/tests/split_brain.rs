@@ -293,10 +293,12 @@ fn two_survivors_find_each_other_by_announced_addresses() {
         }
         // Each node asks one other node per second, and stores the addresses that it learns.
         runtime::sleep(HEARD_WITHIN).await;
+
         cluster.configured.lock().clear();
         cluster.set_isolated_nodes(&[1, 2, 3]);
         cluster.recover_as_survivor(1, 1).await;
         cluster.recover_as_survivor(2, 2).await;
+
         for n in [1, 2] {
             // The next start uses the addresses that were stored when the generation began.
             runtime::sleep(HEARD_WITHIN).await;
@@ -308,6 +310,7 @@ fn two_survivors_find_each_other_by_announced_addresses() {
             (vec![], vec![]),
             "cut off from each other"
         );
+
         cluster.set_isolated_nodes(&[3]);
         let torn = vec![FatalError::SplitBrain { generation: 2 }];
         assert_eq!(
