@@ -10,7 +10,7 @@ use claviger_core::time::UnixMs;
 use claviger_core::txn::TxnOutcome;
 use claviger_core::{buggify, mutation};
 use claviger_env::runtime;
-use claviger_ledger::{LedgerView, ProposeFailed, RaftRole};
+use claviger_ledger::{ClusterTimeReading, LedgerView, ProposeFailed, RaftRole};
 use futures_util::future::join_all;
 use std::sync::Weak;
 use std::time::Duration;
@@ -128,7 +128,7 @@ impl Service {
         &self,
         reports: &ClockReports,
     ) -> Option<Result<TxnOutcome, ProposeFailed>> {
-        let claviger_ledger::ClusterTimeReading { time: before, age } = self.ledger.cluster_time_and_age();
+        let ClusterTimeReading { time: before, age } = self.ledger.cluster_time_and_age();
         let clock = self.clock_watch.read_and_detect_jump();
 
         // One bad time source sets all clocks, so clocks that have leapt count only for the time that has really passed.
