@@ -59,7 +59,8 @@ def metrics_on_the_page():
 
 
 def outcomes_in_source():
-    failures, audit = text("node/core/src/error.rs"), text("node/core/src/audit.rs")
+    failures = text("node/core/src/error/invalid_request.rs") + text("node/core/src/error/unavailable.rs")
+    audit = text("node/core/src/audit.rs")
     words = set(re.findall(r'= \d+ "(\w+)"', failures)) | set(re.findall(r'(?:OutcomeCode|OpenedBy)::\w+ => "(\w+)"', audit))
     # An intent is never an answer.
     return words - {"pending"}

@@ -1,0 +1,299 @@
+//! Why the caller must change the request.
+
+use super::{BrokenRule, ConfirmationRefused, ShareRefusalReason, ShareRefused};
+use crate::algorithm::{Algorithm, Purpose};
+use crate::codec::labeled_enum;
+use crate::name::{BadName, NodeId, RequestId};
+use crate::time::UnixMs;
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// Why the caller must change the request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InvalidRequest {
+    AlreadyExists,
+    /// Returned only to callers that may know it.
+    NotFound,
+    Disabled,
+    /// The version is below the lowest one that still decrypts.
+    BelowMinimum,
+    /// The key has no such version, or the version cannot be chosen.
+    BadVersion,
+    /// The key or role is not at the revision that the caller expects.
+    Stale,
+    /// No administrator who can grant roles would remain.
+    LastAdministrator,
+    /// Too few custodians who may offer their shares would remain: one more than open the cluster is needed.
+    TooFewCustodians,
+    /// Administrators would lock themselves out.
+    OwnCertificate,
+    /// The request id was used for another request.
+    RequestReused,
+    /// Over a limit of the cluster or of the node. Says what there would be too many of.
+    TooMany(&'static str),
+    /// Over a limit of one request, so that a retry cannot succeed. Says what there are too many of.
+    TooManyInRequest(&'static str),
+    /// Says what is too long.
+    TooLong(&'static str),
+    BadName(BadName),
+    /// An invalid name in this field of the request.
+    BadNameIn(&'static str, BadName),
+    /// A field is unreadable, missing, or contradicts another. Says what was expected.
+    BadRequest(&'static str),
+    /// The cluster never had the requested revision. Holds its newest one.
+    RevisionNeverReached(u64),
+    /// Something else must be changed first; a whole sentence.
+    FailedPrecondition(&'static str),
+    /// Another node prevents the change. The text says why, with that node as its subject.
+    BlockedByNode(NodeId, &'static str),
+    /// A node in recovery mode has no address for these members, so it cannot ask whether they still run.
+    MissingPeerAddresses(BTreeSet<NodeId>),
+    /// Too few voters can use a key in an HSM. Holds the members that cannot.
+    HsmKeyNotShared(BTreeSet<NodeId>),
+    /// The node number belonged to the cluster before, and cannot be used again.
+    NodeIdReused(NodeId),
+    /// A request message, and the number of a field in it that this release does not know.
+    UnknownField(Box<str>, u32),
+    /// Administrators must not use keys: the roles exclude each other.
+    RolesExclude,
+    /// The ciphertext is damaged, or of another key or context. Never says which.
+    Undecryptable,
+    /// The ciphertext names this key, but a version that the cluster has not had since its recovery.
+    VersionLost(u32),
+    AlreadyInitialized,
+    /// No ceremony with this id is running.
+    NoCeremony,
+    Share(ShareRefused),
+    /// This many more custodians must approve the call. They find it by the request id.
+    Unapproved(usize, RequestId),
+    /// Requesters cannot approve their own calls.
+    OwnRequest,
+    /// This many custodians have not verified their shares yet, so no key may depend on the shares.
+    SharesUnproven(usize),
+    /// Custodians need an HSM to open the cluster, and too few nodes would have one that can.
+    LastHsm,
+    /// A field of the request, and what is wrong with it, as the rest of a sentence.
+    BadField(&'static str, &'static str),
+    /// A field of the request, and how many bytes it may have.
+    FieldTooLong(&'static str, usize),
+    WrongPurpose(Algorithm, Purpose),
+    VersionDisabled,
+    DestroyScheduled(UnixMs),
+    Destroyed(UnixMs),
+    Protected,
+    BadSignature,
+    /// The cluster's feature level is too low.
+    NeedsUpgrade,
+    /// The caller must sign the call with a security key, and send it again.
+    Unconfirmed,
+    BadConfirmation(ConfirmationRefused),
+    KeyPolicy(BrokenRule),
+}
+
+labeled_enum! {
+    /// The kind of an [`InvalidRequest`], for the audit log and for error details.
+    InvalidRequestKind {
+        AlreadyExists = 1 "already_exists",
+        NotFound = 2 "not_found",
+        Disabled = 3 "disabled",
+        BelowMinimum = 4 "below_minimum",
+        BadVersion = 5 "bad_version",
+        Stale = 6 "stale",
+        LastAdministrator = 7 "last_administrator",
+        OwnCertificate = 8 "own_certificate",
+        RequestReused = 9 "request_reused",
+        TooMany = 10 "too_many",
+        TooLong = 11 "too_long",
+        BadName = 12 "bad_name",
+        BadRequest = 13 "bad_request",
+        RolesExclude = 14 "roles_exclude",
+        Undecryptable = 15 "undecryptable",
+        AlreadyInitialized = 16 "already_founded",
+        NoCeremony = 17 "no_ceremony",
+        Share = 18 "share",
+        TooFewCustodians = 19 "too_few_custodians",
+        Unapproved = 20 "unapproved",
+        OwnRequest = 21 "own_request",
+        SharesUnproven = 22 "shares_unproven",
+        LastHsm = 23 "last_hsm",
+        /// [`InvalidRequest::Share`], because enough other shares had been accepted.
+        ShareNotNeeded = 24 "share_not_needed",
+        DestroyScheduled = 25 "destroy_scheduled",
+        Destroyed = 26 "destroyed",
+        Protected = 27 "protected",
+        BadSignature = 28 "bad_signature",
+        Unconfirmed = 29 "unconfirmed",
+        BadConfirmation = 30 "bad_confirmation",
+    }
+}
+
+impl InvalidRequest {
+    pub fn kind(&self) -> InvalidRequestKind {
+        match self {
+            InvalidRequest::AlreadyExists => InvalidRequestKind::AlreadyExists,
+            InvalidRequest::NotFound => InvalidRequestKind::NotFound,
+            InvalidRequest::Disabled | InvalidRequest::VersionDisabled => InvalidRequestKind::Disabled,
+            InvalidRequest::DestroyScheduled(_) => InvalidRequestKind::DestroyScheduled,
+            InvalidRequest::Destroyed(_) => InvalidRequestKind::Destroyed,
+            InvalidRequest::Protected => InvalidRequestKind::Protected,
+            InvalidRequest::BadSignature => InvalidRequestKind::BadSignature,
+            InvalidRequest::Unconfirmed => InvalidRequestKind::Unconfirmed,
+            InvalidRequest::BadConfirmation(_) => InvalidRequestKind::BadConfirmation,
+            InvalidRequest::BelowMinimum => InvalidRequestKind::BelowMinimum,
+            InvalidRequest::BadVersion => InvalidRequestKind::BadVersion,
+            InvalidRequest::Stale => InvalidRequestKind::Stale,
+            InvalidRequest::LastAdministrator => InvalidRequestKind::LastAdministrator,
+            InvalidRequest::TooFewCustodians => InvalidRequestKind::TooFewCustodians,
+            InvalidRequest::OwnCertificate => InvalidRequestKind::OwnCertificate,
+            InvalidRequest::RequestReused => InvalidRequestKind::RequestReused,
+            InvalidRequest::TooMany(_) | InvalidRequest::TooManyInRequest(_) => InvalidRequestKind::TooMany,
+            InvalidRequest::TooLong(_) | InvalidRequest::FieldTooLong(..) => InvalidRequestKind::TooLong,
+            InvalidRequest::BadName(_) | InvalidRequest::BadNameIn(..) => InvalidRequestKind::BadName,
+            InvalidRequest::BadRequest(_)
+            | InvalidRequest::RevisionNeverReached(_)
+            | InvalidRequest::FailedPrecondition(_)
+            | InvalidRequest::BadField(..)
+            | InvalidRequest::WrongPurpose(..)
+            | InvalidRequest::NeedsUpgrade
+            | InvalidRequest::BlockedByNode(..)
+            | InvalidRequest::MissingPeerAddresses(_)
+            | InvalidRequest::HsmKeyNotShared(_)
+            | InvalidRequest::UnknownField(..)
+            | InvalidRequest::KeyPolicy(_)
+            | InvalidRequest::NodeIdReused(_) => InvalidRequestKind::BadRequest,
+            InvalidRequest::RolesExclude => InvalidRequestKind::RolesExclude,
+            InvalidRequest::Undecryptable | InvalidRequest::VersionLost(_) => InvalidRequestKind::Undecryptable,
+            InvalidRequest::AlreadyInitialized => InvalidRequestKind::AlreadyInitialized,
+            InvalidRequest::NoCeremony => InvalidRequestKind::NoCeremony,
+            InvalidRequest::Share(reason) if reason.reason == ShareRefusalReason::Complete => {
+                InvalidRequestKind::ShareNotNeeded
+            }
+            InvalidRequest::Share(_) => InvalidRequestKind::Share,
+            InvalidRequest::Unapproved(..) => InvalidRequestKind::Unapproved,
+            InvalidRequest::OwnRequest => InvalidRequestKind::OwnRequest,
+            InvalidRequest::SharesUnproven(_) => InvalidRequestKind::SharesUnproven,
+            InvalidRequest::LastHsm => InvalidRequestKind::LastHsm,
+        }
+    }
+}
+
+impl fmt::Display for InvalidRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            InvalidRequest::AlreadyExists => "the name is taken",
+            InvalidRequest::NotFound => "it does not exist",
+            InvalidRequest::Disabled => "the key is disabled",
+            InvalidRequest::VersionDisabled => "this version of the key is disabled",
+            InvalidRequest::DestroyScheduled(at) => {
+                return write!(
+                    f,
+                    "this version of the key is scheduled for destruction, and can be restored until {at}"
+                );
+            }
+            InvalidRequest::Destroyed(at) => return write!(f, "this version of the key was destroyed at {at}"),
+            InvalidRequest::Protected => "the key is protected against destruction",
+            InvalidRequest::BadSignature => "the signature is not valid for this data and this version of the key",
+            InvalidRequest::Unconfirmed => "this call must be confirmed with your security key",
+            InvalidRequest::BadConfirmation(reason) => reason.message(),
+            InvalidRequest::NeedsUpgrade => {
+                "this needs a higher feature level: finish the upgrade; `claviger operator status` says what the level waits for"
+            }
+            InvalidRequest::BadField(field, reason) => return write!(f, "{field} {reason}"),
+            InvalidRequest::FieldTooLong(field, most) => return write!(f, "{field} is too long: {most} bytes at most"),
+            InvalidRequest::WrongPurpose(algorithm, purpose) => {
+                return write!(f, "a key with the algorithm {} cannot {}", algorithm.as_str(), purpose.as_str());
+            }
+            InvalidRequest::BelowMinimum => "the version is below the lowest one that still decrypts",
+            InvalidRequest::BadVersion => "the key has no such version, or that version cannot be chosen",
+            InvalidRequest::Stale => "it has changed since the expected revision; read it again",
+            InvalidRequest::LastAdministrator => "this is the last administrator; make another one first",
+            InvalidRequest::TooFewCustodians => {
+                "if one more share were lost after this, the custodians could not open the cluster; deal new shares \
+                 without this person instead, which removes the role, too"
+            }
+            InvalidRequest::OwnCertificate => "this is the certificate that you are using",
+            InvalidRequest::RequestReused => "the request id was used for another request; choose a new one",
+            InvalidRequest::RolesExclude => "an administrator cannot be a key user as well",
+            InvalidRequest::Undecryptable => "the ciphertext cannot be decrypted with this key and context",
+            InvalidRequest::VersionLost(number) => {
+                return write!(
+                    f,
+                    "version {number} of this key was lost when the cluster was recovered, unless the ciphertext is damaged; \
+                     keep the ciphertext, and follow deploy/runbooks/lost-version.md"
+                );
+            }
+            InvalidRequest::AlreadyInitialized => "the cluster is initialized already",
+            InvalidRequest::NoCeremony => "no such ceremony is running; start one",
+            InvalidRequest::TooMany(what) | InvalidRequest::TooManyInRequest(what) => {
+                return write!(f, "there are too many {what}");
+            }
+            InvalidRequest::TooLong(what) => return write!(f, "{what} is too long"),
+            InvalidRequest::BadName(bad) => return bad.fmt(f),
+            InvalidRequest::BadNameIn(field, bad) => return write!(f, "{field}: {bad}"),
+            InvalidRequest::BadRequest(wanted) => return write!(f, "bad request; wanted {wanted}"),
+            InvalidRequest::RevisionNeverReached(_) => {
+                "bad request; wanted a revision that the cluster has reached: it never had this one"
+            }
+            InvalidRequest::FailedPrecondition(sentence) => sentence,
+            InvalidRequest::BlockedByNode(node, reason) => return write!(f, "node {node} {reason}"),
+            InvalidRequest::MissingPeerAddresses(nodes) => {
+                let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+                return write!(
+                    f,
+                    "this node has no address for these members of the cluster, and cannot ask whether they still run: \
+                     {0}; name them under [peers] in its configuration and start it again, or, if they are lost for \
+                     good, add --unasked {0}",
+                    nodes.join(",")
+                );
+            }
+            InvalidRequest::HsmKeyNotShared(nodes) => {
+                let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+                return write!(
+                    f,
+                    "this node and most voters must be able to use a key in an HSM, but these nodes cannot, or do not \
+                     respond: {}; the nodes must share one token, and their logs say what is wrong",
+                    nodes.join(", ")
+                );
+            }
+            InvalidRequest::UnknownField(message, number) => {
+                return write!(
+                    f,
+                    "this node does not know field {number} of {message}: leave the field out, or upgrade the nodes"
+                );
+            }
+            InvalidRequest::NodeIdReused(node) => {
+                return write!(
+                    f,
+                    "node {node}, or its key, belonged to this cluster before: take a host with a new number and new \
+                     certificates"
+                );
+            }
+            InvalidRequest::Share(reason) => return reason.fmt(f),
+            InvalidRequest::KeyPolicy(rule) => return rule.fmt(f),
+            InvalidRequest::LastHsm => {
+                "custodians need an HSM to open the cluster: two of the remaining nodes must each have a slot that its \
+                 own HSM unlocks now; with only one such HSM, its loss would lose all keys"
+            }
+            InvalidRequest::OwnRequest => "you cannot approve your own call",
+            InvalidRequest::SharesUnproven(missing) => {
+                let custodians = if *missing == 1 { "custodian has" } else { "custodians have" };
+                return write!(f, "no key can be created yet: {missing} {custodians} not proven their share");
+            }
+            InvalidRequest::Unapproved(missing, request) => {
+                let custodians = if *missing == 1 { "custodian" } else { "custodians" };
+                return write!(
+                    f,
+                    "not done yet: {missing} more {custodians} must approve request {request}; then repeat the call"
+                );
+            }
+        })
+    }
+}
+
+impl std::error::Error for InvalidRequest {}
+
+impl Algorithm {
+    pub fn check_purpose(self, purpose: Purpose) -> Result<(), InvalidRequest> {
+        if self.purposes().contains(&purpose) { Ok(()) } else { Err(InvalidRequest::WrongPurpose(self, purpose)) }
+    }
+}

@@ -1,0 +1,182 @@
+//! Why a node cannot answer now, so that the caller may retry.
+
+use crate::codec::labeled_enum;
+use crate::name::{NodeId, TxnId};
+use std::fmt;
+
+/// Why the caller may retry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnavailableReason {
+    Sealed,
+    NotInitialized,
+    /// No majority of nodes can be reached.
+    NoQuorum,
+    /// As `NoQuorum`, on a node whose certificate for peers has expired.
+    PeerCertificateExpired,
+    /// Only in health checks: callers refuse the node before they send a call.
+    ServerCertificateExpired,
+    /// The deadline passed; nothing was changed.
+    Deadline,
+    Overloaded,
+    Stopping,
+    /// The data that the call read kept changing before its transaction was decided.
+    Contended,
+    /// The node has not applied the requested revision yet.
+    Behind,
+    /// The audit log cannot be written.
+    AuditLogFull,
+    /// Another membership change was made meanwhile, or is still in progress.
+    MembersChanging,
+    /// The node received its state from another node, and too few nodes have confirmed that state yet. It cannot be unsealed.
+    Unproven,
+    /// The node would have to retire itself, and could not tell which nodes have learned of it.
+    CannotRetireSelf,
+    /// This node is unsealed and did not accept the next root key. Nothing was changed.
+    RootKeyNotAccepted(NodeId),
+    /// The node's HSM does not work.
+    HsmUnavailable,
+    /// The node has no HSM, or its HSM cannot use the key.
+    HsmCannotSign,
+    /// The node's HSM unlocks none of the slots.
+    NoSlot,
+    /// Custodians need an HSM to open the cluster, and the node has none that can.
+    WithoutHsm,
+    /// The node's audit log lacks records that the cluster knows, so the node cannot be unsealed.
+    AuditLogLost,
+    /// The transaction may or may not be applied. The caller must retry with the same request id.
+    Unknown(TxnId),
+}
+
+labeled_enum! {
+    /// The kind of an [`UnavailableReason`], for the audit log and for error details.
+    UnavailableKind {
+        Sealed = 1 "sealed",
+        NotInitialized = 2 "not_founded",
+        NoQuorum = 3 "no_quorum",
+        Deadline = 4 "deadline",
+        Overloaded = 5 "overloaded",
+        Stopping = 6 "stopping",
+        Contended = 7 "contended",
+        Behind = 8 "behind",
+        AuditLogFull = 9 "book_full",
+        Unknown = 10 "unknown",
+        Moving = 11 "members_moving",
+        Unproven = 12 "unproven",
+        Leaving = 13 "leaving",
+        NotTaken = 14 "not_taken",
+        HsmAway = 15 "hsm_away",
+        NoSlot = 16 "no_slot",
+        WithoutHsm = 17 "without_hsm",
+        AuditLogLost = 18 "book_lost",
+    }
+}
+
+impl UnavailableReason {
+    /// Parses why a node cannot be unsealed, from the label of its kind, as another node reports it.
+    pub fn from_unseal_failure_code(code: &str) -> Option<UnavailableReason> {
+        let all = [
+            UnavailableReason::Sealed,
+            UnavailableReason::NotInitialized,
+            UnavailableReason::Behind,
+            UnavailableReason::NoQuorum,
+            UnavailableReason::Stopping,
+            UnavailableReason::Contended,
+            UnavailableReason::AuditLogFull,
+            UnavailableReason::AuditLogLost,
+            UnavailableReason::Unproven,
+            UnavailableReason::HsmUnavailable,
+            UnavailableReason::WithoutHsm,
+        ];
+        all.into_iter().find(|reason| reason.kind().as_str() == code)
+    }
+
+    pub fn kind(self) -> UnavailableKind {
+        match self {
+            UnavailableReason::Sealed => UnavailableKind::Sealed,
+            UnavailableReason::NotInitialized => UnavailableKind::NotInitialized,
+            UnavailableReason::NoQuorum
+            | UnavailableReason::PeerCertificateExpired
+            | UnavailableReason::ServerCertificateExpired => UnavailableKind::NoQuorum,
+            UnavailableReason::Deadline => UnavailableKind::Deadline,
+            UnavailableReason::Overloaded => UnavailableKind::Overloaded,
+            UnavailableReason::Stopping => UnavailableKind::Stopping,
+            UnavailableReason::Contended => UnavailableKind::Contended,
+            UnavailableReason::Behind => UnavailableKind::Behind,
+            UnavailableReason::AuditLogFull => UnavailableKind::AuditLogFull,
+            UnavailableReason::MembersChanging => UnavailableKind::Moving,
+            UnavailableReason::Unproven => UnavailableKind::Unproven,
+            UnavailableReason::CannotRetireSelf => UnavailableKind::Leaving,
+            UnavailableReason::RootKeyNotAccepted(_) => UnavailableKind::NotTaken,
+            UnavailableReason::HsmUnavailable | UnavailableReason::HsmCannotSign => UnavailableKind::HsmAway,
+            UnavailableReason::NoSlot => UnavailableKind::NoSlot,
+            UnavailableReason::WithoutHsm => UnavailableKind::WithoutHsm,
+            UnavailableReason::AuditLogLost => UnavailableKind::AuditLogLost,
+            UnavailableReason::Unknown(_) => UnavailableKind::Unknown,
+        }
+    }
+}
+
+impl fmt::Display for UnavailableReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            UnavailableReason::Sealed => "the node is sealed; custodians must open it",
+            UnavailableReason::NotInitialized => "this node belongs to no cluster yet",
+            UnavailableReason::NoQuorum => "no majority of nodes can be reached",
+            UnavailableReason::PeerCertificateExpired => {
+                "the node's certificate in [tls.peers] has expired, so the other nodes refuse it; renew it"
+            }
+            UnavailableReason::ServerCertificateExpired => {
+                "the node's certificate in [tls.clients] has expired; renew it"
+            }
+            UnavailableReason::Deadline => "the deadline passed; nothing was changed",
+            UnavailableReason::Overloaded => "the node is overloaded; try again",
+            UnavailableReason::Stopping => "the node is stopping; ask another",
+            UnavailableReason::Contended => "other calls keep changing the same data; try again",
+            UnavailableReason::Behind => "the node has not reached that revision yet",
+            UnavailableReason::AuditLogFull => {
+                "the audit log cannot be written, because the node's disk is full or has failed; an operator must add \
+                 space, or limit the log with [audit] keep_bytes (runbook disk-full)"
+            }
+            UnavailableReason::MembersChanging => {
+                "another change of members is under way; try again when it is done, or remove the node that it waits \
+                 for"
+            }
+            UnavailableReason::Unproven => {
+                "the node received a snapshot, and too few nodes have confirmed yet that they have the same state, so \
+                 it cannot be opened; start the other nodes, or open another node first"
+            }
+            UnavailableReason::CannotRetireSelf => "a node cannot retire itself; ask another node",
+            UnavailableReason::HsmUnavailable => "the node's HSM does not work; the node's log says why",
+            UnavailableReason::HsmCannotSign => {
+                "this key is in an HSM, and this node cannot use it now; ask another node, and read this node's log"
+            }
+            UnavailableReason::NoSlot => {
+                "the node's HSM unlocks none of the slots; give it its old key back, or let custodians open the node \
+                 first and then run `claviger operator slot add` for it"
+            }
+            UnavailableReason::WithoutHsm => {
+                "custodians need an HSM to open this cluster, and this node has none that can: offer the shares to \
+                 another node"
+            }
+            UnavailableReason::AuditLogLost => {
+                "the audit log lacks records that the cluster knows, so the node cannot be opened; put the log's \
+                 files back, or replace the node"
+            }
+            UnavailableReason::RootKeyNotAccepted(node) => {
+                return write!(
+                    f,
+                    "node {node} is open but did not accept the next root key; nothing was changed: try again, and \
+                     disconnect that node from the others if it never accepts it"
+                );
+            }
+            UnavailableReason::Unknown(id) => {
+                return write!(
+                    f,
+                    "transaction {id} may or may not be carried out; repeat the call with the same request id"
+                );
+            }
+        })
+    }
+}
+
+impl std::error::Error for UnavailableReason {}
