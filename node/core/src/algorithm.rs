@@ -281,6 +281,10 @@ impl Canonical for AlgorithmSet {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let list: Vec<Algorithm> = r.list(Algorithm::ALL.len())?;
-        if list.is_sorted_by(|a, b| a < b) { Ok(list.into_iter().collect()) } else { Err(Malformed::Unknown) }
+        if list.is_sorted_by(|a, b| a < b) {
+            Ok(list.into_iter().collect())
+        } else {
+            Err(Malformed::Invalid("a list of algorithms is not sorted"))
+        }
     }
 }

@@ -119,11 +119,11 @@ impl Canonical for ApprovalPolicy {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an approval policy has an unknown format"));
         }
         let (approvals, operations) = (r.u8()?, r.list(Operation::all_approvable().count())?);
         let read = ApprovalPolicy::new(approvals, operations.clone()).filter(|policy| policy.operations == operations);
-        read.ok_or(Malformed::Unknown)
+        read.ok_or(Malformed::Invalid("an approval policy is not valid"))
     }
 }
 
@@ -176,7 +176,7 @@ impl Canonical for PendingApproval {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a request for approval has an unknown format"));
         }
         let (lineage, generation, custodians) = (Lineage::read(r)?, r.u64()?, Digest::read(r)?);
         let (nonce, requester, operation) = (r.array()?, SpiffeId::read(r)?, Operation::read(r)?);
@@ -259,7 +259,7 @@ impl Canonical for ApprovalRecord {
         if is_sorted_and_unique {
             Ok(ApprovalRecord { pending, approvals, executed_at, effect })
         } else {
-            Err(Malformed::Unknown)
+            Err(Malformed::Invalid("the approvals of a request are not sorted"))
         }
     }
 }
@@ -322,6 +322,6 @@ mod tests {
         let mut bytes = written.to_bytes();
         assert_eq!(ApprovalPolicy::from_bytes(&bytes), Ok(written));
         bytes[2] = 0;
-        assert_eq!(ApprovalPolicy::from_bytes(&bytes), Err(Malformed::Unknown));
+        assert_eq!(ApprovalPolicy::from_bytes(&bytes), Err(Malformed::Invalid("an approval policy is not valid")));
     }
 }

@@ -133,7 +133,7 @@ impl Canonical for AuditRecord {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
         if !(FORMAT..=FORMAT_WITH_DETAILS).contains(&format) {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an audit record has an unknown format"));
         }
         let record = AuditRecord {
             number: r.u64()?,
@@ -155,7 +155,11 @@ impl Canonical for AuditRecord {
             },
             details: if format == FORMAT_WITH_DETAILS { CallDetails::read(r)? } else { CallDetails::default() },
         };
-        if record.lowest_format_that_fits() == format { Ok(record) } else { Err(Malformed::Unknown) }
+        if record.lowest_format_that_fits() == format {
+            Ok(record)
+        } else {
+            Err(Malformed::Invalid("an audit record's format does not match its fields"))
+        }
     }
 }
 
@@ -303,11 +307,13 @@ impl Canonical for OutcomeCode {
             7 => OutcomeCode::Broken,
             8 => {
                 let by = usize::from(r.u8()?).checked_sub(1).and_then(|at| OpenedBy::ALL.get(at));
-                OutcomeCode::Opened(*by.ok_or(Malformed::Unknown)?)
+                OutcomeCode::Opened(
+                    *by.ok_or(Malformed::Unknown("an audit record has an unknown way of opening a node"))?,
+                )
             }
             9 => OutcomeCode::RootGiven,
             10 => OutcomeCode::Removed,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("an audit record has an unknown outcome")),
         })
     }
 }

@@ -12,17 +12,20 @@ pub enum Malformed {
     Trailing,
     /// A length or a count is over its limit.
     Oversize,
-    /// A tag, a format number or a text is unknown to this release.
-    Unknown,
+    /// A format number or a tag is unknown, so a newer release may have written it. A sentence that says which one.
+    Unknown(&'static str),
+    /// No release writes such a value, so it is damaged. A sentence that says what is wrong.
+    Invalid(&'static str),
 }
 
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Malformed::Short => "the value is cut short",
-            Malformed::Trailing => "something follows the end of the value",
+            Malformed::Trailing => "extra bytes follow the end of the value",
             Malformed::Oversize => "a length is over its limit",
-            Malformed::Unknown => "a format or tag is unknown to this release",
+            Malformed::Unknown(problem) => return write!(f, "{problem}; a newer release may have written it"),
+            Malformed::Invalid(problem) => problem,
         })
     }
 }
@@ -152,7 +155,7 @@ impl<'a> Reader<'a> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Invalid("a boolean is neither 0 nor 1")),
         }
     }
     /// `LP(x)` of at most `bytes_max` bytes.
@@ -165,7 +168,7 @@ impl<'a> Reader<'a> {
     }
     /// `LP` of UTF-8 text of at most `bytes_max` bytes.
     pub fn text(&mut self, bytes_max: usize) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.len_prefixed(bytes_max)?).map_err(|_| Malformed::Unknown)
+        std::str::from_utf8(self.len_prefixed(bytes_max)?).map_err(|_| Malformed::Invalid("a text is not UTF-8"))
     }
     /// A u32 count of at most `count_max`, then that many items.
     pub fn list<T: Canonical>(&mut self, count_max: usize) -> Result<Vec<T>, Malformed> {
@@ -214,7 +217,7 @@ macro_rules! labeled_enum {
             fn read(r: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::Malformed> {
                 let code = r.u8()?;
                 let found = Self::ALL.iter().copied().find(|one| *one as u8 == code);
-                found.ok_or($crate::codec::Malformed::Unknown)
+                found.ok_or($crate::codec::Malformed::Unknown(concat!("a value of ", stringify!($name), " has an unknown number")))
             }
         }
     };
@@ -229,7 +232,22 @@ mod tests {
     fn refuses_truncated_oversize_and_unknown_values() {
         assert_eq!(Reader::new(&[0, 0, 0, 9, 1]).len_prefixed(100), Err(Malformed::Short));
         assert_eq!(Reader::new(&[0xff; 8]).len_prefixed(100), Err(Malformed::Oversize));
-        assert_eq!(Reader::new(&[2]).bool(), Err(Malformed::Unknown));
+        assert_eq!(Reader::new(&[2]).bool(), Err(Malformed::Invalid("a boolean is neither 0 nor 1")));
+    }
+
+    #[test]
+    fn tells_an_unknown_format_from_damage() {
+        use crate::approval::ApprovalPolicy;
+        let message = |bytes: &[u8]| ApprovalPolicy::from_bytes(bytes).unwrap_err().to_string();
+
+        let format_99 = [0, 99];
+        assert_eq!(
+            message(&format_99),
+            "an approval policy has an unknown format; a newer release may have written it"
+        );
+
+        let no_approvals = [0, 1, 0, 0, 0, 0, 0];
+        assert_eq!(message(&no_approvals), "an approval policy is not valid");
     }
 
     #[test]

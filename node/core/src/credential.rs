@@ -143,7 +143,9 @@ impl Canonical for Subject {
         let claims: Vec<(String, String)> =
             (0..r.u8()?).map(|_| Ok((read_claim_text(r)?, read_claim_text(r)?))).collect::<Result<_, Malformed>>()?;
         let is_canonical = claims.len() <= CLAIMS_MAX && claims.is_sorted_by(|a, b| a.0 < b.0);
-        is_canonical.then(|| Subject { issuer, value, claims: claims.into_iter().collect() }).ok_or(Malformed::Unknown)
+        is_canonical
+            .then(|| Subject { issuer, value, claims: claims.into_iter().collect() })
+            .ok_or(Malformed::Invalid("a credential has too many claims, or they are not sorted"))
     }
 }
 
@@ -177,7 +179,7 @@ impl Canonical for Credential {
         let has_nested_claims = match r.u16()? {
             FORMAT => false,
             FORMAT_WITH_NESTED_CLAIMS => true,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("a credential has an unknown format")),
         };
         Ok(Credential {
             id: CredentialId::read(r)?,
@@ -229,6 +231,10 @@ impl Canonical for CredentialUse {
         w.u16(FORMAT).u32(self.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        if r.u16()? == FORMAT { r.u32().map(CredentialUse) } else { Err(Malformed::Unknown) }
+        if r.u16()? == FORMAT {
+            r.u32().map(CredentialUse)
+        } else {
+            Err(Malformed::Unknown("the last use of a credential has an unknown format"))
+        }
     }
 }

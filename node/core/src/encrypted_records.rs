@@ -1,9 +1,10 @@
 //! Reads records from a view, decrypts them with the keyring if they are encrypted, and writes them back as puts.
 
-use crate::codec::Canonical;
+use crate::codec::{Canonical, Malformed};
 use crate::drbg::Drbg;
 use crate::error::InternalError;
 use crate::keyring::Keyring;
+use crate::keyring::barrier::EncryptedRecordError;
 use crate::name::Lineage;
 use crate::record::{Record, RecordKey, RecordView, Version};
 use crate::secret::SecretBytes;
@@ -42,7 +43,7 @@ impl EncryptedRecords<'_> {
     /// As for [`EncryptedRecords::read_and_decrypt`].
     pub fn decrypt_and_parse<T: Canonical>(&self, key: &RecordKey, record: &Record) -> Result<T, InternalError> {
         let plaintext = self.decrypt(key, record)?;
-        T::from_bytes(plaintext.expose()).map_err(|_| InternalError("a sealed record is not of its table's format"))
+        T::from_bytes(plaintext.expose()).map_err(undecodable_record_error)
     }
 
     /// The plaintext of a sealed record.
@@ -51,8 +52,14 @@ impl EncryptedRecords<'_> {
     /// If the record does not open.
     pub fn decrypt(&self, key: &RecordKey, record: &Record) -> Result<SecretBytes, InternalError> {
         let opened = self.keyring.open_record(&self.lineage, key, &record.value);
-        opened.map_err(|_| {
-            InternalError("a sealed record does not open: it was changed, moved, or is of another cluster")
+        opened.map_err(|cause| match cause {
+            EncryptedRecordError::Malformed(cause) => undecodable_record_error(cause),
+            EncryptedRecordError::Term(_) => {
+                InternalError("a stored record is encrypted under a barrier term that is not in the keyring")
+            }
+            EncryptedRecordError::Tampered => InternalError(
+                "a stored record cannot be decrypted: it was changed or moved, or belongs to another cluster",
+            ),
         })
     }
 
@@ -63,13 +70,22 @@ impl EncryptedRecords<'_> {
     }
 }
 
+/// The error for a stored record that cannot be decoded.
+pub fn undecodable_record_error(cause: Malformed) -> InternalError {
+    InternalError(match cause {
+        Malformed::Short => "a stored record is cut short",
+        Malformed::Trailing => "a stored record has extra bytes at its end",
+        Malformed::Oversize => "a length in a stored record is over its limit",
+        Malformed::Unknown(problem) | Malformed::Invalid(problem) => problem,
+    })
+}
+
 /// The unencrypted record at `key`, parsed, with its version.
 ///
 /// # Errors
 /// If the record has the wrong format.
 pub fn read_clear<T: Canonical>(view: &dyn RecordView, key: &RecordKey) -> Result<Option<(T, Version)>, InternalError> {
     let Some(record) = view.record(key) else { return Ok(None) };
-    let value =
-        T::from_bytes(&record.value).map_err(|_| InternalError("an open record is not of its table's format"))?;
+    let value = T::from_bytes(&record.value).map_err(undecodable_record_error)?;
     Ok(Some((value, record.version)))
 }

@@ -438,7 +438,7 @@ impl Keyring {
     fn from_plaintext(plaintext: &[u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(plaintext);
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the keyring has an unknown format"));
         }
         let keyring = Keyring {
             txn_number: r.u32()?,
@@ -451,7 +451,11 @@ impl Keyring {
             term_started_at: UnixMs(r.u64()?),
         };
         r.expect_end()?;
-        if keyring.slots.is_sorted_by(|a, b| a.number < b.number) { Ok(keyring) } else { Err(Malformed::Unknown) }
+        if keyring.slots.is_sorted_by(|a, b| a.number < b.number) {
+            Ok(keyring)
+        } else {
+            Err(Malformed::Invalid("the keyring's slots are not sorted"))
+        }
     }
 }
 
@@ -459,7 +463,7 @@ impl Keyring {
 fn read_key_series(r: &mut Reader<'_>) -> Result<Vec<NumberedKey>, Malformed> {
     let keys: Vec<NumberedKey> = r.list(KEYS_MAX)?;
     let ordered = !keys.is_empty() && keys.is_sorted_by(|a, b| a.number < b.number);
-    if ordered { Ok(keys) } else { Err(Malformed::Unknown) }
+    if ordered { Ok(keys) } else { Err(Malformed::Invalid("a series of keys in the keyring is empty or not sorted")) }
 }
 
 /// Secrets have no Clone, to prevent accidental copies. A renewed keyring is the only reason to copy one.

@@ -54,7 +54,7 @@ macro_rules! text_name {
                 w.len_prefixed(self.0.as_bytes());
             }
             fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-                r.text($bytes_max)?.parse().map_err(|_| Malformed::Unknown)
+                r.text($bytes_max)?.parse().map_err(|_| Malformed::Invalid("a name is not valid"))
             }
         }
     };
@@ -234,7 +234,7 @@ impl Canonical for Identity {
         w.len_prefixed(self.to_string().as_bytes());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        r.text(IDENTITY_BYTES_MAX)?.parse().map_err(|_| Malformed::Unknown)
+        r.text(IDENTITY_BYTES_MAX)?.parse().map_err(|_| Malformed::Invalid("an identity is not valid"))
     }
 }
 

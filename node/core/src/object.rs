@@ -211,7 +211,7 @@ impl Canonical for RestorableObject {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a destroyed object has an unknown format"));
         }
         Ok(RestorableObject { until: UnixMs::read(r)?, object: ObjectRecord::read(r)? })
     }
@@ -265,7 +265,7 @@ impl Canonical for ObjectRecord {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an object has an unknown format"));
         }
         let (path, spec) = (ObjectPath { tenant: Segment::read(r)?, id: ObjectId::read(r)? }, ObjectSpec::read(r)?);
         let names = (0..r.u8()?).map(|_| r.text(NAME_BYTES_MAX).map(String::from)).collect::<Result<_, _>>()?;

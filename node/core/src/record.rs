@@ -126,7 +126,10 @@ impl Table {
     }
 
     fn from_u8(byte: u8) -> Result<Table, Malformed> {
-        Table::ALL.into_iter().find(|t| *t as u8 == byte).ok_or(Malformed::Unknown)
+        Table::ALL
+            .into_iter()
+            .find(|t| *t as u8 == byte)
+            .ok_or(Malformed::Unknown("a record belongs to an unknown table"))
     }
 }
 
@@ -296,6 +299,6 @@ mod tests {
         }
         let mut bytes = RecordKey::singleton(Table::Key).to_bytes();
         bytes[0] = 99;
-        assert_eq!(RecordKey::from_bytes(&bytes), Err(Malformed::Unknown));
+        assert_eq!(RecordKey::from_bytes(&bytes), Err(Malformed::Unknown("a record belongs to an unknown table")));
     }
 }

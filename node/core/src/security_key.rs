@@ -55,7 +55,7 @@ impl Canonical for SecurityKeys {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the list of security keys has an unknown format"));
         }
         Ok(SecurityKeys { required: r.option()?, keys: r.list(SECURITY_KEYS_MAX)? })
     }

@@ -49,7 +49,11 @@ impl Canonical for SortedNodeIds {
             return Err(Malformed::Oversize);
         }
         let ids = (0..count).map(|_| r.u64()).collect::<Result<Vec<_>, _>>()?;
-        if ids.windows(2).all(|two| two[0] < two[1]) { Ok(SortedNodeIds(ids)) } else { Err(Malformed::Unknown) }
+        if ids.windows(2).all(|two| two[0] < two[1]) {
+            Ok(SortedNodeIds(ids))
+        } else {
+            Err(Malformed::Invalid("the node numbers in a snapshot are not sorted"))
+        }
     }
 }
 
@@ -112,7 +116,7 @@ impl Canonical for SnapshotHeader {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.array()? != *MAGIC || r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a snapshot header has an unknown format"));
         }
         Ok(SnapshotHeader {
             lineage: Lineage::read(r)?,
@@ -159,7 +163,7 @@ impl Canonical for SnapshotPair {
         let table = match r.u8()? {
             1 => SnapshotTable::Records,
             2 => SnapshotTable::Machine,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("a snapshot entry belongs to an unknown table")),
         };
         Ok(SnapshotPair {
             table,
@@ -206,10 +210,14 @@ impl Canonical for SnapshotPart {
                 let (number, pairs) = (r.u64()?, r.list::<SnapshotPair>(PAIRS_MAX)?);
                 let rising = pairs.windows(2).all(|two| two[0].sort_key() < two[1].sort_key());
                 let sound = rising && !pairs.is_empty() && number < CHUNKS_MAX;
-                if sound { Ok(SnapshotPart::Chunk(SnapshotChunk { number, pairs })) } else { Err(Malformed::Unknown) }
+                if sound {
+                    Ok(SnapshotPart::Chunk(SnapshotChunk { number, pairs }))
+                } else {
+                    Err(Malformed::Invalid("a snapshot chunk is empty, is not sorted, or has too high a number"))
+                }
             }
             END => Ok(SnapshotPart::End(SnapshotEnd { chunks: r.u64()?, pairs: r.u64()?, bytes: r.u64()? })),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a snapshot part has an unknown kind")),
         }
     }
 }
@@ -336,7 +344,7 @@ impl Canonical for SnapshotProgress {
         let table = match r.u8()? {
             1 => SnapshotTable::Records,
             2 => SnapshotTable::Machine,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("a snapshot entry belongs to an unknown table")),
         };
         Ok(SnapshotProgress {
             chunks,

@@ -165,7 +165,7 @@ impl Canonical for SpiffeId {
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        r.text(IDENTITY_BYTES_MAX)?.parse().map_err(|_| Malformed::Unknown)
+        r.text(IDENTITY_BYTES_MAX)?.parse().map_err(|_| Malformed::Invalid("a SPIFFE ID is not valid"))
     }
 }
 
@@ -250,7 +250,7 @@ impl Canonical for Grantee {
         w.len_prefixed(self.to_string().as_bytes());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        r.text(IDENTITY_BYTES_MAX)?.parse().map_err(|_| Malformed::Unknown)
+        r.text(IDENTITY_BYTES_MAX)?.parse().map_err(|_| Malformed::Invalid("a grantee is not valid"))
     }
 }
 

@@ -54,7 +54,7 @@ impl Canonical for Precondition {
             1 => Ok(Precondition::Exact(RecordKey::read(r)?, r.u64()?)),
             2 => Ok(Precondition::AtLeast(UnixMs(r.u64()?))),
             3 => Ok(Precondition::Members(Collection::read(r)?, r.u64()?)),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a transaction has an unknown precondition")),
         }
     }
 }
@@ -152,7 +152,7 @@ impl Canonical for Effect {
             4 => Ok(Effect::Checkpoint(Checkpoint::read(r)?)),
             5 => Ok(Effect::Init),
             6 => Ok(Effect::Reseal),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a transaction has an unknown effect")),
         }
     }
 }
@@ -205,7 +205,7 @@ impl Canonical for Txn {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a transaction has an unknown format"));
         }
         Ok(Txn {
             id: TxnId::read(r)?,
@@ -248,7 +248,7 @@ impl Canonical for TxnBatch {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a batch of transactions has an unknown format"));
         }
         Ok(TxnBatch {
             lineage: Lineage::read(r)?,
@@ -333,7 +333,7 @@ impl Canonical for TxnOutcome {
         match r.u8()? {
             1 => Ok(TxnOutcome::Accepted(r.u64()?)),
             2 => Ok(TxnOutcome::Refused(Conflict::read(r)?)),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a transaction has an unknown outcome")),
         }
     }
 }
@@ -385,7 +385,7 @@ impl Canonical for Conflict {
             7 => Conflict::Decided,
             8 => Conflict::Unlawful,
             9 => Conflict::Moving,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("a transaction has an unknown kind of conflict")),
         })
     }
 }

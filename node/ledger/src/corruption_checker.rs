@@ -99,7 +99,7 @@ impl CorruptionChecker {
     }
 
     /// Reads all stored data of this node, and returns what is damaged.
-    pub fn scan_for_damage(&self) -> Option<&'static str> {
+    pub fn scan_for_damage(&self) -> Option<String> {
         let view = self.shared_state.view.read().clone();
         match StateMachine::load_and_verify(&*view.0.pinned_disk, self.peers.lineage()) {
             Err(LoadFailed::Damaged(what)) => Some(what),

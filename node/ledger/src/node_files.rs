@@ -41,7 +41,7 @@ impl Canonical for FolderIdentity {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the node's identity record has an unknown format"));
         }
         Ok(FolderIdentity { node: NodeId::read(r)?, disk: DiskId::read(r)?, incarnation: r.u64()? })
     }
@@ -57,7 +57,8 @@ pub(crate) struct FolderContents {
 impl FolderContents {
     /// Fails unless the folder is new, or belongs to this node and cluster.
     pub fn read_and_check_identity(config: &LedgerConfig, disk: &dyn Disk) -> Result<FolderContents, StartFailed> {
-        let damaged = |_| StartFailed::Damaged("the node's own record");
+        let damaged =
+            |cause| StartFailed::Damaged(format!("the node's identity or genesis cannot be decoded: {cause}"));
         let read = |key| disk.read(Space::Node, key).map_err(StartFailed::Disk);
         let identity = read(IDENTITY_KEY)?.map(|b| FolderIdentity::from_bytes(&b)).transpose().map_err(damaged)?;
         let genesis = read(GENESIS_KEY)?.map(|b| Genesis::from_bytes(&b)).transpose().map_err(damaged)?;
@@ -206,7 +207,9 @@ impl NodeFiles {
 
         let mut r = Reader::new(&bytes);
         let read = r.list(ACTIVE_MEMBERS_MAX).and_then(|announced| r.expect_end().map(|()| announced));
-        read.map_err(|_| StartFailed::Damaged("the addresses of the other nodes"))
+        read.map_err(|cause| {
+            StartFailed::Damaged(format!("the addresses of the other nodes cannot be decoded: {cause}"))
+        })
     }
 
     /// The stored config chain, verified again from the pinned genesis.
@@ -215,18 +218,21 @@ impl NodeFiles {
         let bytes = self.disk.read(Space::Node, CHAIN_KEY).map_err(StartFailed::Disk)?;
         let (Some(genesis), Some(bytes)) = (genesis, bytes) else { return Ok(None) };
 
-        let damaged = StartFailed::Damaged("the config chain that this node joined with");
+        let damaged = |why: &dyn std::fmt::Display| {
+            StartFailed::Damaged(format!("the config chain that this node joined with is not valid: {why}"))
+        };
         let mut reader = Reader::new(&bytes);
-        let signed_genesis = SignedGenesis::read(&mut reader).map_err(|_| damaged.clone())?;
-        let configs: Vec<SignedConfig> = reader.list(CONFIGS_MAX).map_err(|_| damaged.clone())?;
-        let member_list = MemberList::read(&mut reader).map_err(|_| damaged.clone())?;
+        let signed_genesis = SignedGenesis::read(&mut reader).map_err(|cause| damaged(&cause))?;
+        let configs: Vec<SignedConfig> = reader.list(CONFIGS_MAX).map_err(|cause| damaged(&cause))?;
+        let member_list = MemberList::read(&mut reader).map_err(|cause| damaged(&cause))?;
+        reader.expect_end().map_err(|cause| damaged(&cause))?;
 
-        if signed_genesis.genesis != genesis || reader.expect_end().is_err() {
-            return Err(damaged);
+        if signed_genesis.genesis != genesis {
+            return Err(damaged(&"it begins with another genesis"));
         }
 
-        let chain =
-            ConfigChain::verify_from_genesis(signed_genesis, configs.clone(), member_list).map_err(|_| damaged)?;
+        let chain = ConfigChain::verify_from_genesis(signed_genesis, configs.clone(), member_list)
+            .map_err(|why| damaged(&why))?;
         Ok(Some(NewerChain { chain: Arc::new(chain), configs }))
     }
 

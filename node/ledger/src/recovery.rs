@@ -36,7 +36,7 @@ impl Canonical for StoredMandate {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the stored mandate has an unknown format"));
         }
         Ok(StoredMandate { carried_out: r.bool()?, signed: SignedMandate::read(r)? })
     }
@@ -77,8 +77,8 @@ pub(crate) async fn carry_out_stored_mandate(
     let Some(stored) = disk.read(Space::Node, MANDATE_KEY).map_err(StartFailed::Disk)? else {
         return Ok(MandateProgress::Absent);
     };
-    let stored_mandate =
-        StoredMandate::from_bytes(&stored).map_err(|_| StartFailed::Damaged("the custodians' mandate"))?;
+    let stored_mandate = StoredMandate::from_bytes(&stored)
+        .map_err(|cause| StartFailed::Damaged(format!("the custodians' mandate cannot be decoded: {cause}")))?;
     if stored_mandate.carried_out {
         return Ok(MandateProgress::CarriedOutBefore(stored_mandate.signed));
     }

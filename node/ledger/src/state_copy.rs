@@ -22,7 +22,9 @@ impl StateCopy {
     /// The copy that is the current state on this disk.
     pub fn read_current_from_disk(disk: &dyn DiskReader) -> Result<StateCopy, LoadFailed> {
         let Some(stored) = disk.read(Space::Raft, SWITCH_COUNT_KEY)? else { return Ok(StateCopy(0)) };
-        let count = stored[..].try_into().map_err(|_| LoadFailed::Damaged("which bank is the state"))?;
+        let count = stored[..].try_into().map_err(|_| {
+            LoadFailed::Damaged(format!("the number of the current state copy has {} bytes instead of 8", stored.len()))
+        })?;
         Ok(StateCopy(u64::from_be_bytes(count)))
     }
 

@@ -481,6 +481,20 @@ fn start_fails_on_a_log_with_a_gap_or_a_misplaced_entry() {
 }
 
 #[test]
+fn start_names_the_damaged_log_entry_and_the_cause() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        rig.start_initialized().await.shutdown().await;
+
+        let key = (Space::Log, 1_u64.to_be_bytes().to_vec().into());
+        rig.disk.pairs.lock().0.insert(key, vec![0xff; 3].into());
+
+        let message = rig.try_start_without_signer().await.err().unwrap().to_string();
+        assert!(message.contains("Raft log entry 1 cannot be decoded: its 3 bytes are malformed"), "{message}");
+    });
+}
+
+#[test]
 fn start_fails_if_tables_are_older_than_their_watermark() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();

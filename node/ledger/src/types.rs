@@ -196,8 +196,8 @@ pub enum StartFailed {
     OtherCluster {
         found: Segment,
     },
-    /// Names the damaged part of the data folder.
-    Damaged(&'static str),
+    /// Says which part of the data folder is damaged, and how.
+    Damaged(String),
     /// The data folder has a feature level that this release cannot read.
     NewerRelease(FeatureLevel),
     /// The data folder holds less than it once did.
@@ -323,8 +323,8 @@ pub enum FatalError {
         /// First log index to truncate.
         index: u64,
     },
-    /// Stored data does not match its format.
-    Damaged(&'static str),
+    /// Stored data does not match its format. Says which data, and how.
+    Damaged(String),
     /// The cluster has a feature level that this release cannot read.
     NewerRelease(FeatureLevel),
     /// The disk holds less than other nodes know that it held.

@@ -85,7 +85,7 @@ impl WatermarkWriter {
             }
 
             let file = disk.open_file(mine).map_err(StartFailed::Disk)?;
-            let scan = read_watermark_file(&*file)?;
+            let scan = read_watermark_file(&*file, mine)?;
 
             let number = newest.as_ref().map(|(mark, _)| mark.number);
             if let Some(mark) = scan.last.filter(|mark| Some(mark.number) > number) {
@@ -239,10 +239,10 @@ pub(crate) fn check_disk_against_watermark(
     let (mark, starts) = match (identity, mark) {
         (None, None) => return Ok(()),
         (None, Some(mark)) if mark.is_blank() => return Ok(()), // the first start was interrupted
-        (None, Some(_)) => return Err(StartFailed::Damaged("its tables are missing, but their mark exists")),
-        (Some(_), None) => return Err(StartFailed::Damaged("the mark of the log is gone")),
+        (None, Some(_)) => return Err(StartFailed::Damaged("its tables are missing, but their mark exists".into())),
+        (Some(_), None) => return Err(StartFailed::Damaged("the mark of the log is gone".into())),
         (Some(identity), Some(mark)) if mark.disk != identity.disk => {
-            return Err(StartFailed::Damaged("the mark belongs to another disk"));
+            return Err(StartFailed::Damaged("the mark belongs to another disk".into()));
         }
         (Some(identity), Some(mark)) => (mark, identity.incarnation),
     };
@@ -254,9 +254,10 @@ pub(crate) fn check_disk_against_watermark(
     }
 }
 
-fn read_watermark_file(file: &dyn AppendFile) -> Result<WatermarkScan, StartFailed> {
+fn read_watermark_file(file: &dyn AppendFile, name: &str) -> Result<WatermarkScan, StartFailed> {
     let bytes = file.read_at(0, FILE_BYTES_MAX + 2 * WATERMARK_BYTES).map_err(StartFailed::Disk)?;
-    parse_watermarks(&bytes).ok_or(StartFailed::Damaged("the marks of the log"))
+    parse_watermarks(&bytes)
+        .ok_or_else(|| StartFailed::Damaged(format!("the watermarks in the file {name} cannot be decoded")))
 }
 
 /// `None` if a watermark is damaged: all except the last must be readable, with consecutive numbers.

@@ -64,15 +64,17 @@ impl Canonical for CallDetails {
         let address = |r: &mut Reader<'_>| match r.u8()? {
             4 => r.array::<4>().map(IpAddr::from),
             6 => r.array::<16>().map(IpAddr::from),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("an audit record has an unknown kind of address")),
         };
         let version = |r: &mut Reader<'_>, bit| match has(bit).then(|| r.u32()).transpose()? {
-            Some(0) => Err(Malformed::Unknown),
+            Some(0) => Err(Malformed::Invalid("an audit record names key version 0")),
             version => Ok(version.unwrap_or(0)),
         };
         let tenant = |r: &mut Reader<'_>, bit| has(bit).then(|| r.array().map(TenantTag)).transpose();
-        let request_id =
-            |r: &mut Reader<'_>| AuditedRequestId::new(r.len_prefixed(REQUEST_ID_BYTES_MAX)?).ok_or(Malformed::Unknown);
+        let request_id = |r: &mut Reader<'_>| {
+            AuditedRequestId::new(r.len_prefixed(REQUEST_ID_BYTES_MAX)?)
+                .ok_or(Malformed::Invalid("an audit record has an invalid request id"))
+        };
         Ok(CallDetails {
             address: has(0).then(|| address(r)).transpose()?,
             certificate_end: has(1).then(|| UnixMs::read(r)).transpose()?,

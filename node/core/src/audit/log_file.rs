@@ -64,7 +64,7 @@ impl Canonical for AuditLogPosition {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the start of an audit file has an unknown format"));
         }
         Ok(AuditLogPosition { node: NodeId::read(r)?, lineage: r.option()?, next: r.u64()?, hash: Digest::read(r)? })
     }
@@ -100,7 +100,7 @@ impl Canonical for AuditLogHead {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an audit head has an unknown format"));
         }
         Ok(AuditLogHead {
             node: NodeId::read(r)?,

@@ -4,7 +4,7 @@ use super::AuditRecord;
 use super::log_file::{
     AuditFrameKind, AuditLogPosition, BODY_BYTES_MAX, FRAME_HASH_BYTES, FRAME_HEADER_BYTES, SignedHead, frame_hash,
 };
-use crate::codec::Canonical;
+use crate::codec::{Canonical, Malformed};
 use crate::name::{Digest, Lineage, VerifyingKey};
 use std::fmt;
 
@@ -29,7 +29,7 @@ pub enum AuditLogErrorKind {
     NotAFrame,
     /// The frame does not match its hash, or does not follow the audit record before it.
     Changed,
-    Unreadable,
+    Unreadable(Malformed),
     /// A record is missing, or is there twice.
     Gap,
     /// The record is of another node or another cluster.
@@ -49,7 +49,7 @@ impl fmt::Display for AuditLogError {
             AuditLogErrorKind::NotAnAuditLog => "the file is not an audit file",
             AuditLogErrorKind::NotAFrame => "there is no record there",
             AuditLogErrorKind::Changed => "the record was changed, or does not follow the one before",
-            AuditLogErrorKind::Unreadable => "the record cannot be read",
+            AuditLogErrorKind::Unreadable(cause) => return write!(f, "the record cannot be decoded: {cause}"),
             AuditLogErrorKind::Gap => "a record is missing, or is there twice",
             AuditLogErrorKind::Foreign => "it is of another node or cluster",
             AuditLogErrorKind::Forged => "the head is not signed by this node's key",
@@ -356,7 +356,7 @@ fn parse_frame_header(head: &[u8; FRAME_HEADER_BYTES]) -> Option<(AuditFrameKind
 }
 
 fn decode_body<T: Canonical>(body: &[u8]) -> Result<T, AuditLogErrorKind> {
-    T::from_bytes(body).map_err(|_| AuditLogErrorKind::Unreadable)
+    T::from_bytes(body).map_err(AuditLogErrorKind::Unreadable)
 }
 
 fn check_frame_hash(frame: &AuditFrame<'_>, previous_hash: &Digest) -> Result<(), AuditLogErrorKind> {

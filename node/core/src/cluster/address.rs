@@ -54,7 +54,7 @@ impl Canonical for AddressAnnouncement {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an address announcement has an unknown format"));
         }
         Ok(AddressAnnouncement {
             node: NodeId::read(r)?,

@@ -78,7 +78,7 @@ impl Canonical for ClusterConfig {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
         if !(FORMAT..=FORMAT_RESHARED).contains(&format) {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a cluster config has an unknown format"));
         }
         Ok(ClusterConfig {
             lineage: Lineage::read(r)?,

@@ -59,7 +59,7 @@ impl Canonical for Member {
                 1 => MemberRole::Voter,
                 2 => MemberRole::Learner,
                 3 => MemberRole::Retired,
-                _ => return Err(Malformed::Unknown),
+                _ => return Err(Malformed::Unknown("a member has an unknown role")),
             },
         })
     }
@@ -188,14 +188,18 @@ impl Canonical for MemberList {
         let following = match r.u16()? {
             FORMAT => false,
             FORMAT_WITH_PREVIOUS_VOTERS => true,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("a member list has an unknown format")),
         };
         let (epoch, members) = (r.u64()?, r.list(MEMBERS_MAX)?);
         let before: Vec<NodeId> = if following { r.list(MEMBERS_MAX)? } else { Vec::new() };
         let member_list = MemberList { epoch, members, previous_voters: before.iter().copied().collect() };
         // The first epoch has no previous voters; every later one has some.
         let whole = member_list.is_sorted() && before.is_sorted_by(|a, b| a < b) && (epoch > 1) != before.is_empty();
-        if whole { Ok(member_list) } else { Err(Malformed::Unknown) }
+        if whole {
+            Ok(member_list)
+        } else {
+            Err(Malformed::Invalid("a member list is not sorted, or its previous voters do not match its epoch"))
+        }
     }
 }
 
@@ -275,7 +279,7 @@ impl Canonical for Custodians {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a list of custodians has an unknown format"));
         }
         let set = Custodians {
             region: Segment::read(r)?,
@@ -284,7 +288,7 @@ impl Canonical for Custodians {
             holders: r.list(HOLDERS_MAX)?,
         };
         let in_order = set.holders.iter().enumerate().all(|(i, h)| usize::from(h.index) == i + 1);
-        if in_order { Ok(set) } else { Err(Malformed::Unknown) }
+        if in_order { Ok(set) } else { Err(Malformed::Invalid("the custodians' shares are not numbered in order")) }
     }
 }
 
@@ -331,7 +335,7 @@ impl Canonical for Genesis {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a genesis has an unknown format"));
         }
         Ok(Genesis {
             cluster: Segment::read(r)?,

@@ -44,7 +44,7 @@ impl Canonical for StateSummary {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a state summary has an unknown format"));
         }
         let applied = AppliedState { revision: r.u64()?, txn_count: r.u64()?, time: UnixMs(r.u64()?) };
         Ok(StateSummary { applied, shared: Digest::read(r)?, local: Digest::read(r)? })
@@ -212,7 +212,7 @@ impl StateHashes {
             Some(&TOMBSTONE) => 2,
             Some(&COLLECTION) => 3,
             Some(&OUTCOME) => 4,
-            Some(_) | None => return Err(Malformed::Unknown),
+            Some(_) | None => return Err(Malformed::Unknown("a state entry has an unknown kind")),
         };
         self.local.add(&[&[element_kind], &key[1..], value].concat());
         Ok(())

@@ -81,13 +81,15 @@ impl JoinTicket {
             return Err(Malformed::Oversize);
         }
         let digits = text.strip_prefix(PREFIX).filter(|digits| !digits.contains(char::is_uppercase));
-        let all = hex::decode(digits.ok_or(Malformed::Unknown)?).map_err(|error| match error {
-            hex::FromHexError::OddLength => Malformed::Short,
-            _ => Malformed::Unknown,
-        })?;
+        let all =
+            hex::decode(digits.ok_or(Malformed::Invalid("a join ticket has the wrong prefix, or capital letters"))?)
+                .map_err(|error| match error {
+                    hex::FromHexError::OddLength => Malformed::Short,
+                    _ => Malformed::Invalid("a join ticket is not hexadecimal"),
+                })?;
         let (bytes, sum) = all.split_at(all.len().checked_sub(SUM_BYTES).ok_or(Malformed::Short)?);
         if sha256(&[bytes]).0[..SUM_BYTES] != *sum {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Invalid("a join ticket does not match its checksum"));
         }
         JoinTicket::from_bytes(bytes)
     }
@@ -104,7 +106,7 @@ impl JoinTicket {
     fn from_bytes(bytes: &[u8]) -> Result<JoinTicket, Malformed> {
         let mut r = Reader::new(bytes);
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a join ticket has an unknown format"));
         }
         let ticket = JoinTicket {
             cluster: Segment::read(&mut r)?,
@@ -116,7 +118,11 @@ impl JoinTicket {
             secret: Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?,
         };
         r.expect_end()?;
-        if ticket.seeds.is_sorted_by(|a, b| a.node < b.node) { Ok(ticket) } else { Err(Malformed::Unknown) }
+        if ticket.seeds.is_sorted_by(|a, b| a.node < b.node) {
+            Ok(ticket)
+        } else {
+            Err(Malformed::Invalid("the nodes in a join ticket are not sorted"))
+        }
     }
 }
 
@@ -146,7 +152,7 @@ impl Canonical for TicketRecord {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a ticket record has an unknown format"));
         }
         let (node, expires, issued_by) = (NodeId::read(r)?, UnixMs(r.u64()?), Identity::read(r)?);
         Ok(TicketRecord { node, expires, issued_by, key_hash: KeyHash(r.array()?) })

@@ -71,7 +71,7 @@ impl Canonical for DurableWatermark {
     /// Every watermark has the same length, because absent fields are zeroes. The checksum covers everything before it.
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a watermark has an unknown format"));
         }
         let (disk, incarnation, number) = (DiskId::read(r)?, r.u64()?, r.u64()?);
         let vote = decode_optional(r.bool()?, read_ballot(r)?)?;
@@ -82,7 +82,7 @@ impl Canonical for DurableWatermark {
         if sum == crypto::sha256(&[DOMAIN, &watermark.encode_body()]).0 {
             Ok(watermark)
         } else {
-            Err(Malformed::Unknown)
+            Err(Malformed::Invalid("a watermark does not match its checksum"))
         }
     }
 }
@@ -95,7 +95,7 @@ fn decode_optional<T: Default + PartialEq>(is_present: bool, value: T) -> Result
     match is_present {
         true => Ok(Some(value)),
         false if value == T::default() => Ok(None),
-        false => Err(Malformed::Unknown),
+        false => Err(Malformed::Invalid("an absent field of a watermark is not zero")),
     }
 }
 

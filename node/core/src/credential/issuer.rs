@@ -203,6 +203,10 @@ impl Canonical for Issuers {
         w.u16(FORMAT).list(&self.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        if r.u16()? == FORMAT { r.list(ISSUERS_MAX).map(Issuers) } else { Err(Malformed::Unknown) }
+        if r.u16()? == FORMAT {
+            r.list(ISSUERS_MAX).map(Issuers)
+        } else {
+            Err(Malformed::Unknown("the list of issuers has an unknown format"))
+        }
     }
 }

@@ -50,7 +50,7 @@ impl Canonical for HsmKey {
         let export = match r.u16()? {
             1 => HsmExport::Never,
             2 => HsmExport::UnderWrap,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("a reference to an HSM key has an unknown format")),
         };
 
         let id = r.len_prefixed(HSM_ID_BYTES_MAX)?.to_vec();

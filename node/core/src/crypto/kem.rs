@@ -42,7 +42,8 @@ impl Canonical for KemPublic {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let bytes = r.array()?;
         // FIPS 203 §7.2, the modulus check: every coefficient is below q.
-        EncapsulationKey::try_from(bytes.as_slice()).map_err(|_| Malformed::Unknown)?;
+        EncapsulationKey::try_from(bytes.as_slice())
+            .map_err(|_| Malformed::Invalid("an ML-KEM public key is out of range"))?;
         Ok(KemPublic(bytes))
     }
 }
@@ -193,7 +194,7 @@ mod tests {
         let mut bytes = test_kem_secret(1).public_key().to_bytes();
         assert!(KemPublic::from_bytes(&bytes).is_ok());
         bytes[..3].fill(0xff); // a coefficient over q
-        assert_eq!(KemPublic::from_bytes(&bytes), Err(Malformed::Unknown));
+        assert_eq!(KemPublic::from_bytes(&bytes), Err(Malformed::Invalid("an ML-KEM public key is out of range")));
         let public = KemPublic(bytes.try_into().unwrap());
         let sealed = seal_to_public_key(
             &public,

@@ -108,7 +108,7 @@ impl Canonical for SlotKind {
             (1, epoch) => Ok(SlotKind::Custodians { epoch }),
             (2, 0) => Ok(SlotKind::Static),
             (3, 0) => Ok(SlotKind::Hsm { node: NodeId(r.u64()?), seal_epoch: r.u64()? }),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a slot has an unknown kind")),
         }
     }
 }
@@ -333,7 +333,7 @@ impl Canonical for KeySlot {
         let holds_half = match r.u16()? {
             FORMAT => false,
             FORMAT_HALF => true,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("a slot has an unknown format")),
         };
         let (number, kind, public) = (r.u32()?, SlotKind::read(r)?, KemPublic::read(r)?);
         let locked_seed = kind.read_locked_seed(r)?;

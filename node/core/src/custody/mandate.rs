@@ -53,7 +53,7 @@ impl Canonical for RecoverySource {
             1 => Ok(RecoverySource::Survivor(SnapshotLogId::read(r)?)),
             2 => Ok(RecoverySource::Restored(Digest::read(r)?)),
             3 => Ok(RecoverySource::Rehearsed(Digest::read(r)?)),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a mandate has an unknown source")),
         }
     }
 }
@@ -107,7 +107,7 @@ impl Canonical for Mandate {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
         if format != FORMAT && format != FORMAT_WITH_OTHERS {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a mandate has an unknown format"));
         }
         let mandate = Mandate {
             lineage: Lineage::read(r)?,
@@ -125,7 +125,11 @@ impl Canonical for Mandate {
         }
         let stay: Vec<NodeId> = r.list(ACTIVE_MEMBERS_MAX)?;
         let is_canonical = !stay.is_empty() && stay.is_sorted_by(|a, b| a < b);
-        if is_canonical { Ok(Mandate { stay: stay.into_iter().collect(), ..mandate }) } else { Err(Malformed::Unknown) }
+        if is_canonical {
+            Ok(Mandate { stay: stay.into_iter().collect(), ..mandate })
+        } else {
+            Err(Malformed::Invalid("a mandate's list of remaining nodes is empty or not sorted"))
+        }
     }
 }
 

@@ -56,7 +56,7 @@ impl Canonical for Resharing {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a resharing has an unknown format"));
         }
         Ok(Resharing {
             lineage: Lineage::read(r)?,
@@ -166,7 +166,7 @@ impl Canonical for PendingResharing {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a pending resharing has an unknown format"));
         }
         Ok(PendingResharing {
             signed: SignedResharing::read(r)?,

@@ -179,14 +179,15 @@ impl Share {
     pub fn from_payload(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         if r.u16()? != PAYLOAD_FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a share has an unknown format"));
         }
         let (lineage, region, epoch) = (Lineage::read(&mut r)?, Segment::read(&mut r)?, r.u32()?);
-        let context = ShareContext::new(lineage, region, epoch, r.u8()?, r.u8()?).map_err(|_| Malformed::Unknown)?;
+        let context = ShareContext::new(lineage, region, epoch, r.u8()?, r.u8()?)
+            .map_err(|_| Malformed::Invalid("a share has an invalid threshold or number of shares"))?;
         let index = r.u8()?;
         let y = Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?;
         r.expect_end()?;
-        Share::new(context, index, y).map_err(|_| Malformed::Unknown)
+        Share::new(context, index, y).map_err(|_| Malformed::Invalid("a share has an invalid index"))
     }
 
     fn signing_key(&self) -> SigningKey {

@@ -146,7 +146,7 @@ impl Canonical for Transcript {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a transcript has an unknown format"));
         }
         Ok(Transcript {
             ceremony: SignedCeremonyKey { key: Canonical::read(r)?, signature: Signature::read(r)? },
@@ -378,7 +378,7 @@ impl Canonical for TranscriptFile {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.raw(FILE_MAGIC.len())? != FILE_MAGIC || r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a file of transcripts has an unknown format"));
         }
         Ok(TranscriptFile {
             signed_genesis: SignedGenesis::read(r)?,

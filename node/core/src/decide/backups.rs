@@ -60,7 +60,7 @@ impl Canonical for BackupPoint {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a backup confirmation has an unknown format"));
         }
         Ok(BackupPoint { generation: r.u64()?, revision: Revision(r.u64()?), share_epoch: r.u32()? })
     }

@@ -57,11 +57,18 @@ impl Canonical for ClusterKeyPolicy {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
+        if !(FORMAT..=FORMAT_WITH_RULES).contains(&format) {
+            return Err(Malformed::Unknown("the key policy has an unknown format"));
+        }
         let rotate_after_backup = r.bool()?;
         let rules = if format == FORMAT_WITH_RULES { KeyRules::read(r)? } else { KeyRules::default() };
 
         let policy = ClusterKeyPolicy { rotate_after_backup, rules };
-        if policy.lowest_format_that_fits() == format { Ok(policy) } else { Err(Malformed::Unknown) }
+        if policy.lowest_format_that_fits() == format {
+            Ok(policy)
+        } else {
+            Err(Malformed::Invalid("the key policy's format does not match its fields"))
+        }
     }
 }
 

@@ -55,7 +55,7 @@ impl Canonical for VersionId {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let id =
             VersionId { key: KeyId::read(r)?, number: r.u32()?, material: MaterialId::read(r)?, check: r.array().ok() };
-        if id.number > 0 { Ok(id) } else { Err(Malformed::Unknown) }
+        if id.number > 0 { Ok(id) } else { Err(Malformed::Invalid("a version id names version 0")) }
     }
 }
 

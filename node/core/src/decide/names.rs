@@ -80,7 +80,7 @@ impl Canonical for FormerName {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a former name has an unknown format"));
         }
         Ok(FormerName(r.text(FORMER_NAME_BYTES_MAX)?.to_owned()))
     }

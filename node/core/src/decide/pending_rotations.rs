@@ -69,7 +69,7 @@ impl Canonical for PendingRotation {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a pending rotation has an unknown format"));
         }
         Ok(PendingRotation {
             key: KeyName::read(r)?,

@@ -37,7 +37,7 @@ impl Canonical for RequestRecord {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the stored result of a request has an unknown format"));
         }
         Ok(RequestRecord {
             operation: Operation::read(r)?,

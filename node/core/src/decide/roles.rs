@@ -12,6 +12,7 @@ use crate::custody::resharing::PendingResharing;
 use crate::decide::subject;
 use crate::drbg::Drbg;
 use crate::encrypted_records;
+use crate::encrypted_records::undecodable_record_error;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::name::{Digest, Identity, KeyHash};
@@ -329,7 +330,7 @@ impl Canonical for RoleCursor {
             1 => Ok(RoleCursor::ClusterRoles(r.array()?)),
             2 => Ok(RoleCursor::Users(Some(r.array()?))),
             3 => Ok(RoleCursor::Users(None)),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a page token has an unknown kind")),
         }
     }
 }
@@ -358,7 +359,7 @@ pub fn list_roles(
 
 pub fn list_denied_certificates(view: &dyn RecordView) -> Result<Vec<DeniedRecord>, InternalError> {
     let read = |(_, record): &(RecordKey, crate::record::Record)| {
-        DeniedRecord::from_bytes(&record.value).map_err(|_| InternalError("a denied record cannot be read"))
+        DeniedRecord::from_bytes(&record.value).map_err(undecodable_record_error)
     };
     view.scan_collection(&DENIED, None, DENIED_MAX).iter().map(read).collect()
 }
@@ -409,7 +410,7 @@ fn is_page_full(roles: &[(CallerRoles, Version)]) -> bool {
 }
 
 fn parse_role_binding(value: &[u8]) -> Result<RoleBinding, InternalError> {
-    RoleBinding::from_bytes(value).map_err(|_| InternalError("a role binding cannot be read"))
+    RoleBinding::from_bytes(value).map_err(undecodable_record_error)
 }
 
 /// Refuses a change that would leave the cluster without an administrator, or with too few custodians to unseal it.

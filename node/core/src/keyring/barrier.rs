@@ -119,7 +119,7 @@ impl Keyring {
 fn parse_clear_header(value: &[u8]) -> Result<(u32, Version), Malformed> {
     let mut r = Reader::new(value);
     if r.u16()? != FORMAT {
-        return Err(Malformed::Unknown);
+        return Err(Malformed::Unknown("an encrypted record has an unknown format"));
     }
     Ok((r.u32()?, r.u64()?))
 }
@@ -145,7 +145,11 @@ fn unpad(padded: &[u8]) -> Result<SecretBytes, Malformed> {
     let plaintext = r.len_prefixed(RECORD_PLAINTEXT_BYTES_MAX)?;
     let rest = r.raw(padded.len() - 4 - plaintext.len())?;
     let exact = padded.len() == (4 + plaintext.len()).next_multiple_of(PAD_BYTES) && rest.iter().all(|b| *b == 0);
-    if exact { Ok(SecretBytes::from_vec(plaintext.to_vec())) } else { Err(Malformed::Unknown) }
+    if exact {
+        Ok(SecretBytes::from_vec(plaintext.to_vec()))
+    } else {
+        Err(Malformed::Invalid("an encrypted record has invalid padding"))
+    }
 }
 
 /// For the `RecordInClear` mutation: true if the plaintext fits after the sealed value. The plaintext of a

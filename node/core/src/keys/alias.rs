@@ -31,7 +31,7 @@ impl Canonical for AliasRecord {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an alias has an unknown format"));
         }
         let name = AliasName { tenant: Canonical::read(r)?, alias: Canonical::read(r)? };
         Ok(AliasRecord { name, key: Canonical::read(r)?, created: UnixMs(r.u64()?), updated: UnixMs(r.u64()?) })

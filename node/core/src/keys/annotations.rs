@@ -95,7 +95,9 @@ impl Canonical for KeyAnnotations {
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let format @ (FORMAT | FORMAT_WITH_AWS_POLICY) = r.u16()? else { return Err(Malformed::Unknown) };
+        let format @ (FORMAT | FORMAT_WITH_AWS_POLICY) = r.u16()? else {
+            return Err(Malformed::Unknown("the record of a key's annotations has an unknown format"));
+        };
 
         let description = r.text(TEXT_BYTES_MAX)?.to_owned();
         let mut tags = Vec::new();
@@ -114,6 +116,10 @@ impl Canonical for KeyAnnotations {
         };
         let is_canonical = is_sorted && read.format() == format;
 
-        if is_canonical && read.check_limits().is_ok() { Ok(read) } else { Err(Malformed::Unknown) }
+        if is_canonical && read.check_limits().is_ok() {
+            Ok(read)
+        } else {
+            Err(Malformed::Invalid("a key's annotations are not sorted, or are over a limit"))
+        }
     }
 }

@@ -99,7 +99,7 @@ impl CiphertextHeader {
         let mut r = Reader::new(head);
         let magic: [u8; 8] = r.array()?;
         if Suite::detect(&magic) != Some(suite) {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a ciphertext has an unknown format"));
         }
         let (key, version, material) = (KeyId(r.array()?), r.u32()?, MaterialId(r.array()?));
         Ok(CiphertextHeader {

@@ -266,7 +266,7 @@ impl Canonical for KeyRecord {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
         if !(FORMAT..=FORMAT_WITH_HSM_BACKUPS).contains(&format) {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a key record has an unknown format"));
         }
         let (id, name) = (KeyId::read(r)?, KeyName::read(r)?);
         let (algorithm, state) = (Algorithm::read(r)?, KeyState::read(r)?);
@@ -290,7 +290,7 @@ impl Canonical for KeyRecord {
         if record.is_valid() && record.lowest_format_that_fits() == format {
             Ok(record)
         } else {
-            Err(Malformed::Unknown)
+            Err(Malformed::Invalid("a key record contradicts itself"))
         }
     }
 }
@@ -313,7 +313,7 @@ fn read_labels(r: &mut Reader<'_>) -> Result<Labels, Malformed> {
     for _ in 0..count {
         let (name, value) = (Segment::read(r)?, Segment::read(r)?);
         if labels.last_key_value().is_some_and(|(last, _)| *last >= name) {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Invalid("a key's labels are not sorted"));
         }
         labels.insert(name, value);
     }
@@ -359,11 +359,17 @@ mod tests {
         for bad in
             [test_key_record(3, 4, 1), test_key_record(3, 3, 0), test_key_record(3, 2, 3), test_key_record(0, 0, 0)]
         {
-            assert_eq!(KeyRecord::from_bytes(&bad.to_bytes()), Err(Malformed::Unknown));
+            assert_eq!(
+                KeyRecord::from_bytes(&bad.to_bytes()),
+                Err(Malformed::Invalid("a key record contradicts itself"))
+            );
         }
         let mut swapped = test_key_record(3, 3, 1);
         swapped.versions.swap(0, 1);
-        assert_eq!(KeyRecord::from_bytes(&swapped.to_bytes()), Err(Malformed::Unknown));
+        assert_eq!(
+            KeyRecord::from_bytes(&swapped.to_bytes()),
+            Err(Malformed::Invalid("a key record contradicts itself"))
+        );
     }
 
     proptest! {

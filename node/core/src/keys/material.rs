@@ -52,7 +52,7 @@ impl UsageMask {
             .copied()
             .map(UsageMask::for_algorithm)
             .find(|usage| usage.0 == bits)
-            .ok_or(Malformed::Unknown)
+            .ok_or(Malformed::Unknown("key material has an unknown usage mask"))
     }
 }
 
@@ -260,7 +260,7 @@ impl WrappingKeys {
 fn parse_wrapped_bucket_keys(bytes: &[u8]) -> Result<(u32, &[[u8; WRAPPED_BYTES]]), Malformed> {
     let mut r = Reader::new(bytes);
     if r.u16()? != FORMAT {
-        return Err(Malformed::Unknown);
+        return Err(Malformed::Unknown("the record of bucket keys has an unknown format"));
     }
     let epoch = r.u32()?;
     let wrapped = r.raw(BUCKETS * WRAPPED_BYTES)?.as_chunks::<WRAPPED_BYTES>().0;

@@ -154,7 +154,7 @@ impl Canonical for KeySelector {
             0 => Ok(KeySelector::All),
             1 => ShortKeyName::read(r).map(KeySelector::Key),
             2 => ShortKeyName::read(r).map(KeySelector::Prefix),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a grant has an unknown kind of key selector")),
         }
     }
 }
@@ -277,7 +277,13 @@ impl Canonical for GrantRecord {
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (format, grantee, count) = (r.u16()?, Grantee::read(r)?, r.u32()? as usize);
+        let format = r.u16()?;
+        if !(FORMAT..=FORMAT_OF_TEAMS).contains(&format) {
+            return Err(Malformed::Unknown("a grant record has an unknown format"));
+        }
+
+        let grantee = Grantee::read(r)?;
+        let count = r.u32()? as usize;
         if count > GRANTS_MAX {
             return Err(Malformed::Oversize);
         }
@@ -285,10 +291,18 @@ impl Canonical for GrantRecord {
             let (tenant, keys) = (Segment::read(r)?, KeySelector::read(r)?);
             let uses =
                 if format == FORMAT { UseSet::from_encrypt_decrypt(r.bool()?, r.bool()?) } else { UseSet(r.u16()?) };
-            if uses == uses.iter().collect() { Ok(KeyGrant { tenant, keys, uses }) } else { Err(Malformed::Unknown) }
+            if uses == uses.iter().collect() {
+                Ok(KeyGrant { tenant, keys, uses })
+            } else {
+                Err(Malformed::Unknown("a grant has an unknown right"))
+            }
         };
         let record = GrantRecord { grantee, grants: (0..count).map(grant).collect::<Result<_, _>>()? };
-        if record.lowest_format_that_fits() == format { Ok(record) } else { Err(Malformed::Unknown) }
+        if record.lowest_format_that_fits() == format {
+            Ok(record)
+        } else {
+            Err(Malformed::Invalid("a grant record's format does not match its fields"))
+        }
     }
 }
 

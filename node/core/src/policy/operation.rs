@@ -369,7 +369,11 @@ impl Canonical for Operation {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let code = r.u16()?;
-        Operation::ALL.iter().copied().find(|op| *op as u16 == code).ok_or(Malformed::Unknown)
+        Operation::ALL
+            .iter()
+            .copied()
+            .find(|op| *op as u16 == code)
+            .ok_or(Malformed::Unknown("an operation has an unknown number"))
     }
 }
 

@@ -81,12 +81,16 @@ impl Canonical for RoleBinding {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a role binding has an unknown format"));
         }
         let (identity, bits) = (Identity::read(r)?, r.u8()?);
         let roles: RoleSet = RoleKind::ALL.iter().copied().filter(|k| RoleSet(bits).contains(*k)).collect();
         let good = roles.0 == bits && !roles.is_empty() && !roles.contains(RoleKind::KeyUser);
-        if good { Ok(RoleBinding { identity, roles }) } else { Err(Malformed::Unknown) }
+        if good {
+            Ok(RoleBinding { identity, roles })
+        } else {
+            Err(Malformed::Invalid("a role binding has an invalid set of roles"))
+        }
     }
 }
 
@@ -114,7 +118,7 @@ impl Canonical for DeniedRecord {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the record of a denied certificate has an unknown format"));
         }
         Ok(DeniedRecord { key_hash: KeyHash::read(r)?, denied_by: Identity::read(r)?, since: UnixMs(r.u64()?) })
     }

@@ -90,7 +90,7 @@ impl SshPublicKey {
         let point = match r.text(KEY_BYTES_MAX)? {
             ED25519 => Point::Ed25519(VerifyingKey(read_fixed_string(&mut r)?)),
             P256 if r.len_prefixed(KEY_BYTES_MAX)? == b"nistp256" => Point::P256(read_fixed_string(&mut r)?),
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("an SSH key has an unknown type")),
         };
         let application = r.len_prefixed(KEY_BYTES_MAX)?.to_vec();
         r.expect_end().map(|()| SshPublicKey { point, application })
@@ -143,7 +143,7 @@ impl<'a> SshSignature<'a> {
     fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         if r.array()? != *MAGIC || r.u32()? != 1 {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an SSH signature has an unknown format"));
         }
         let key = SshPublicKey::read(&mut r)?;
         let (namespace, _reserved) = (r.len_prefixed(SIGNATURE_BYTES_MAX)?, r.len_prefixed(SIGNATURE_BYTES_MAX)?);
@@ -151,12 +151,12 @@ impl<'a> SshSignature<'a> {
         let hash = match hash_name {
             "sha256" => HashAlgorithm::Sha256,
             "sha512" => HashAlgorithm::Sha512,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("an SSH signature has an unknown hash")),
         };
         let mut inner = Reader::new(r.len_prefixed(SIGNATURE_BYTES_MAX)?);
         r.expect_end()?;
         if namespace != NAMESPACE || inner.text(SIGNATURE_BYTES_MAX)? != key.key_type() {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Invalid("an SSH signature has the wrong namespace or key type"));
         }
         let value = match key.point {
             Point::Ed25519(_) => read_fixed_string(&mut inner)?,

@@ -77,14 +77,25 @@ pub enum SnapshotFileError {
     NotASnapshot,
     /// This release cannot read its format.
     Newer,
-    Torn,
-    /// A part does not match its hash, or is in the wrong place.
-    Changed,
+    /// The file ends after this many bytes, before the end of the snapshot.
+    Torn {
+        length: u64,
+    },
+    /// The part at this byte offset does not match its hash, or is in the wrong place.
+    Changed {
+        offset: u64,
+    },
     /// The file, or a part of it, is longer than the limit.
     TooLong,
     /// There is data after the end.
     Trailing,
-    Unreadable,
+    /// A record in the part at this byte offset cannot be decoded.
+    Unreadable {
+        offset: u64,
+        cause: Malformed,
+    },
+    /// The file holds an entry that is not part of a replicated state.
+    ForeignEntry,
     /// The records do not match the state hash.
     OtherState,
     /// The cluster config chain does not lead from the genesis to the member list.
@@ -98,11 +109,16 @@ impl fmt::Display for SnapshotFileError {
         f.write_str(match self {
             SnapshotFileError::NotASnapshot => "the file is not a snapshot",
             SnapshotFileError::Newer => "a newer release of Claviger saved this snapshot; read it with that release",
-            SnapshotFileError::Torn => "the file ends too early",
-            SnapshotFileError::Changed => "a part of the file was changed, left out or moved",
+            SnapshotFileError::Torn { length } => return write!(f, "the file ends too early, after {length} bytes"),
+            SnapshotFileError::Changed { offset } => {
+                return write!(f, "a part of the file was changed, left out or moved, at byte {offset}");
+            }
             SnapshotFileError::TooLong => "the file is longer than a snapshot may be",
             SnapshotFileError::Trailing => "something follows the end of the snapshot",
-            SnapshotFileError::Unreadable => "a record in the file cannot be read; a newer release may have written it",
+            SnapshotFileError::Unreadable { offset, cause } => {
+                return write!(f, "a record in the part at byte {offset} cannot be read: {cause}");
+            }
+            SnapshotFileError::ForeignEntry => "the file holds an entry that is not part of a cluster's state",
             SnapshotFileError::OtherState => "the data in the file does not match its state hash",
             SnapshotFileError::BrokenChain => "the config chain in the file is not valid",
             SnapshotFileError::Forged => "the file is not signed by a member of its cluster",
@@ -112,18 +128,12 @@ impl fmt::Display for SnapshotFileError {
 
 impl std::error::Error for SnapshotFileError {}
 
-impl From<Malformed> for SnapshotFileError {
-    fn from(_: Malformed) -> Self {
-        SnapshotFileError::Unreadable
-    }
-}
-
-impl From<SnapshotPartError> for SnapshotFileError {
-    fn from(error: SnapshotPartError) -> Self {
+impl SnapshotFileError {
+    fn from_part_error(error: SnapshotPartError, offset: u64) -> Self {
         match error {
             SnapshotPartError::TooLong => SnapshotFileError::TooLong,
             SnapshotPartError::Malformed | SnapshotPartError::OutOfOrder | SnapshotPartError::OtherDigest => {
-                SnapshotFileError::Changed
+                SnapshotFileError::Changed { offset }
             }
         }
     }
@@ -165,6 +175,8 @@ impl VerifiedSnapshotFile {
 #[derive(Default)]
 pub struct SnapshotFileReader {
     unread: Vec<u8>,
+    /// Where `unread` begins in the file, in bytes.
+    unread_offset: u64,
     stage: ReadStage,
     contents: SnapshotContents,
 }
@@ -197,6 +209,7 @@ impl SnapshotFileReader {
             read += length;
         }
         self.unread.drain(..read);
+        self.unread_offset += read as u64;
         Ok(chunks)
     }
 
@@ -207,6 +220,7 @@ impl SnapshotFileReader {
         chunks: &mut Vec<SnapshotChunk>,
     ) -> Result<Option<usize>, SnapshotFileError> {
         let rest = &self.unread[from..];
+        let offset = self.unread_offset + from as u64;
         let over = |next: ReadStage, length: usize| (next, Some(length));
         let (stage, length) = match std::mem::take(&mut self.stage) {
             ReadStage::Header => match peek_len_prefixed(rest, HEADER_BYTES_MAX)
@@ -225,9 +239,14 @@ impl SnapshotFileReader {
                 None => (ReadStage::Parts(image), None),
                 Some((part, digest)) => {
                     let length = LENGTH_BYTES + part.len() + PART_HASH_BYTES;
-                    match image.1.verify_and_count_part(part, &digest)? {
+                    let verified = image.1.verify_and_count_part(part, &digest);
+                    match verified.map_err(|error| SnapshotFileError::from_part_error(error, offset))? {
                         SnapshotPart::Chunk(chunk) => {
-                            chunk.pairs.iter().try_for_each(|pair| self.contents.add_pair(pair))?;
+                            for pair in &chunk.pairs {
+                                self.contents
+                                    .add_pair(pair)
+                                    .map_err(|cause| SnapshotFileError::Unreadable { offset, cause })?;
+                            }
                             chunks.push(chunk);
                             over(ReadStage::Parts(image), length)
                         }
@@ -253,7 +272,9 @@ impl SnapshotFileReader {
 
     /// Ends the file, and verifies hashes, cluster config chain and signature.
     pub fn finish_and_verify(self) -> Result<VerifiedSnapshotFile, SnapshotFileError> {
-        let ReadStage::Done(image, node, signature) = self.stage else { return Err(SnapshotFileError::Torn) };
+        let ReadStage::Done(image, node, signature) = self.stage else {
+            return Err(SnapshotFileError::Torn { length: self.unread_offset + self.unread.len() as u64 });
+        };
         let (header, progress) = *image;
         let SnapshotContents {
             hashes,
@@ -342,16 +363,18 @@ struct SnapshotContents {
 }
 
 impl SnapshotContents {
-    fn add_pair(&mut self, pair: &SnapshotPair) -> Result<(), SnapshotFileError> {
+    fn add_pair(&mut self, pair: &SnapshotPair) -> Result<(), Malformed> {
         match pair.table {
             SnapshotTable::Records => self.add_record(&pair.key, &pair.value),
             // Raft's log position is not part of the state hash. Any other key that the hash does not cover is refused.
             SnapshotTable::Machine if pair.key.starts_with(LOG_POSITION_PREFIX) => Ok(()),
-            SnapshotTable::Machine if !is_state_entry_key(&pair.key) => Err(SnapshotFileError::Unreadable),
+            SnapshotTable::Machine if !is_state_entry_key(&pair.key) => {
+                Err(Malformed::Unknown("a state entry has an unknown kind"))
+            }
             SnapshotTable::Machine => {
                 let remembered = match MachineEntry::parse_pair(&pair.key, &pair.value) {
-                    Err(Malformed::Unknown) if self.accepts_unknown_tables => {
-                        return Ok(self.hashes.add_unknown_entry(&pair.key, &pair.value)?);
+                    Err(Malformed::Unknown(_) | Malformed::Invalid(_)) if self.accepts_unknown_tables => {
+                        return self.hashes.add_unknown_entry(&pair.key, &pair.value);
                     }
                     parsed => parsed?,
                 };
@@ -366,11 +389,11 @@ impl SnapshotContents {
         }
     }
 
-    fn add_record(&mut self, key: &[u8], stored: &[u8]) -> Result<(), SnapshotFileError> {
+    fn add_record(&mut self, key: &[u8], stored: &[u8]) -> Result<(), Malformed> {
         let (version, value) = split_version_and_value(stored)?;
         let digest = crypto::sha256(&[value]);
         let key = match RecordKey::from_bytes(key) {
-            Err(Malformed::Unknown) if self.accepts_unknown_tables => {
+            Err(Malformed::Unknown(_)) if self.accepts_unknown_tables => {
                 self.hashes.add_unknown_record(key, version, &digest);
                 self.unknown_records += 1;
                 return Ok(());
@@ -385,11 +408,11 @@ impl SnapshotContents {
             Table::ClusterConfig if self.configs.len() < CONFIGS_MAX => {
                 self.configs.push(SignedConfig::from_bytes(value)?)
             }
-            Table::ClusterConfig => return Err(SnapshotFileError::TooLong),
+            Table::ClusterConfig => return Err(Malformed::Oversize),
             Table::MemberList => self.member_list = Some(MemberList::from_bytes(value)?),
             Table::Custodians => self.custodians = Some(Custodians::from_bytes(value)?),
             Table::Slot if self.slots.len() < SLOTS_MAX => self.slots.push(KeySlot::from_bytes(value)?),
-            Table::Slot => return Err(SnapshotFileError::TooLong),
+            Table::Slot => return Err(Malformed::Oversize),
             Table::AuditHead if self.audit_heads.len() < MEMBERS_MAX => {
                 self.audit_heads.extend(SignedHead::from_bytes(value).ok());
             }

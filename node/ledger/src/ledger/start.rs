@@ -70,7 +70,7 @@ impl Ledger {
         let store = StateMachineStore::open(disk, log.clone(), machine, observer, halt.clone(), chunk_bytes)
             .map_err(load_error_to_start_error)?;
         if log.last_purged() > store.last_applied() {
-            return Err(StartFailed::Damaged("the state is older than the beginning of Raft's log"));
+            return Err(StartFailed::Damaged("the state is older than the beginning of Raft's log".into()));
         }
 
         let shared_state = store.shared_state();

@@ -33,7 +33,7 @@ const COUNT_MAX: u64 = 1 << 62;
 const SCAN_PAIRS: usize = 1_024;
 /// Threads that hash records at once. They read and index in turns, which takes about a third of the time, so more would only wait.
 const LOAD_THREADS_MAX: usize = 4;
-const RECORD_AT_TOMBSTONE: LoadFailed = LoadFailed::Damaged("a record stands where a tombstone does");
+const RECORD_AT_TOMBSTONE: &str = "a record is stored both as present and as deleted";
 
 /// True for data that concerns only this replica and stays out of snapshots.
 pub(crate) fn is_replica_local_key(space: Space, key: &[u8]) -> bool {
@@ -54,7 +54,7 @@ pub(crate) fn is_replicated_state_key(space: Space, key: &[u8]) -> bool {
 pub(crate) enum LoadFailed {
     Disk(DiskFailed),
     /// It is not a valid state of this cluster. Names what is wrong.
-    Damaged(&'static str),
+    Damaged(String),
     /// This release cannot read states of this feature level.
     NewerRelease(FeatureLevel),
 }
@@ -76,8 +76,8 @@ impl From<LoadFailed> for FatalError {
 }
 
 impl From<Malformed> for LoadFailed {
-    fn from(_: Malformed) -> Self {
-        LoadFailed::Damaged("a stored value does not have its format")
+    fn from(cause: Malformed) -> Self {
+        LoadFailed::Damaged(format!("the stored state cannot be decoded: {cause}"))
     }
 }
 
@@ -88,13 +88,19 @@ pub(crate) struct LoadedState {
     pub hashes_match: bool,
 }
 
+/// Names a stored entry by its database key. These keys hold hashes and numbers, but no names.
+pub(super) fn describe_undecodable_entry(key: &[u8], cause: Malformed) -> String {
+    let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("the state entry with the key {key} cannot be decoded: {cause}")
+}
+
 impl StateMachine {
     /// Reads this replica's state and [`StateVerification`], and hashes everything again. Fails if the hashes differ from the stored ones, or if the
     /// config chain does not begin at the pinned lineage.
     pub fn load_and_verify(disk_reader: &dyn DiskReader, pinned: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
         let LoadedState { machine, hashes_match } = StateMachine::read_state_and_compare_hashes(disk_reader, pinned)?;
         if !hashes_match {
-            return Err(LoadFailed::Damaged("the state does not match its hash"));
+            return Err(LoadFailed::Damaged("the state does not match its hash".into()));
         }
 
         let own = disk_reader.read(Space::Machine, VERIFICATION_KEY)?;
@@ -103,7 +109,7 @@ impl StateMachine {
         if own.as_deref() == wanted.as_deref() {
             Ok(machine)
         } else {
-            Err(LoadFailed::Damaged("the record of the replica's own checks"))
+            Err(LoadFailed::Damaged("the record of the replica's own checks".into()))
         }
     }
 
@@ -136,7 +142,7 @@ impl StateMachine {
         let machine = loader.verify_chain_and_build_machine(pinned)?;
         let Some(stored) = read_encoded_state_summary(disk_reader)? else {
             if machine.applied_state != AppliedState::default() {
-                return Err(LoadFailed::Damaged("the state's end is missing"));
+                return Err(LoadFailed::Damaged("the state's end is missing".into()));
             }
             return Ok(LoadedState { machine, hashes_match: true });
         };
@@ -207,15 +213,16 @@ fn index_and_hash_records(pages: &Mutex<Pages<'_>>, index: &VersionIndex) -> Res
 
         let mut slots = Vec::with_capacity(SCAN_PAIRS);
         for (key, stored) in page? {
-            let key = RecordKey::from_bytes(&key)?;
-            let (version, value) = split_version_and_value(&stored)?;
+            let damaged = |cause| LoadFailed::Damaged(describe_undecodable_entry(&key, cause));
+            let (version, value) = split_version_and_value(&stored).map_err(damaged)?;
+            let key = RecordKey::from_bytes(&key).map_err(damaged)?;
             let digest = crypto::sha256(&[value]);
             hashes.add(HashElement::Record { key: &key, version, digest: &digest });
             slots.push((key, IndexSlot { version, content: SlotContent::Record(digest) }));
         }
 
         if !index.add_all(slots) {
-            return Err(RECORD_AT_TOMBSTONE);
+            return Err(LoadFailed::Damaged(RECORD_AT_TOMBSTONE.into()));
         }
     }
 }
@@ -239,7 +246,8 @@ impl StateLoader {
     }
 
     fn load_machine_entry(&mut self, key: &[u8], stored: &[u8]) -> Result<(), LoadFailed> {
-        let remembered = MachineEntry::parse_pair(key, stored)?;
+        let remembered = MachineEntry::parse_pair(key, stored)
+            .map_err(|cause| LoadFailed::Damaged(describe_undecodable_entry(key, cause)))?;
         if let Some(element) = remembered.hash_element() {
             self.hashes.add(element);
         }
@@ -257,14 +265,14 @@ impl StateLoader {
 
     fn load_outcome(&mut self, txn_count: u64, id: TxnId, outcome: TxnOutcome) -> Result<(), LoadFailed> {
         let first = self.outcomes.insert(txn_count, id, outcome);
-        if first { Ok(()) } else { Err(LoadFailed::Damaged("a transaction has two outcomes")) }
+        if first { Ok(()) } else { Err(LoadFailed::Damaged("a transaction has two outcomes".into())) }
     }
 
     fn load_tombstone(&mut self, key: RecordKey, version: Version, txn_count: u64) -> Result<(), LoadFailed> {
         self.tombstones.push((txn_count, key, version));
         match self.index.set(key, IndexSlot { version, content: SlotContent::Tombstone(txn_count) }) {
             None => Ok(()),
-            Some(_) => Err(RECORD_AT_TOMBSTONE),
+            Some(_) => Err(LoadFailed::Damaged(RECORD_AT_TOMBSTONE.into())),
         }
     }
 
@@ -272,7 +280,7 @@ impl StateLoader {
     fn load_state_summary(&mut self, sum: &StateSummary) -> Result<(), LoadFailed> {
         self.applied_state = sum.applied;
         if self.applied_state.revision.max(self.applied_state.txn_count) > COUNT_MAX {
-            return Err(LoadFailed::Damaged("the state's counters are too high"));
+            return Err(LoadFailed::Damaged("the state's counters are too high".into()));
         }
         Ok(())
     }
@@ -291,13 +299,12 @@ impl StateLoader {
 
         let chain = match (self.genesis, self.member_list) {
             (None, None) => ConfigChain::default(),
-            (Some(genesis), Some(member_list)) => {
-                ConfigChain::verify_from_genesis(genesis, self.configs, member_list).map_err(LoadFailed::Damaged)?
-            }
-            _ => return Err(LoadFailed::Damaged("genesis or member list is missing")),
+            (Some(genesis), Some(member_list)) => ConfigChain::verify_from_genesis(genesis, self.configs, member_list)
+                .map_err(|why| LoadFailed::Damaged(why.into()))?,
+            _ => return Err(LoadFailed::Damaged("genesis or member list is missing".into())),
         };
         if chain.lineage().is_some_and(|found| pinned_lineage != Some(found)) {
-            return Err(LoadFailed::Damaged("the state is of another cluster"));
+            return Err(LoadFailed::Damaged("the state is of another cluster".into()));
         }
 
         Ok(StateMachine {

@@ -414,7 +414,7 @@ fn load_returns_the_stored_state_and_refuses_a_changed_bit() {
     assert_eq!(reloaded.latest_checkpoint(), fixture.machine.latest_checkpoint());
     assert_eq!(
         StateMachine::load_and_verify(&fixture.memory, Some(Lineage([1; 32]))).err(),
-        Some(LoadFailed::Damaged("the state is of another cluster"))
+        Some(LoadFailed::Damaged("the state is of another cluster".into()))
     );
     for place in fixture.memory.0.keys().cloned().collect::<Vec<_>>() {
         let mut damaged = MemoryPairs(fixture.memory.0.clone());
@@ -440,7 +440,7 @@ fn stored_verification_is_bound_to_its_state() {
             None => drop(damaged.0.remove(&soundness)),
         }
         let refused = StateMachine::load_and_verify(&damaged, Some(fixture.lineage)).err();
-        assert_eq!(refused, Some(LoadFailed::Damaged("the record of the replica's own checks")));
+        assert_eq!(refused, Some(LoadFailed::Damaged("the record of the replica's own checks".into())));
         assert!(
             StateMachine::read_state_and_compare_hashes(&damaged, Some(fixture.lineage))
                 .is_ok_and(|loaded| loaded.hashes_match),
@@ -450,13 +450,20 @@ fn stored_verification_is_bound_to_its_state() {
 }
 
 /// Why a load fails when one stored pair has another value.
-fn load_error_with_changed_pair(fixture: &MachineFixture, space: Space, key: Vec<u8>, value: Vec<u8>) -> &'static str {
+fn load_error_with_changed_pair(fixture: &MachineFixture, space: Space, key: Vec<u8>, value: Vec<u8>) -> String {
     let mut damaged = MemoryPairs(fixture.memory.0.clone());
     damaged.0.insert((space, key.into()), value.into());
     match StateMachine::load_and_verify(&damaged, Some(fixture.lineage)) {
         Err(LoadFailed::Damaged(what)) => what,
-        Err(LoadFailed::Disk(_) | LoadFailed::NewerRelease(_)) | Ok(_) => "nothing",
+        Err(LoadFailed::Disk(_) | LoadFailed::NewerRelease(_)) | Ok(_) => "nothing".into(),
     }
+}
+
+#[test]
+fn load_error_names_the_entry_and_the_cause() {
+    let fixture = MachineFixture::initialized();
+    let error = load_error_with_changed_pair(&fixture, Space::Records, vec![0xee, 0x01], vec![0; 3]);
+    assert_eq!(error, "the state entry with the key ee01 cannot be decoded: the value is cut short");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The records at one revision, for readers: a pinned view of the disk, and the index in memory, which avoids most disk reads.
 
 use super::index::{IndexLookup, IndexSlot, SlotContent};
+use super::stored::describe_undecodable_entry;
 use super::{AppliedState, ConfigChain, VersionIndex};
 use crate::{AppliedPosition, FatalError, HaltHandle};
 use bytes::Bytes;
@@ -100,18 +101,20 @@ impl LedgerView {
         let pairs = self.unwrap_or_halt_on_disk_error(self.0.pinned_disk.scan(Space::Records, from, to, limit));
         pairs
             .iter()
-            .map(|(key, stored)| (self.unwrap_or_halt_on_damage(RecordKey::from_bytes(key)), self.parse_record(stored)))
+            .map(|(key, stored)| {
+                (self.unwrap_or_halt_on_damage(key, RecordKey::from_bytes(key)), self.parse_record(key, stored))
+            })
             .collect()
     }
 
-    fn parse_record(&self, stored: &[u8]) -> Record {
+    fn parse_record(&self, key: &[u8], stored: &[u8]) -> Record {
         let parsed = split_version_and_value(stored).map(|(version, value)| Record { version, value: value.to_vec() });
-        self.unwrap_or_halt_on_damage(parsed)
+        self.unwrap_or_halt_on_damage(key, parsed)
     }
 
-    fn unwrap_or_halt_on_damage<T>(&self, parsed: Result<T, Malformed>) -> T {
-        parsed.unwrap_or_else(|_| {
-            self.0.halt.halt(FatalError::Damaged("a stored record"));
+    fn unwrap_or_halt_on_damage<T>(&self, key: &[u8], parsed: Result<T, Malformed>) -> T {
+        parsed.unwrap_or_else(|cause| {
+            self.0.halt.halt(FatalError::Damaged(describe_undecodable_entry(key, cause)));
             panic!("a stored record is damaged; the node ends");
         })
     }
@@ -121,9 +124,9 @@ impl RecordView for LedgerView {
     fn record(&self, key: &RecordKey) -> Option<Record> {
         match self.lookup_in_index(key) {
             IndexLookup::Nothing | IndexLookup::Slot(IndexSlot { content: SlotContent::Tombstone(_), .. }) => None,
-            IndexLookup::Changed | IndexLookup::Slot(IndexSlot { content: SlotContent::Record(_), .. }) => {
-                self.read_from_pinned_disk(Space::Records, &key.to_array()).map(|stored| self.parse_record(&stored))
-            }
+            IndexLookup::Changed | IndexLookup::Slot(IndexSlot { content: SlotContent::Record(_), .. }) => self
+                .read_from_pinned_disk(Space::Records, &key.to_array())
+                .map(|stored| self.parse_record(&key.to_array(), &stored)),
         }
     }
 
@@ -136,14 +139,15 @@ impl RecordView for LedgerView {
 
         let stored = self.read_from_pinned_disk(Space::Records, &key.to_array());
         match stored.or_else(|| self.read_from_pinned_disk(Space::Machine, &storage_key_of_tombstone(key))) {
-            Some(stored) => self.parse_record(&stored).version,
+            Some(stored) => self.parse_record(&key.to_array(), &stored).version,
             None => 0,
         }
     }
 
     fn collection_version(&self, collection: &Collection) -> Version {
-        let stored = self.read_from_pinned_disk(Space::Machine, &storage_key_of_collection_version(collection));
-        stored.map_or(0, |stored| self.parse_record(&stored).version)
+        let key = storage_key_of_collection_version(collection);
+        let stored = self.read_from_pinned_disk(Space::Machine, &key);
+        stored.map_or(0, |stored| self.parse_record(&key, &stored).version)
     }
 
     fn scan_collection(

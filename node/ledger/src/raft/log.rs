@@ -4,7 +4,7 @@
 use super::election_backoff::ElectionBackoff;
 use super::log_cache::LogCache;
 use super::log_size::LogSize;
-use super::wire::{InvalidMessage, WireFormat, decode, encode};
+use super::wire::{WireFormat, decode, encode};
 use super::{Entry, LeaderId, LogId, Membership, Types, Vote, log_id_to_watermark_position, vote_to_ballot};
 use crate::watermark::{LogProgress, MARK_MS_MAX, WatermarkUrgency, WatermarkWriter};
 use crate::{FatalError, HaltHandle};
@@ -63,8 +63,11 @@ impl RaftLog {
         halt: HaltHandle,
     ) -> Result<RaftLog, FatalError> {
         let read = |key| disk.read(Space::Raft, key).map_err(FatalError::Disk);
-        let purged = read(PURGED_KEY)?.map(decode::<LogId>).transpose().map_err(damaged_log_error)?;
-        let vote = read(VOTE_KEY)?.map(decode::<Vote>).transpose().map_err(damaged_log_error)?;
+        let purged = read(PURGED_KEY)?.map(decode::<LogId>).transpose();
+        let purged = purged
+            .map_err(|cause| FatalError::Damaged(format!("the start of the Raft log cannot be decoded: {cause}")))?;
+        let vote = read(VOTE_KEY)?.map(decode::<Vote>).transpose();
+        let vote = vote.map_err(|cause| FatalError::Damaged(format!("the Raft vote cannot be decoded: {cause}")))?;
 
         let LogScan { last, first_batch, log_size } = scan_whole_log(&*disk, purged)?;
         let durable_end = last.map_or(0, |l| l.index + 1);
@@ -313,7 +316,9 @@ impl RaftLog {
                 if bytes > READ_BYTES_MAX && !entries.is_empty() {
                     return Ok(entries);
                 }
-                entries.push(decode(stored).map_err(|_| io::Error::other("a log entry is damaged"))?);
+                entries.push(
+                    decode(stored).map_err(|cause| io::Error::other(describe_undecodable_log_entry(next, &cause)))?,
+                );
                 next += 1;
             }
         }
@@ -528,13 +533,17 @@ impl LogScan {
     /// Adds the next entry, which must follow the previous one.
     fn add_entry(&mut self, at: &[u8], stored: Bytes) -> Result<(), FatalError> {
         let bytes = stored.len();
-        let entry: Entry = decode(stored).map_err(damaged_log_error)?;
+        let expected = self.last.map_or(0, |last| last.index + 1);
+        let entry: Entry =
+            decode(stored).map_err(|cause| FatalError::Damaged(describe_undecodable_log_entry(expected, &cause)))?;
         let id = entry.log_id;
 
-        let expected = self.last.map_or(0, |last| last.index + 1);
         let is_in_place = at == &entry_key(id.index)[..] && id.index == expected;
         if !is_in_place || Some(id.leader_id) < self.last.map(|last| last.leader_id) {
-            return Err(FatalError::Damaged("the order of Raft's log"));
+            return Err(FatalError::Damaged(format!(
+                "Raft log entry {expected} is missing or out of order; the next stored entry has index {} and term {}",
+                id.index, id.leader_id.term
+            )));
         }
 
         if matches!(entry.payload, EntryPayload::Normal(_)) {
@@ -550,8 +559,8 @@ fn entry_key(index: u64) -> Bytes {
     Bytes::copy_from_slice(&index.to_be_bytes())
 }
 
-fn damaged_log_error(_: InvalidMessage) -> FatalError {
-    FatalError::Damaged("Raft's log or vote")
+fn describe_undecodable_log_entry(index: u64, cause: &str) -> String {
+    format!("Raft log entry {index} cannot be decoded: {cause}")
 }
 
 fn to_half_open_range(range: &impl RangeBounds<u64>) -> Range<u64> {

@@ -146,7 +146,7 @@ fn chunk_to_batch(chunk: SnapshotChunk) -> Result<Batch, SnapshotFileError> {
         let space = table_to_space(pair.table);
         let position = space == Space::Machine && StoredLogPosition::is_position_key(&pair.key);
         if !position && !is_replicated_state_key(space, &pair.key) {
-            return Err(SnapshotFileError::Unreadable);
+            return Err(SnapshotFileError::ForeignEntry);
         }
 
         writes.put(space, pair.key, pair.value);
@@ -163,7 +163,7 @@ pub(crate) fn activate_restored_snapshot(
     mandate: &SignedMandate,
     batch: &mut Batch,
 ) -> Result<Option<LogId>, StartFailed> {
-    let damaged = StartFailed::Damaged;
+    let damaged = |problem: &str| StartFailed::Damaged(problem.into());
     let staged = load_staged_snapshot(&**disk)
         .map_err(StartFailed::Disk)?
         .filter(|staged| staged.header.snapshot_id() == *image);
@@ -179,10 +179,13 @@ pub(crate) fn activate_restored_snapshot(
         return Err(damaged("the custodians' mandate is not for the restored snapshot"));
     }
 
-    let signed_genesis =
-        machine.config_chain().signed_genesis().cloned().ok_or(damaged("the restored snapshot has no founding"))?;
+    let signed_genesis = machine
+        .config_chain()
+        .signed_genesis()
+        .cloned()
+        .ok_or_else(|| damaged("the restored snapshot has no founding"))?;
     let position = StoredLogPosition { last: meta.last_log_id, membership: meta.last_membership };
-    let last = position.last.ok_or(damaged("the restored snapshot ends nowhere"))?;
+    let last = position.last.ok_or_else(|| damaged("the restored snapshot ends nowhere"))?;
 
     let mut writes = Batch::default();
     // The custodians have accepted this state with their mandate, so it counts as confirmed.

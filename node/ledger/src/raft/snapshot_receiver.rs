@@ -95,7 +95,7 @@ impl Canonical for StagedSnapshot {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the record of a partly received snapshot has an unknown format"));
         }
         Ok(StagedSnapshot {
             header: SnapshotHeader::from_bytes(r.len_prefixed(HEADER_BYTES_MAX)?)?,
@@ -315,7 +315,7 @@ impl SnapshotReceiver {
                 self.0.shared_state.halt.halt(FatalError::Disk(failed));
                 Err(FrameRejection::Stopped)
             }
-            Err(LoadFailed::Damaged(what)) => self.delete_invalid_snapshot_and_fail(staging, what).await,
+            Err(LoadFailed::Damaged(what)) => self.delete_invalid_snapshot_and_fail(staging, &what).await,
             Err(LoadFailed::NewerRelease(_)) => {
                 self.delete_invalid_snapshot_and_fail(staging, "it has a feature level that this release does not read")
                     .await
@@ -327,7 +327,7 @@ impl SnapshotReceiver {
     async fn delete_invalid_snapshot_and_fail(
         &self,
         mut staging: OwnedMutexGuard<SnapshotStaging>,
-        what: &'static str,
+        what: &str,
     ) -> Result<ReceiveOutcome, FrameRejection> {
         self.0.shared_state.counters.count_snapshot_refused();
         let index = staging.staged.as_ref().map(|staged| staged.header.last.index);
@@ -387,7 +387,7 @@ pub(crate) fn verify_staged_snapshot(
 ) -> Result<VerifiedState, LoadFailed> {
     let header = &staged.header;
     let meta = snapshot_meta_from_header(&header.last, &header.members)
-        .map_err(|_| LoadFailed::Damaged("the header's membership"))?;
+        .map_err(|_| LoadFailed::Damaged("the header's membership".into()))?;
     let position = StoredLogPosition::read(staged_state)?;
     let LoadedState { machine, hashes_match } = StateMachine::read_state_and_compare_hashes(staged_state, pinned)?;
     let sum = machine.state_summary();
@@ -409,14 +409,14 @@ pub(crate) fn verify_staged_snapshot(
         (count_pairs(staged_state)? == staged.progress.pairs, "there are more pairs, or fewer, than were sent"),
     ];
     if let Some((_, what)) = checks.into_iter().find(|(good, _)| !good) {
-        return Err(LoadFailed::Damaged(what));
+        return Err(LoadFailed::Damaged(what.into()));
     }
 
     let member_list = machine.config_chain().member_list();
     // Use the member list of the snapshot: this node's own may be older or newer.
     let known = |id: &u64| member_list.is_some_and(|member_list| member_list.member(NodeId(*id)).is_some());
     if !header.members.nodes.0.iter().all(known) {
-        return Err(LoadFailed::Damaged("its members are not in its member list"));
+        return Err(LoadFailed::Damaged("its members are not in its member list".into()));
     }
 
     Ok(VerifiedState { machine, meta })

@@ -53,24 +53,28 @@ impl StoredLogPosition {
     /// Reads the position from a disk or a snapshot. Fails unless it was stored with the state there: with an older position, entries would be
     /// applied a second time.
     pub fn read(disk_reader: &dyn DiskReader) -> Result<StoredLogPosition, LoadFailed> {
-        let damaged = || LoadFailed::Damaged("the position in the log");
+        let damaged =
+            |why: &str| LoadFailed::Damaged(format!("the state's position in the Raft log is not valid: {why}"));
         let read = |key| disk_reader.read(Space::Machine, key);
         let (last, membership, state) =
             match (read(LAST_APPLIED_KEY)?, read(MEMBERSHIP_KEY)?, read_encoded_state_summary(disk_reader)?) {
                 (None, None, None) => return Ok(StoredLogPosition::default()),
                 (Some(last), Some(membership), Some(state)) => (last, membership, state),
-                _ => return Err(damaged()),
+                _ => return Err(damaged("a part of it is missing")),
             };
 
-        let at = last.len().checked_sub(BOUND_BYTES).ok_or_else(damaged)?;
+        let at = last.len().checked_sub(BOUND_BYTES).ok_or_else(|| damaged("it is cut short"))?;
         let bound = last.slice(at..);
         let last = last.slice(..at);
         if bound[..] != digest_bound_to_state(&state, &[&last, &membership]).0 {
-            return Err(damaged());
+            return Err(damaged("it was stored with another state"));
         }
 
-        let last = Some(decode::<LogId>(last).map_err(|_| damaged())?);
-        Ok(StoredLogPosition { last, membership: decode::<StoredMembership>(membership).map_err(|_| damaged())? })
+        let last = Some(decode::<LogId>(last).map_err(|cause| damaged(&cause))?);
+        Ok(StoredLogPosition {
+            last,
+            membership: decode::<StoredMembership>(membership).map_err(|cause| damaged(&cause))?,
+        })
     }
 
     /// Binds the position to the state with which it is stored.

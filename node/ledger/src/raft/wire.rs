@@ -260,15 +260,18 @@ where
     Bytes::from(value.to_wire().encode_to_vec())
 }
 
-/// Decodes what [`encode`] wrote.
-pub(crate) fn decode<T: WireFormat>(bytes: Bytes) -> Result<T, InvalidMessage>
+/// Decodes what [`encode`] wrote. The error says what is wrong with the bytes.
+pub(crate) fn decode<T: WireFormat>(bytes: Bytes) -> Result<T, String>
 where
     T::Message: Message + Default,
 {
-    if bytes.len() > ENTRY_BYTES_MAX {
-        return Err(InvalidMessage);
+    let length = bytes.len();
+    if length > ENTRY_BYTES_MAX {
+        return Err(format!("it has {length} bytes, and the limit is {ENTRY_BYTES_MAX}"));
     }
-    T::from_wire(T::Message::decode(bytes).map_err(|_| InvalidMessage)?)
+
+    let message = T::Message::decode(bytes).map_err(|cause| format!("its {length} bytes are malformed ({cause})"))?;
+    T::from_wire(message).map_err(|InvalidMessage| "a field is missing or out of range".to_owned())
 }
 
 #[cfg(test)]

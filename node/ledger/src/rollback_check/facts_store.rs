@@ -41,7 +41,9 @@ impl DiskFactsStore {
                 return Ok(());
             }
             let read = pb::Known::decode(stored).ok().and_then(|known| DiskFacts::from_wire(known).ok());
-            let (node, fact) = read.ok_or(LoadFailed::Damaged("the record of what other nodes have acknowledged"))?;
+            let (node, fact) = read.ok_or_else(|| {
+                LoadFailed::Damaged("the record of another node's acknowledgements cannot be decoded".into())
+            })?;
             known.insert(node, fact);
             Ok(())
         })?;

@@ -66,7 +66,10 @@ fn leader_with_corrupt_state_halts_once_its_snapshot_is_refused() {
         cluster.propose_via_node(1, empty_txn(&cluster.node(1), 31)).await;
         assert_eq!(cluster.wait_for_fatal_errors(1).await, [], "nothing compares it, so far");
         cluster.set_isolated_nodes(&[]);
-        assert_eq!(cluster.wait_for_fatal_errors(1).await, [FatalError::Damaged("the state does not match its hash")]);
+        assert_eq!(
+            cluster.wait_for_fatal_errors(1).await,
+            [FatalError::Damaged("the state does not match its hash".into())]
+        );
         assert!(cluster.node(3).metrics().snapshots_refused > 0);
         cluster.stop_node_and_clear_fatal_errors(1).await;
         cluster.node(3).wait_for_read_index(LIMIT * 10).await.unwrap();

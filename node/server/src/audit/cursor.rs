@@ -73,7 +73,7 @@ impl Canonical for AuditCursor {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an audit cursor has an unknown format"));
         }
         Ok(AuditCursor { after: FrameEnd::read(r)?, signature: Signature::read(r)? })
     }

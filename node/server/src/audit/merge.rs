@@ -140,8 +140,10 @@ pub(super) fn decode_merged_records(bytes: &[u8]) -> Result<Vec<AuditRecord>, Ma
         let (origin, subject, operation, outcome) = (r.u32()?, r.u32()?, r.option()?, OutcomeCode::read(&mut r)?);
         let total = Total { count: r.u64()?, last_number: r.u64()?, last_time: UnixMs(r.u64()?) };
         let group = Group { subject, origin, period: 0, operation, outcome, single: 0 };
-        let (origin, subject) =
-            origins.get(origin as usize).zip(subjects.get(subject as usize)).ok_or(Malformed::Unknown)?;
+        let (origin, subject) = origins
+            .get(origin as usize)
+            .zip(subjects.get(subject as usize))
+            .ok_or(Malformed::Invalid("a merged audit record names a missing caller or subject"))?;
         Ok(build_record(origin, subject, &group, &total))
     };
     (0..count).map(read_record).collect()

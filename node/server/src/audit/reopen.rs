@@ -185,7 +185,10 @@ impl ScannedFile {
                 break;
             }
             offset += chunk.len() as u64;
-            reader.feed(&chunk, &mut on_record).map_err(AuditLogFailed::Broken)?;
+            reader
+                .feed(&chunk, &mut on_record)
+                .inspect_err(|why| tracing::error!(file = %name, %why, "an audit file is damaged"))
+                .map_err(AuditLogFailed::Broken)?;
         }
         let summary = reader.finish();
         Ok(ScannedFile { name, file, summary, records, intents })

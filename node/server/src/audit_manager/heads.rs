@@ -7,6 +7,7 @@ use crate::audit::ResolvedIntent;
 use claviger_core::audit::{AuditRecord, OutcomeCode, SignedHead};
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, CLOSED_MAX};
+use claviger_core::encrypted_records::undecodable_record_error;
 use claviger_core::error::{Error, InternalError, UnavailableReason};
 use claviger_core::name::{Digest, NodeId};
 use claviger_core::record::{RecordKey, RecordView, Table, Version};
@@ -39,7 +40,7 @@ impl AuditManager {
     pub(crate) fn check_log_against_ledger_head(&self, view: &LedgerView) -> Result<(), Error> {
         let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
         let Some(record) = view.record(&record_key) else { return Ok(()) };
-        let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;
+        let head = SignedHead::from_bytes(&record.value).map_err(undecodable_record_error)?;
         let is_contained =
             self.service.audit_log.contains_head(&head.head, &self.service.config.identity).map_err(|why| {
                 tracing::error!(%why, "the audit log cannot be read back");

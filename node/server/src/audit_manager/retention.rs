@@ -6,7 +6,8 @@ use crate::audit::{AuditLogFailed, RetentionClock, select_old_files};
 use crate::config::AuditRetention;
 use claviger_core::audit::{AuditRecord, OutcomeCode, SignedHead};
 use claviger_core::codec::Canonical;
-use claviger_core::error::{Error, InternalError, UnavailableReason};
+use claviger_core::encrypted_records::undecodable_record_error;
+use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::record::{RecordKey, RecordView, Table};
 use claviger_env::runtime;
 use std::sync::Arc;
@@ -123,7 +124,7 @@ impl AuditManager {
     fn record_number_of_head_in_ledger(&self) -> Result<u64, Error> {
         let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
         let Some(record) = self.service.ledger.view().record(&record_key) else { return Ok(0) };
-        let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;
+        let head = SignedHead::from_bytes(&record.value).map_err(undecodable_record_error)?;
         Ok(head.head.number)
     }
 }

@@ -313,6 +313,7 @@ impl Unsealer {
                 .ledger
                 .store_mandate_and_halt(signed_mandate)
                 .await
+                .inspect_err(|why| tracing::error!(%why, "the mandate could not be stored"))
                 .map_err(|_| InternalError("the mandate could not be kept"))?;
         }
         Ok(status)

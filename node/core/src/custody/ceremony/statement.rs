@@ -89,7 +89,7 @@ impl Canonical for CeremonyKey {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("a ceremony statement has an unknown format"));
         }
         Ok(CeremonyKey {
             lineage: Lineage::read(r)?,

@@ -10,6 +10,7 @@ use crate::decide::draft::TxnDraft;
 use crate::decide::members::read_member_list;
 use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
+use crate::encrypted_records::undecodable_record_error;
 use crate::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use crate::keyring::Keyring;
 use crate::name::NodeId;
@@ -30,7 +31,7 @@ pub struct NextRootKey {
 pub fn read_slots(view: &dyn RecordView) -> Result<Vec<KeySlot>, InternalError> {
     let records = view.scan_collection(&slots_collection(), None, SLOTS_MAX);
     let read = records.iter().map(|(_, record)| KeySlot::from_bytes(&record.value)).collect::<Result<_, _>>();
-    read.map_err(|_| InternalError("a slot record cannot be read"))
+    read.map_err(undecodable_record_error)
 }
 
 /// Replaces the root key by `next`, and seals that to every slot. A holder of the old root key could read the keyring,

@@ -77,10 +77,13 @@ fn refuses_an_unknown_term_by_its_number() {
 fn refuses_nonzero_or_excess_padding() {
     let padded = pad(b"value").expose_owned();
     assert!(unpad(&padded).is_ok());
-    assert_eq!(unpad(&[&padded[..], &[0; 64]].concat()).err(), Some(Malformed::Unknown));
+    assert_eq!(
+        unpad(&[&padded[..], &[0; 64]].concat()).err(),
+        Some(Malformed::Invalid("an encrypted record has invalid padding"))
+    );
     assert_eq!(unpad(&[]).err(), Some(Malformed::Short));
     let mut dirty = padded.clone();
     dirty[63] = 1;
-    assert_eq!(unpad(&dirty).err(), Some(Malformed::Unknown));
+    assert_eq!(unpad(&dirty).err(), Some(Malformed::Invalid("an encrypted record has invalid padding")));
     assert_eq!(padded.len(), padded.capacity());
 }

@@ -94,7 +94,7 @@ impl StreamHeader {
         let binding = match header.nonce[NONCE_PREFIX_BYTES..] {
             [0, 0, 0, 0, 0] => StreamKeyBinding::None,
             [1, 0, 0, 0, 0] => StreamKeyBinding::Context,
-            _ => return Err(Malformed::Unknown),
+            _ => return Err(Malformed::Unknown("a stream header has unknown flags")),
         };
         Ok(StreamHeader { header, head, binding })
     }

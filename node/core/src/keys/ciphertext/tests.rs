@@ -134,7 +134,7 @@ fn refuses_ciphertext_with_wrong_length_or_magic() {
     for at in 0..8 {
         let mut other = bytes.clone();
         other[at] ^= 2;
-        assert_eq!(Ciphertext::parse(&other).err(), Some(Malformed::Unknown), "byte {at}");
+        assert!(matches!(Ciphertext::parse(&other).err(), Some(Malformed::Unknown(_))), "byte {at}");
     }
 }
 

@@ -45,7 +45,7 @@ impl Canonical for LastUse {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the last use of a key has an unknown format"));
         }
         (0..r.u32()?).map(|_| Ok((r.u32()?, r.u32()?))).collect::<Result<_, _>>().map(LastUse)
     }

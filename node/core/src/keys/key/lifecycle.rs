@@ -117,7 +117,7 @@ impl Canonical for VersionState {
             2 => Ok(VersionState::Disabled),
             3 => UnixMs::read(r).map(VersionState::DestroyScheduled),
             4 => UnixMs::read(r).map(VersionState::Destroyed),
-            _ => Err(Malformed::Unknown),
+            _ => Err(Malformed::Unknown("a key version has an unknown state")),
         }
     }
 }

@@ -69,6 +69,9 @@ impl Canonical for TenantPolicy {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
+        if !(FORMAT..=FORMAT_WITH_RULES).contains(&format) {
+            return Err(Malformed::Unknown("a tenant record has an unknown format"));
+        }
         let (rotation_period_ms, destroy_wait_ms, keys_max, keys) = (r.u64()?, r.u64()?, r.u32()?, r.u32()?);
         let mut policy =
             TenantPolicy { rotation_period_ms, destroy_wait_ms, keys_max, keys, ..TenantPolicy::default() };
@@ -82,6 +85,10 @@ impl Canonical for TenantPolicy {
         if format >= FORMAT_WITH_RULES {
             policy.rules = KeyRules::read(r)?;
         }
-        if policy.lowest_format_that_fits() == format { Ok(policy) } else { Err(Malformed::Unknown) }
+        if policy.lowest_format_that_fits() == format {
+            Ok(policy)
+        } else {
+            Err(Malformed::Invalid("a tenant record's format does not match its fields"))
+        }
     }
 }

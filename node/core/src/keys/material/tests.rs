@@ -101,6 +101,6 @@ fn refuses_material_with_wrong_context_key_or_bytes() {
 fn refuses_a_usage_that_is_unknown() {
     assert_eq!(UsageMask::from_bits(0xC), Ok(UsageMask::ENCRYPT_DECRYPT));
     for bits in [0, 4, 8, 0xD, u32::MAX] {
-        assert_eq!(UsageMask::from_bits(bits), Err(Malformed::Unknown));
+        assert_eq!(UsageMask::from_bits(bits), Err(Malformed::Unknown("key material has an unknown usage mask")));
     }
 }

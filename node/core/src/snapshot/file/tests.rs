@@ -98,7 +98,7 @@ fn refuses_truncated_file_and_trailing_bytes() {
     for length in sample_offsets(&file) {
         assert_eq!(
             read_in_steps(&file[..length], file.len().max(1)).err(),
-            Some(SnapshotFileError::Torn),
+            Some(SnapshotFileError::Torn { length: length as u64 }),
             "cut at {length}"
         );
     }
@@ -127,8 +127,9 @@ fn refuses_parts_that_are_left_out_doubled_or_moved() {
     doubled.insert(2, parts[1].clone());
     let mut moved = parts.clone();
     moved.swap(1, 2);
-    for spoilt in [doubled, moved] {
-        assert_eq!(read_in_steps(&spoilt.concat(), 4_096).err(), Some(SnapshotFileError::Changed));
+    for (spoilt, good_parts) in [(doubled, 2), (moved, 1)] {
+        let offset = parts[..good_parts].concat().len() as u64;
+        assert_eq!(read_in_steps(&spoilt.concat(), 4_096).err(), Some(SnapshotFileError::Changed { offset }));
     }
 }
 
@@ -217,7 +218,12 @@ fn backup_programs_verify_an_unknown_table_and_nodes_refuse_it() {
     };
     let file = build_file_with_table(200, pairs_of_table(200));
     assert_eq!(count_unknown_records(&file), Ok(1));
-    assert_eq!(read_in_steps(&file, 4_096).err(), Some(SnapshotFileError::Unreadable));
+    let unknown_table = Malformed::Unknown("a record belongs to an unknown table");
+    let refused = read_in_steps(&file, 4_096).err();
+    assert!(
+        matches!(refused, Some(SnapshotFileError::Unreadable { cause, .. }) if cause == unknown_table),
+        "{refused:?}"
+    );
 
     for damaged in 0..4 {
         let mut pairs = pairs_of_table(200);

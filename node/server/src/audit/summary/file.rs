@@ -117,7 +117,7 @@ impl Canonical for Header {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("an audit summary has an unknown format"));
         }
         Ok(Header {
             audit_file: FileIdentity { number: r.u64()?, bytes: r.u64()?, last_frame_hash: Digest::read(r)? },

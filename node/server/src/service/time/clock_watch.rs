@@ -64,7 +64,7 @@ impl Canonical for StoredJump {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+            return Err(Malformed::Unknown("the record of the node's clock has an unknown format"));
         }
         Ok(StoredJump { now: UnixMs::read(r)?, without_jumps: UnixMs::read(r)?, age_ms: r.u64()? })
     }

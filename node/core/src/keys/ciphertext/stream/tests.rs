@@ -263,10 +263,10 @@ fn refuses_another_key_version_in_mid_stream() {
 #[test]
 fn message_and_stream_parsers_reject_each_others_format() {
     let stream = seal_stream(9);
-    assert_eq!(super::super::Ciphertext::parse(&stream).err(), Some(Malformed::Unknown));
+    assert!(matches!(super::super::Ciphertext::parse(&stream).err(), Some(Malformed::Unknown(_))));
     let fresh = (Fresh::from_entropy([6; 32]), Fresh::from_entropy([7; 12]));
     let message = super::super::encrypt(&test_material(), b"m", &test_context(), fresh.0, fresh.1).unwrap();
-    assert_eq!(StreamHeader::parse(&message[..HEAD]).err(), Some(Malformed::Unknown));
+    assert!(matches!(StreamHeader::parse(&message[..HEAD]).err(), Some(Malformed::Unknown(_))));
     let mut renamed = [stream, seal_stream(9)].map(|bytes| bytes[..HEAD].to_vec());
     renamed[0][5] = 1;
     assert_eq!(Suite::detect(&renamed[0]), Some(Suite::Message));
@@ -283,7 +283,7 @@ fn refuses_malformed_stream_headers() {
     for at in 75..80 {
         let mut changed = head.clone();
         changed[at] = 2;
-        assert_eq!(StreamHeader::parse(&changed).err(), Some(Malformed::Unknown), "byte {at}");
+        assert!(matches!(StreamHeader::parse(&changed).err(), Some(Malformed::Unknown(_))), "byte {at}");
     }
 }
 
