@@ -71,7 +71,7 @@ func pathFromEnv(variable string) string {
 func (c Config) validate() error {
 	switch {
 	case c.CAFile == "":
-		return configError("the authority of the nodes is missing: set CLAVIGER_CA or Config.CAFile")
+		return configError("the nodes' CA is missing: set CLAVIGER_CA or Config.CAFile")
 	case c.TokenFile != "" && (c.CertFile != "" || c.KeyFile != ""):
 		return configError("both a certificate and a token are configured: remove CLAVIGER_TOKEN_FILE, or CLAVIGER_CERT and CLAVIGER_KEY_FILE")
 	case c.TokenFile == "" && (c.CertFile == "" || c.KeyFile == ""):

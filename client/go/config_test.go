@@ -114,7 +114,7 @@ func TestFilesWorkAsPeopleSaveThemOrNameTheCause(t *testing.T) {
 	}{
 		{cert("\ufeff" + strings.ReplaceAll(strings.TrimSpace(certificatePEM(own))+certificatePEM(authority), "\n", "\r\n")), ""},
 		{cert(certificatePEM(own) + certificatePEM(authority)[:90]), "damaged"},
-		{cert(certificatePEM(authority) + certificatePEM(own)), "begins with an authority's"},
+		{cert(certificatePEM(authority) + certificatePEM(own)), "begins with a CA certificate"},
 		{cert(certificatePEM(issue(authority, time.Hour))), "exactly one URI"},
 		{key(keyPEM(own), 0o644), "chmod 600"},
 		{key(keyPEM(authority), 0o600), "does not hold the private key"},

@@ -128,7 +128,7 @@ func loadTLSFiles(config Config) (*tlsFiles, error) {
 	case err != nil:
 		return nil, err
 	case len(chain[0].URIs) != 1 && chain[0].IsCA:
-		return nil, configError("%s begins with an authority's certificate: put the caller's own before it", config.CertFile)
+		return nil, configError("%s begins with a CA certificate: put the caller's own certificate first", config.CertFile)
 	case len(chain[0].URIs) != 1:
 		return nil, configError("%s must name its owner in exactly one URI", config.CertFile)
 	case isTooOpen:

@@ -47,7 +47,7 @@ func verifyNode(chain []*x509.Certificate, files *tlsFiles, host, domain string)
 	}
 	switch {
 	case leaf.IsCA:
-		return errors.New("its certificate is an authority's")
+		return errors.New("its certificate is a CA certificate")
 	case len(leaf.URIs) == 0 && files.own == nil && domain == "":
 		return leaf.VerifyHostname(host)
 	case len(leaf.URIs) != 1:
@@ -57,7 +57,7 @@ func verifyNode(chain []*x509.Certificate, files *tlsFiles, host, domain string)
 	case parts == nil:
 		return errors.New("its certificate is not a node's")
 	case domain != "" && parts[1] != domain:
-		return errors.New("its certificate is of another trust domain")
+		return errors.New("its certificate belongs to another trust domain")
 	}
 	return nil
 }

@@ -305,11 +305,11 @@ fn server_name(authority: &str) -> ServerName<'static> {
 }
 
 fn tonic_endpoint(endpoint: &Endpoint) -> Result<tonic::transport::Endpoint, ConnectFailed> {
-    let bad = |_| ConnectFailed::Unreachable("the address makes no URI".into());
+    let bad = |_| ConnectFailed::Unreachable("the address is not a valid host and port".into());
     let origin = format!("https://{}", endpoint.authority()).parse().map_err(bad)?;
     // `http` only for tonic, which would otherwise add its own TLS to ours.
     let target = tonic::transport::Endpoint::from_shared(format!("http://{}", endpoint.authority()));
-    let target = target.map_err(|_| ConnectFailed::Unreachable("the address makes no URI".into()))?;
+    let target = target.map_err(|_| ConnectFailed::Unreachable("the address is not a valid host and port".into()))?;
     Ok(target
         .origin(origin)
         .http2_keep_alive_interval(Duration::from_millis(KEEP_ALIVE_MS))

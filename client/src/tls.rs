@@ -23,7 +23,7 @@ use std::{fmt, fs, sync::Arc};
 /// Longest PEM file that is read, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
-const AUTHORITY_FIRST: &str = "its first certificate is an authority's: put the caller's own before it";
+const AUTHORITY_FIRST: &str = "its first certificate is a CA certificate: put the caller's own certificate first";
 
 /// The identity in a node's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl fmt::Display for Refusal {
         f.write_str(match self {
             Refusal::NotOneUri => "its certificate must have exactly one URI",
             Refusal::NotANode => "its certificate is not a node's",
-            Refusal::OtherDomain => "its certificate is of another trust domain",
+            Refusal::OtherDomain => "its certificate belongs to another trust domain",
         })
     }
 }

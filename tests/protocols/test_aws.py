@@ -211,7 +211,7 @@ def test_an_rsa_key_opens_plain_oaep_and_stops_encrypting_after_a_rotation(node:
     assert len(ours) == 256
     for call, fields in ((kms.encrypt, dict(Plaintext=DATA)), (kms.decrypt, dict(CiphertextBlob=ours)), (kms.generate_data_key, dict(NumberOfBytes=16))):
         assert refusal(call, KeyId="rsa", **fields).startswith("InvalidKeyUsageException")
-    assert refusal(kms.encrypt, **request, Plaintext=bytes(191)) == "ValidationException: Plaintext must have 190 bytes at most for this key"
+    assert refusal(kms.encrypt, **request, Plaintext=bytes(191)) == "ValidationException: Plaintext can have up to 190 bytes for this key"
     assert "EncryptionContext must be empty" in refusal(kms.encrypt, **request, Plaintext=DATA, EncryptionContext=CONTEXT)
 
     node.admin("key", "rotate", key)

@@ -128,7 +128,7 @@ def test_a_label_keeps_its_public_key_through_a_rotation(keys: Tenant, open_sess
 @pytest.mark.parametrize("words, reason", [
     (("disable", "web", "--version", 1), "disabled"),
     (("destroy", "web", "--version", 1), "destr"),
-    (("update", "web", "--min-decrypt-version", 2), "below the lowest"),
+    (("update", "web", "--min-decrypt-version", 2), "below the key's minimum"),
 ], ids=["disabled", "destroyed", "retired"])
 def test_an_old_version_stops_signing(keys: Tenant, open_session, words: tuple, reason: str):
     keys.key("rotate", "web")

@@ -43,7 +43,7 @@ def test_hvac_rewraps_and_retires_across_the_gap(recovered: Recovered):
 
     transit.update_key_configuration(min_decryption_version=latest - 1, min_encryption_version=latest, **key)
     assert transit.decrypt_data(ciphertext=rewrapped, **key)["data"]["plaintext"] == b64(DATA)
-    with pytest.raises(InvalidRequest, match="below the lowest"):
+    with pytest.raises(InvalidRequest, match="below the key's minimum"):
         transit.decrypt_data(ciphertext=recovered.kept["retired"], **key)
     assert transit.rotate_key(**key)["data"]["latest_version"] == latest + 1
 

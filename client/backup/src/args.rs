@@ -162,7 +162,7 @@ pub struct FetchArgs {
 /// At least a minute: each backup reads the whole state.
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|e| e.to_string())?;
-    if time < Duration::from_secs(60) { Err("wanted a minute or more".into()) } else { Ok(time) }
+    if time < Duration::from_secs(60) { Err("the time must be a minute or more".into()) } else { Ok(time) }
 }
 
 /// A bare number means days. `m` is refused unless hours or seconds stand beside it: here it means minutes, and to restic months.
@@ -174,7 +174,7 @@ fn parse_days_or_duration(text: &str) -> Result<Duration, String> {
     if units.contains(&"m") && !units.iter().any(|unit| unit.starts_with(['h', 's'])) {
         return Err("`m` could mean minutes or months; write `months` or `min`, or a number of days".into());
     }
-    humantime::parse_duration(text).map_err(|_| "wanted a number of days, or a time such as 48h, 26w or 6months".into())
+    humantime::parse_duration(text).map_err(|_| "write a number of days, or a time such as 48h, 26w or 6months".into())
 }
 
 fn parse_nonzero_retention_time(text: &str) -> Result<Duration, String> {
@@ -188,7 +188,7 @@ fn parse_nonzero_retention_time(text: &str) -> Result<Duration, String> {
 
 fn parse_keep_daily(text: &str) -> Result<Duration, String> {
     let time = parse_nonzero_retention_time(text)?;
-    if time < DAY { Err("wanted a day or more, such as 35 or 35d".into()) } else { Ok(time) }
+    if time < DAY { Err("the time must be a day or more, such as 35 or 35d".into()) } else { Ok(time) }
 }
 
 #[cfg(test)]

@@ -132,7 +132,7 @@ fn check_lineage(
     if lineage.is_none_or(|lineage| lineage.matches(&snapshot.header.lineage)) {
         return Ok(());
     }
-    let found = format!("it is of another cluster, whose lineage is {}", snapshot.header.lineage);
+    let found = format!("it belongs to another cluster, whose lineage is {}", snapshot.header.lineage);
     Err(BackupFailure::new(place, found).with_hint("check --lineage, and that the program asks the right cluster"))
 }
 
@@ -158,7 +158,7 @@ pub async fn store_verify_and_prune(
             .with_hint(STATUS_HINT));
     }
     if let Some(other) = before.iter().find(|other| other.cluster != name.cluster) {
-        return Err(BackupFailure::new(destination.display_path(other), "this backup is of another cluster")
+        return Err(BackupFailure::new(destination.display_path(other), "this backup belongs to another cluster")
             .with_hint("give each cluster a folder of its own: --to"));
     }
 
@@ -283,9 +283,12 @@ async fn verify_uploaded_backup(
         Ok(()) => "it was deleted there; if it happens again, do not trust that storage",
         Err(_) => {
             destination.mark_unchecked(name).await.ok();
-            "delete it there: it is no backup"
+            "delete it there, because it is not a valid backup"
         }
     };
-    Err(BackupFailure::new(destination.display_path(name), format!("read back, it is not what was uploaded: {reason}"))
-        .with_hint(next))
+    Err(BackupFailure::new(
+        destination.display_path(name),
+        format!("the stored copy differs from the upload: {reason}"),
+    )
+    .with_hint(next))
 }

@@ -78,9 +78,9 @@ impl Bucket {
                 (Cloud::Azure, folder, AZURE, settings_from_env::<AzureConfigKey>("AZURE_", environment))
             }
             _ => {
-                let wanted = "wanted a folder, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
+                let wanted = "must be a folder, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
                 return Err(BackupFailure::new(url, wanted)
-                    .with_hint("for another service than Amazon's, give s3://BUCKET/FOLDER and set AWS_ENDPOINT_URL"));
+                    .with_hint("for an S3-compatible service, use s3://BUCKET/FOLDER and set AWS_ENDPOINT_URL"));
             }
         };
         let is_complete = |group: &&[&str]| group.iter().all(|name| settings.contains_key(*name));

@@ -73,7 +73,7 @@ impl Destination {
             return Destination::open_folder(to, to);
         };
         if url.scheme() == "file" {
-            let path = url.to_file_path().map_err(|()| BackupFailure::new(to, "wanted file:///PATH"))?;
+            let path = url.to_file_path().map_err(|()| BackupFailure::new(to, "must have the form file:///PATH"))?;
             return Destination::open_folder(to, path);
         }
         let bucket = Box::new(Bucket::new(url, environment, instance_identity)?);

@@ -47,7 +47,8 @@ impl From<Error> for BackupFailure {
                 "a node's certificate has expired: renew it (deploy/runbooks/renew-certificates.md)"
             }
             Error::Denied { .. } => {
-                "an administrator lets it save snapshots: `claviger role set URI --kind auditor`; `claviger cert show FILE` shows the URI"
+                "ask an administrator to let it save snapshots: `claviger role set URI --kind auditor`; `claviger cert \
+                 show FILE` shows the URI"
             }
             Error::Unavailable { why: Why::NotFounded, .. } => "initialize the cluster: `claviger operator init`",
             Error::Unavailable { .. } => "`claviger operator status` shows which nodes answer",
@@ -98,7 +99,7 @@ pub fn storage_failure(place: impl fmt::Display, error: &(dyn std::error::Error 
     };
     let hint = HINTS.iter().find(|(words, _)| words.iter().any(|word| text.contains(word)));
     BackupFailure::new(place, message)
-        .with_hint(hint.map_or("check --to and the way there, then try again", |(_, hint)| hint))
+        .with_hint(hint.map_or("check --to and the network connection, then try again", |(_, hint)| hint))
 }
 
 /// Words in an error, and what to do about it; the first match counts. The text decides, because the errors of a list
@@ -114,11 +115,11 @@ const HINTS: &[(&[&str], &str)] = &[
     ),
     (
         &["UnknownIssuer", "BadSignature", "No CA certificates"],
-        "set SSL_CERT_FILE to a PEM file with the certificate of the authority that signed the endpoint's",
+        "set SSL_CERT_FILE to a PEM file with the CA that signed the endpoint's certificate",
     ),
     (
         &["CaUsedAsEndEntity"],
-        "the endpoint shows an authority's certificate: give it one with CA:FALSE, and name its issuer in SSL_CERT_FILE",
+        "the endpoint presents a CA certificate: give it one with CA:FALSE, and name its issuer in SSL_CERT_FILE",
     ),
     (
         &["invalid peer certificate"],
@@ -150,12 +151,12 @@ const HINTS: &[(&[&str], &str)] = &[
     (&["Read-only file system", "Permission denied (os error"], WRITABLE_HINT),
     (
         &["403 Forbidden", "Permission denied"],
-        "let the program list, write and read there, and delete if old backups are to go",
+        "let the program list, write and read there; to remove old backups, it must also be allowed to delete",
     ),
     (&["404 Not Found", "No such file"], "check --to; `claviger-backup list` shows what is there"),
     (
         &["timed out"],
-        "the destination is too slow or does not answer: check it and the way there; for a very slow \
-         link set AWS_READ_TIMEOUT=2h (AZURE_READ_TIMEOUT, GOOGLE_READ_TIMEOUT)",
+        "the destination is too slow or does not answer: check it and the network; for a very slow link set \
+         AWS_READ_TIMEOUT=2h (AZURE_READ_TIMEOUT, GOOGLE_READ_TIMEOUT)",
     ),
 ];

@@ -214,7 +214,7 @@ async fn latest_backup_unless_went_back(destination: &Destination, given: &str) 
     match names.last() {
         Some(last) if names.iter().any(|name| name > newest && !name.on_change) => {
             let reason = format!(
-                "is the last backup, but {newest} is of a later state: the cluster went back in time, or a clock was wrong"
+                "is the last backup, but {newest} has newer data: the cluster went back in time, or a clock was wrong"
             );
             Err(BackupFailure::new(destination.display_path(last), reason)
                 .with_hint("name the one that you want in place of `latest`"))

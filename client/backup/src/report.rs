@@ -77,7 +77,7 @@ pub async fn make_and_report_backup(
     }
     if let Some(later) = &backup.later {
         let reason = format!(
-            "is of a later state than this one: {}. The cluster went back in time; nothing was deleted",
+            "has newer data than this one: {}. The cluster went back in time; nothing was deleted",
             backup.name
         );
         print_failure(

@@ -83,7 +83,7 @@ async fn refuses_a_snapshot_that_is_cut_off_flipped_newer_or_of_another_cluster(
     )
     .await
     .unwrap_err();
-    assert!(failure_text(&failure).contains("of another cluster"), "{failure}");
+    assert!(failure_text(&failure).contains("belongs to another cluster"), "{failure}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing was written there");
     store_and_prune_after_an_hour(&file, &to).await.unwrap();
 }
@@ -118,9 +118,9 @@ fn refuses_destinations_that_are_not_there_or_have_no_credentials() {
     for (to, why) in [
         ("/no/such/folder", "there is no such folder"),
         ("file:///no/such/folder", "there is no such folder"),
-        ("file://no/such/folder", "wanted file:///PATH"),
-        ("ftp://example.org/backups", "wanted a folder, s3://"),
-        ("https://example.org/backups", "wanted a folder, s3://"),
+        ("file://no/such/folder", "must have the form file:///PATH"),
+        ("ftp://example.org/backups", "must be a folder, s3://"),
+        ("https://example.org/backups", "must be a folder, s3://"),
         ("s3://bucket/backups", "AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY"),
         ("gs://bucket/backups", "GOOGLE_APPLICATION_CREDENTIALS"),
         ("az://container/backups", "AZURE_STORAGE_ACCOUNT_KEY"),
@@ -190,13 +190,13 @@ async fn refuses_a_bucket_that_disconnects_or_corrupts_the_backup() {
     let file = released_snapshot();
     let storage = FakeS3::start(|line| if line.starts_with("PUT ") { FakeResponse::Gone } else { FakeResponse::Good });
     let failure = store_and_prune_after_an_hour(&file, &open_bucket(&storage)).await.unwrap_err();
-    assert!(failure_text(&failure).contains("check --to and the way there"), "{failure}");
+    assert!(failure_text(&failure).contains("check --to and the network connection"), "{failure}");
     assert!(storage.first_backup().is_none());
 
     let storage =
         FakeS3::start(|line| if line.starts_with("GET /bucket/") { FakeResponse::Flipped } else { FakeResponse::Good });
     let failure = store_and_prune_after_an_hour(&file, &open_bucket(&storage)).await.unwrap_err();
-    assert!(failure_text(&failure).contains("read back, it is not what was uploaded"), "{failure}");
+    assert!(failure_text(&failure).contains("the stored copy differs from the upload"), "{failure}");
     assert!(storage.first_backup().is_none(), "it was deleted there");
 }
 

@@ -37,7 +37,7 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     }
     if head.starts_with(MAGIC) {
         let (bytes, least) = (head.len(), CIPHERTEXT_EXTRA_BYTES);
-        let cut = || failure(&format!("is cut off: it has {bytes} bytes, and no ciphertext has less than {least}"));
+        let cut = || failure(&format!("is cut off: it has {bytes} bytes, and a ciphertext has at least {least}"));
         return if bytes < least { Err(cut().with_next_step("copy the whole file again")) } else { Ok(()) };
     }
     if head.starts_with(b"CLAW") {
@@ -49,7 +49,7 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
         });
     }
     if let Some((_, what, next)) = FOREIGN_FORMATS.iter().find(|(magic, ..)| head.starts_with(magic)) {
-        return Err(failure(&format!("is no ciphertext of Claviger, but {what}")).with_next_step(*next));
+        return Err(failure(&format!("is not a Claviger ciphertext, but {what}")).with_next_step(*next));
     }
     let text = trim_text_start(head);
     if is_base64_ciphertext(head) {
@@ -62,9 +62,9 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
         );
     }
     if let Some(kind) = parse_armor_label(text) {
-        return Err(failure(&format!("is no ciphertext of Claviger, but armored text: {kind}")));
+        return Err(failure(&format!("is not a Claviger ciphertext, but armored text: {kind}")));
     }
-    Err(failure("is not what claviger encrypt made"))
+    Err(failure("is not a ciphertext from `claviger encrypt`"))
 }
 
 /// Also true for a CiphertextBlob of the AWS API.
@@ -108,7 +108,7 @@ mod tests {
             (b"CLVS\0\x01", "a Claviger snapshot"),
             (b"\xff\xfeC\0L\0A\0V\0", "UTF-16"),
             (b"CLAW\x01\0", "CiphertextBlob of the AWS API that is cut off"),
-            (b"Dear Ada", "is not what claviger encrypt made"),
+            (b"Dear Ada", "is not a ciphertext from `claviger encrypt`"),
         ] {
             let message = check_is_ciphertext("letter", head).unwrap_err().message;
             assert!(message.starts_with("letter: ") && message.contains(what), "{message}");

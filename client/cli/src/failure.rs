@@ -75,7 +75,8 @@ impl Failure {
                 "ask for the right (`claviger role grant`), but not for a role or `administer`: those need a certificate"
             }
             "denied" if needs.contains("role") => {
-                "this needs a certificate, of another identity: all tokens of one with a role or `administer` are refused"
+                "use the certificate of another identity; nodes refuse all tokens of an identity that has a role or \
+                 `administer`"
             }
             "sealed" | "no_quorum" => "name all nodes in --addr; if none can answer, tell the cluster's operators",
             _ => return self,

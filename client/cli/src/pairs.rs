@@ -4,7 +4,7 @@ use claviger_client::v1;
 
 /// Reads `name=value`.
 pub fn parse_name_value_pair(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("wanted NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("write the pair as NAME=VALUE")?;
     if name.is_empty() { Err("the name is empty".into()) } else { Ok((name.into(), value.into())) }
 }
 

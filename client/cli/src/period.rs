@@ -14,7 +14,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         .filter(|unit| unit.0 != 'm')
         .find_map(|(letter, _, seconds)| Some((text.strip_suffix(*letter)?, *seconds)));
     let (count, unit) = with_unit.unwrap_or((text, UNITS[0].2));
-    let count: u32 = count.parse().map_err(|_| "wanted a number of days, such as 90, or of hours, such as 36h")?;
+    let count: u32 = count.parse().map_err(|_| "write a number of days, such as 90, or hours, such as 36h")?;
     Ok(Duration { seconds: i64::from(count) * unit, nanos: 0 })
 }
 

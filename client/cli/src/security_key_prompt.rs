@@ -38,8 +38,9 @@ pub fn sign_with_ssh_keygen(key: Option<&Path>, message: &str) -> Result<Vec<u8>
     let ended = command.status().map_err(|error| format!("ssh-keygen of OpenSSH 8.4 or newer is needed: {error}"))?;
     let armored = fs::read(statement.with_extension("sig")).ok().filter(|_| ended.success());
     let signature = armored.and_then(|armored| pem::parse(armored).ok()).map(pem::Pem::into_contents);
-    signature
-        .ok_or_else(|| "ssh-keygen has signed nothing: is the security key plugged in, and was the PIN right?".into())
+    signature.ok_or_else(|| {
+        "ssh-keygen has signed nothing; check that the security key is plugged in, and that the PIN is right".into()
+    })
 }
 
 /// The person's terminal, even if data is piped to this program. Scripts have none: ssh-keygen then runs `SSH_ASKPASS`, or fails.

@@ -192,7 +192,7 @@ impl CliSettings {
     pub fn to_full_key_name(&self, given: &str) -> Result<KeyName, Failure> {
         let bad = |bad| {
             Failure::new(format!("the key's name: {bad}"))
-                .with_next_step("as `invoices`, or `tenants/acme/keys/invoices`")
+                .with_next_step("use a name such as `invoices` or `tenants/acme/keys/invoices`")
         };
         if given.contains('/') {
             return given.parse().map_err(bad);

@@ -218,7 +218,7 @@ const DISK_FAULT_MESSAGES: [&str; 11] = [
     "the audit log: ",
     "the audit log lacks records",
     "differs from the cluster's",
-    "wanted to truncate applied entries",
+    "has applied changes that the cluster does not have",
     "belongs to",
     "No space left on device",
     "the disk is full",

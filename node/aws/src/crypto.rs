@@ -202,8 +202,8 @@ impl CiphertextSource {
             (None, Some(named)) => SourceKey::InBlob(named),
             (None, None) => {
                 let message = format!(
-                    "CiphertextBlob names no key: give {key_field} for an RSA key, or for a ciphertext of another API of Claviger; \
-                     ciphertexts of Amazon's KMS do not open here"
+                    "CiphertextBlob names no key: give {key_field} if it was made with an RSA key or through another \
+                     Claviger API; ciphertexts of Amazon's KMS cannot be decrypted here"
                 );
                 return Err(Refusal::new(ErrorCode::InvalidCiphertextException, message));
             }

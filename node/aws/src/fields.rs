@@ -26,7 +26,7 @@ impl RequestFields {
         let fields = serde_json::from_slice::<Map<String, Value>>(if body.is_empty() { b"{}" } else { body });
         match fields {
             Ok(fields) if fields.values().all(|value| fits_depth(value, DEPTH_MAX - 1)) => Ok(RequestFields(fields)),
-            _ => Err(wrong_type("the body", "a JSON object in UTF-8, with 8 levels at most")),
+            _ => Err(wrong_type("the body", "a JSON object in UTF-8, with up to 8 levels")),
         }
     }
 
@@ -85,7 +85,7 @@ impl RequestFields {
             Some((name, _)) if UNSUPPORTED.contains(&name.as_str()) => {
                 Err(Refusal::new(UnsupportedOperationException, format!("{name} is not supported")))
             }
-            Some((name, _)) => Err(Refusal::invalid_field(printable_field_name(name), "is unknown in this call")),
+            Some((name, _)) => Err(Refusal::invalid_field(printable_field_name(name), "is not a field of this call")),
         }
     }
 }

@@ -31,7 +31,10 @@ impl AwsKey {
     /// Refuses a key that is destroyed, or that no call of this API can use.
     pub fn new(arn: KeyArn, record: KeyRecord) -> Result<AwsKey, Refusal> {
         let Some((state, deletion)) = key_state(&record) else {
-            let message = format!("the key {} is destroyed, or this API's version of it, {ONLY_VERSION}", record.name);
+            let message = format!(
+                "the key {} is destroyed, or its version {ONLY_VERSION} is; this API uses only that version",
+                record.name
+            );
             return Err(Refusal::new(ErrorCode::NotFoundException, message));
         };
         KeySpec::require_for_algorithm(record.algorithm)?;

@@ -266,8 +266,8 @@ fn reword_for_aws(refused: &InvalidRequest) -> Option<String> {
         // Terraform's provider looks for these words.
         DestroyScheduled(_) => format!("the key is pending deletion: {refused}"),
         Undecryptable => {
-            "the ciphertext does not open: it needs the key and the EncryptionContext that it was made with, and \
-                          ciphertexts of Amazon's KMS do not open here"
+            "the ciphertext cannot be decrypted: it needs the key and the EncryptionContext that it was made with, and \
+             ciphertexts of Amazon's KMS cannot be decrypted here"
                 .into()
         }
         Protected => format!("{refused}: first run `claviger key update KEY --protected=false`"),
@@ -276,7 +276,7 @@ fn reword_for_aws(refused: &InvalidRequest) -> Option<String> {
         BadField("context", problem) => format!("EncryptionContext {problem}"),
         BadField("digest", problem) => format!("a Message of the type DIGEST {problem}"),
         BadField("ciphertext", problem) => format!("PublicKey {problem}"),
-        FieldTooLong("plaintext", most) => format!("Plaintext must have {most} bytes at most for this key"),
+        FieldTooLong("plaintext", most) => format!("Plaintext can have up to {most} bytes for this key"),
         _ => return None,
     })
 }

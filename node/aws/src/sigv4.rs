@@ -93,8 +93,9 @@ impl<'a> SignedRequest<'a> {
                  AWS_SESSION_TOKEN; with a JWT, log in again"
             }
             None => {
-                "the access key ID is unknown, the secret access key is wrong, or a proxy has changed the request: an access key \
-                 claviger_ID_SECRET gives AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+                "the access key ID is unknown, the secret access key is wrong, or a proxy has changed the request; \
+                     for the access key claviger_ID_SECRET, set AWS_ACCESS_KEY_ID to ID and AWS_SECRET_ACCESS_KEY to \
+                     SECRET"
             }
         };
         Refusal { message: message.into(), ..error.into() }

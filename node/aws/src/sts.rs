@@ -26,7 +26,7 @@ impl StsRequest {
         let mut form = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(body) {
             if form.insert(name, value).is_some() || form.len() > FIELDS_MAX {
-                return Err(invalid("the form", "must have each field once, and 32 at most"));
+                return Err(invalid("the form", "must have each field once, and up to 32 fields"));
             }
         }
         let mut take = |name: &str| form.remove(name);
@@ -48,7 +48,8 @@ impl StsRequest {
                 StsRequest::AssumeRoleWithWebIdentity { jwt, lifetime_ms }
             }
             _ => {
-                let message = "of STS, Claviger serves GetCallerIdentity and AssumeRoleWithWebIdentity; a call of KMS needs X-Amz-Target";
+                let message = "Claviger serves only the STS calls GetCallerIdentity and AssumeRoleWithWebIdentity; a \
+                     KMS call needs X-Amz-Target";
                 return Err(Refusal::new(ErrorCode::InvalidAction, message));
             }
         };

@@ -26,7 +26,7 @@ pub fn refuse_call(call: &str) -> Refusal {
         | "ConnectCustomKeyStore"
         | "DisconnectCustomKeyStore" => "Claviger has no custom key stores",
         _ => {
-            let message = "X-Amz-Target must be TrentService. and the name of a call of AWS KMS";
+            let message = "X-Amz-Target must name an AWS KMS call, such as TrentService.Encrypt";
             return Refusal::new(ErrorCode::UnknownOperationException, message);
         }
     };

@@ -63,17 +63,28 @@ impl ApprovalPolicy {
     /// Refuses a policy that requires more approvals than the share threshold, or more than there are custodians
     /// besides the requester, whose own approval does not count.
     pub fn check_satisfiable(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
-        let good = self.approvals <= threshold && usize::from(self.approvals) < custodians;
-        let wanted = "no more approvals than shares open the cluster, and one custodian more than approvals";
-        if good { Ok(()) } else { Err(InvalidRequest::BadRequest(wanted)) }
+        if self.approvals > threshold {
+            return Err(InvalidRequest::BadRequest(
+                "the policy needs more approvals than the share threshold; lower the number of approvals",
+            ));
+        }
+        if usize::from(self.approvals) >= custodians {
+            return Err(InvalidRequest::BadRequest(
+                "the policy needs too many approvals, because requesters cannot approve their own calls; choose fewer \
+                 approvals than there are custodians",
+            ));
+        }
+        Ok(())
     }
 
     /// Like [`check_satisfiable`](Self::check_satisfiable), for a cluster whose members have not reported their feature
     /// levels yet.
     pub fn check_for_new_cluster(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
         if self.operations.iter().any(|operation| operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE) {
-            let wanted = "no call on key versions, imports, tenants, grants or credentials in the first policy: add them with `claviger approval policy`";
-            return Err(InvalidRequest::BadRequest(wanted));
+            return Err(InvalidRequest::BadRequest(
+                "the first approval policy cannot list calls on key versions, imports, tenants, grants or credentials; \
+                 add them later with `claviger approval policy`",
+            ));
         }
         self.check_satisfiable(threshold, custodians)
     }

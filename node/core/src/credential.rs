@@ -60,7 +60,7 @@ impl fmt::Debug for CredentialId {
 impl FromStr for CredentialId {
     type Err = BadName;
     fn from_str(text: &str) -> Result<Self, BadName> {
-        const BAD: BadName = BadName("the id of a credential: CLAV and 16 capital letters or digits");
+        const BAD: BadName = BadName("a credential id, which is CLAV and 16 capital letters or digits");
         let (encoded, mut id) = (text.strip_prefix(ID_PREFIX).filter(|rest| rest.len() == 16).ok_or(BAD)?, [0; 10]);
         BASE32_NOPAD.decode_mut(encoded.as_bytes(), &mut id).map_err(|_| BAD)?;
         Ok(CredentialId(id))
@@ -89,7 +89,9 @@ pub struct Subject {
 impl Subject {
     pub fn validate(&self) -> Result<(), InvalidRequest> {
         if self.claims.len() > CLAIMS_MAX {
-            return Err(InvalidRequest::TooManyInRequest("claims: 8 at most"));
+            return Err(InvalidRequest::TooManyInRequest(
+                "there are too many claims; a credential can require up to 8",
+            ));
         }
         check_claim_text("subject", &self.value)?;
         if self.claims.values().chain([&self.value]).any(|value| value.contains('*')) {

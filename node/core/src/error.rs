@@ -39,7 +39,7 @@ impl fmt::Display for Error {
             Error::Denied => f.write_str("denied: your rights do not allow this, or your certificate is denied"),
             Error::InvalidRequest(reason) => write!(f, "refused: {reason}"),
             Error::Unavailable(reason) => write!(f, "unavailable: {reason}"),
-            Error::Internal(cause) => write!(f, "broken: {cause}"),
+            Error::Internal(cause) => write!(f, "internal error: {cause}"),
         }
     }
 }

@@ -10,13 +10,13 @@ pub const ALIAS_BYTES_MAX: usize = 250;
 /// Longest identity URI, in bytes (SPIFFE-ID §2.3 allows 2048; ours are short).
 pub const IDENTITY_BYTES_MAX: usize = 255;
 
-/// The text is not a valid name. Says what was expected, and contains no input.
+/// The text is not a valid name. Holds the valid form, which follows "it must be", and no input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadName(pub &'static str);
 
 impl fmt::Display for BadName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not a valid name; wanted {}", self.0)
+        write!(f, "not a valid name; it must be {}", self.0)
     }
 }
 
@@ -61,11 +61,14 @@ macro_rules! text_name {
 }
 
 text_name!(/** The name of a tenant, a label, a cluster or a part of an identity. */
-    Segment, SEGMENT_BYTES_MAX, is_segment, "[a-z0-9][a-z0-9._-]{0,62}");
+    Segment, SEGMENT_BYTES_MAX, is_segment,
+    "1 to 63 characters from a-z, 0-9 and . _ -, starting with a letter or digit");
 text_name!(/** The name of a key within its tenant. Case counts. */
-    ShortKeyName, KEY_NAME_BYTES_MAX, is_key_name, "[A-Za-z0-9][A-Za-z0-9._-]{0,127}");
+    ShortKeyName, KEY_NAME_BYTES_MAX, is_key_name,
+    "1 to 128 characters from A-Z, a-z, 0-9 and . _ -, starting with a letter or digit");
 text_name!(/** The name of an alias within its tenant, without `alias/`. */
-    ShortAliasName, ALIAS_BYTES_MAX, is_alias, "[A-Za-z0-9/_-]{1,250}, not starting with aws/");
+    ShortAliasName, ALIAS_BYTES_MAX, is_alias,
+    "1 to 250 characters from A-Z, a-z, 0-9 and / _ -, not starting with aws/");
 
 fn is_alias(bytes: &[u8]) -> bool {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'_' | b'-');

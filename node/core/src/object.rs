@@ -137,7 +137,7 @@ impl ObjectMetadata {
         if attributes.len() > ATTRIBUTES_MAX || bytes > ATTRIBUTES_BYTES_MAX || !each_fits {
             return Err(InvalidRequest::BadField(
                 "attributes",
-                "must be at most 64, each with a name and 1 KiB at most, 16 KiB in all",
+                "must each have a name, and are limited to 64 entries, 1 KiB each and 16 KiB in total",
             ));
         }
         Ok(())

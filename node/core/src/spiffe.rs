@@ -17,14 +17,15 @@ const OWN_SEGMENT: &str = "claviger";
 const PATTERN_END: &str = "/*";
 
 const BAD_PATTERN: BadName = BadName(
-    "a pattern with one to six whole segments before its last /*, and not under /claviger/, as spiffe://example.org/ns/shop/*",
+    "a pattern such as spiffe://example.org/ns/shop/*, with one to six whole segments before the /*, and not under \
+     /claviger/",
 );
 
 /// Checks a trust domain by SPIFFE-ID §2.1.
 pub fn check_trust_domain(domain: &str) -> Result<(), BadName> {
     let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-');
     if domain.is_empty() || !domain.bytes().all(is_allowed) {
-        return Err(BadName("a trust domain of a-z, 0-9 and . _ -, without capitals or a port, as example.org"));
+        return Err(BadName("a trust domain of a-z, 0-9 and . _ -, without capitals or a port, such as example.org"));
     }
     Ok(())
 }
@@ -52,7 +53,7 @@ impl FromStr for WorkloadId {
     type Err = BadName;
     fn from_str(uri: &str) -> Result<Self, BadName> {
         if uri.len() > IDENTITY_BYTES_MAX {
-            return Err(BadName("a SPIFFE ID of 255 bytes at most"));
+            return Err(BadName("a SPIFFE ID of up to 255 bytes"));
         }
         let (domain, path) = split_domain_and_path(uri)
             .ok_or(BadName("spiffe://{domain}/claviger/{kind}/{name}, or a workload's spiffe://{domain}/{path}"))?;
@@ -64,7 +65,7 @@ impl FromStr for WorkloadId {
             return Err(BadName("a path without empty segments, . or .., and without a slash at its end"));
         }
         if !path.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'/' | b'.' | b'_' | b'-')) {
-            return Err(BadName("a path of letters, digits and . _ -, as spiffe://example.org/ns/shop/sa/api"));
+            return Err(BadName("a path of letters, digits and . _ -, such as spiffe://example.org/ns/shop/sa/api"));
         }
         Ok(WorkloadId(uri.into()))
     }

@@ -81,7 +81,7 @@ impl<I> AcceptedConnection<I> {
             return Some("the certificate of this connection has expired");
         }
         if !certificate.chain.is_still_trusted() {
-            return Some("the authority of this connection's certificate is no longer trusted");
+            return Some("the CA of this connection's certificate is no longer trusted");
         }
         if certificate.since.elapsed() <= Duration::from_millis(CLOSE_GRACE_MS) {
             return None;

@@ -67,7 +67,7 @@ impl ConnectionLimit {
             LimitReached::Total => "limits.connections is reached",
             LimitReached::NoRights => "the last eighth of limits.connections is kept for callers with rights",
             LimitReached::PerKey => {
-                "this certificate or credential has half of the connections that limits.connections leaves free"
+                "this certificate or credential already has half of the connections that limits.connections leaves free"
             }
             LimitReached::PerId => "the certificates and credentials of this ID have their share of limits.connections",
         };

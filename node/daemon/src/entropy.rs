@@ -121,7 +121,7 @@ fn fill_from_getrandom(out: &mut [u8]) {
         match getrandom(&mut out[done..], GetRandomFlags::empty()) {
             Ok(n) => done += n,
             Err(rustix::io::Errno::INTR) => {}
-            Err(e) => panic!("the system gives no randomness: {e}"),
+            Err(e) => panic!("the system's random number generator failed: {e}"),
         }
     }
 }

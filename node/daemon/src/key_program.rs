@@ -170,8 +170,8 @@ impl Hsm for KeyProgram {
             }
             let slot_key = *program.0.slot_key.lock();
             if slot_key.is_some_and(|wanted| program.note_if_other_key_is_wanted(&wanted)) {
-                let why = "the program prints another key than that of the node's slot; put the old wrapped key back, or \
-                           run `claviger operator slot add`";
+                let why = "the program prints a key that does not unlock the node's slot; put the old wrapped key \
+                     back, or run `claviger operator slot add`";
                 return Err(HsmFailed::NeedsOperator(why.into()));
             }
             Ok(())

@@ -179,7 +179,7 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     if config.tls_clients.ca != config.tls_peers.ca
         && have_same_content(&config.tls_clients.cert, &config.tls_peers.cert)
     {
-        let warning = "cert is also the certificate of [tls.peers]; callers refuse it unless they trust the authority of the nodes";
+        let warning = "cert is also the certificate of [tls.peers]; callers refuse it unless they trust the nodes' CA";
         writeln!(text, "# tls.clients: {warning}")?;
     }
     for (section, period) in &configs.expiries {

@@ -12,8 +12,9 @@ impl fmt::Display for NodeRemoved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "this node was removed from its cluster, or missed a recovery: switch it off. If the cluster went on by a mandate, keep this \
-             disk: it may hold changes that no other node has. To get those out where no program reaches it (runbook region-lost), delete {}",
+            "this node was removed from its cluster, or missed a recovery: switch it off. After a recovery, keep this \
+             disk: it may hold changes that no other node has. To read those changes, isolate the node from all \
+             programs (runbook region-lost), and delete {}",
             self.0.display()
         )
     }

@@ -125,7 +125,7 @@ impl<I> AdmissionWatch<I> {
         if self.admission.caller().is_some() {
             self.slot = None;
         } else if slot.poll_closed(cx).is_ready() {
-            return Err(io::Error::other("the connection has shown no good token in time"));
+            return Err(io::Error::other("the connection did not present a valid token in time"));
         }
         Ok(())
     }

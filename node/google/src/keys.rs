@@ -33,12 +33,14 @@ pub const NOT_SYMMETRIC: InvalidRequest =
 pub const ONLY_NEWEST: InvalidRequest = InvalidRequest::FailedPrecondition(
     "only the primary version encrypts, and only a finished rotation makes a version primary; use the key's primary version",
 );
-const KEY_DISABLED: InvalidRequest =
-    InvalidRequest::FailedPrecondition("the whole key is disabled: an administrator runs `claviger key enable` first");
-const RETIRED: InvalidRequest = InvalidRequest::FailedPrecondition(
-    "this version is retired: an administrator lowers `claviger key update --min-decrypt-version` first",
+const KEY_DISABLED: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "the whole key is disabled: an administrator must run `claviger key enable` first",
 );
-const BAD_TOKEN: InvalidRequest = BadField("page_token", "must be that of the page before");
+const RETIRED: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "this version is retired: an administrator must first lower the minimum with `claviger key update \
+     --min-decrypt-version`",
+);
+const BAD_TOKEN: InvalidRequest = BadField("page_token", "must be the next_page_token of the previous page");
 
 type ParseResult<T> = Result<T, InvalidRequest>;
 
@@ -303,7 +305,7 @@ fn parse_paging<T: std::str::FromStr>(req: &v1::ListRequest) -> ParseResult<(usi
 
 fn parse_labels(key: &v1::CryptoKey) -> ParseResult<Labels> {
     if key.labels.len() > LABELS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("labels: 32 at most"));
+        return Err(InvalidRequest::TooManyInRequest("there are too many labels; a key can have up to 32"));
     }
     let parsed: Result<Labels, _> =
         key.labels.iter().map(|(name, value)| Ok((name.parse()?, value.parse()?))).collect();

@@ -14,10 +14,10 @@ fn bad_name_error(form: &'static str) -> InvalidRequest {
 
 /// An ID must not contain a dot, so that no key has two names.
 fn parse_id(text: &str) -> NameResult<ShortKeyName> {
-    text.parse()
-        .ok()
-        .filter(|_| !text.contains('.'))
-        .ok_or(bad_name_error("[A-Za-z0-9][A-Za-z0-9_-]{0,127} for locations, key rings and keys"))
+    text.parse().ok().filter(|_| !text.contains('.')).ok_or(bad_name_error(
+        "1 to 128 characters from A-Z, a-z, 0-9, _ and -, starting with a letter or digit, for locations, key rings \
+         and keys",
+    ))
 }
 
 pub struct KeyRingPath {

@@ -89,7 +89,7 @@ fn alternative_for_method(method: &str) -> &'static str {
         "SetIamPolicy" => "use `claviger role grant` and `claviger role revoke`",
         "GetIamPolicy" | "TestIamPermissions" => "use `claviger role list`",
         "GetLocation" | "ListLocations" => "locations are ignored; `claviger operator status` shows the nodes",
-        "GetOperation" => "no call goes on after its answer; `claviger key get` shows the state of a key",
+        "GetOperation" => "there are no long-running operations; `claviger key get` shows the state of a key",
         _ => "`claviger --help` lists the commands",
     }
 }

@@ -129,7 +129,7 @@ impl<'a> Attribute<'a> {
                 .with_message(format!("a client cannot set or change the attribute {name}: leave it out"))),
             // Any other name is the client's own text, and is not repeated.
             _ => Err(ResultReason::InvalidField
-                .with_message("a client cannot set or change that attribute; the names of its own begin with x-")),
+                .with_message("a client cannot set or change that attribute; custom attributes must begin with x-")),
         }
     }
 }

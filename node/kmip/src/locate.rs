@@ -105,7 +105,7 @@ fn parse_conditions(req: &TtlvItem) -> Result<Vec<Attribute<'_>>> {
         items.extend(template.fields());
     }
     if items.len() > CONDITIONS_MAX {
-        return Err(ResultReason::InvalidField.with_message("a search may name 32 attributes at most"));
+        return Err(ResultReason::InvalidField.with_message("a search can name up to 32 attributes"));
     }
 
     let conditions = items.into_iter().map(Attribute::parse).collect::<Result<Vec<_>>>()?;

@@ -91,7 +91,7 @@ impl BatchContext<'_> {
 
         let unknown = || {
             ResultReason::OperationNotSupported
-                .with_message("this server does not have that operation; Query lists those it has")
+                .with_message("this server does not have that operation; Query lists the supported ones")
         };
         let (operation, req) =
             (operation.ok_or_else(unknown)?, item.required_field(Tag::RequestPayload)?.as_structure()?);

@@ -206,7 +206,7 @@ pub fn parse_head(head: [u8; HEAD_BYTES]) -> (Tag, u8, usize) {
 type DecodeResult<T> = std::result::Result<T, &'static str>;
 
 fn decode_item(input: &mut &[u8], depth: usize, count: &mut usize) -> DecodeResult<TtlvItem> {
-    const CUT_OFF: &str = "an item is longer than the bytes around it";
+    const CUT_OFF: &str = "an item is longer than the structure that contains it";
     *count += 1;
     if depth > DEPTH_MAX || *count > ITEMS_MAX {
         return Err("a message may be 16 items deep, and hold 4,096 items");

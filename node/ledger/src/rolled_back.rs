@@ -56,9 +56,9 @@ impl fmt::Display for DiskRollback {
 impl fmt::Display for RollbackLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RollbackLoss::Start { held, known } => write!(f, "its count of starts is {held}, but there were {known}"),
+            RollbackLoss::Start { held, known } => write!(f, "it records {held} starts, but there were {known}"),
             RollbackLoss::DuplicateStart { start } => {
-                write!(f, "another start had the number {start}, and it holds nothing of that one")
+                write!(f, "it has no data from another start with the number {start}")
             }
             RollbackLoss::Vote { held, known } => {
                 let held = held.map_or(0, |held| held.term);

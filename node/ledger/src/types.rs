@@ -399,8 +399,8 @@ impl fmt::Display for FatalError {
             FatalError::RolledBack(what) => what.fmt(f),
             FatalError::Raft(why) => write!(f, "Raft stopped: {why}"),
             FatalError::Retired => f.write_str(
-                "this node was removed from its cluster: switch it off; its disk and its number cannot be used again. If the \
-                 cluster went on by a mandate, keep this disk: it may hold changes that no other node has",
+                "this node was removed from its cluster: switch it off; its disk and its number cannot be used again. \
+                 After a recovery, keep this disk: it may hold changes that no other node has",
             ),
             FatalError::MissedRecovery { generation } => write!(
                 f,
@@ -414,9 +414,9 @@ impl fmt::Display for FatalError {
             ),
             FatalError::Forked { generation } => write!(
                 f,
-                "generation {generation} was begun with old shares, which new ones had replaced: by a node that did \
-                 not know of the new ones, or with stolen copies; keep one of the two clusters, and destroy the disks \
-                 of the other"
+                "generation {generation} was begun with old shares that had been replaced; either a node missed the \
+                 new shares, or the old ones were stolen; keep one of the two clusters, and destroy the disks of the \
+                 other"
             ),
             FatalError::Rehearsal => f.write_str(
                 "this node only rehearses a restore, and has reached the real cluster: destroy its disk, and rehearse on a \

@@ -239,10 +239,12 @@ pub(crate) fn check_disk_against_watermark(
     let (mark, starts) = match (identity, mark) {
         (None, None) => return Ok(()),
         (None, Some(mark)) if mark.is_blank() => return Ok(()), // the first start was interrupted
-        (None, Some(_)) => return Err(StartFailed::Damaged("its tables are missing, but their mark exists".into())),
-        (Some(_), None) => return Err(StartFailed::Damaged("the mark of the log is gone".into())),
+        (None, Some(_)) => {
+            return Err(StartFailed::Damaged("its tables are missing, but its watermark files exist".into()));
+        }
+        (Some(_), None) => return Err(StartFailed::Damaged("the log's watermark files (mark-*) are missing".into())),
         (Some(identity), Some(mark)) if mark.disk != identity.disk => {
-            return Err(StartFailed::Damaged("the mark belongs to another disk".into()));
+            return Err(StartFailed::Damaged("the watermark files (mark-*) belong to another disk".into()));
         }
         (Some(identity), Some(mark)) => (mark, identity.incarnation),
     };

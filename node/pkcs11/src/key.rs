@@ -113,7 +113,7 @@ impl TokenKey {
         let unlocked = self.decrypt_or_unwrap_secret(session, &self.witness, WITNESS)?;
         let same = constant_time_eq(unlocked.expose(), &sha256(&[WITNESS]).0);
         same.then_some(())
-            .ok_or_else(|| SessionFailed::Module("it decrypts to other data than it has encrypted".into()))
+            .ok_or_else(|| SessionFailed::Module("it does not decrypt to the data that it encrypted".into()))
     }
 
     pub fn encrypt_or_wrap_secret(

@@ -173,7 +173,7 @@ impl Pkcs11Library {
 
     pub fn log_in(&self, settings: &Pkcs11Settings, pin: &SecretBytes) -> SessionResult<Raw> {
         let raw = self.0.open_rw_session(self.find_token_slot(&settings.token)?)?;
-        let text = std::str::from_utf8(pin.expose()).map_err(|_| SessionFailed::Pin("the PIN is no UTF-8"))?;
+        let text = std::str::from_utf8(pin.expose()).map_err(|_| SessionFailed::Pin("the PIN is not valid UTF-8"))?;
         match raw.login(UserType::User, Some(&AuthPin::new(text.into()))) {
             Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(raw),
             Err(Error::Pkcs11(RvError::PinIncorrect | RvError::PinInvalid | RvError::PinLenRange, _)) => {
@@ -208,7 +208,7 @@ fn check_login_is_safe(tries: &PinFlags, just_started: bool) -> SessionResult<()
     if tries.one_was_wrong && just_started {
         // The wrong PIN may have come from this node, if a supervisor restarts it again and again.
         let message =
-            "a wrong PIN was tried at the token: the node waits a minute after its start before it tries its own";
+            "a wrong PIN was tried at the token, so the node waits a minute after its start before it logs in";
         return Err(SessionFailed::Module(message.into()));
     }
     Ok(())

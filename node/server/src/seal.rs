@@ -141,19 +141,15 @@ fn check_records_match_config(config: &ClusterConfig, view: &LedgerView) -> Resu
         && digest(Table::Custodians) == config.custodians
         && digest(Table::Keyring) == config.keyring
         && slots == config.slots;
-    if good {
-        Ok(())
-    } else {
-        Err(InternalError("the open records are not those that the cluster config names").into())
-    }
+    if good { Ok(()) } else { Err(InternalError("the unencrypted records do not match the cluster config").into()) }
 }
 
 /// Most candidates for the next root key, per sending node: an earlier one may still be on its way into the ledger.
 const NEXT_ROOT_CANDIDATES_MAX: usize = 4;
 /// Most earlier root keys by which a peer that was away can still prove itself.
 const PREVIOUS_ROOTS_MAX: usize = 8;
-const BROKEN_KEYRING: Error = Error::Internal(InternalError("the keyring record is missing or does not open"));
-const BROKEN_BUCKETS: Error = Error::Internal(InternalError("the bucket keys are missing or do not open"));
+const BROKEN_KEYRING: Error = Error::Internal(InternalError("the keyring record is missing or cannot be decrypted"));
+const BROKEN_BUCKETS: Error = Error::Internal(InternalError("the bucket keys are missing or cannot be decrypted"));
 
 /// Its channel closes when the last holder of the keys drops them. That tells waiting tasks that the keys are wiped.
 struct WipeNotifier {

@@ -44,7 +44,7 @@ macro_rules! route {
                     let format = KeyFormat::look_up(service, ctx, &name).await?;
                     if format.parse_context(fields)? != EncryptionContext::empty() {
                         return Err(
-                            BadField("context", "and associated_data belong into each item of batch_input").into()
+                            BadField("context", "and associated_data must be set in each item of batch_input").into()
                         );
                     }
                     // Vault ignores a version beside the batch, and both servers must give the same convergent ciphertexts.

@@ -24,7 +24,7 @@ impl RequestFields {
         match serde_json::from_slice::<Option<_>>(body) {
             Ok(fields) => Ok(RequestFields(fields.unwrap_or_default())),
             Err(_) if body.is_empty() => Ok(RequestFields::default()),
-            Err(_) => Err(BadRequest("a JSON object in UTF-8 as the body")),
+            Err(_) => Err(BadRequest("the body must be a JSON object in UTF-8")),
         }
     }
 
@@ -197,7 +197,9 @@ fn check_json_limits(body: &[u8]) -> FieldResult<()> {
             _ => {}
         }
         if depth > DEPTH_MAX || values > VALUES_MAX {
-            return Err(TooManyInRequest("levels or values in the JSON: 8 and 16,384 at most"));
+            return Err(TooManyInRequest(
+                "the JSON has too many levels or values; it can have up to 8 levels and 16,384 values",
+            ));
         }
     }
     Ok(())

@@ -187,7 +187,7 @@ pub async fn list(session: &Session, tenant: Segment, query: &mut RequestFields)
             });
         }
     }
-    Err(InvalidRequest::TooMany("keys for one answer: use `claviger key list`").into())
+    Err(InvalidRequest::TooMany("there are too many keys for one response; use `claviger key list`").into())
 }
 
 pub async fn rotate(session: &Session, name: KeyName) -> RouteResult {

@@ -169,12 +169,12 @@ async fn dispatch_by_method_and_path(
         }
         (_, [_, "export" | "backup" | "restore", ..]) => Err(TransitReply::error(
             400,
-            "keys do not leave or enter in clear: use `claviger key export` and `claviger key import`",
+            "keys cannot be exported or imported in plaintext: use `claviger key export` and `claviger key import`",
         )),
         _ => Err(TransitReply::error(
             404,
-            "unsupported path or method: of Transit, Claviger serves /v1/TENANT/encrypt, decrypt, rewrap, datakey, sign, verify, hmac, random, \
-             export/public-key and keys",
+            "unsupported path or method: Claviger serves the Transit paths /v1/TENANT/encrypt, decrypt, rewrap, \
+             datakey, sign, verify, hmac, random, export/public-key and keys",
         )),
     }
 }

@@ -58,7 +58,7 @@ pub async fn handle(
         refuse_context_unless_imported(&session.service, &session.caller()?, &name, fields)?;
     }
     if items.len() > BATCH_ITEMS_MAX {
-        return Err(BadField("batch_input", "must have 100 items at most for signatures and MACs").into());
+        return Err(BadField("batch_input", "can have up to 100 items for signatures and MACs").into());
     }
     let mut results = Vec::with_capacity(items.len());
     for item in &mut items {

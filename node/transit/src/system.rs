@@ -77,7 +77,7 @@ pub async fn list_mounts(session: &Session) -> RouteResult {
             None => return Ok(TransitReply::with_data(mounts.into())),
         }
     }
-    Err(TooMany("tenants for one answer: use `claviger tenant list`").into())
+    Err(TooMany("there are too many tenants for one response; use `claviger tenant list`").into())
 }
 
 /// Changes nothing, as a tenant begins with its first key. Succeeds if the caller can use the mount.

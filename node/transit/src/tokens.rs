@@ -43,7 +43,7 @@ pub async fn authenticate_login(stranger: &Session, body: &[u8]) -> Result<Clien
     let presented = match (jwt, id, secret) {
         (Some(jwt), None, None) => PresentedCredential::Token(jwt.as_bytes()),
         (None, Some(id), Some(secret)) => PresentedCredential::KeyPair { id, secret },
-        _ => return Err(BadRequest("a login with either jwt, or role_id and secret_id").into()),
+        _ => return Err(BadRequest("a login needs either jwt, or role_id and secret_id").into()),
     };
     Ok(stranger.authenticate(presented).await?)
 }
@@ -95,7 +95,7 @@ pub async fn handle(
         ("POST", ["token", "revoke-self"], _) => Ok(TransitReply::empty()),
         _ => Err(TransitReply::error(
             404,
-            "unsupported path or method: of auth, Claviger serves MOUNT/login, token/create, token/lookup-self, \
+            "unsupported path or method: Claviger serves the auth paths MOUNT/login, token/create, token/lookup-self, \
              token/renew-self and token/revoke-self; `claviger credential` manages credentials",
         )),
     }

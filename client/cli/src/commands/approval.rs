@@ -390,8 +390,8 @@ async fn find_request(
         ApprovalRequestList::fetch(&settings.new_client()?).await?;
     let found = all.into_iter().find(|one| one.pending.approval_id() == *id);
     let none = || {
-        Failure::new("no call waits under that number")
-            .with_next_step("`claviger approval list` shows the calls that wait")
+        Failure::new("no pending request has that number")
+            .with_next_step("`claviger approval list` shows the pending requests")
     };
     Ok((found.ok_or_else(none)?, response))
 }

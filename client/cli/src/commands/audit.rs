@@ -125,8 +125,9 @@ fn verify_log_files(args: &VerifyArgs) -> Result<CommandReport, Failure> {
 fn head_from_snapshot(path: &Path, signer: &VerifyingKey) -> Result<AuditLogHead, Failure> {
     let heads = snapshot::read_and_verify(path)?.audit_heads;
     heads.iter().find(|signed| signed.is_signed_by(signer)).map(|signed| signed.head).ok_or_else(|| {
-        file_error(path, "holds no signature of this node's log")
-            .with_next_step("check that the snapshot is of the same cluster, and that --cert or --key is this node's")
+        file_error(path, "holds no signature of this node's log").with_next_step(
+            "check that the snapshot comes from the same cluster, and that --cert or --key belongs to this node",
+        )
     })
 }
 

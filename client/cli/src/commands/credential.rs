@@ -133,7 +133,9 @@ fn parse_lifetime(text: &str) -> Result<Lifetime, String> {
         return Ok(Lifetime::Unlimited);
     }
     let period = period::parse(text).ok().filter(|period| period.seconds > 0);
-    period.map(Lifetime::Limited).ok_or_else(|| "wanted days, such as 90, or hours, such as 36h, or `never`".into())
+    period
+        .map(Lifetime::Limited)
+        .ok_or_else(|| "write a number of days such as 90, hours such as 36h, or `never`".into())
 }
 
 /// `what` names the argument in the error.

@@ -285,7 +285,7 @@ pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<Comman
         return transfer.decrypt(&client, source.prepend_head(&head)).await;
     }
     if head.len() > CIPHERTEXT_BYTES_MAX {
-        return Err(Failure::new(format!("{}: is not what claviger encrypt made", source.name)));
+        return Err(Failure::new(format!("{}: is not a ciphertext from `claviger encrypt`", source.name)));
     }
     let has_header = check_is_ciphertext(&source.name, &head).is_ok();
     let (ciphertext, context) = (std::mem::take(&mut *head).into(), crate::pairs::to_context_pairs(&job.context));

@@ -431,12 +431,12 @@ fn check_can_replace(status: &v1::GetClusterStatusResponse, old: u64, new: u64) 
     find_member(status, old)?;
     if old == new {
         return Err(Failure::new(format!("node {old} cannot replace itself"))
-            .with_next_step("after --with, name a number that no node ever had"));
+            .with_next_step("after --with, give a node number that was never used"));
     }
     match find_member(status, new).map(v1::NodeStatus::wanted) {
         Ok(v1::MemberRole::Retired) => {
             Err(Failure::new(format!("node {new} is retired, and its number cannot be used again"))
-                .with_next_step("after --with, name a number that no node ever had"))
+                .with_next_step("after --with, give a node number that was never used"))
         }
         Ok(v1::MemberRole::Voter) => refuse_replacing_voter_with_voter(status, new, old),
         Ok(v1::MemberRole::Learner | v1::MemberRole::Unspecified) | Err(_) => Ok(()),

@@ -542,7 +542,8 @@ async fn rotate_root(settings: &CliSettings) -> Result<CommandReport, Failure> {
 async fn seal_one_node(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.new_client()?.each();
     let [(endpoint, node)] = &nodes[..] else {
-        return Err(Failure::new("which node?").with_next_step("name one with --addr HOST:PORT, or all with --all"));
+        return Err(Failure::new("this command needs the address of one node")
+            .with_next_step("name one with --addr HOST:PORT, or all with --all"));
     };
     let sealed = node.seal_node().await?.node;
 

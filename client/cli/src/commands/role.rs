@@ -220,7 +220,7 @@ impl GrantArgs {
         let (grantee, rights) = (parse_grantee(&self.grantee.identity)?, parse_rights(&words, settings)?);
         match (rights.iter().find(|right| right.tenant().is_none()), settings.tenant_option()) {
             (Some(role), Some(tenant)) => {
-                Err(Failure::new(format!("the role {role} holds for the whole cluster, not for the tenant {tenant}"))
+                Err(Failure::new(format!("the role {role} applies to the whole cluster, not to the tenant {tenant}"))
                     .with_next_step(
                         "leave out --tenant; or, for an administrator of this tenant, write '*=administer'",
                     ))

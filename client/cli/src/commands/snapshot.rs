@@ -119,7 +119,7 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
     let inspected = reader.finish_and_verify().map_err(|broken| files::file_error(&args.out, broken))?;
     temp_file.persist(&file)?;
     if read_and_verify(&args.out)?.progress.digest != inspected.progress.digest {
-        return Err(files::file_error(&args.out, "read back, it holds another snapshot"));
+        return Err(files::file_error(&args.out, "the written file holds a different snapshot"));
     }
 
     let header = &inspected.header;
@@ -169,7 +169,7 @@ pub fn why_snapshot_is_unconfirmed(members: &[v1::NodeStatus]) -> &'static str {
 fn inspect(args: &SnapshotInspectArgs) -> Result<CommandReport, Failure> {
     let inspected = read_and_verify(&args.file)?;
     if args.lineage.as_ref().is_some_and(|wanted| !wanted.matches(&inspected.header.lineage)) {
-        return Err(files::file_error(&args.file, "it is of another cluster"));
+        return Err(files::file_error(&args.file, "it belongs to another cluster"));
     }
     Ok(snapshot_report(&args.file, &inspected))
 }
@@ -178,14 +178,15 @@ fn inspect(args: &SnapshotInspectArgs) -> Result<CommandReport, Failure> {
 async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.new_client()?.each();
     let [(endpoint, node)] = &nodes[..] else {
-        return Err(Failure::new("which node?").with_next_step("name the new node with --addr HOST:PORT"));
+        return Err(Failure::new("this command needs the address of one node")
+            .with_next_step("name the new node with --addr HOST:PORT"));
     };
     let inspected = read_and_verify(&args.file)?;
     let file = std::fs::File::open(&args.file).map_err(|e| files::file_error(&args.file, e))?;
     let answer = node.restore_snapshot(stream_file(file)).await?;
     let (lineage, image) = (hex::encode(&answer.lineage), hex::encode(&answer.image));
     if inspected.header.snapshot_id().0[..] != answer.image[..] {
-        return Err(Failure::new("the node has stored another snapshot than the file")
+        return Err(Failure::new("the node has stored a snapshot that differs from the file")
             .with_next_step("trust neither the node nor its host"));
     }
     let json: Value = json!({

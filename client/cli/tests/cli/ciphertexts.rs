@@ -88,7 +88,9 @@ fn inspect_reports_every_file_even_after_a_bad_one() {
         "{}",
         stdout_text(&output)
     );
-    for expected in ["cut.clav: is cut off", "empty.clav: is empty", "none.clav: No such file", "plain: is not what"] {
+    for expected in
+        ["cut.clav: is cut off", "empty.clav: is empty", "none.clav: No such file", "plain: is not a ciphertext"]
+    {
         assert!(stderr_text(&output).contains(expected), "{}", stderr_text(&output));
     }
     let json =

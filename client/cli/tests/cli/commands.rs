@@ -133,7 +133,7 @@ fn reencrypt_in_place_replaces_files_and_names_bad_ones() {
         "3 of 123 files",
         "absent.clav: No such file",
         "bad.clav: refused: the ciphertext does not open",
-        "letter: is not what claviger encrypt made",
+        "letter: is not a ciphertext from `claviger encrypt`",
     ] {
         assert!(stderr_text(&some).contains(wanted), "{}", stderr_text(&some));
     }
@@ -261,7 +261,7 @@ fn refuses_to_reencrypt_a_ciphertext_longer_than_a_message() {
     assert!(stderr_text(&refused).contains("decrypt it and encrypt it again"), "{}", stderr_text(&refused));
     let no_such_thing = home.run_cli(&[&node], &["decrypt", "--key", "k", "long", "-o", "new"]);
     assert!(
-        stderr_text(&no_such_thing).contains("is not what claviger encrypt made"),
+        stderr_text(&no_such_thing).contains("is not a ciphertext from `claviger encrypt`"),
         "{}",
         stderr_text(&no_such_thing)
     );
@@ -338,7 +338,7 @@ fn seal_requires_one_address_or_the_all_option() {
     let vague = home.run_cli(&[&one, &two], &["operator", "seal"]);
     assert_eq!(exit_code(&vague), 1);
     assert!(
-        stderr_text(&vague).contains("which node?")
+        stderr_text(&vague).contains("this command needs the address of one node")
             && one.copy_of_received_calls().is_empty()
             && two.copy_of_received_calls().is_empty()
     );

@@ -78,7 +78,7 @@ fn refuses_rights_that_cannot_exist_before_it_asks_a_node() {
         ("role grant spiffe://example.org/ns/sh* k=encrypt".to_owned(), "the identity: "),
         ("role grant spiffe://example.org/clavger/operator/olga auditor".to_owned(), "did you mean /claviger/?"),
         (format!("role grant {APP} k=encrypt --tenant Shop"), "--tenant: "),
-        (format!("role grant {APP} administrator --tenant shop"), "holds for the whole cluster"),
+        (format!("role grant {APP} administrator --tenant shop"), "applies to the whole cluster"),
         (format!("role grant {APP} auditor k=encrypt *=administer"), "cannot also have the right encrypt"),
         ("operator seal --all --tenant shop".to_owned(), "cannot be limited to a tenant"),
     ] {

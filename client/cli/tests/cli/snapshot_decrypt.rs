@@ -49,7 +49,7 @@ fn a_released_snapshot_decrypts_without_any_node() {
         ("after.snapshot", &["--context", "year=2026", "first.clav"], &short, ""),
         ("after.snapshot", &["second.clav", "third.clav"], &both, ""),
         ("after.snapshot", &["archived.clav"], &short, "disabled"),
-        ("after.snapshot", &["old-version.clav"], &short, "below the lowest"),
+        ("after.snapshot", &["old-version.clav"], &short, "below the key's minimum"),
     ] {
         let output = released.run_snapshot_decrypt(snapshot, &["dan", "ada"], words);
         assert!(output.status.success() && output.stdout == *plaintext, "{words:?}: {}", stderr_text(&output));
@@ -77,7 +77,7 @@ fn refuses_too_few_shares_wrong_files_and_keys_newer_than_the_snapshot() {
         ("after.snapshot", &["ada", "ada"], "second.clav", "given twice"),
         ("before.snapshot", &["ada", "dan"], "third.clav", "its key is not in this snapshot"),
         ("after.snapshot", &["ada", "dan"], "first.clav", "check the --context pairs"),
-        ("after.snapshot", &["ada", "dan"], "short.txt", "is no Claviger ciphertext"),
+        ("after.snapshot", &["ada", "dan"], "short.txt", "is not a Claviger ciphertext"),
         ("short.txt", &["ada", "dan"], "second.clav", "is not a snapshot"),
     ] {
         let output = released.run_snapshot_decrypt(snapshot, people, &[ciphertext]);

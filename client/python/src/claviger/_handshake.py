@@ -163,7 +163,7 @@ def _choose_server_name(host: str, theirs: x509.Certificate, domain: str | None,
     if not node:
         raise UnavailableError("its certificate is not a node's", "unreachable")
     if domain not in (None, node[1]):
-        raise UnavailableError("its certificate is of another trust domain", "unreachable")
+        raise UnavailableError("its certificate belongs to another trust domain", "unreachable")
     if not hosts:
         raise ConfigError(
             "grpcio needs a DNS name or an IP address in the node's certificate: "

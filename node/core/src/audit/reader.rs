@@ -51,7 +51,7 @@ impl fmt::Display for AuditLogError {
             AuditLogErrorKind::Changed => "the record was changed, or does not follow the one before",
             AuditLogErrorKind::Unreadable(cause) => return write!(f, "the record cannot be decoded: {cause}"),
             AuditLogErrorKind::Gap => "a record is missing, or is there twice",
-            AuditLogErrorKind::Foreign => "it is of another node or cluster",
+            AuditLogErrorKind::Foreign => "the record belongs to another node or cluster",
             AuditLogErrorKind::Forged => "the head is not signed by this node's key",
             AuditLogErrorKind::Contradicted => "the signed head does not match the records",
             AuditLogErrorKind::TornInside => "a file is cut off, but another one follows",

@@ -13,7 +13,11 @@ impl FromStr for LineageArg {
     fn from_str(text: &str) -> Result<LineageArg, &'static str> {
         let plain: String = text.chars().filter(|c| !c.is_whitespace() && *c != '-').collect();
         let good = plain.parse::<Lineage>().is_ok() || (plain.len() == 25 && plain.bytes().all(|b| b.is_ascii_digit()));
-        if good { Ok(LineageArg(plain)) } else { Err("wanted 64 hexadecimal digits, or five groups of five digits") }
+        if good {
+            Ok(LineageArg(plain))
+        } else {
+            Err("a lineage must be 64 hexadecimal digits, or five groups of five digits")
+        }
     }
 }
 

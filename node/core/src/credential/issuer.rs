@@ -111,13 +111,15 @@ impl Issuer {
         self.audiences.iter().try_for_each(|audience| check_claim_text("audiences", audience))?;
         check_claim_text("subject_claim", &self.subject_claim)?;
         if !(1..=LIFETIME_MS_MAX).contains(&self.age_ms_max) {
-            return bad("max_age", "must be more than 0, and 100 years at most");
+            return bad("max_age", "must be more than 0 and up to 100 years");
         }
         if self.keys.is_empty() && self.refresher.is_none() {
             return bad("keys", "must be given for an issuer without a refresher");
         }
         if self.keys.len() > ISSUER_KEYS_MAX {
-            return Err(InvalidRequest::TooManyInRequest("signing keys: 64 at most"));
+            return Err(InvalidRequest::TooManyInRequest(
+                "there are too many signing keys; an issuer can have up to 64",
+            ));
         }
         if !self.keys.is_sorted_by(|a, b| a.id < b.id) {
             return bad("keys", "has two signing keys with the same `kid`");
@@ -183,7 +185,9 @@ impl Issuers {
         new.validate()?;
         self.0.retain(|issuer| issuer.name != new.name);
         if self.0.len() >= ISSUERS_MAX {
-            return Err(InvalidRequest::TooMany("issuers: 32 at most"));
+            return Err(InvalidRequest::TooMany(
+                "there are too many issuers; a cluster can have up to 32, so delete one first",
+            ));
         }
         if new.keys.iter().any(|key| self.is_key_id_taken(&new, &key.id)) {
             return Err(InvalidRequest::FailedPrecondition(
@@ -192,7 +196,9 @@ impl Issuers {
         }
         self.0.insert(self.0.partition_point(|issuer| issuer.name < new.name), new);
         if self.to_bytes().len() > ISSUERS_BYTES_MAX {
-            return Err(InvalidRequest::TooMany("keys of all issuers together: 1 MiB at most"));
+            return Err(InvalidRequest::TooMany(
+                "the issuers have too many keys, more than 1 MiB together; remove unused keys or issuers",
+            ));
         }
         Ok(())
     }

@@ -107,7 +107,7 @@ fn rsa_key_to_checked_pkcs8(bits: usize, bytes: &[u8]) -> Result<SecretBytes, &'
     let key = rsa::KeyPair::from_pkcs8(bytes).or_else(|_| rsa::KeyPair::from_der(bytes));
     let key = key.map_err(|_| "does not hold a valid RSA private key of at least 2048 bits")?;
     if check_exponent_and_count_modulus_bits(key.public_key().as_ref())? != bits {
-        return Err("holds an RSA key of another length than the algorithm names");
+        return Err("holds an RSA key whose length does not match the algorithm");
     }
     let der: Pkcs8V1Der = key.as_der().map_err(|_| INVALID_KEY_MESSAGE)?;
     Ok(copy_secret(der.as_ref()))

@@ -47,10 +47,12 @@ impl fmt::Display for ShareError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ShareError::Bounds => {
-                write!(f, "a threshold is at least 2, at most the number of shares, and that at most 64")
+                write!(f, "the threshold must be from 2 to the number of shares, and there can be up to 64 shares")
             }
-            ShareError::TooFew { have, need } => write!(f, "only {have} of the {need} shares that are needed"),
-            ShareError::Foreign(i) => write!(f, "share {i} is of another cluster, region, epoch or sharing"),
+            ShareError::TooFew { have, need } => {
+                write!(f, "only {have} of the {need} shares that are needed were given")
+            }
+            ShareError::Foreign(i) => write!(f, "share {i} belongs to another cluster, region, epoch or set of shares"),
             ShareError::Unheld(i) => write!(f, "no custodian holds a share {i}"),
             ShareError::Forged(i) => write!(f, "share {i} is not the one that was dealt"),
             ShareError::Duplicate(i) => write!(f, "share {i} was given twice"),

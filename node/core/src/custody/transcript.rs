@@ -227,7 +227,7 @@ pub struct InvalidConfigChain;
 
 impl fmt::Display for InvalidConfigChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the config chain in it is broken, or is of another cluster")
+        f.write_str("its config chain is broken, or belongs to another cluster")
     }
 }
 

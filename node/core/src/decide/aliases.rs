@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 pub fn read_alias(txn_ctx: &TxnContext<'_>, name: &AliasName) -> Result<Option<AliasRecord>, InternalError> {
     let record_key = txn_ctx.keyring.alias_record_key(name);
     match txn_ctx.encrypted_records().read_and_decrypt::<AliasRecord>(txn_ctx.view, &record_key)? {
-        Some((alias, _)) if alias.name != *name => Err(InternalError("an alias record stands in another's place")),
+        Some((alias, _)) if alias.name != *name => Err(InternalError("an alias record is stored under the wrong name")),
         found => Ok(found.map(|(alias, _)| alias)),
     }
 }
@@ -124,7 +124,10 @@ fn write_alias<A: Action<On = Segment>>(
     let mut annotations = read_annotations(txn_ctx, &target)?;
     if annotations.aliases.insert(alias.name.alias.clone()) {
         if annotations.aliases.len() > ALIASES_PER_KEY_MAX {
-            return Err(InvalidRequest::TooMany("aliases of this key: it can have up to 50").into());
+            return Err(InvalidRequest::TooMany(
+                "this key has too many aliases; it can have up to 50, so delete one first",
+            )
+            .into());
         }
         write_annotations(txn_ctx, draft, &target, &annotations, drbg)?;
     }
@@ -161,7 +164,8 @@ pub fn create_alias(
         // Half of the limit is kept for grants.
         let is_new = txn_ctx.view.version(&txn_ctx.keyring.former_name_record_key(&name.to_string())) == 0;
         if is_new && policy.granted_names >= GRANTED_NAMES_MAX / 2 {
-            let limit = "names in this tenant, 32,768 with the former ones: use the name of a deleted alias";
+            let limit = "this tenant has too many alias names (the limit is 32,768, including deleted ones); reuse the \
+                 name of a deleted alias";
             return Err(InvalidRequest::TooMany(limit).into());
         }
         charge_granted_names(txn_ctx, &mut draft, &name.tenant, vec![name.to_string()], drbg)?;

@@ -250,7 +250,9 @@ fn create_pending_approval(
     drbg: &mut Drbg,
 ) -> Result<NewApproval, Error> {
     if idempotency_key.body.len() > APPROVAL_BYTES_MAX {
-        return Err(InvalidRequest::TooLong("a call that waits for approvals").into());
+        return Err(
+            InvalidRequest::TooLong("the request is too long to wait for approval; keep it within 64 KiB").into()
+        );
     }
     check_room_for_request(txn_ctx, holders, request.requester)?;
 
@@ -301,13 +303,14 @@ fn check_room_for_request(txn_ctx: &TxnContext<'_>, holders: &Custodians, reques
     let is_administrator = is_cluster_administrator(txn_ctx, requester)?;
     let own_max = if is_administrator { WAITING_OF_ADMINISTRATOR_MAX } else { WAITING_OF_OTHER_MAX };
     if of_requester >= own_max {
-        let limit = "requests of yours that wait for approval (256 for a cluster administrator, 16 for others), so this one was \
-                     not stored; finish some of them, or remove some with `claviger approval withdraw`";
+        let limit = "you have too many requests that wait for approval (the limit is 256 for a cluster administrator, \
+             and 16 for others), so this one was not stored; finish some of them, or remove some with `claviger \
+             approval withdraw`";
         return Err(InvalidRequest::TooMany(limit).into());
     }
     if waiting >= WAITING_MAX || (!is_administrator && of_others >= WAITING_OF_ALL_OTHERS_MAX) {
-        let limit = "requests that wait for approval in this cluster, so this one was not stored; an administrator \
-                     can remove some with `claviger approval withdraw`";
+        let limit = "there are too many requests that wait for approval in this cluster, so this one was not stored; \
+             an administrator can remove some with `claviger approval withdraw`";
         return Err(InvalidRequest::TooMany(limit).into());
     }
     Ok(())
@@ -345,7 +348,11 @@ pub fn add_custodian_approval(
     let key = *permit.caller().key_hash();
     let approval = Approval { custodian: bearer, signature: req.signature, time: txn_ctx.display_time(), key };
     if !holders.holders.iter().any(|holder| approval.is_signed_by(&found.pending, &holder.keys)) {
-        return Err(InvalidRequest::BadRequest("a signature of this call by a custodian who holds a share").into());
+        return Err(InvalidRequest::BadRequest(
+            "the approval is not signed by a current custodian, or is for another request; sign with the private file \
+             that belongs to your share",
+        )
+        .into());
     }
 
     let after = found.clone().with_approval(approval);

@@ -62,7 +62,7 @@ pub fn create_credential(
 ) -> Result<Decision<CredentialId>, Error> {
     txn_ctx.require_feature_level(FeatureLevel::CREDENTIALS)?;
     if new.lifetime_ms.is_some_and(|ms| !(1..=LIFETIME_MS_MAX).contains(&ms)) {
-        return Err(InvalidRequest::BadField("lifetime", "must be more than 0, and 100 years at most").into());
+        return Err(InvalidRequest::BadField("lifetime", "must be more than 0 and up to 100 years").into());
     }
     check_may_hold_credential(txn_ctx, &new.identity)?;
 
@@ -95,7 +95,7 @@ pub fn create_credential(
     draft.add_precondition(Precondition::Members(CREDENTIALS, txn_ctx.view.collection_version(&CREDENTIALS)));
     if txn_ctx.view.scan_collection(&CREDENTIALS, None, CREDENTIALS_MAX).len() >= CREDENTIALS_MAX {
         return Err(InvalidRequest::TooMany(
-            "credentials: 4,096 at most, and expired ones count until they are deleted",
+            "there are too many credentials; the limit of 4,096 includes expired ones, so delete those first",
         )
         .into());
     }
@@ -132,7 +132,9 @@ fn find_free_slot(txn_ctx: &TxnContext<'_>, subject: &Subject) -> Result<Credent
             Some(_) => {}
         }
     }
-    Ok(free.ok_or(InvalidRequest::TooMany("credentials of one subject: 32 at most"))?)
+    Ok(free.ok_or(InvalidRequest::TooMany(
+        "this subject has too many credentials; it can have up to 32, so delete one first",
+    ))?)
 }
 
 /// Only a courtesy, so it needs no precondition: `authorize` refuses such tokens whenever they come.

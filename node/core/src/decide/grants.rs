@@ -29,7 +29,7 @@ const RECORDS_AT_ONCE: usize = 128;
 pub(super) const GRANT_RECORDS: Collection = Collection { table: Table::Grant, tenant: TenantTag([0; 16]) };
 
 pub(super) const ROLE_FOR_WORKLOAD: InvalidRequest = InvalidRequest::BadRequest(
-    "only rights to keys and objects for a workload or a pattern; a role or administer needs a name such as \
+    "a workload or a pattern can have only rights to keys and objects; a role or `administer` needs a name such as \
      spiffe://example.org/claviger/operator/tina",
 );
 
@@ -60,7 +60,8 @@ pub fn add_grants(
     if !permit.has_role(RoleKind::Administrator) {
         let of_tenant = after.iter().filter(|grant| grant.tenant == *permit.scope()).count();
         if after.len() > before.len() && of_tenant > GRANTS_OF_TENANT_MAX {
-            let limit = "grants of one tenant to one grantee, 64: use a prefix, as orders-*";
+            let limit =
+                "this grantee has too many grants in this tenant (the limit is 64); use a prefix, such as orders-*";
             return Err(InvalidRequest::TooMany(limit).into());
         }
 
@@ -108,15 +109,17 @@ pub fn remove_grants(
 fn check_change<A: Action<On = Segment>>(permit: &Permit<A>, change: &GrantChange) -> Result<(), Error> {
     let is_cluster_administrator = permit.has_role(RoleKind::Administrator);
     if change.grants.iter().any(|grant| grant.tenant != *permit.scope()) && !mutation!(GrantTenantNotChecked) {
-        let wanted = InvalidRequest::BadRequest("only grants of the tenant that the request names");
-        return Err(if is_cluster_administrator { wanted.into() } else { Error::Denied });
+        let refusal = InvalidRequest::BadRequest(
+            "a grant is for a different tenant than the request; send one request for each tenant",
+        );
+        return Err(if is_cluster_administrator { refusal.into() } else { Error::Denied });
     }
     if has_administer(&change.grants) && !is_cluster_administrator {
         return Err(Error::Denied);
     }
 
     if change.grants.is_empty() {
-        return Err(InvalidRequest::BadRequest("at least one grant").into());
+        return Err(InvalidRequest::BadRequest("the request has no grants; give at least one").into());
     }
     Ok(check_each_resource_once(&change.grants)?)
 }
@@ -155,8 +158,8 @@ fn check_team_may_give_objects(
     tenant: &Segment,
 ) -> Result<(), Error> {
     if let Grantee::Pattern(_) = grantee {
-        let reason =
-            "only an administrator of the cluster gives a pattern its first right to objects: name each KMIP client";
+        let reason = "only a cluster administrator can give a pattern its first right to objects; grant the right to \
+             each KMIP client by name instead";
         return Err(InvalidRequest::FailedPrecondition(reason).into());
     }
 
@@ -263,13 +266,21 @@ pub(super) fn add_up(grants: &[KeyGrant], more: &[KeyGrant]) -> Vec<KeyGrant> {
 
 pub(super) fn check_each_resource_once(grants: &[KeyGrant]) -> Result<(), InvalidRequest> {
     if grants.len() > GRANTS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("keys of one key user"));
+        return Err(InvalidRequest::TooManyInRequest(
+            "the request has too many keys for one identity (the limit is 256); use a prefix, such as orders-*",
+        ));
     }
 
     let mut resources: Vec<_> = grants.iter().map(KeyGrant::resource).collect();
     resources.sort_unstable();
     let is_valid = grants.iter().all(|grant| !grant.uses.is_empty()) && resources.is_sorted_by(|a, b| a < b);
-    if is_valid { Ok(()) } else { Err(InvalidRequest::BadRequest("each key once, with at least one right")) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(InvalidRequest::BadRequest(
+            "a key is listed twice, or has no rights; list each key once, with at least one right",
+        ))
+    }
 }
 
 /// Checks and writes a grantee's record, or deletes it if it is empty. Keeps the names of the resources that it loses.
@@ -282,9 +293,10 @@ pub(super) fn write_grant_record(
 ) -> Result<(), Error> {
     txn_ctx.require_feature_level(record.required_feature_level())?;
     if record.grants.len() > GRANTS_MAX {
-        return Err(
-            InvalidRequest::TooMany("grants to one grantee in all tenants, 256: use a prefix, as orders-*").into()
-        );
+        return Err(InvalidRequest::TooMany(
+            "this grantee has too many grants across all tenants (the limit is 256); use a prefix, such as orders-*",
+        )
+        .into());
     }
     check_tenant_administrator(record)?;
 

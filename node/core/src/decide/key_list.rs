@@ -41,7 +41,10 @@ pub fn list_keys(
     if after
         .is_some_and(|tag| txn_ctx.view.version(&RecordKey { table: tenant.table, tenant: tenant.tenant, tag }) == 0)
     {
-        return Err(InvalidRequest::BadRequest("the page token of a page before, of the same tenant").into());
+        return Err(InvalidRequest::BadRequest(
+            "the page token is for another tenant; list again without a page token",
+        )
+        .into());
     }
 
     let visible = permit.visible_keys();

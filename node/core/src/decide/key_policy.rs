@@ -112,7 +112,7 @@ pub fn update_key_policy(
 
     if let Some((tenant, policy)) = req.tenant.as_ref().zip(tenant_policy) {
         if req.rotate_after_backup.is_some() {
-            let problem = "holds for the whole cluster; leave out the tenant";
+            let problem = "applies to the whole cluster; leave out the tenant";
             return Err(InvalidRequest::BadField("rotate_after_backup", problem).into());
         }
         after.rules.check_not_looser_than_cluster(before.rules, cluster.rules)?;

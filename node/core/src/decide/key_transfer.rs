@@ -90,7 +90,7 @@ pub fn import_key(
     drbg: &mut Drbg,
 ) -> Result<Decision<ImportOutcome>, Error> {
     if req.algorithm.is_wrapping_key() {
-        return Err(InvalidRequest::BadField("algorithm", "is that of wrapping keys, which cannot be imported").into());
+        return Err(InvalidRequest::BadField("algorithm", "is for wrapping keys, which cannot be imported").into());
     }
     if req.version_id.is_some_and(|id| id.check.is_some() && id.with_check_value(req.algorithm, secret) != id) {
         let message =
@@ -187,16 +187,19 @@ fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(
         ));
     }
     if !key.is_imported() {
-        return Err(InvalidRequest::BadField("name", "is that of a key that was generated here; choose a new name"));
+        return Err(InvalidRequest::BadField("name", "belongs to a key that was generated here; choose a new name"));
     }
     if key.algorithm != req.algorithm {
-        return Err(InvalidRequest::BadField("algorithm", "differs from that of the existing key"));
+        return Err(InvalidRequest::BadField("algorithm", "does not match the existing key"));
     }
     if !req.labels.is_empty() && req.labels != key.labels {
-        return Err(InvalidRequest::BadField("labels", "differ from those of the existing key"));
+        return Err(InvalidRequest::BadField("labels", "do not match the existing key"));
     }
     if req.version_id.is_some_and(|id| id.key != key.id) {
-        return Err(InvalidRequest::BadField("version_id", "belongs to another key than the versions imported before"));
+        return Err(InvalidRequest::BadField(
+            "version_id",
+            "does not belong to the same key as the versions that were imported before",
+        ));
     }
     Ok(())
 }
@@ -215,7 +218,8 @@ pub fn check_and_record_key_export(
         return Err(InvalidRequest::FailedPrecondition("this key is in an HSM, and cannot leave it").into());
     }
     if !key.policy.exportable {
-        let message = "this key was not created as exportable; to move its data, re-encrypt that with a key that was";
+        let message =
+            "this key was not created as exportable; to move its data, re-encrypt the data with an exportable key";
         return Err(InvalidRequest::FailedPrecondition(message).into());
     }
     key.version_for_decryption(number)?;

@@ -44,7 +44,7 @@ impl VersionChange {
                 Ok(DestroyScheduled(from.plus_ms(wait_ms.max(minimum_ms))))
             }
             (VersionChange::Restore, Enabled | Disabled) => {
-                Err(InvalidRequest::FailedPrecondition("there is no scheduled destruction to take back"))
+                Err(InvalidRequest::FailedPrecondition("there is no scheduled destruction to cancel"))
             }
         }
     }

@@ -318,7 +318,10 @@ pub fn update_key(
         return Err(InvalidRequest::Stale.into());
     }
     if req == (UpdateKeyRequest { expected: req.expected, ..Default::default() }) {
-        return Err(InvalidRequest::BadRequest("labels, a lowest version, a rotation period or a protection").into());
+        return Err(InvalidRequest::BadRequest(
+            "the request changes nothing; set labels, a minimum version, a rotation period or the deletion protection",
+        )
+        .into());
     }
 
     // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
@@ -408,8 +411,9 @@ pub(crate) fn fetch_and_decrypt_material(
     number: u32,
     record: impl FnOnce(&RecordKey) -> Option<Record>,
 ) -> Result<Material, InternalError> {
-    let version =
-        key.find_version(number).ok_or(InternalError("material was asked of a version that the key has not"))?;
+    let version = key
+        .find_version(number)
+        .ok_or(InternalError("the key does not have the version whose material was requested"))?;
     let record_key = encrypted_records.keyring.material_record_key(&key.id, version.number, &version.material);
     let record = record(&record_key).ok_or(InternalError("the material of a key's version is missing"))?;
 
@@ -417,13 +421,13 @@ pub(crate) fn fetch_and_decrypt_material(
     let context = material_context(encrypted_records.keyring, key, version);
     wrapping_keys
         .open_material(&context, sealed.expose())
-        .ok_or(InternalError("the material of a key's version does not open"))
+        .ok_or(InternalError("the material of a key version cannot be decrypted"))
 }
 
-pub(super) const VERSION_LIMIT_MESSAGE: &str =
-    "versions of this key: 4,096 at most; destroy old ones, or make another key and re-encrypt with it";
+pub(super) const VERSION_LIMIT_MESSAGE: &str = "this key has too many versions (the limit is 4,096); destroy old ones, \
+     or create another key and re-encrypt with it";
 
-pub(super) const MISPLACED: InternalError = InternalError("a key record stands in another's place");
+pub(super) const MISPLACED: InternalError = InternalError("a key record is stored under the wrong name");
 
 fn set_key_state<A: Action<On = KeyName>>(
     state: KeyState,
@@ -448,7 +452,11 @@ pub(super) fn read_existing_key<A: Action<On = KeyName>>(
 }
 
 fn check_label_count(labels: &Labels) -> Result<(), InvalidRequest> {
-    if labels.len() > LABELS_MAX { Err(InvalidRequest::TooManyInRequest("labels")) } else { Ok(()) }
+    if labels.len() > LABELS_MAX {
+        Err(InvalidRequest::TooManyInRequest("there are too many labels; a key can have up to 32"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Generates a new primary version, and begins a new rotation period at `now`.

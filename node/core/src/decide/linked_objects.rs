@@ -115,8 +115,8 @@ pub fn replace_symmetric_key_object(
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     if let Some(existing) = find_live_replacement(txn_ctx, &old, request)? {
         if existing.state() > ObjectState::Active || !request.is_met_by(&existing) {
-            let why =
-                "this key has been replaced already, by a key that is revoked or has other attributes: re-key that one";
+            let why = "this key was already replaced by a key that is revoked or has other attributes; re-key the \
+                       replacement instead";
             return Err(InvalidRequest::FailedPrecondition(why).into());
         }
 

@@ -72,12 +72,14 @@ pub fn create_join_ticket(
     let member_list = read_member_list(txn_ctx.view)?;
     if req.node == NodeId(0) || member_list.member(req.node).is_some() {
         return Err(InvalidRequest::FailedPrecondition(
-            "that number belonged to a node before: name one that no node ever had",
+            "that number belonged to a node before; choose a number that was never used",
         )
         .into());
     }
     if !(1..=TICKET_MS_MAX).contains(&req.good_for_ms) {
-        return Err(InvalidRequest::BadRequest("a time of a week at most").into());
+        return Err(
+            InvalidRequest::BadRequest("a join ticket's lifetime must be more than 0 and up to one week").into()
+        );
     }
     check_room_for_member(&member_list)?;
 
@@ -114,7 +116,14 @@ fn find_expired_tickets_and_check_room(txn_ctx: &TxnContext<'_>) -> Result<Vec<R
         }
     }
 
-    if full && expired.is_empty() { Err(InvalidRequest::TooMany("open tickets").into()) } else { Ok(expired) }
+    if full && expired.is_empty() {
+        Err(InvalidRequest::TooMany(
+            "there are too many unused join tickets (the limit is 256); wait until some expire",
+        )
+        .into())
+    } else {
+        Ok(expired)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -127,7 +136,7 @@ pub struct IssuedTicket {
 impl IssuedTicket {
     /// The ticket's secret: it identifies the ticket and lets its bearer join.
     pub fn secret(&self) -> Result<Secret32, InternalError> {
-        Secret32::copy_from(&self.secret).ok_or(InternalError("a 32-byte key has another width"))
+        Secret32::copy_from(&self.secret).ok_or(InternalError("a key does not have the expected 32 bytes"))
     }
 }
 
@@ -184,7 +193,8 @@ pub fn redeem_join_ticket(
     let after = after.carry_over_previous_voters(&before);
     if !before.is_valid_successor(&after) {
         return Err(InvalidRequest::FailedPrecondition(
-            "the number, the key or the disk of this node belonged to a node before: take new ones",
+            "the number, the key or the disk of this node belonged to a node before; use a new number, a new key and \
+             an empty disk",
         )
         .into());
     }
@@ -219,7 +229,10 @@ pub fn set_member_role(
 
     let named: BTreeSet<NodeId> = req.nodes.iter().chain(&req.in_place_of).copied().collect();
     if req.nodes.is_empty() || named.len() < req.nodes.len() + req.in_place_of.len() {
-        return Err(InvalidRequest::BadRequest("nodes that are named once each").into());
+        return Err(InvalidRequest::BadRequest(
+            "the request names no node, or names a node twice; name each node once",
+        )
+        .into());
     }
 
     let mut after = copy_member_list_for_next_epoch(&before);
@@ -228,7 +241,10 @@ pub fn set_member_role(
     }
     for old in &req.in_place_of {
         if req.role != MemberRole::Voter || before.member(*old).is_some_and(|m| m.role != MemberRole::Voter) {
-            return Err(InvalidRequest::BadRequest("a learner that votes in place of a voter").into());
+            return Err(InvalidRequest::BadRequest(
+                "only a voter can be replaced, and only by a new voter; promote a learner in place of a current voter",
+            )
+            .into());
         }
         change_member_role(&mut after, *old, MemberRole::Learner)?;
     }
@@ -315,7 +331,11 @@ pub fn begin_generation_from_mandate(
     drbg: &mut Drbg,
 ) -> Result<Txn, Error> {
     if !mandate.is_valid_for_chain(chain) {
-        return Err(InvalidRequest::BadRequest("a mandate that follows from the newest cluster config").into());
+        return Err(InvalidRequest::BadRequest(
+            "the mandate does not match the newest cluster config; ask the custodians for a new one with `claviger \
+             operator recover`",
+        )
+        .into());
     }
 
     let after = member_list_after_recovery(chain, &mandate.mandate.survivor, &mandate.mandate.stay)?;
@@ -359,9 +379,19 @@ pub fn member_list_after_recovery(
         return Err(InvalidRequest::NodeIdReused(survivor.node).into());
     }
     if !after.is_reduced_to_survivor(survivor, stay) {
-        return Err(InvalidRequest::BadRequest("only other members of the cluster as the nodes that stay").into());
+        return Err(InvalidRequest::BadRequest(
+            "only other members of the cluster can stay; correct the nodes after --with",
+        )
+        .into());
     }
-    if after.members.len() > MEMBERS_MAX { Err(InvalidRequest::TooMany("nodes").into()) } else { Ok(after) }
+    if after.members.len() > MEMBERS_MAX {
+        Err(InvalidRequest::TooMany(
+            "the cluster has too many nodes; it can have up to 64 at a time, and 1,024 including removed ones",
+        )
+        .into())
+    } else {
+        Ok(after)
+    }
 }
 
 /// The current member list.
@@ -388,7 +418,13 @@ fn change_member_role(member_list: &mut MemberList, node: NodeId, role: MemberRo
 fn check_room_for_member(member_list: &MemberList) -> Result<(), InvalidRequest> {
     let full =
         member_list.members.len() >= MEMBERS_MAX || member_list.voters_and_learners().len() >= ACTIVE_MEMBERS_MAX;
-    if full { Err(InvalidRequest::TooMany("nodes")) } else { Ok(()) }
+    if full {
+        Err(InvalidRequest::TooMany(
+            "the cluster has too many nodes; it can have up to 64 at a time, and 1,024 including removed ones",
+        ))
+    } else {
+        Ok(())
+    }
 }
 
 /// The next cluster config and the member list that it names, with their preconditions.

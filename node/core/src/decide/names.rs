@@ -111,8 +111,9 @@ pub(super) fn charge_granted_names(
     let mut policy = read_tenant_policy(txn_ctx, tenant)?;
     policy.granted_names += names.len() as u32;
     if policy.granted_names > GRANTED_NAMES_MAX {
-        let limit = "different grantees and key names in the grants of this tenant's administrators, 65,536 with the former ones: \
-                     use earlier ones, or ask an administrator of the cluster to grant a pattern or a prefix";
+        let limit = "this tenant's administrators have used too many different grantees and key names in grants (the \
+             limit is 65,536, including former grants); reuse earlier names, or ask a cluster administrator to grant a \
+             pattern or a prefix";
         return Err(InvalidRequest::TooMany(limit).into());
     }
 

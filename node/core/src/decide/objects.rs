@@ -321,7 +321,7 @@ pub fn read_object_with_material<A: Action<On = ObjectPath>>(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<A>,
 ) -> Result<(ObjectRecord, SecretBytes), Error> {
-    const LOST: InternalError = InternalError("the material of an object is missing or does not open");
+    const LOST: InternalError = InternalError("the material of an object is missing or cannot be decrypted");
     let object = read_live_object(txn_ctx, permit.scope())?;
 
     let record_key = txn_ctx.keyring.object_material_record_key(permit.scope());

@@ -46,10 +46,17 @@ impl CallerRoles {
     fn validate(&self) -> Result<(), InvalidRequest> {
         let user = self.kinds.contains(RoleKind::KeyUser);
         if self.kinds.is_empty() {
-            return Err(InvalidRequest::BadRequest("at least one role; to take all away, delete the role"));
+            return Err(InvalidRequest::BadRequest(
+                "the request has no role; give at least one, or remove all roles with `claviger role delete`",
+            ));
         }
-        if user == self.grants.is_empty() {
-            return Err(InvalidRequest::BadRequest("keys only for a key user, and at least one for each"));
+        if user && self.grants.is_empty() {
+            return Err(InvalidRequest::BadRequest("a key user needs at least one key; add a grant"));
+        }
+        if !user && !self.grants.is_empty() {
+            return Err(InvalidRequest::BadRequest(
+                "only a key user can have keys; add the role key_user, or remove the keys",
+            ));
         }
         if user && self.kinds.contains(RoleKind::Administrator) {
             return Err(InvalidRequest::RolesExclude);
@@ -266,7 +273,11 @@ pub fn deny_certificate(
     let theirs = denied.iter().filter(|one| one.denied_by == denied_by).count();
     // Allowing a certificate again may need approvals, so one administrator alone must not be able to fill the table.
     if denied.len() >= DENIED_MAX || theirs >= DENIED_BY_ONE_MAX {
-        return Err(InvalidRequest::TooMany("denied certificates").into());
+        return Err(InvalidRequest::TooMany(
+            "too many certificates are denied (the limit is 1,024 for one administrator, and 4,096 in total); remove \
+             expired ones with `claviger role allow`",
+        )
+        .into());
     }
 
     draft.add_precondition(Precondition::Members(DENIED, txn_ctx.view.collection_version(&DENIED)));

@@ -206,7 +206,8 @@ impl<'d, 'a> Rotation<'d, 'a> {
             if reason == AWAITS_HSM_BACKUP {
                 return Err(reason.into());
             }
-            let message = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
+            let message = "the primary version of this key is disabled, destroyed or scheduled for destruction; ask an \
+                 administrator to rotate or restore it";
             return Err(InvalidRequest::FailedPrecondition(message).into());
         }
 

@@ -75,7 +75,11 @@ fn append_security_key_and_finish<A: Action>(
         return Err(InvalidRequest::FailedPrecondition("this security key is registered already").into());
     }
     if record.keys.len() >= SECURITY_KEYS_MAX || record.keys_of_holder(holder).count() >= SECURITY_KEYS_PER_HOLDER_MAX {
-        return Err(InvalidRequest::TooMany("security keys: 8 for an administrator, 1,024 in all").into());
+        return Err(InvalidRequest::TooMany(
+            "there are too many security keys (the limit is 8 for each administrator, and 1,024 in total); remove one \
+             first",
+        )
+        .into());
     }
     if record.keys.len() >= SECURITY_KEYS_BEFORE_TEAMS_MAX {
         txn_ctx.require_feature_level(FeatureLevel::TEAMS)?;
@@ -132,7 +136,8 @@ pub fn set_security_key_policy(
         return Err(InvalidRequest::FailedPrecondition(sentence).into());
     }
     if txn_ctx.view.record(&RecordKey::singleton(Table::Custodians)).is_none() {
-        let sentence = "this cluster has no custodians, who could replace a lost security key: it cannot require one";
+        let sentence = "this cluster cannot require security keys, because it has no custodians to approve the \
+             replacement of a lost key";
         return Err(InvalidRequest::FailedPrecondition(sentence).into());
     }
 

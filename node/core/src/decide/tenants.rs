@@ -50,7 +50,7 @@ pub fn set_object_quota(
 ) -> Result<Decision<TenantPolicy>, Error> {
     txn_ctx.require_feature_level(FeatureLevel::RESTORABLE_OBJECTS)?;
     if most > KEYS_MAX {
-        return Err(InvalidRequest::BadField("objects_max", "must be 100,000 at most, or 0 for no quota").into());
+        return Err(InvalidRequest::BadField("objects_max", "must be up to 100,000, or 0 for no quota").into());
     }
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
@@ -91,7 +91,10 @@ pub(super) fn charge_object_quota(
         return Ok(());
     }
     if policy.objects + count > policy.objects_max {
-        return Err(InvalidRequest::TooMany("objects in this tenant: destroy some, or have its quota raised").into());
+        return Err(InvalidRequest::TooMany(
+            "there are too many objects in this tenant; destroy some, or ask an administrator to raise its quota",
+        )
+        .into());
     }
 
     let stored_max = policy.objects_max * STORED_OBJECTS_PER_QUOTA;
@@ -103,8 +106,9 @@ pub(super) fn charge_object_quota(
     }
 
     if policy.objects + policy.restorable_objects.unwrap_or(0) + count > stored_max {
-        let limit = "objects in this tenant: with the destroyed ones that can still be restored, it may have ten times its quota; \
-                     wait until their material is deleted, or have its quota raised";
+        let limit = "there are too many objects in this tenant (the limit is ten times its quota, including destroyed \
+             objects that can still be restored); wait until their material is deleted, or ask an administrator to \
+             raise the quota";
         return Err(InvalidRequest::TooMany(limit).into());
     }
 
@@ -148,7 +152,10 @@ pub fn update_tenant_policy(
     drbg: &mut Drbg,
 ) -> Result<Decision<TenantPolicy>, Error> {
     if req == UpdateTenantRequest::default() {
-        return Err(InvalidRequest::BadRequest("rotation_period, destroy_scheduled_duration or keys_max").into());
+        return Err(InvalidRequest::BadRequest(
+            "the request changes nothing; set rotation_period, destroy_scheduled_duration or keys_max",
+        )
+        .into());
     }
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
@@ -180,7 +187,7 @@ pub fn update_tenant_policy(
             policy.keys = count_records_until_over_limit(txn_ctx, &keys, most);
         }
         Some(_) => {
-            return Err(InvalidRequest::BadField("keys_max", "must be 100,000 at most, or 0 for no quota").into());
+            return Err(InvalidRequest::BadField("keys_max", "must be up to 100,000, or 0 for no quota").into());
         }
     }
     if policy.keys > policy.keys_max {
@@ -219,7 +226,10 @@ pub(super) fn charge_key_quota(
 
     if policy.keys_max > 0 {
         if policy.keys >= policy.keys_max {
-            return Err(InvalidRequest::TooMany("keys in this tenant: raise its quota, keys_max").into());
+            return Err(InvalidRequest::TooMany(
+                "there are too many keys in this tenant; ask an administrator to raise its quota, keys_max",
+            )
+            .into());
         }
         draft.put_sealed(record_key, &TenantPolicy { keys: policy.keys + 1, ..policy }.to_bytes(), drbg);
     }

@@ -101,7 +101,7 @@ fn key_is_created_rotated_disabled_and_enabled() {
     assert_eq!(
         run_key_calls_and_describe_results(&[Rotate, Create, Rotate, Disable, Rotate, Disable, Enable, Rotate, Create]),
         [
-            "refused: it does not exist",
+            "refused: the requested resource does not exist; check its name or id",
             "created",
             "rotated to version 2",
             "disabled",
@@ -109,7 +109,7 @@ fn key_is_created_rotated_disabled_and_enabled() {
             "disabled",
             "enabled",
             "rotated to version 3",
-            "refused: the name is taken",
+            "refused: the name is taken; choose another one",
         ]
     );
 }
@@ -182,7 +182,10 @@ fn refuses_too_many_versions_or_labels() {
         &mut drbg,
     )
     .err();
-    assert_eq!(refused, Some(InvalidRequest::TooManyInRequest("labels").into()));
+    assert_eq!(
+        refused,
+        Some(InvalidRequest::TooManyInRequest("there are too many labels; a key can have up to 32").into())
+    );
     create_test_key(&mut cluster, "b");
 }
 
@@ -519,7 +522,10 @@ fn refuses_roles_that_contradict_themselves() {
     let many = with(&[RoleKind::KeyUser], (0..=GRANTS_MAX).map(key).collect());
     assert_eq!(
         apply_set_role(&mut cluster, many),
-        Err(InvalidRequest::TooManyInRequest("keys of one key user").into())
+        Err(InvalidRequest::TooManyInRequest(
+            "the request has too many keys for one identity (the limit is 256); use a prefix, such as orders-*"
+        )
+        .into())
     );
     assert_eq!(cluster.digest_of_all_records(), before);
 

@@ -56,7 +56,7 @@ impl TokenRefused {
             Self::CredentialExpired => "the credential has expired; an administrator must create a new one",
             Self::NotYetValid => "the token is not valid yet; check the clocks of its issuer and of this node",
             Self::TooOld => {
-                "the JWT is older than its issuer's maximum age, or has no `iat` and lives longer than that"
+                "the JWT is older than its issuer's maximum age, or has no `iat` and is valid for longer than that age"
             }
             Self::OtherAudience => "the JWT's `aud` has none of its issuer's audiences",
             Self::UnknownSubject => "the JWT's issuer has no credential for its subject",

@@ -20,7 +20,7 @@ impl ConfirmationRefused {
         match self {
             Self::NoKey => "this call needs a security key, and none is registered for you",
             Self::Unreadable => {
-                "the signature is not one that a security key made with `ssh-keygen -Y sign -n claviger`"
+                "the signature cannot be read; sign with a security key and `ssh-keygen -Y sign -n claviger`"
             }
             Self::UnknownKey => "the security key that signed is not registered for you",
             Self::OtherTime => {

@@ -8,7 +8,7 @@ use crate::time::UnixMs;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Why the caller must change the request.
+/// Why the caller must change the request. A whole sentence says what is wrong and what to do, and never repeats input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvalidRequest {
     AlreadyExists,
@@ -29,16 +29,16 @@ pub enum InvalidRequest {
     OwnCertificate,
     /// The request id was used for another request.
     RequestReused,
-    /// Over a limit of the cluster or of the node. Says what there would be too many of.
+    /// Over a limit of the cluster or of the node. A whole sentence.
     TooMany(&'static str),
-    /// Over a limit of one request, so that a retry cannot succeed. Says what there are too many of.
+    /// Over a limit of one request, so that a retry cannot succeed. A whole sentence.
     TooManyInRequest(&'static str),
-    /// Says what is too long.
+    /// Over a limit in bytes. A whole sentence.
     TooLong(&'static str),
     BadName(BadName),
     /// An invalid name in this field of the request.
     BadNameIn(&'static str, BadName),
-    /// A field is unreadable, missing, or contradicts another. Says what was expected.
+    /// A field is unreadable, missing, or contradicts another. A whole sentence.
     BadRequest(&'static str),
     /// The cluster never had the requested revision. Holds its newest one.
     RevisionNeverReached(u64),
@@ -180,8 +180,8 @@ impl InvalidRequest {
 impl fmt::Display for InvalidRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            InvalidRequest::AlreadyExists => "the name is taken",
-            InvalidRequest::NotFound => "it does not exist",
+            InvalidRequest::AlreadyExists => "the name is taken; choose another one",
+            InvalidRequest::NotFound => "the requested resource does not exist; check its name or id",
             InvalidRequest::Disabled => "the key is disabled",
             InvalidRequest::VersionDisabled => "this version of the key is disabled",
             InvalidRequest::DestroyScheduled(at) => {
@@ -199,42 +199,47 @@ impl fmt::Display for InvalidRequest {
                 "this needs a higher feature level: finish the upgrade; `claviger operator status` says what the level waits for"
             }
             InvalidRequest::BadField(field, reason) => return write!(f, "{field} {reason}"),
-            InvalidRequest::FieldTooLong(field, most) => return write!(f, "{field} is too long: {most} bytes at most"),
+            InvalidRequest::FieldTooLong(field, most) => {
+                return write!(f, "{field} is too long; the limit is {most} bytes");
+            }
             InvalidRequest::WrongPurpose(algorithm, purpose) => {
                 return write!(f, "a key with the algorithm {} cannot {}", algorithm.as_str(), purpose.as_str());
             }
-            InvalidRequest::BelowMinimum => "the version is below the lowest one that still decrypts",
+            InvalidRequest::BelowMinimum => "the version is below the key's minimum decryption version; an \
+                                             administrator can lower that with `claviger key update \
+                                             --min-decrypt-version`",
             InvalidRequest::BadVersion => "the key has no such version, or that version cannot be chosen",
-            InvalidRequest::Stale => "it has changed since the expected revision; read it again",
-            InvalidRequest::LastAdministrator => "this is the last administrator; make another one first",
+            InvalidRequest::Stale => "the key or role has changed since the expected revision; read it again",
+            InvalidRequest::LastAdministrator => "this is the last administrator; add another one first",
             InvalidRequest::TooFewCustodians => {
                 "if one more share were lost after this, the custodians could not open the cluster; deal new shares \
                  without this person instead, which removes the role, too"
             }
-            InvalidRequest::OwnCertificate => "this is the certificate that you are using",
+            InvalidRequest::OwnCertificate => "this is the certificate that you are using, so you would lock yourself \
+                                               out; use another certificate for this call",
             InvalidRequest::RequestReused => "the request id was used for another request; choose a new one",
-            InvalidRequest::RolesExclude => "an administrator cannot be a key user as well",
+            InvalidRequest::RolesExclude => "an administrator cannot be a key user as well; use two separate identities",
             InvalidRequest::Undecryptable => "the ciphertext cannot be decrypted with this key and context",
             InvalidRequest::VersionLost(number) => {
                 return write!(
                     f,
-                    "version {number} of this key was lost when the cluster was recovered, unless the ciphertext is damaged; \
-                     keep the ciphertext, and follow deploy/runbooks/lost-version.md"
+                    "version {number} of this key was lost when the cluster was recovered, or the ciphertext is \
+                     damaged; keep the ciphertext, and follow deploy/runbooks/lost-version.md"
                 );
             }
             InvalidRequest::AlreadyInitialized => "the cluster is initialized already",
             InvalidRequest::NoCeremony => "no such ceremony is running; start one",
-            InvalidRequest::TooMany(what) | InvalidRequest::TooManyInRequest(what) => {
-                return write!(f, "there are too many {what}");
-            }
-            InvalidRequest::TooLong(what) => return write!(f, "{what} is too long"),
             InvalidRequest::BadName(bad) => return bad.fmt(f),
             InvalidRequest::BadNameIn(field, bad) => return write!(f, "{field}: {bad}"),
-            InvalidRequest::BadRequest(wanted) => return write!(f, "bad request; wanted {wanted}"),
             InvalidRequest::RevisionNeverReached(_) => {
-                "bad request; wanted a revision that the cluster has reached: it never had this one"
+                "the cluster has never reached the requested revision; check that the revision comes from this \
+                 cluster, and not from before a restore"
             }
-            InvalidRequest::FailedPrecondition(sentence) => sentence,
+            InvalidRequest::TooMany(sentence)
+            | InvalidRequest::TooManyInRequest(sentence)
+            | InvalidRequest::TooLong(sentence)
+            | InvalidRequest::BadRequest(sentence)
+            | InvalidRequest::FailedPrecondition(sentence) => sentence,
             InvalidRequest::BlockedByNode(node, reason) => return write!(f, "node {node} {reason}"),
             InvalidRequest::MissingPeerAddresses(nodes) => {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
@@ -264,15 +269,15 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::NodeIdReused(node) => {
                 return write!(
                     f,
-                    "node {node}, or its key, belonged to this cluster before: take a host with a new number and new \
+                    "node {node}, or its key, belonged to this cluster before; give the host a new number and new \
                      certificates"
                 );
             }
             InvalidRequest::Share(reason) => return reason.fmt(f),
             InvalidRequest::KeyPolicy(rule) => return rule.fmt(f),
             InvalidRequest::LastHsm => {
-                "custodians need an HSM to open the cluster: two of the remaining nodes must each have a slot that its \
-                 own HSM unlocks now; with only one such HSM, its loss would lose all keys"
+                "custodians need an HSM to open the cluster, and losing the last one would lose all keys; keep at \
+                 least two nodes that each have a slot and a working HSM"
             }
             InvalidRequest::OwnRequest => "you cannot approve your own call",
             InvalidRequest::SharesUnproven(missing) => {

@@ -57,10 +57,13 @@ impl fmt::Display for ShareRefused {
             ShareRefusalReason::Duplicate => "it was accepted before, and need not be given again",
             ShareRefusalReason::Complete => "enough shares had arrived already",
             ShareRefusalReason::Unreadable => "it is not encrypted to this ceremony's key",
-            ShareRefusalReason::Foreign => "it belongs to another cluster or region, or is an older or a newer share than those that open this one",
+            ShareRefusalReason::Foreign => {
+                "it belongs to another cluster or region, or is older or newer than the current shares"
+            }
             ShareRefusalReason::Forged => "it is not the share that was dealt",
             ShareRefusalReason::WrongProof => {
-                "the proof was not made with this share, for this ceremony, by this bearer: is the file an older or a newer share?"
+                "the proof does not match this share, ceremony and custodian; check that the file holds your current \
+                 share"
             }
         })
     }

@@ -138,12 +138,12 @@ impl fmt::Display for UnavailableReason {
                  space, or limit the log with [audit] keep_bytes (runbook disk-full)"
             }
             UnavailableReason::MembersChanging => {
-                "another change of members is under way; try again when it is done, or remove the node that it waits \
+                "another membership change is in progress; try again when it is done, or remove the node that it waits \
                  for"
             }
             UnavailableReason::Unproven => {
-                "the node received a snapshot, and too few nodes have confirmed yet that they have the same state, so \
-                 it cannot be opened; start the other nodes, or open another node first"
+                "the node cannot be opened until more nodes confirm the snapshot that it received; start the other \
+                 nodes, or open another node first"
             }
             UnavailableReason::CannotRetireSelf => "a node cannot retire itself; ask another node",
             UnavailableReason::HsmUnavailable => "the node's HSM does not work; the node's log says why",
@@ -159,8 +159,8 @@ impl fmt::Display for UnavailableReason {
                  another node"
             }
             UnavailableReason::AuditLogLost => {
-                "the audit log lacks records that the cluster knows, so the node cannot be opened; put the log's \
-                 files back, or replace the node"
+                "the audit log lacks records that this node signed earlier, so the node cannot be opened; put the \
+                 log's files back, or replace the node"
             }
             UnavailableReason::RootKeyNotAccepted(node) => {
                 return write!(

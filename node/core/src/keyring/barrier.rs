@@ -38,10 +38,10 @@ impl fmt::Display for EncryptedRecordError {
         match self {
             EncryptedRecordError::Malformed(malformed) => write!(f, "a sealed record is malformed: {malformed}"),
             EncryptedRecordError::Term(term) => {
-                write!(f, "a sealed record is of barrier term {term}, which the keyring has not")
+                write!(f, "a sealed record needs barrier term {term}, which is not in the keyring")
             }
             EncryptedRecordError::Tampered => {
-                f.write_str("a sealed record was changed, moved, or is of another cluster")
+                f.write_str("a sealed record was changed or moved, or belongs to another cluster")
             }
         }
     }

@@ -72,7 +72,7 @@ pub struct Undecryptable;
 
 impl fmt::Display for Undecryptable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the ciphertext does not open under this key and context")
+        f.write_str("the ciphertext cannot be decrypted with this key and context")
     }
 }
 

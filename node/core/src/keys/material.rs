@@ -132,12 +132,12 @@ impl Material {
     /// Fails for a key in an HSM, so that its reference is never taken for a private key.
     pub fn secret(&self) -> Result<&SecretBytes, InternalError> {
         let secret = Some(&self.secret).filter(|_| !self.context.origin.is_in_hsm());
-        secret.ok_or(InternalError("the secret of a key in an HSM was asked for"))
+        secret.ok_or(InternalError("the secret of a key in an HSM was requested"))
     }
 
     pub fn hsm_key(&self) -> Result<HsmKey, InternalError> {
         let key = self.context.origin.is_in_hsm().then(|| HsmKey::from_bytes(self.secret.expose()).ok());
-        key.flatten().ok_or(InternalError("the material of a key is no reference to an HSM"))
+        key.flatten().ok_or(InternalError("the material of a key is not a reference to an HSM"))
     }
 
     pub fn context(&self) -> &MaterialContext {

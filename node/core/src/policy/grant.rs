@@ -17,7 +17,7 @@ const FORMAT_WITH_USES: u16 = 2;
 const FORMAT_OF_TEAMS: u16 = 3;
 
 const BAD_RESOURCE: BadName = BadName(
-    "tenants/{tenant}/keys/{key}, where a star may end the key, as in orders-* or * alone; or tenants/{tenant}/objects/*",
+    "tenants/{tenant}/keys/{key} or tenants/{tenant}/objects/*; the key can also be a prefix such as orders-*, or *",
 );
 
 labeled_enum! {
@@ -174,17 +174,20 @@ impl KeyGrant {
     /// `BadName`; `BadRequest` if there is no right, or if a right does not fit the resource.
     pub fn parse(resource: &str, uses: UseSet) -> Result<KeyGrant, InvalidRequest> {
         if uses.is_empty() {
-            return Err(InvalidRequest::BadRequest("at least one right for every key"));
+            return Err(InvalidRequest::BadRequest("a grant has no rights; give at least one right for every key"));
         }
         let (tenant, keys) = parse_resource(resource).map_err(InvalidRequest::BadName)?;
         if uses.iter().any(|usage| usage.is_for_objects() != keys.is_none()) {
             return Err(InvalidRequest::BadRequest(
-                "create, use, export and destroy for tenants/{tenant}/objects/*, and the other rights for keys",
+                "a right does not fit its resource; create, use, export and destroy are for \
+                 tenants/{tenant}/objects/*, and the other rights are for keys",
             ));
         }
         let keys = keys.unwrap_or(KeySelector::All);
         if uses.contains(GrantUse::Administer) && keys != KeySelector::All {
-            return Err(InvalidRequest::BadRequest("administer only for a whole tenant: tenants/{tenant}/keys/*"));
+            return Err(InvalidRequest::BadRequest(
+                "the right `administer` applies only to a whole tenant; grant it on tenants/{tenant}/keys/*",
+            ));
         }
         Ok(KeyGrant { tenant, keys, uses })
     }

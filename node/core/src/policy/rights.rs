@@ -196,7 +196,7 @@ fn read_cluster_roles(view: &dyn RecordView, key: &RecordKey, identity: &Identit
     match encrypted_records::read_clear::<RoleBinding>(view, key)? {
         None => Ok(RoleSet::default()),
         Some((record, _)) if record.identity == *identity => Ok(record.roles),
-        Some(_) => Err(InternalError("a role binding stands in another's place")),
+        Some(_) => Err(InternalError("a role binding is stored under the wrong identity")),
     }
 }
 
@@ -210,6 +210,6 @@ pub(crate) fn read_grants(
     match encrypted_records.read_and_decrypt::<GrantRecord>(view, key)? {
         None => Ok(Vec::new()),
         Some((record, _)) if record.grantee == *grantee => Ok(record.grants),
-        Some(_) => Err(InternalError("a grant record stands in another's place")),
+        Some(_) => Err(InternalError("a grant record is stored under the wrong grantee")),
     }
 }

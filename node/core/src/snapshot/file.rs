@@ -114,7 +114,7 @@ impl fmt::Display for SnapshotFileError {
                 return write!(f, "a part of the file was changed, left out or moved, at byte {offset}");
             }
             SnapshotFileError::TooLong => "the file is longer than a snapshot may be",
-            SnapshotFileError::Trailing => "something follows the end of the snapshot",
+            SnapshotFileError::Trailing => "extra bytes follow the end of the snapshot",
             SnapshotFileError::Unreadable { offset, cause } => {
                 return write!(f, "a record in the part at byte {offset} cannot be read: {cause}");
             }

@@ -100,14 +100,13 @@ impl OpenedSnapshot {
         if slot.holds_half {
             return Err(OpenSnapshotError::WantsHsm);
         }
-        let head = &snapshot.chain.newest_config().ok_or(InternalError("its config chain has no end"))?.config;
+        let head = &snapshot.chain.newest_config().ok_or(InternalError("its config chain is empty"))?.config;
         let slot_kek = SlotKek::from_unsealing_secret(&secret, &sharing, slot.number);
         let root = slot.unlock_root_key(&slot_kek, &lineage, &head.root_commitment);
-        let root = root.ok_or(InternalError("the shares are right, and its slot does not open"))?;
-        let only =
-            |key: &RecordKey| sealed.0.get(key).ok_or(InternalError("a record that every cluster has is missing"));
+        let root = root.ok_or(InternalError("the shares are valid, but its slot cannot be decrypted"))?;
+        let only = |key: &RecordKey| sealed.0.get(key).ok_or(InternalError("a required record is missing"));
         let keyring = Keyring::open(&root, &lineage, &only(&RecordKey::singleton(Table::Keyring))?.value);
-        let keyring = keyring.ok_or(InternalError("its keyring does not open"))?;
+        let keyring = keyring.ok_or(InternalError("its keyring cannot be decrypted"))?;
         let (encrypted_records, record_key) =
             (EncryptedRecords { keyring: &keyring, lineage }, keyring.wrapping_keys_record_key());
         let wrapping_keys = WrappingKeys::open(
@@ -115,7 +114,7 @@ impl OpenedSnapshot {
             &keyring,
             &lineage,
         );
-        let wrapping_keys = wrapping_keys.ok_or(InternalError("its bucket keys do not open"))?;
+        let wrapping_keys = wrapping_keys.ok_or(InternalError("its bucket keys cannot be decrypted"))?;
         let mut keys = BTreeMap::<_, Vec<_>>::new();
         for (record_key, record) in sealed.0.iter().filter(|(record_key, _)| record_key.table == Table::Key) {
             let key: KeyRecord = encrypted_records.decrypt_and_parse(record_key, record)?;

@@ -72,12 +72,12 @@ fn read_program_section(r: &mut ConfigReader) -> Option<ProgramSection> {
         r.require_absent("hsm", key, "only a PKCS #11 module has this setting; remove it, or `program`");
     }
     let mut arguments =
-        r.read_described_string_list("hsm", "program", None, &format!("a list of texts; {SHELL_LINE_HINT}"))?;
+        r.read_described_string_list("hsm", "program", None, &format!("a list of strings; {SHELL_LINE_HINT}"))?;
     if arguments
         .first()
         .is_none_or(|program| program.is_empty() || (program.contains(' ') && !program.starts_with('/')))
     {
-        r.reject_value("hsm", "program", &format!("wanted a program as the first item; {SHELL_LINE_HINT}"));
+        r.reject_value("hsm", "program", &format!("must have a program as the first item; {SHELL_LINE_HINT}"));
         return None;
     }
     let (mut program, folder) = (arguments.remove(0), std::path::absolute(r.resolve_path(".")?).ok()?);

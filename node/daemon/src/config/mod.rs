@@ -430,7 +430,7 @@ fn read_workload_authorities(r: &mut ConfigReader) -> BTreeMap<String, PathBuf> 
         match (check_trust_domain(&domain), r.resolve_path(&file)) {
             (Ok(()), Some(file)) => _ = authorities.insert(domain, file),
             (Err(bad), _) => r.reject_free_form_value(SECTION_OF_DOMAINS, &domain, &bad.to_string()),
-            (_, None) => r.reject_free_form_value(SECTION_OF_DOMAINS, &domain, "wanted the path of a PEM file"),
+            (_, None) => r.reject_free_form_value(SECTION_OF_DOMAINS, &domain, "must be the path of a PEM file"),
         }
     }
     authorities
@@ -440,10 +440,10 @@ fn read_audit_context(r: &mut ConfigReader) -> Option<Vec<String>> {
     let names = r.read_string_list("audit", "context", Some(Vec::new()))?;
     let bytes: usize = names.iter().map(String::len).sum();
     if names.len() > AUDITED_NAMES_MAX || bytes > AUDITED_NAMES_BYTES_MAX {
-        r.reject_value("audit", "context", "wanted at most 8 names, of 128 bytes together");
+        r.reject_value("audit", "context", "can list up to 8 names, with up to 128 bytes in total");
     }
     if names.iter().any(|name| name.is_empty() || name.contains(char::is_control)) {
-        r.reject_value("audit", "context", "wanted names that are not empty, and have no control characters");
+        r.reject_value("audit", "context", "must list names that are not empty, and have no control characters");
     }
     Some(names)
 }
@@ -452,11 +452,11 @@ fn read_peer_addresses(r: &mut ConfigReader, this: Option<NodeId>) -> Option<BTr
     let mut peers = BTreeMap::new();
     for (id, address) in r.read_free_form_section("peers") {
         let Some(node) = parse_node_id(&id) else {
-            r.reject_free_form_value("peers", &id, "wanted a node's number as the key, such as 1 = \"host:7002\"");
+            r.reject_free_form_value("peers", &id, "the key must be a node's number, as in 1 = \"host:7002\"");
             continue;
         };
         if !is_host_and_port(&address) {
-            r.reject_free_form_value("peers", &id, "wanted \"host:port\"");
+            r.reject_free_form_value("peers", &id, "must be \"host:port\"");
         } else if peers.values().any(|other| *other == address) {
             r.reject_free_form_value("peers", &id, "another node has this address");
         } else {
@@ -464,7 +464,7 @@ fn read_peer_addresses(r: &mut ConfigReader, this: Option<NodeId>) -> Option<BTr
         }
     }
     if peers.len() > PEERS_MAX {
-        r.reject_section("peers", "at most 64 nodes");
+        r.reject_section("peers", "can list up to 64 nodes");
     }
     if let Some(this) = this.filter(|id| !peers.contains_key(id)) {
         r.reject_section("peers", &format!("this node is missing: add {this} = \"host:port\""));
@@ -549,21 +549,21 @@ fn read_raft_section(r: &mut ConfigReader) -> Option<RaftSection> {
         r.reject_value(
             "raft",
             "election_min_ms",
-            "wanted at least twice heartbeat_ms: else one lost heartbeat starts an election",
+            "must be at least twice heartbeat_ms, or one lost heartbeat starts an election",
         );
         return None;
     }
     if raft.election_max_ms < raft.election_min_ms + raft.election_min_ms / 4 {
-        let message = "wanted at least a quarter more than election_min_ms: else elections can fail again and again";
+        let message = "must be at least a quarter more than election_min_ms, or elections can fail again and again";
         r.reject_value("raft", "election_max_ms", message);
         return None;
     }
     if raft.keep_entries_max < raft.keep_entries {
-        r.reject_value("raft", "keep_entries_max", "wanted at least keep_entries, which are always kept");
+        r.reject_value("raft", "keep_entries_max", "must be at least keep_entries");
         return None;
     }
     if raft.keep_bytes_max < raft.keep_bytes {
-        r.reject_value("raft", "keep_bytes_max", "wanted at least keep_bytes, which are always kept");
+        r.reject_value("raft", "keep_bytes_max", "must be at least keep_bytes");
         return None;
     }
     Some(raft)

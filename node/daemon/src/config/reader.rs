@@ -12,7 +12,7 @@ use std::{
 };
 use toml::de::{DeTable, DeValue};
 
-const EXPECTED_NAME: &str = "a name: [a-z0-9][a-z0-9._-]{0,62}";
+const EXPECTED_NAME: &str = "a name that matches [a-z0-9][a-z0-9._-]{0,62}";
 const EXPECTED_LIST_VARIABLE: &str = r#"a list such as one,two or ["one", "two"]"#;
 
 /// Prefix of all our environment variables.
@@ -237,10 +237,10 @@ impl<'a> ConfigReader<'a> {
         key: &'static str,
         default: Option<Vec<String>>,
     ) -> Option<Vec<String>> {
-        self.read_described_string_list(section, key, default, "a list of texts")
+        self.read_described_string_list(section, key, default, "a list of strings")
     }
 
-    /// `expected` follows the word "wanted" in the error.
+    /// `expected` follows the words "must be" in the error.
     pub(super) fn read_described_string_list(
         &mut self,
         section: &'static str,
@@ -279,7 +279,7 @@ impl<'a> ConfigReader<'a> {
         let (location, raw) = self.find_setting(section, key)?;
         let found = raw_as_str(&raw).map(str::to_owned);
         if found.is_none() {
-            self.add_error(location, section, key, "wanted a text");
+            self.add_error(location, section, key, "must be a string");
         }
         found
     }
@@ -377,13 +377,13 @@ impl<'a> ConfigReader<'a> {
                     .sections
                     .get(section)
                     .map_or_else(|| self.file.display().to_string(), |l| self.format_location(*l));
-                self.add_error(location, section, key, &format!("missing; wanted {expected}"));
+                self.add_error(location, section, key, &format!("is missing; it must be {expected}"));
             }
             return default;
         };
         let value = read(&raw);
         if value.is_none() {
-            self.add_error(location, section, key, &format!("wanted {expected}"));
+            self.add_error(location, section, key, &format!("must be {expected}"));
         }
         value
     }

@@ -120,9 +120,9 @@ fn trust_domain_of_workloads_may_be_quoted_or_not() {
     assert_eq!(with("example.org = \"mesh.pem\"").unwrap(), config);
     assert_eq!(parse_config(&config.to_string(), &[]).unwrap(), config);
     for (lines, wanted) in [
-        ("\"spiffe://example.org\" = \"a\"", "wanted a trust domain"),
+        ("\"spiffe://example.org\" = \"a\"", "must be a trust domain"),
         ("\"Example.org\" = \"a\"", "without capitals"),
-        ("\"example.org\" = \"\"", "wanted the path"),
+        ("\"example.org\" = \"\"", "must be the path"),
         ("\"example.org\" = \"a\"\nexample.org = \"b\"", "is set twice"),
     ] {
         let message = with(lines).unwrap_err();
@@ -141,7 +141,7 @@ fn ports_for_tokens_are_off_unless_set_and_may_have_their_own_certificate() {
     assert_eq!(parse_config(&config.to_string(), &[]).unwrap(), config);
     for (lines, wanted) in [
         (format!("{port}transit = \"0.0.0.0:8444\""), "/etc/d.toml:21: tokens.aws: another listener of this node has"),
-        (format!("{port}grpc = 7004"), "/etc/d.toml:22: tokens.grpc: wanted an IP address and a port"),
+        (format!("{port}grpc = 7004"), "/etc/d.toml:22: tokens.grpc: must be an IP address and a port"),
         (format!("{port}[tls.tokens]\ncert = \"a.pem\""), "/etc/d.toml:22: tls.tokens.key: missing"),
         (format!("{port}{files}ca = \"ca.pem\""), "/etc/d.toml:25: tls.tokens.ca: the ports for tokens never ask"),
         (files.to_owned(), "/etc/d.toml:20: tls.tokens: no port shows this certificate"),
@@ -163,8 +163,8 @@ fn refuses_more_context_names_than_a_record_holds() {
 fn refuses_a_typo_and_suggests_the_right_name() {
     assert_eq!(
         errors_after_replacing("data_dir", "datadir"),
-        "/etc/d.toml:1: node.data_dir: missing; wanted a path\n\
-        /etc/d.toml:3: node.datadir: no such key; did you mean node.data_dir?"
+        "/etc/d.toml:1: node.data_dir: is missing; it must be a path\n/etc/d.toml:3: node.datadir: no such key; did \
+         you mean node.data_dir?"
     );
     let raft = format!("{GOOD}[raft]\nheartbeat_ms = 100\nheartbaet_ms = 3\n");
     assert_eq!(
@@ -186,16 +186,16 @@ fn refuses_a_typo_and_suggests_the_right_name() {
 #[test]
 fn refuses_wrong_values_with_their_line_and_never_echoes_them() {
     for (old, new, message) in [
-        ("id = 1", "id = 0", "/etc/d.toml:2: node.id: wanted a whole number from 1 to 4294967295"),
-        ("id = 1", "id = -1", "/etc/d.toml:2: node.id: wanted a whole number from 1 to 4294967295"),
-        ("id = 1", "id = \"1\"", "/etc/d.toml:2: node.id: wanted a whole number from 1 to 4294967295"),
-        ("\"acme\"", "\"Acme\"", "/etc/d.toml:4: node.cluster: wanted a name: [a-z0-9][a-z0-9._-]{0,62}"),
-        ("\"data\"", "\"\"", "/etc/d.toml:3: node.data_dir: wanted a path"),
+        ("id = 1", "id = 0", "/etc/d.toml:2: node.id: must be a whole number from 1 to 4294967295"),
+        ("id = 1", "id = -1", "/etc/d.toml:2: node.id: must be a whole number from 1 to 4294967295"),
+        ("id = 1", "id = \"1\"", "/etc/d.toml:2: node.id: must be a whole number from 1 to 4294967295"),
+        ("\"acme\"", "\"Acme\"", "/etc/d.toml:4: node.cluster: must be a name that matches [a-z0-9][a-z0-9._-]{0,62}"),
+        ("\"data\"", "\"\"", "/etc/d.toml:3: node.data_dir: must be a path"),
         (
             "1 = \"10.0.0.1:7002\"",
             "1 = \"10.0.0.1\"",
-            "/etc/d.toml:15: peers.1: wanted \"host:port\"\n\
-            /etc/d.toml:14: peers: this node is missing: add 1 = \"host:port\"",
+            "/etc/d.toml:15: peers.1: must be \"host:port\"\n/etc/d.toml:14: peers: this node is missing: add 1 = \
+             \"host:port\"",
         ),
         (
             "2 = \"node-2.example.org:7002\"",
@@ -205,9 +205,9 @@ fn refuses_wrong_values_with_their_line_and_never_echoes_them() {
         (
             "2 = \"node-2",
             "02 = \"node-2",
-            "/etc/d.toml:16: peers.02: wanted a node's number as the key, such as 1 = \"host:7002\"",
+            "/etc/d.toml:16: peers.02: the key must be a node's number, as in 1 = \"host:7002\"",
         ),
-        ("3 = \"[fd00::3]:7002\"", "3 = 7", "/etc/d.toml:17: peers.3: wanted a text"),
+        ("3 = \"[fd00::3]:7002\"", "3 = 7", "/etc/d.toml:17: peers.3: must be a string"),
         (
             "[\"spiffe://acme.example/claviger/operator/root\"]",
             "[]",
@@ -217,14 +217,14 @@ fn refuses_wrong_values_with_their_line_and_never_echoes_them() {
         (
             "/operator/root",
             "/king/root",
-            "/etc/d.toml:19: founders.administrators: not a valid name; wanted one of \
-            node, operator, custodian, service",
+            "/etc/d.toml:19: founders.administrators: not a valid name; it must be one of node, operator, custodian, \
+             service",
         ),
     ] {
         assert_eq!(errors_after_replacing(old, new), message);
     }
     let message = parse_config(GOOD, &[("CLAVIGERD_NODE_ID", "hunter2")]).unwrap_err();
-    assert_eq!(message, "environment variable CLAVIGERD_NODE_ID: node.id: wanted a whole number from 1 to 4294967295");
+    assert_eq!(message, "environment variable CLAVIGERD_NODE_ID: node.id: must be a whole number from 1 to 4294967295");
 }
 
 #[test]
@@ -232,17 +232,17 @@ fn refuses_inconsistent_settings() {
     for (more, message) in [
         (
             "[raft]\nelection_min_ms = 150\n",
-            "/etc/d.toml:21: raft.election_min_ms: wanted at least twice heartbeat_ms: else one lost heartbeat starts \
+            "/etc/d.toml:21: raft.election_min_ms: must be at least twice heartbeat_ms, or one lost heartbeat starts \
              an election",
         ),
         (
             "[raft]\nelection_max_ms = 300\n",
-            "/etc/d.toml:21: raft.election_max_ms: wanted at least a quarter more than election_min_ms: else elections \
+            "/etc/d.toml:21: raft.election_max_ms: must be at least a quarter more than election_min_ms, or elections \
              can fail again and again",
         ),
-        ("[unseal]\nkind = \"static\"\n", "/etc/d.toml:20: unseal.file: missing; wanted a path"),
+        ("[unseal]\nkind = \"static\"\n", "/etc/d.toml:20: unseal.file: is missing; it must be a path"),
         ("[unseal]\nfile = \"x\"\n", "/etc/d.toml:21: unseal.file: only kind = \"static\" has a file"),
-        ("[unseal]\nkind = \"hsm\"\n", "/etc/d.toml:21: unseal.kind: wanted one of custodians, static"),
+        ("[unseal]\nkind = \"hsm\"\n", "/etc/d.toml:21: unseal.kind: must be one of custodians, static"),
         (
             "[listen]\nmetrics = \"0.0.0.0:7003\"\n",
             "/etc/d.toml:21: listen.metrics: metrics are served without TLS and authentication, so this must be a \
@@ -252,18 +252,21 @@ fn refuses_inconsistent_settings() {
             "[listen]\npeers = \"127.0.0.1:7001\"\n",
             "/etc/d.toml:21: listen.peers: clients, peers and metrics need different addresses",
         ),
-        ("[hsm]\ntoken = \"t\"\nkey = \"k\"\npin_file = \"p\"\n", "/etc/d.toml:20: hsm.module: missing; wanted a path"),
+        (
+            "[hsm]\ntoken = \"t\"\nkey = \"k\"\npin_file = \"p\"\n",
+            "/etc/d.toml:20: hsm.module: is missing; it must be a path",
+        ),
         (
             "[hsm]\nprogram = \"cat key\"\n",
-            "/etc/d.toml:21: hsm.program: wanted a list of texts; the program runs without a shell, so give it and each argument as an \
-             item of a list, or name a shell: [\"sh\", \"-c\", \"clevis decrypt < slot.jwe\"]",
+            "/etc/d.toml:21: hsm.program: must be a list of strings; the program runs without a shell, so give it and \
+             each argument as an item of a list, or name a shell: [\"sh\", \"-c\", \"clevis decrypt < slot.jwe\"]",
         ),
         (
             "[hsm]\nprogram = [\"cat\"]\nneeded = true\n",
             "/etc/d.toml:22: hsm.needed: only a PKCS #11 module has this setting; remove it, or `program`",
         ),
-        ("[log]\nlevel = \"loud\"\n", "/etc/d.toml:21: log.level: wanted one of error, warn, info, debug, trace"),
-        ("[limits]\nhandshakes = 0\n", "/etc/d.toml:21: limits.handshakes: wanted a whole number from 1 to 65536"),
+        ("[log]\nlevel = \"loud\"\n", "/etc/d.toml:21: log.level: must be one of error, warn, info, debug, trace"),
+        ("[limits]\nhandshakes = 0\n", "/etc/d.toml:21: limits.handshakes: must be a whole number from 1 to 65536"),
     ] {
         assert_eq!(parse_config(&format!("{GOOD}{more}"), &[]).unwrap_err(), message);
     }

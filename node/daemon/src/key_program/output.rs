@@ -21,13 +21,14 @@ pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
     let key = decoded.map(Zeroizing::new).and_then(|bytes| Secret32::copy_from(&bytes)).ok_or_else(|| {
         let length = printed.size_bytes();
         format!(
-            "printed {length} bytes that are no key: wanted only 32 bytes, as they are, in hexadecimal or in base64"
+            "printed {length} bytes that are not a key; it must print only the 32-byte key, as raw bytes, \
+                 hexadecimal or base64"
         )
     })?;
     // Every backup holds the slot, so a key that can be guessed would give the root key away.
     let is_text = key.expose().is_ascii();
     if is_text || key.expose().iter().collect::<BTreeSet<_>>().len() < DISTINCT_BYTES_MIN {
-        return Err("printed 32 bytes that are text or a pattern: wanted a random key".into());
+        return Err("printed 32 bytes that are text or a pattern; it must print a random key".into());
     }
     Ok(key)
 }

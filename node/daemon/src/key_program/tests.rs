@@ -57,11 +57,11 @@ async fn a_slot_of_0_3_0_unlocks() {
 #[tokio::test]
 async fn errors_name_the_cause_and_no_secret() {
     for (script, expected) in [
-        ("true", "printed 0 bytes that are no key"),
-        (&format!("echo {HEX}; echo done"), "printed 70 bytes that are no key"),
+        ("true", "printed 0 bytes that are not a key"),
+        (&format!("echo {HEX}; echo done"), "printed 70 bytes that are not a key"),
         ("printf 'Error: the token has expired now'", "text or a pattern"),
         ("head -c 32 /dev/zero | tr '\\0' '\\377'", "text or a pattern"),
-        ("head -c 1000000 /dev/zero", "that are no key"),
+        ("head -c 1000000 /dev/zero", "that are not a key"),
         (&format!("echo {HEX}; printf 'no\\n\\033[2Jentry\\n' >&2; exit 3"), "failed (exit status: 3): no [2Jentry"),
         (&format!("set -x; echo {HEX}; false"), "+ echo (hidden) + false"),
         (r"printf '%s\n' '+ key=$\217:\021 \302\331Np' denied >&2; false", "(exit status: 1): denied"),
@@ -135,7 +135,7 @@ async fn probes_run_a_working_program_rarely_and_retry_a_wrong_one() {
 
     replace_script(&format!("echo 00{}", &HEX[2..]));
     let_pass(RECHECK_AFTER).await;
-    assert!(program.probe().await.unwrap_err().to_string().contains("another key than that of the node's slot"));
+    assert!(program.probe().await.unwrap_err().to_string().contains("a key that does not unlock the node's slot"));
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
-const TOO_MANY_CONNECTIONS: &str = "this node has too many connections, in all or with this credential; try again";
+const TOO_MANY_CONNECTIONS: &str = "this node has too many connections, in total or with this credential; try again";
 
 pub type CallerStream = AcceptedConnection<ClientConnection>;
 

@@ -48,7 +48,7 @@ impl Authorities {
         }
         Err(file_error(
             file,
-            "holds a certificate that is no authority: name the trust bundle of the mesh, not a workload's certificate",
+            "holds a certificate that is not a CA: name the trust bundle of the mesh, not a workload's certificate",
         ))
     }
 
@@ -62,8 +62,8 @@ impl Authorities {
             return Ok(());
         }
         let message = format!(
-            "holds an authority that `ca` under [{section}] trusts too, itself or through its issuer, so it could name more than \
-             workloads: use another authority there, or remove this file from [tls.workloads]"
+            "holds a CA that `ca` under [{section}] trusts too, directly or through its issuer, so the mesh could \
+             issue certificates for people and nodes: use another CA there, or remove this file from [tls.workloads]"
         );
         Err(file_error(&self.file, message))
     }

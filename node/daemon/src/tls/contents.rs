@@ -55,8 +55,9 @@ impl ContentsReader<'_> {
             mesh.check_not_trusted_for_more(&peers_ca, "tls.peers")?;
             let is_accepted = |without: AuthorityKeys| peers.check_accepted_by_peers(&peers_ca, without, now).is_ok();
             if is_accepted(AuthorityKeys::default()) && !is_accepted(AuthorityKeys::of([mesh])) {
-                let message = "holds a CA that has issued this node's certificate in [tls.peers], so the mesh could name nodes: \
-                               issue the nodes' certificates with another CA, or remove this file from [tls.workloads]";
+                let message = "holds a CA that has issued this node's certificate in [tls.peers], so the mesh could \
+                     issue node certificates: issue the nodes' certificates with another CA, or remove this file from \
+                     [tls.workloads]";
                 return Err(file_error(&mesh.file, message));
             }
             Ok(mesh.clone())

@@ -39,7 +39,7 @@ pub(super) fn file_error(file: &Path, message: impl Into<String>) -> KeyFileErro
 pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, KeyFileError> {
     match pem_file::parse_certificates(&read_checking_size_and_permissions(file, false)?) {
         Some(certs) if !certs.is_empty() => Ok(certs),
-        Some(_) => Err(file_error(file, "holds no certificate; wanted PEM with BEGIN CERTIFICATE")),
+        Some(_) => Err(file_error(file, "holds no certificate; it must be PEM with BEGIN CERTIFICATE")),
         None => Err(file_error(file, "holds a damaged certificate")),
     }
 }
@@ -47,7 +47,7 @@ pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'
 /// The private key in a PEM file, which other users must not be able to read.
 pub(super) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, KeyFileError> {
     pem_file::parse_private_key(&read_checking_size_and_permissions(file, true)?)
-        .map_err(|wanted| file_error(file, format!("holds no {wanted}; wanted PEM in PKCS #8")))
+        .map_err(|wanted| file_error(file, format!("holds no {wanted}; it must be PEM in PKCS #8")))
 }
 
 /// The key of a static slot: 64 hexadecimal digits in a file that other users must not be able to read.
@@ -58,7 +58,7 @@ pub fn read_static_slot_key(file: &Path) -> Result<Secret32, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
     let mut key = Zeroizing::new([0; 32]);
     hex::decode_to_slice(text.trim_ascii_end(), key.as_mut())
-        .map_err(|_| file_error(file, "wanted a slot key of 64 hexadecimal digits"))?;
+        .map_err(|_| file_error(file, "must hold a slot key of 64 hexadecimal digits"))?;
     Ok(Secret32::from_zeroizing(key))
 }
 
@@ -69,7 +69,11 @@ pub fn read_static_slot_key(file: &Path) -> Result<Secret32, KeyFileError> {
 pub fn read_pin(file: &Path) -> Result<SecretBytes, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
     let pin = text.trim_ascii_end();
-    if pin.is_empty() { Err(file_error(file, "wanted a PIN")) } else { Ok(SecretBytes::from_vec(pin.to_vec())) }
+    if pin.is_empty() {
+        Err(file_error(file, "is empty; write the PIN into it"))
+    } else {
+        Ok(SecretBytes::from_vec(pin.to_vec()))
+    }
 }
 
 /// A join ticket. It is a secret: other users must not be able to read the file.

@@ -230,15 +230,12 @@ fn authority_of_a_mesh_counts_only_for_the_workloads_of_its_domain() {
         assert!(!accepts(&mesh, uris), "{uris:?}");
     }
     let leaf = mesh.issue(&CertificateSpec { uris: &[pod], ed25519: false, expired: false });
-    assert!(load_with(&leaf.cert).is_err_and(|refused| refused.message.contains("is no authority")));
+    assert!(load_with(&leaf.cert).is_err_and(|refused| refused.message.contains("is not a CA: name")));
     for (pem, section) in
         [(&callers.pem, "clients"), (&callers.issue_intermediate("mesh", &[]).pem, "clients"), (&peers.pem, "peers")]
     {
         let message =
             load_with(&format!("{}{pem}", mesh.pem)).err().expect("the mesh could issue any name").to_string();
-        assert!(
-            message.contains(&format!("mesh.pem: holds an authority that `ca` under [tls.{section}]")),
-            "{message}"
-        );
+        assert!(message.contains(&format!("mesh.pem: holds a CA that `ca` under [tls.{section}]")), "{message}");
     }
 }

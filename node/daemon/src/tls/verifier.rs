@@ -29,7 +29,7 @@ pub fn parse_peer_certificate(der: &[u8], domain: &Segment) -> Result<PeerCertif
     let cert_info = parse_leaf_certificate(der).ok_or("the certificate cannot be read")?;
     let (certificate_domain, claimed_id) = parse_node_identity(&cert_info)?;
     if certificate_domain != *domain {
-        return Err("the certificate is of another trust domain");
+        return Err("the certificate belongs to another trust domain");
     }
     let key = cert_info.ed25519.ok_or("a node's key must be Ed25519")?;
     Ok(PeerCertificate { key, claimed_id })

@@ -109,7 +109,7 @@ impl StateMachine {
         if own.as_deref() == wanted.as_deref() {
             Ok(machine)
         } else {
-            Err(LoadFailed::Damaged("the record of the replica's own checks".into()))
+            Err(LoadFailed::Damaged("the record of this node's state checks does not match the state".into()))
         }
     }
 
@@ -142,7 +142,7 @@ impl StateMachine {
         let machine = loader.verify_chain_and_build_machine(pinned)?;
         let Some(stored) = read_encoded_state_summary(disk_reader)? else {
             if machine.applied_state != AppliedState::default() {
-                return Err(LoadFailed::Damaged("the state's end is missing".into()));
+                return Err(LoadFailed::Damaged("the state's summary record is missing".into()));
             }
             return Ok(LoadedState { machine, hashes_match: true });
         };
@@ -301,10 +301,10 @@ impl StateLoader {
             (None, None) => ConfigChain::default(),
             (Some(genesis), Some(member_list)) => ConfigChain::verify_from_genesis(genesis, self.configs, member_list)
                 .map_err(|why| LoadFailed::Damaged(why.into()))?,
-            _ => return Err(LoadFailed::Damaged("genesis or member list is missing".into())),
+            _ => return Err(LoadFailed::Damaged("the genesis or the member list is missing".into())),
         };
         if chain.lineage().is_some_and(|found| pinned_lineage != Some(found)) {
-            return Err(LoadFailed::Damaged("the state is of another cluster".into()));
+            return Err(LoadFailed::Damaged("the state belongs to another cluster".into()));
         }
 
         Ok(StateMachine {

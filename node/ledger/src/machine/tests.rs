@@ -414,7 +414,7 @@ fn load_returns_the_stored_state_and_refuses_a_changed_bit() {
     assert_eq!(reloaded.latest_checkpoint(), fixture.machine.latest_checkpoint());
     assert_eq!(
         StateMachine::load_and_verify(&fixture.memory, Some(Lineage([1; 32]))).err(),
-        Some(LoadFailed::Damaged("the state is of another cluster".into()))
+        Some(LoadFailed::Damaged("the state belongs to another cluster".into()))
     );
     for place in fixture.memory.0.keys().cloned().collect::<Vec<_>>() {
         let mut damaged = MemoryPairs(fixture.memory.0.clone());
@@ -440,7 +440,10 @@ fn stored_verification_is_bound_to_its_state() {
             None => drop(damaged.0.remove(&soundness)),
         }
         let refused = StateMachine::load_and_verify(&damaged, Some(fixture.lineage)).err();
-        assert_eq!(refused, Some(LoadFailed::Damaged("the record of the replica's own checks".into())));
+        assert_eq!(
+            refused,
+            Some(LoadFailed::Damaged("the record of this node's state checks does not match the state".into()))
+        );
         assert!(
             StateMachine::read_state_and_compare_hashes(&damaged, Some(fixture.lineage))
                 .is_ok_and(|loaded| loaded.hashes_match),

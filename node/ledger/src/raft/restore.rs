@@ -183,9 +183,9 @@ pub(crate) fn activate_restored_snapshot(
         .config_chain()
         .signed_genesis()
         .cloned()
-        .ok_or_else(|| damaged("the restored snapshot has no founding"))?;
+        .ok_or_else(|| damaged("the restored snapshot has no genesis"))?;
     let position = StoredLogPosition { last: meta.last_log_id, membership: meta.last_membership };
-    let last = position.last.ok_or_else(|| damaged("the restored snapshot ends nowhere"))?;
+    let last = position.last.ok_or_else(|| damaged("the restored snapshot has no last log entry"))?;
 
     let mut writes = Batch::default();
     // The custodians have accepted this state with their mandate, so it counts as confirmed.

@@ -387,26 +387,29 @@ pub(crate) fn verify_staged_snapshot(
 ) -> Result<VerifiedState, LoadFailed> {
     let header = &staged.header;
     let meta = snapshot_meta_from_header(&header.last, &header.members)
-        .map_err(|_| LoadFailed::Damaged("the header's membership".into()))?;
+        .map_err(|_| LoadFailed::Damaged("the membership in its header is not valid".into()))?;
     let position = StoredLogPosition::read(staged_state)?;
     let LoadedState { machine, hashes_match } = StateMachine::read_state_and_compare_hashes(staged_state, pinned)?;
     let sum = machine.state_summary();
 
     let checks = [
-        (hashes_match, "its state's hash is another"),
-        (position.last == meta.last_log_id, "it ends at another entry than its header says"),
-        (position.membership == meta.last_membership, "it has other members than its header says"),
+        (hashes_match, "its state does not match its hash"),
+        (position.last == meta.last_log_id, "its last log entry does not match its header"),
+        (position.membership == meta.last_membership, "its members do not match its header"),
         (
             sum.applied.revision == header.revision && sum.applied.txn_count == header.txn_count,
-            "it is of another place",
+            "its revision or transaction count does not match its header",
         ),
-        (sum.applied.time == header.time, "it is of another time"),
+        (sum.applied.time == header.time, "its time does not match its header"),
         ((sum.shared, sum.local) == (header.shared, header.local), "its header names another state hash"),
         (
             machine.config_chain().newest_config().is_some_and(|h| h.config.generation == header.generation),
-            "its generation is another",
+            "its generation does not match its header",
         ),
-        (count_pairs(staged_state)? == staged.progress.pairs, "there are more pairs, or fewer, than were sent"),
+        (
+            count_pairs(staged_state)? == staged.progress.pairs,
+            "the number of stored entries differs from the number sent",
+        ),
     ];
     if let Some((_, what)) = checks.into_iter().find(|(good, _)| !good) {
         return Err(LoadFailed::Damaged(what.into()));

@@ -121,7 +121,8 @@ macro_rules! serve {
     ($routes:ident, $api:ident: $($server:ident),*) => {
         $(
             let server = $server::new($api.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            $routes.add_service(MalformedRequestLayer::new(server, &$api.service, MESSAGE_BYTES_MAX, "a request of more than 4 MiB"));
+            let too_long = "the request is too long; the limit is 4 MiB";
+            $routes.add_service(MalformedRequestLayer::new(server, &$api.service, MESSAGE_BYTES_MAX, too_long));
         )*
     };
 }
@@ -149,7 +150,7 @@ pub fn build_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth, reflection: b
         server,
         &api.service,
         SEAL_MESSAGE_BYTES_MAX,
-        "a request of more than 128 KiB",
+        "the request is too long; the limit is 128 KiB",
     ));
     if reflection {
         routes.add_service(reflection_service());

@@ -50,7 +50,7 @@ pub(super) fn from_error(error: Error) -> Status {
             _ => &mut details,
         };
     }
-    Status::with_error_details(code, error.to_string(), details)
+    Status::with_error_details(code, to_wire_message(&error), details)
 }
 
 /// The error of one item of a batch or stream. Its message repeats nothing that the caller sent.
@@ -58,9 +58,17 @@ pub(super) fn to_batch_or_stream_item_error(error: Error, operation: Operation) 
     let (code, reason) = code_and_reason(&error);
     let message = match error {
         Error::Denied => format!("denied: this item needs {}", describe_required_right(operation)),
-        other => other.to_string(),
+        other => to_wire_message(&other),
     };
     v1::ItemError { code: code.into(), reason: reason.into(), message }
+}
+
+/// Released clients remove the prefix `broken: ` before they show a message, so gRPC keeps that prefix.
+fn to_wire_message(error: &Error) -> String {
+    match error {
+        Error::Internal(cause) => format!("broken: {cause}"),
+        other => other.to_string(),
+    }
 }
 
 fn code_and_reason(error: &Error) -> (Code, &'static str) {
@@ -167,13 +175,20 @@ mod tests {
     }
 
     #[test]
+    fn internal_error_keeps_the_prefix_that_released_clients_remove() {
+        let error = Error::Internal(InternalError("the disk failed"));
+        assert_eq!(error.to_string(), "internal error: the disk failed");
+        assert_eq!(from_error(error).message(), "broken: the disk failed");
+    }
+
+    #[test]
     fn bad_name_status_names_the_field() {
         let bad = InvalidRequest::BadNameIn("destination", BadName("tenants/{tenant}/keys/{key}"));
         let status = from_error(bad.into());
         let details = status.get_details_bad_request().unwrap().field_violations;
         assert_eq!((details.len(), details[0].field.as_str()), (1, "destination"));
         assert_eq!(status.get_details_error_info().unwrap().reason, "bad_name");
-        let expected = "refused: destination: not a valid name; wanted tenants/{tenant}/keys/{key}";
+        let expected = "refused: destination: not a valid name; it must be tenants/{tenant}/keys/{key}";
         assert_eq!((status.code(), status.message()), (Code::InvalidArgument, expected));
     }
 

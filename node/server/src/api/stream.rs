@@ -99,4 +99,4 @@ fn frame_error(status: Status) -> Error {
 }
 
 const UNREADABLE_FRAME: Error =
-    Error::InvalidRequest(InvalidRequest::BadRequest("frames that can be read, of 4 MiB at most"));
+    Error::InvalidRequest(InvalidRequest::BadRequest("a frame cannot be read; send valid messages of up to 4 MiB"));

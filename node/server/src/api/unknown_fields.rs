@@ -21,8 +21,9 @@ const PREFIX_BYTES: usize = 5;
 /// prost has the same limit.
 const NESTING_DEPTH_MAX: usize = 100;
 
-pub(super) const UNREADABLE_MESSAGE: InvalidRequest =
-    InvalidRequest::BadRequest("a message as the .proto files of claviger.v1 describe it");
+pub(super) const UNREADABLE_MESSAGE: InvalidRequest = InvalidRequest::BadRequest(
+    "the request cannot be decoded; send a message that matches the .proto files of claviger.v1",
+);
 
 pub(super) static KNOWN_FIELDS: LazyLock<KnownFields> = LazyLock::new(|| {
     let descriptors = FileDescriptorSet::decode(DESCRIPTOR_SET).expect("the descriptor set is compiled in");

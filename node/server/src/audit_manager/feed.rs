@@ -133,8 +133,10 @@ impl AuditManager {
             ReadStart::Last(_) => log.find_start_by_count(LAST_RECORDS_SCANNED, end, key)?,
             ReadStart::After(cursor) => {
                 let after = cursor.verify(self.service.ledger.lineage(), &key.public_key());
-                let after =
-                    after.ok_or(InvalidRequest::BadRequest("an undamaged cursor of this node and this cluster"))?;
+                let after = after.ok_or(InvalidRequest::BadRequest(
+                    "the cursor is damaged, or belongs to another node or cluster; send a cursor that this node \
+                     returned",
+                ))?;
                 log.locate(after, end, key)?;
                 after
             }
@@ -263,12 +265,16 @@ impl From<ReadFailed> for Error {
     fn from(failure: ReadFailed) -> Error {
         match failure {
             ReadFailed::NotInLog => InvalidRequest::BadRequest(
-                "a cursor that this node's audit log contains: its disk was replaced or rolled back after it gave this one",
+                "the cursor is not in this node's audit log, because its disk was replaced or rolled back; read again \
+                 without a cursor",
             )
             .into(),
             ReadFailed::Log(AuditLogFailed::Broken(why)) => {
                 tracing::error!(%why, "the audit log cannot be read");
-                InternalError("a file of the audit log is missing or damaged; run `claviger audit verify` on this node's files").into()
+                InternalError(
+                    "a file of the audit log is missing or damaged; run `claviger audit verify` on this node's files",
+                )
+                .into()
             }
             ReadFailed::Log(why) => {
                 tracing::error!(%why, "the audit log cannot be read");

@@ -62,7 +62,10 @@ impl AuditManager {
         drop(self.service.authorize::<TailAudit>(ctx.caller()?, Cluster, &read_view)?);
         drop(read_view);
         if req.cursor.is_some_and(|cursor| !cursor.may_belong_to_node(self.service.config.node)) {
-            return Err(InvalidRequest::BadRequest("the page token of this node's answer before").into());
+            return Err(InvalidRequest::BadRequest(
+                "the page token comes from another node; send it to that node, or search again without it",
+            )
+            .into());
         }
         let tags = match req.subjects.is_empty() {
             true => None,

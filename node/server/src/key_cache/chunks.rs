@@ -51,7 +51,9 @@ impl ChunkProcessor for StreamSealer {
 
 fn chunk_encryption_error(error: ChunkSealError) -> Error {
     match error {
-        ChunkSealError::TooLong => InvalidRequest::TooLong("a stream of more than 2^32 chunks").into(),
+        ChunkSealError::TooLong => {
+            InvalidRequest::TooLong("the stream is too long; split the data into streams of up to 2^32 chunks").into()
+        }
         ChunkSealError::WrongLength | ChunkSealError::OtherMaterial => {
             InternalError("a chunk of a stream has the wrong length").into()
         }
@@ -167,7 +169,7 @@ fn new_stream_opener(
     context: &EncryptionContext,
 ) -> Result<(StreamOpener, Arc<Material>), Error> {
     if Suite::detect(header) == Some(Suite::Message) {
-        return Err(InvalidRequest::BadRequest("a stream; this is a message, which Decrypt opens").into());
+        return Err(InvalidRequest::BadRequest("this ciphertext is a single message, not a stream; use Decrypt").into());
     }
     let header = StreamHeader::parse(header).map_err(|_| InvalidRequest::Undecryptable)?;
     let material = key_access.material_for_stream_header(name, header.header())?;

@@ -125,9 +125,9 @@ fn encrypt_message(
     let version = key.record.version_for_encryption()?.number;
     let message_key = key.shared_or_fresh_message_key(key_access, version)?;
     let nonce: Fresh<12> = entropy::draw_fresh(key_access.entropy);
-    let ciphertext = message_key
-        .seal(plaintext.expose(), context, nonce)
-        .map_err(|_| InvalidRequest::TooLong("a plaintext of more than 65,536 bytes"))?;
+    let ciphertext = message_key.seal(plaintext.expose(), context, nonce).map_err(|_| {
+        InvalidRequest::TooLong("the plaintext is too long; send up to 65,536 bytes, or use EncryptStream")
+    })?;
     Ok(EncryptOutput { ciphertext, version })
 }
 
@@ -274,7 +274,10 @@ impl<'a> KeyAccess<'a> {
             .into());
         }
         if Suite::detect(ciphertext) == Some(Suite::Stream) {
-            return Err(InvalidRequest::BadRequest("a message; this is a stream, which DecryptStream opens").into());
+            return Err(InvalidRequest::BadRequest(
+                "this ciphertext is a stream, not a single message; use DecryptStream",
+            )
+            .into());
         }
         let parsed = Ciphertext::parse(ciphertext).map_err(|_| InvalidRequest::Undecryptable)?;
         let header = parsed.header();

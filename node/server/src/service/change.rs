@@ -233,7 +233,7 @@ impl Service {
             TxnOutcome::Accepted(version) => Ok(ProposalOutcome::Accepted(Revision(version))),
             TxnOutcome::Refused(Conflict::Moving) => Err(UnavailableReason::MembersChanging.into()),
             TxnOutcome::Refused(Conflict::Unlawful) => {
-                Err(InternalError("a transaction of ours broke the rules").into())
+                Err(InternalError("the state machine rejected this node's transaction as invalid").into())
             }
             TxnOutcome::Refused(conflict) => {
                 self.ledger
@@ -324,7 +324,8 @@ fn read_result_stored_for_idempotency_key<A: Action, T: ReplayableResult>(
         return Ok(None);
     }
 
-    let outcome = T::from_stored_bytes(&outcome).ok_or(InternalError("a kept answer cannot be read"))?;
+    let outcome = T::from_stored_bytes(&outcome)
+        .ok_or(InternalError("the stored result of an earlier request cannot be read"))?;
     Ok(Some((outcome, Revision(version))))
 }
 
@@ -333,7 +334,9 @@ fn proposal_error(error: ProposeFailed) -> Error {
         ProposeFailed::Unknown(unknown) => UnavailableReason::Unknown(unknown.id).into(),
         ProposeFailed::NoQuorum => UnavailableReason::NoQuorum.into(),
         ProposeFailed::CannotSign => UnavailableReason::Sealed.into(),
-        ProposeFailed::TooLarge => InvalidRequest::TooLong("the change").into(),
+        ProposeFailed::TooLarge => {
+            InvalidRequest::TooLong("the change is too long for one transaction; split it into smaller changes").into()
+        }
         ProposeFailed::Stopped => UnavailableReason::Stopping.into(),
     }
 }

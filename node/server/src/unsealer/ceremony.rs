@@ -177,7 +177,7 @@ impl Unsealer {
         };
 
         let ceremony = Ceremony::for_custodians(key.clone(), &custodians)
-            .map_err(|_| InternalError("the custodians record speaks of no possible sharing"))?;
+            .map_err(|_| InternalError("the custodians record has an invalid threshold or number of shares"))?;
         let signed_key = key.sign(&self.service.config.identity);
         *hosted = Some(HostedCeremony { ceremony, signed_key, secret, custodians, share_age: None, stuck: false });
         Ok(())
@@ -290,7 +290,7 @@ impl Unsealer {
         ceremony.share_age = Some(share_age);
 
         let unsealing = ceremony.ceremony.combine_shares().transpose();
-        let unsealing = unsealing.map_err(|_| InternalError("checked shares did not combine"))?;
+        let unsealing = unsealing.map_err(|_| InternalError("the verified shares could not be combined"))?;
         let complete =
             unsealing.map(|unsealing| (unsealing, ceremony.signed_transcript(&self.service.config.identity)));
         Ok(AcceptedShareOutcome { progress, complete, seal_epoch: config.seal_epoch, share_age })
@@ -321,7 +321,7 @@ impl Unsealer {
         let custodians =
             self.service.read_custodians_record(view).ok_or(InternalError("there is no record of custodians"))?;
         let context = ShareContext::from_custodians(config.lineage, &custodians)
-            .map_err(|_| InternalError("the custodians record speaks of no possible sharing"))?;
+            .map_err(|_| InternalError("the custodians record has an invalid threshold or number of shares"))?;
 
         let kind = SlotKind::Custodians { epoch: custodians.epoch };
         let slot = decide::read_slots(view)?
@@ -337,7 +337,7 @@ impl Unsealer {
                 theirs.and_then(|theirs| theirs.combine(&half, &config.lineage, &config.root_commitment))
             }
         };
-        Ok(root.ok_or(InternalError("the shares are right, and the slot does not open"))?)
+        Ok(root.ok_or(InternalError("the shares are valid, but the slot cannot be decrypted"))?)
     }
 
     /// Opens this node with the static key from its key file.
@@ -349,7 +349,7 @@ impl Unsealer {
         let slot = slot.ok_or(InternalError("the cluster has no static slot"))?;
         let root = slot.unlock_root_key(&SlotKek::from_static_key(key), &config.lineage, &config.root_commitment);
         self.open_with_root(
-            root.ok_or(InternalError("the key file is not that of the static slot"))?,
+            root.ok_or(InternalError("the key file does not unlock the static slot"))?,
             &view,
             OpenedBy::KeyFile,
         )

@@ -105,7 +105,8 @@ impl Unsealer {
         }
         if self.restored_snapshot().is_some() {
             return Err(InvalidRequest::BadRequest(
-                "a node that holds no restored snapshot: start this node again to discard the one that it holds",
+                "this node holds a restored snapshot, so it cannot be initialized; restart the node to discard the \
+                 snapshot",
             )
             .into());
         }
@@ -125,10 +126,14 @@ impl Unsealer {
         // Checked first: later, all nodes would already have stored the genesis.
         decide::validate_administrators_and_grants(&req.administrators, &req.grants)?;
         if !by_custodians && (count > 0 || req.threshold > 0) {
-            return Err(InvalidRequest::BadRequest("no custodians: the configuration names a static slot").into());
+            return Err(InvalidRequest::BadRequest(
+                "the node's configuration names a static slot, so the cluster cannot have custodians; leave out the \
+                 custodians and the threshold",
+            )
+            .into());
         }
         if by_custodians && !(2..=count).contains(&usize::from(req.threshold)) {
-            return Err(InvalidRequest::BadRequest("a threshold from 2 to the number of custodians").into());
+            return Err(InvalidRequest::BadRequest("the threshold must be from 2 to the number of custodians").into());
         }
         if let Some(policy) = &req.approvals {
             policy.check_for_new_cluster(req.threshold, count)?;
@@ -264,7 +269,7 @@ impl Unsealer {
         self.service.ledger.initialize_raft(&voters).await.map_err(|_| INIT_UNFINISHED)?;
         match self.propose_until_decided(id, signed).await {
             TxnOutcome::Accepted(version) => Ok(InitOutcome { lineage, shares, revision: Revision(version) }),
-            TxnOutcome::Refused(_) => Err(InternalError("the founding was refused by our own state machine").into()),
+            TxnOutcome::Refused(_) => Err(InternalError("this node's state machine refused the initialization").into()),
         }
     }
 
@@ -391,7 +396,7 @@ pub(crate) fn validate_custodian_keys(custodians: &[CustodianKeys]) -> Result<()
     }
     if !custodians.iter().all(|custodian| custodian.has_signed_duties(DUTIES)) {
         return Err(InvalidRequest::BadRequest(
-            "custodians who have signed their duties, as `claviger custodian keygen` does",
+            "a custodian has not signed the duties; use public files from `claviger custodian keygen`",
         )
         .into());
     }
@@ -400,8 +405,15 @@ pub(crate) fn validate_custodian_keys(custodians: &[CustodianKeys]) -> Result<()
     let mut keys: Vec<_> = custodians.iter().map(|c| &c.recipient).collect();
     names.sort_unstable();
     keys.sort_unstable();
-    if !names.is_sorted_by(|a, b| a < b) || !keys.is_sorted_by(|a, b| a < b) {
-        return Err(InvalidRequest::BadRequest("every custodian once, each with a recipient of their own").into());
+    if !names.is_sorted_by(|a, b| a < b) {
+        return Err(InvalidRequest::BadRequest("a custodian is named twice; name each custodian once").into());
+    }
+    if !keys.is_sorted_by(|a, b| a < b) {
+        return Err(InvalidRequest::BadRequest(
+            "two custodians have the same recipient key; each must create their own files with `claviger custodian \
+             keygen`",
+        )
+        .into());
     }
     Ok(())
 }
@@ -411,7 +423,9 @@ fn parse_age_recipient(custodian: &CustodianKeys) -> Result<age::x25519::Recipie
     custodian.recipient.parse().map_err(|_| BAD_RECIPIENT)
 }
 
-const BAD_RECIPIENT: InvalidRequest = InvalidRequest::BadRequest("an age recipient (age1...) for every custodian");
+const BAD_RECIPIENT: InvalidRequest = InvalidRequest::BadRequest(
+    "a custodian's recipient is not an age recipient (age1...); use public files from `claviger custodian keygen`",
+);
 
 /// The file for one custodian: the share, encrypted to their age recipient, with some details in plain text. age uses its own randomness;
 /// none of this is replicated.
@@ -419,8 +433,8 @@ pub(crate) fn encrypt_share_file(dealt: &DealtShare) -> Result<(Identity, String
     let holder = &dealt.holder;
     let recipient = parse_age_recipient(holder)?;
     let payload = dealt.share.to_payload();
-    let armor =
-        age::encrypt_and_armor(&recipient, payload.expose()).map_err(|_| InternalError("age does not encrypt"))?;
+    let armor = age::encrypt_and_armor(&recipient, payload.expose())
+        .map_err(|_| InternalError("a share could not be encrypted with age"))?;
 
     let file = ShareFile {
         cluster: dealt.cluster.clone(),
@@ -457,7 +471,8 @@ fn enrolment_bytes_to_sign(nonce: &[u8; 32], member: &Member) -> Vec<u8> {
     w.into_bytes()
 }
 
-const UNEXPECTED_RESPONSE: Error = Error::Internal(InternalError("a node answered the founding with something else"));
+const UNEXPECTED_RESPONSE: Error =
+    Error::Internal(InternalError("another node sent an unexpected response during initialization"));
 const INIT_UNFINISHED: Error = Error::Internal(InternalError(
     "the initialization did not finish; clear it with `claviger operator init --abandon`",
 ));

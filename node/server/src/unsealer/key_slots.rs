@@ -85,7 +85,9 @@ impl Unsealer {
         ctx.set_audit_subject(subject::for_node(node));
         drop(self.service.await_view_and_authorize_cluster_call::<AddSlot>(ctx).await?);
         if node != self.service.config.node {
-            return Err(InvalidRequest::BadRequest("the node whose HSM it is; another one was asked").into());
+            return Err(
+                InvalidRequest::BadRequest("the request is for another node's HSM; send it to that node").into()
+            );
         }
 
         // Tested before custodians are asked to approve: a broken HSM, or one with a slot, needs no approval.
@@ -159,7 +161,10 @@ impl Unsealer {
         let slots =
             decide::read_slots(&self.service.await_view_and_authorize_cluster_call::<RequireSlots>(ctx).await?.ledger)?;
         if decide::requires_custodians_and_hsm(&slots) == both {
-            return Err(InvalidRequest::BadRequest("the other kind of opening: this one is in force already").into());
+            return Err(InvalidRequest::BadRequest(
+                "the cluster already has this slot requirement, so nothing was changed",
+            )
+            .into());
         }
         if both {
             self.check_two_hsms_can_unlock(&slots).await?;
@@ -257,4 +262,5 @@ impl Unsealer {
 }
 
 /// For a node without an HSM.
-const WITHOUT_HSM: &str = "a node that has an HSM: its configuration names one, or a program, under [hsm]";
+const WITHOUT_HSM: &str =
+    "this node has no HSM; set a PKCS #11 module or a program under [hsm] in its configuration, and restart it";

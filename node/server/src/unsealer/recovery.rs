@@ -232,9 +232,11 @@ impl Unsealer {
             self.service.ledger.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         let other = |node: &&NodeId| **node == self.service.config.node || !present.contains(node);
         match stay.iter().find(other) {
-            Some(node) => {
-                Err(InvalidRequest::BlockedByNode(*node, "is no other member of the cluster, and cannot stay").into())
-            }
+            Some(node) => Err(InvalidRequest::BlockedByNode(
+                *node,
+                "is this node itself or not a member, so it cannot stay; leave it out of --with",
+            )
+            .into()),
             None => Ok(()),
         }
     }
@@ -314,7 +316,7 @@ impl Unsealer {
                 .store_mandate_and_halt(signed_mandate)
                 .await
                 .inspect_err(|why| tracing::error!(%why, "the mandate could not be stored"))
-                .map_err(|_| InternalError("the mandate could not be kept"))?;
+                .map_err(|_| InternalError("the mandate could not be stored"))?;
         }
         Ok(status)
     }

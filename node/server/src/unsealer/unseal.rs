@@ -99,7 +99,10 @@ impl Unsealer {
         let read_view = self.service.await_view_and_authorize_cluster_call::<BeginUnseal>(ctx).await?;
         let caller = ctx.caller()?;
         if !self.service.config.unseal.is_by_custodians() {
-            return Err(InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot").into());
+            return Err(InvalidRequest::BadRequest(
+                "this cluster has a static slot and no custodians, so this call does not apply to it",
+            )
+            .into());
         }
 
         let view = read_view.ledger.clone();
@@ -414,7 +417,7 @@ fn is_authentic_ceremony(running_ceremony: &RunningCeremony, from: &PeerCertific
     is_signed_by_host && is_hosted_by_sender && progress.id == key.ceremony_id() && is_current
 }
 
-const UNEXPECTED_RESPONSE: Error = Error::Internal(InternalError("the ceremony's host answered with something else"));
+const UNEXPECTED_RESPONSE: Error = Error::Internal(InternalError("the ceremony's host sent an unexpected response"));
 const HOST_BROKEN: Error =
     Error::Internal(InternalError("the ceremony's host cannot open with the shares; its log says why"));
 

@@ -197,7 +197,7 @@ fn everything_decrypts(cluster: &Cluster) {
         let ran = app.run(words).unwrap();
         assert!(ran.code == 1 && ran.stderr.contains(why), "{}", ran.stderr);
     };
-    refused(&["decrypt", "--key", backup, "old-version.clav"], "below the lowest");
+    refused(&["decrypt", "--key", backup, "old-version.clav"], "below the key's minimum");
     refused(&["decrypt", "--key", "archive", "archived.clav"], "disabled");
     cluster.caller("root").must(&["key", "enable", "archive"]).unwrap();
     decrypts(&app, folder, &["--key", "archive", "archived.clav"], "short.txt");

@@ -393,6 +393,6 @@ fn call_waits_for_custodian_approvals_and_runs_once() {
         let number = parse_approval_id(&administrator.run(&["approval", "policy", "--none"]).unwrap()).unwrap();
         cluster.cli_as(&ben.credentials).must(&["approval", "withdraw", &number]).unwrap();
         let gone = cluster.cli_as(&ben.credentials).run(&["approval", "show", &number]).unwrap();
-        assert!(gone.stderr.contains("no call waits"), "{}", gone.stderr);
+        assert!(gone.stderr.contains("no pending request has that number"), "{}", gone.stderr);
     });
 }

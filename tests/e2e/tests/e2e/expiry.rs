@@ -127,7 +127,7 @@ async fn doctor_notifies_unless_all_is_well() {
 
     let broken = auditor.run(&["doctor", "--notify", "exit 7 # secret", "--notify-test"]).unwrap();
     assert_eq!(broken.code, 1);
-    assert!(broken.stderr.ends_with("no person may have been told: exit status: 7\n"), "{}", broken.stderr);
+    assert!(broken.stderr.ends_with("the notification may be lost: exit status: 7\n"), "{}", broken.stderr);
 
     cluster.nodes[0].kill().unwrap();
     for option in ["--deadline-ms=500", "--config=missing.toml", "--tls-cert=missing.crt"] {

@@ -23,7 +23,11 @@ async fn start_open_cluster_with_hsm_slots(purpose: &str) -> (ProcessCluster, Ve
     cluster.open_with_shares().await.unwrap();
     cluster.grant_default_roles().await.unwrap();
     let several = cluster.cli_as(&cluster.administrator).run(&["operator", "slot", "add"]).unwrap();
-    assert!(several.code == 1 && several.stderr.contains("the HSM of which node?"), "{}", several.stderr);
+    assert!(
+        several.code == 1 && several.stderr.contains("this command needs the address of the node with the HSM"),
+        "{}",
+        several.stderr
+    );
     for node in 1..=3 {
         let tool = cluster.cli_at_node_as(node, &cluster.administrator).unwrap();
         let output = tool.must(&["--output", "json", "operator", "slot", "add"]).unwrap().json().unwrap();
@@ -192,7 +196,7 @@ fn slot_require_both_opens_only_with_custodians_and_an_hsm_together() {
         );
         run_with_approvals(&cluster, &cluster.custodians[..THRESHOLD], &["operator", "slot", "remove", "4"]).unwrap();
         let last = administrator.run(&["operator", "slot", "remove", "3"]).unwrap();
-        assert!(last.code == 1 && last.stderr.contains("its loss would lose all keys"), "{}", last.stderr);
+        assert!(last.code == 1 && last.stderr.contains("losing the last one would lose all keys"), "{}", last.stderr);
         kill_all_nodes_then_restart(&mut cluster).await;
         for node in 1..=3 {
             wait_for_log(&cluster, node, "only custodians and an HSM together open", 1).await;

@@ -27,7 +27,7 @@ fn node_reads_a_list_in_a_variable_or_refuses_it() {
     for bad in
         ["[table row]", "[table, row]", r#"["table""#, r#"["table"], "row""#, r#""table,row""#, "[1]", "{table,row}"]
     {
-        assert!(check("AUDIT_CONTEXT", bad).stderr.contains("wanted a list such as"), "{bad}");
+        assert!(check("AUDIT_CONTEXT", bad).stderr.contains("must be a list such as"), "{bad}");
     }
     assert!(check("AUDIT_CONTEXT", "table row").text().contains("list each name by itself"));
 }

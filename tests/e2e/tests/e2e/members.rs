@@ -243,7 +243,9 @@ fn refuses_used_tickets_and_changes_that_would_lose_the_majority() {
     block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "refuses").await.unwrap();
         let file = cluster.folder.join("again.ticket");
-        assert!(operator_command_error(&cluster, &["join", "3", "--ticket", path(&file)]).contains("no node ever had"));
+        assert!(
+            operator_command_error(&cluster, &["join", "3", "--ticket", path(&file)]).contains("that was never used")
+        );
         assert!(operator_command_error(&cluster, &["promote", "9"]).contains("not a member"));
         cluster.join_new_node(4).await.unwrap();
         // Reuse the ticket: for another node id, and then on an empty disk.

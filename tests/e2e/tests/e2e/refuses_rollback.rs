@@ -147,7 +147,7 @@ fn move_files(files: &[PathBuf], to: &Path) {
 
 #[test]
 fn refuses_to_open_after_its_audit_log_was_lost() {
-    const LOST: &str = "the audit log lacks records that the cluster knows";
+    const LOST: &str = "the audit log lacks records that this node signed earlier";
     block_on_test_with_timeout(async {
         let mut cluster = start_open_cluster_with_key("new-book").await;
         let sealed = encrypt_as_service(&cluster, VICTIM, TEST_KEY, b"before").await.unwrap();
@@ -223,10 +223,13 @@ fn refuses_to_start_with_a_damaged_or_missing_mark_file() {
         std::fs::write(&mark, &flipped).unwrap();
         start_victim_and_assert_refusal(
             &mut cluster,
-            &["the data folder is damaged: the marks of the log", "replace the node"],
+            &["the data folder is damaged: the watermarks in the file mark-", "replace the node"],
         );
         std::fs::remove_file(&mark).unwrap();
-        start_victim_and_assert_refusal(&mut cluster, &["the data folder is damaged: the mark of the log is gone"]);
+        start_victim_and_assert_refusal(
+            &mut cluster,
+            &["the data folder is damaged: the log's watermark files (mark-*) are missing"],
+        );
         std::fs::write(&mark, &whole).unwrap();
         restart_victim_and_assert_it_rejoins(&mut cluster, &sealed).await;
     });

@@ -93,7 +93,7 @@ fn refuses_a_sealed_share_that_was_flipped_or_truncated() {
         let mut proof = good.proof.to_vec();
         proof[5] ^= 1;
         let bad = OfferShareRequest { proof: proof.into(), ..good.clone() };
-        assert_share_refused(participant.send_offer(bad).await, &ada, "the proof was not made with this share");
+        assert_share_refused(participant.send_offer(bad).await, &ada, "the proof does not match this share");
     });
 }
 
@@ -158,7 +158,7 @@ fn refuses_a_share_of_another_cluster() {
         assert_share_refused(
             participant.build_and_send_offer(&foreign).await.unwrap(),
             &ada,
-            "an older or a newer share",
+            "older or newer than the current shares",
         );
     });
 }

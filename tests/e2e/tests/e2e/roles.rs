@@ -118,7 +118,11 @@ async fn tenant_administrator_and_workload_leave_no_refused_records() {
         "but you administer those in the tenant shop",
     );
     assert_refused(&tina, &format!("role set {TINA} --kind auditor"), "replaces only the rights in the tenant shop");
-    assert_refused(&tina, &format!("role revoke {TINA} *=administer"), "only an administrator of the cluster");
+    assert_refused(
+        &tina,
+        &format!("role revoke {TINA} *=administer"),
+        "only a cluster administrator can grant or revoke",
+    );
 }
 
 #[tokio::test]

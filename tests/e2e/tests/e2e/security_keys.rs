@@ -68,14 +68,14 @@ async fn dangerous_calls_need_pin_and_touch() {
     let thief = cluster.cli_as(&cluster.administrator);
     let enable_with = |file: &str| format!("key enable invoices --security-key {file}");
     assert_refused(&thief, &enable_with("/nowhere"), "/nowhere: No such file");
-    assert_refused(&device.plug_into_with_pin(thief.clone(), "0000"), "key enable invoices", "was the PIN right?");
+    assert_refused(&device.plug_into_with_pin(thief.clone(), "0000"), "key enable invoices", "that the PIN is right");
     let own = device.generate_key("thief", WITH_PIN).unwrap();
     assert_refused(&root, &enable_with(&own), "not registered for you");
     assert_refused(&root, &format!("security-key add {own}.pub --security-key {own}"), "not registered for you");
     assert_refused(&root, &format!("security-key add {own}"), "is a private key");
     let ordinary = device.generate_key("ordinary", "-t ed25519").unwrap();
     assert_refused(&root, &format!("security-key add {ordinary}.pub"), "is an ordinary SSH key");
-    assert_refused(&root, &enable_with(&ordinary), "not one that a security key made");
+    assert_refused(&root, &enable_with(&ordinary), "the signature cannot be read");
     for (name, options, expected) in [
         ("no-pin", "-t ed25519-sk", "without its PIN"),
         ("no-touch", "-t ed25519-sk -O verify-required -O no-touch-required", "without a touch"),

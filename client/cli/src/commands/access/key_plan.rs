@@ -89,7 +89,9 @@ pub fn plan_key(
 fn check_fixed_settings(key: &v1::Key, entry: &KeyEntry) -> Result<(), String> {
     if is_deleted(key) {
         return Err(
-            "it was destroyed, or waits for that; remove it from the file, or see `claviger key restore`".into()
+            "it was destroyed, or is scheduled for destruction; remove it from the file, or see `claviger key \
+             restore`"
+                .into(),
         );
     }
 

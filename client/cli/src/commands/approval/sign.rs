@@ -112,8 +112,8 @@ fn select_requests<'a>(
     }
 
     let find = |id: &RequestId| match list.calls.iter().find(|one| one.pending.approval_id() == *id) {
-        None => Err(Failure::new(format!("nothing is signed: no call waits under that number: {id}"))
-            .with_next_step("`claviger approval list` shows the calls that wait")),
+        None => Err(Failure::new(format!("nothing is signed: no pending request has that number: {id}"))
+            .with_next_step("`claviger approval list` shows the pending requests")),
         Some(request) if request.required_approvals == 0 => {
             Err(Failure::new(format!("nothing is signed: call {id} does not wait any more: {}", request.state_text()))
                 .with_next_step(

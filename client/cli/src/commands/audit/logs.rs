@@ -251,7 +251,7 @@ async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) 
         let request = v1::ReadAuditRequest { filter: Some(search), tenant, cursor, ..Default::default() };
         batch = feed.insert(node.read_audit_merged(request, merge_period).await?).next().await?;
     }
-    let batch = batch.ok_or_else(|| Error::Broken { message: "its answer has no end".into() })?;
+    let batch = batch.ok_or_else(|| Error::Broken { message: "its response is incomplete".into() })?;
     let next_page_token = if batch.at_end { bytes::Bytes::new() } else { batch.cursor };
     let searched =
         Some(v1::AuditSearched { node: batch.node, pages: batch.scanned, next_page_token, log_start: batch.log_start });

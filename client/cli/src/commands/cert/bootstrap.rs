@@ -89,7 +89,7 @@ fn parse_release(text: &str) -> Result<HelmRelease, String> {
         Some((namespace, name)) if is_label(namespace) && is_label(name) => {
             Ok(HelmRelease { namespace: namespace.into(), name: name.into() })
         }
-        _ => Err("wanted two names of Kubernetes, such as security/claviger".into()),
+        _ => Err("write two Kubernetes names with a slash between them, such as security/claviger".into()),
     }
 }
 

@@ -133,7 +133,9 @@ fn parse_max_age(text: &str) -> Result<Duration, String> {
         Some(minutes) => minutes.parse::<u32>().ok().map(|count| Duration { seconds: 60 * i64::from(count), nanos: 0 }),
         None => period::parse(text).ok().filter(|_| text.ends_with(char::is_alphabetic)),
     };
-    period.filter(|period| period.seconds > 0).ok_or_else(|| "wanted a time with its unit: 30s, 10min, 2h or 7d".into())
+    period
+        .filter(|period| period.seconds > 0)
+        .ok_or_else(|| "write a time with its unit, such as 30s, 10min, 2h or 7d".into())
 }
 
 pub async fn run(verb: IssuerVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {

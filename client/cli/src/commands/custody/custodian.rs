@@ -360,7 +360,7 @@ fn check_share_was_dealt(
 ) -> Result<(), Failure> {
     let (lineage, epoch) = (file.context.lineage(), file.context.epoch());
     if epoch > transcripts.newest_share_epoch() {
-        return Err(file_error(path, format!("is of epoch {epoch}, which the transcripts do not contain yet")).with_next_step(
+        return Err(file_error(path, format!("belongs to epoch {epoch}, which the transcripts do not contain yet")).with_next_step(
             "transcripts contain new shares only after every holder has proven theirs (`claviger custodian accept`): \
              save them again then",
         ));
@@ -368,12 +368,12 @@ fn check_share_was_dealt(
     if transcripts.verify_and_list_custodian_actions(lineage).is_err() {
         return Err(file_error(
             path,
-            format!("is a share of cluster {lineage}, but the transcripts are of another cluster, or damaged"),
+            format!("is a share of cluster {lineage}, but the transcripts belong to another cluster, or are damaged"),
         )
         .with_next_step("keep it, and compare it with the transcripts of its own cluster"));
     }
     let unknown_epoch = || {
-        file_error(path, format!("is of cluster {lineage}, epoch {epoch}, which the transcripts do not contain"))
+        file_error(path, format!("belongs to cluster {lineage}, epoch {epoch}, which the transcripts do not contain"))
             .with_next_step(
                 "transcripts contain the first shares only after these have opened the cluster: save them again",
             )

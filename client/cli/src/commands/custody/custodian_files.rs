@@ -73,7 +73,7 @@ pub fn generate_and_write_key_files(
 ) -> Result<(PathBuf, PathBuf, CustodianKeys), Failure> {
     if identity.kind != IdentityKind::Custodian {
         return Err(Failure::new("the identity is not a custodian's")
-            .with_next_step("as spiffe://example.org/claviger/custodian/alice"));
+            .with_next_step("use a name such as spiffe://example.org/claviger/custodian/alice"));
     }
     let (private_file, public_file) = key_file_paths(folder, &identity);
     files::refuse_existing(&[&private_file, &public_file], force).map_err(|error| {

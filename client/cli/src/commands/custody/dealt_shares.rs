@@ -70,7 +70,7 @@ fn verify_written_file(path: PathBuf, holder: &Identity, lineage: &[u8]) -> Resu
     let file = custodian_files::read_share_file_clear_part(&path)?;
     if file.holder != *holder || file.context.lineage().0[..] != *lineage {
         let next = "use none of these shares: deal new ones, or initialize another cluster";
-        return Err(file_error(&path, "is not the share that it should be").with_next_step(next));
+        return Err(file_error(&path, "is not the expected share").with_next_step(next));
     }
     Ok(path)
 }

@@ -126,7 +126,8 @@ async fn require_both_or_either(what: SlotRequirement, settings: &CliSettings) -
 async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.client_for_slow_calls()?.each();
     let [(_, node)] = &nodes[..] else {
-        return Err(Failure::new("the HSM of which node?").with_next_step("name it with --addr HOST:PORT"));
+        return Err(Failure::new("this command needs the address of the node with the HSM")
+            .with_next_step("name it with --addr HOST:PORT"));
     };
     let number = node.seal_status().await?.node;
     let answer = node.add_slot(number).await.map_err(|error| {

@@ -79,7 +79,7 @@ pub fn verify_ceremony(
     let ceremony = response.ceremony.unwrap_or_default();
     if ceremony.id[..] != signed.key.ceremony_id().0 {
         return Err(Failure::new(
-            "your share was not sent: the node's key belongs to another ceremony than the one that it shows",
+            "your share was not sent: the node's key belongs to another ceremony, not to the one that it shows",
         ));
     }
     // The host has signed these four fields. The others are not verified.
@@ -289,7 +289,7 @@ async fn try_offer(
     if before.is_some_and(|before| CeremonyIdentity { id: current.id, ..before } != current) {
         let message = "your share was not sent: the cluster was sealed, or has begun another generation, since this \
                    command started";
-        return Err(Failure::new(message).with_next_step("ask the operators why, before anybody opens it again"));
+        return Err(Failure::new(message).with_next_step("ask the operators why before the cluster is opened again"));
     }
     // `--rolled-back` counts for the first ceremony only: the user has not seen the later ones.
     verified.cluster_state.check_rollback_and_save(

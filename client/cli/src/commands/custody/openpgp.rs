@@ -37,11 +37,11 @@ pub fn find_own_key_fingerprint(name: &str) -> Result<String, Failure> {
         lines.windows(2).filter(|two| two[0][0] == "sec" && two[1][0] == "fpr").map(|two| two[1].get(9).cloned());
     match &keys.collect::<Option<Vec<String>>>().unwrap_or_default()[..] {
         [one] => Ok(one.clone()),
-        [] => Err(Failure::new(format!("gpg has no secret key that goes by {name}")).with_next_step(
+        [] => Err(Failure::new(format!("gpg has no secret key that matches {name}")).with_next_step(
             "`gpg --list-secret-keys` shows yours; one on a smartcard is known after `gpg --card-status`",
         )),
         _ => {
-            Err(Failure::new(format!("several of your keys go by {name}"))
+            Err(Failure::new(format!("several of your keys match {name}"))
                 .with_next_step("name one by its fingerprint"))
         }
     }

@@ -223,7 +223,10 @@ fn require_single_node_address(client: Client) -> Result<(Endpoint, Client), Fai
     let mut nodes = client.each();
     match (nodes.pop(), nodes.is_empty()) {
         (Some(one), true) => Ok(one),
-        _ => Err(Failure::new("which node?").with_next_step("name it with --addr HOST:PORT")),
+        _ => {
+            Err(Failure::new("this command needs the address of one node")
+                .with_next_step("name it with --addr HOST:PORT"))
+        }
     }
 }
 
@@ -257,7 +260,9 @@ fn verify_mandate(
     let in_time = mandate.expires > now && mandate.expires <= now.plus_ms(MANDATE_MS_MAX);
     match (ours, follows && known && stay, in_time) {
         (true, true, true) => Ok((mandate, cluster)),
-        (false, ..) => Err(Failure::new("nothing is signed: the mandate is for another cluster than the share")),
+        (false, ..) => {
+            Err(Failure::new("nothing is signed: the mandate is for another cluster, not for the share's cluster"))
+        }
         (_, false, _) => {
             Err(Failure::new("nothing is signed: the mandate does not match this node and the data that it shows"))
         }

@@ -368,14 +368,11 @@ fn verify_resharing(
     let resharing = parse_resharing(&answer.resharing.clone().unwrap_or_default())?;
     let cluster = VerifiedCluster::from_proof(answer.proof.as_ref())
         .ok_or_else(|| Failure::new("nothing is signed: the node sent no valid proof of its cluster's state"))?;
-    let mismatch = || {
-        Failure::new(
-            "nothing is signed: the new shares would replace other shares than those that open this cluster now",
-        )
-    };
+    let mismatch =
+        || Failure::new("nothing is signed: the new shares were not dealt to replace this cluster's current shares");
     if lineage.is_some_and(|lineage| *lineage != resharing.lineage) {
         return Err(Failure::new(
-            "nothing is signed: your share belongs to another cluster than the nodes that were asked",
+            "nothing is signed: your share belongs to another cluster, not to the nodes in --addr",
         )
         .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
     }

@@ -77,12 +77,12 @@ impl ProvenClusterState {
         };
         if known.as_ref().is_some_and(|saved| !good(saved)) {
             return Err(Failure::new(
-                "your share was not used: the cluster is older than when you last saw it, so its disks were put back, \
-                 or it is a copy",
+                "your share was not used: the cluster is older than when you last saw it, so its disks were rolled \
+                 back, or it is a copy",
             )
             .with_next_step(
-                "ask the operators and the other custodians. If its disks were put back on purpose, and all agree to \
-                 use them, add --rolled-back",
+                "ask the operators and the other custodians. If the disks were rolled back on purpose, and all agree \
+                 to use them, add --rolled-back",
             ));
         }
         if let Some(generation) = next_generation.filter(|_| !self.rehearsal)

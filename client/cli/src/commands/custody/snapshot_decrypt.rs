@@ -160,7 +160,7 @@ fn decrypt_file(
     let read_error = |e: std::io::Error| file_error(path, e);
     let undecryptable =
         || file_error(path, "does not open").with_next_step("check the --context pairs, and that the file is whole");
-    let foreign = |_| file_error(path, "is no Claviger ciphertext");
+    let foreign = |_| file_error(path, "is not a Claviger ciphertext");
     let mut file = File::open(path).map_err(read_error)?;
     let mut head = Vec::new();
     (&mut file).take(STREAM_HEADER_BYTES as u64).read_to_end(&mut head).map_err(read_error)?;

@@ -126,7 +126,7 @@ fn verify_and_report(transcripts: &TranscriptFile, wanted: Option<&LineageArg>) 
     let genesis = &transcripts.signed_genesis.genesis;
     let lineage = compute_lineage(genesis);
     if wanted.is_some_and(|wanted| !wanted.matches(&lineage)) {
-        return Err(Failure::new("it is of another cluster"));
+        return Err(Failure::new("it belongs to another cluster"));
     }
     let VerifiedTranscripts { actions, unproven } =
         transcripts.verify_and_list_custodian_actions(&lineage).map_err(|error| Failure::new(error.to_string()))?;

@@ -24,7 +24,11 @@ pub struct NotifyArgs {
 }
 
 fn parse_command(text: &str) -> Result<String, &'static str> {
-    if text.trim().is_empty() { Err("an empty command would tell no person") } else { Ok(text.to_owned()) }
+    if text.trim().is_empty() {
+        Err("the command is empty, so it cannot send a notification")
+    } else {
+        Ok(text.to_owned())
+    }
 }
 
 impl NotifyArgs {
@@ -45,7 +49,7 @@ impl NotifyArgs {
             Ok(()) => exit,
             // The command may hold the secret address of a webhook, so it is not repeated.
             Err(error) => {
-                warn(&format!("the --notify command failed, so no person may have been told: {error}"));
+                warn(&format!("the --notify command failed, so the notification may be lost: {error}"));
                 EXIT_FAILED
             }
         };

@@ -416,7 +416,7 @@ fn explain_refusal(call: &RightsCall, error: Error) -> Failure {
         (RightsCall::AddGrants(_, rights) | RightsCall::RemoveGrants(_, rights), Error::Denied { .. })
             if rights.iter().any(Right::is_administer) =>
         {
-            Failure::from(error).with_next_step("only an administrator of the cluster gives and takes `administer`")
+            Failure::from(error).with_next_step("only a cluster administrator can grant or revoke `administer`")
         }
         _ => error.into(),
     }

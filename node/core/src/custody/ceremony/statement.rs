@@ -236,7 +236,7 @@ pub enum UntrustedCeremony {
 impl fmt::Display for UntrustedCeremony {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            UntrustedCeremony::OtherCluster => "the ceremony belongs to another cluster than the share",
+            UntrustedCeremony::OtherCluster => "the ceremony belongs to another cluster, not to the share's cluster",
             UntrustedCeremony::UnknownHost => "the ceremony's host does not belong to the cluster",
             UntrustedCeremony::NotSigned => "the ceremony's key is not signed by its host",
             UntrustedCeremony::Expired => "the ceremony has expired, or this machine's clock is wrong",

@@ -473,7 +473,9 @@ fn impossible_recovery_is_refused_before_custodians_sign() {
     let full = chain.with_configs(vec![cluster.keyring.sign_config(config)]).unwrap().with_member_list(full).unwrap();
     assert_eq!(
         recovery_error(&full, &non_member_node()),
-        Some(Error::InvalidRequest(InvalidRequest::TooMany("nodes")))
+        Some(Error::InvalidRequest(InvalidRequest::TooMany(
+            "the cluster has too many nodes; it can have up to 64 at a time, and 1,024 including removed ones"
+        )))
     );
     assert_eq!(recovery_error(&full, &own), None, "a member needs no new entry");
 }

@@ -11,7 +11,7 @@ pub const SHARE_FILE_BYTES_MAX: usize = 16_384;
 const TITLE: &str = "claviger share, format 1";
 const ARMOR_BEGIN: &str = "-----BEGIN AGE ENCRYPTED FILE-----\n";
 const ARMOR_END: &str = "-----END AGE ENCRYPTED FILE-----\n";
-const BAD_FILE: BadName = BadName("a claviger share file of format 1, unchanged");
+const BAD_FILE: BadName = BadName("an unchanged claviger share file of format 1");
 
 /// A share file. Its text form is exact: these lines, in this order, each ended by one line feed.
 #[derive(Clone, Debug, PartialEq, Eq)]

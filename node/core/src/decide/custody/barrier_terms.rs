@@ -89,8 +89,8 @@ pub fn rotate_barrier(
     Ok(draft.finish_with_number_outcome(metadata, next.current_barrier_term_and_key().0.into(), drbg))
 }
 
-const RESEAL_IN_PROGRESS: &str = "a cluster whose records are all encrypted under the newest barrier term; that is still \
-                            under way";
+const RESEAL_IN_PROGRESS: &str = "the cluster is still re-encrypting its records after the last rotation; try again \
+     when the metric claviger_barrier_terms is 1";
 
 /// As [`rotate_barrier`], if the newest term is at least `TERM_MS` old; else none.
 pub fn rotate_barrier_if_due(txn_ctx: &TxnContext<'_>, root: &RootKey, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
@@ -105,7 +105,9 @@ pub fn rotate_barrier_if_due(txn_ctx: &TxnContext<'_>, root: &RootKey, drbg: &mu
 
 fn keyring_with_new_term(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Keyring, InvalidRequest> {
     if !txn_ctx.keyring.has_room_for_a_term() {
-        return Err(InvalidRequest::TooMany("barrier terms"));
+        return Err(InvalidRequest::TooMany(
+            "too many barrier terms are in use; wait until the cluster has re-encrypted its records, and try again",
+        ));
     }
     Ok(txn_ctx.keyring.with_new_barrier_term(txn_ctx.now, drbg))
 }

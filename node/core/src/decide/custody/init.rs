@@ -51,8 +51,8 @@ pub fn check_spare_shares(threshold: u8, count: usize, allow_few: bool) -> Resul
     if few && !allow_few { Err(InvalidRequest::BadRequest(FEW_SPARES)) } else { Ok(()) }
 }
 
-const FEW_SPARES: &str = "at least two shares more than open the cluster, as all keys are lost if too few are left; or \
-                          the option that allows fewer";
+const FEW_SPARES: &str = "there are fewer than two spare shares, and all keys are lost if too few shares remain; add \
+     custodians, lower the threshold, or accept the risk with --few-spares";
 
 /// A share to hand to its holder. It is not stored anywhere.
 pub struct DealtShare {
@@ -177,7 +177,10 @@ fn validate_cluster_init(req: &ClusterInit, keyring: &Keyring) -> Result<(), Err
     }
 
     if req.static_key.is_some() != genesis.custodians.is_empty() {
-        return Err(InvalidRequest::BadRequest("either custodians or a static slot").into());
+        return Err(InvalidRequest::BadRequest(
+            "a cluster needs either custodians or a static slot; give exactly one of the two",
+        )
+        .into());
     }
     if let Some(policy) = &req.approvals {
         policy.check_for_new_cluster(genesis.threshold, genesis.custodians.len())?;
@@ -194,13 +197,15 @@ pub fn validate_administrators_and_grants(
     grants: &[GrantRecord],
 ) -> Result<(), InvalidRequest> {
     if administrators.is_empty() {
-        return Err(InvalidRequest::BadRequest("at least one administrator"));
+        return Err(InvalidRequest::BadRequest("the request names no administrator; name at least one"));
     }
 
     let mut users: Vec<_> = grants.iter().map(|grant| &grant.grantee).collect();
     users.sort_unstable();
     if !users.is_sorted_by(|a, b| a < b) || grants.iter().any(|grant| grant.grants.is_empty()) {
-        return Err(InvalidRequest::BadRequest("each key user once, with at least one key"));
+        return Err(InvalidRequest::BadRequest(
+            "a key user is named twice, or has no keys; name each key user once, with at least one key",
+        ));
     }
 
     if users.iter().filter_map(|user| user.as_identity()).any(|user| administrators.contains(user)) {
@@ -216,7 +221,7 @@ fn create_first_slot_for_static_key(
     lineage: &Lineage,
     drbg: &mut Drbg,
 ) -> Result<InitialSlot, Error> {
-    let file = Secret32::copy_from(file.expose()).ok_or(InternalError("a 32-byte key has another width"))?;
+    let file = Secret32::copy_from(file.expose()).ok_or(InternalError("a key does not have the expected 32 bytes"))?;
     let slot = KeySlot::generate(FIRST_SLOT, SlotKind::Static, &SlotKek::from_static_key(file), root, lineage, drbg);
     Ok(InitialSlot { slot, custodians: None, shares: Vec::new() })
 }
@@ -265,10 +270,13 @@ impl SharingPlan<'_> {
         lineage: Lineage,
         drbg: &mut Drbg,
     ) -> Result<DealtSharing, Error> {
-        let count = u8::try_from(self.custodians.len()).map_err(|_| InvalidRequest::TooManyInRequest("custodians"))?;
+        let count = u8::try_from(self.custodians.len())
+            .map_err(|_| InvalidRequest::TooManyInRequest("there are too many custodians; name up to 64"))?;
         let context =
             ShareContext::new(lineage, self.region.clone(), self.epoch, self.threshold, count).map_err(|_| {
-                InvalidRequest::BadRequest("a threshold from 2 to the number of custodians, and those at most 64")
+                InvalidRequest::BadRequest(
+                    "the threshold must be from 2 to the number of custodians, and there can be up to 64 custodians",
+                )
             })?;
 
         let unsealing = Secret32::from_fresh(drbg.fresh());
@@ -282,7 +290,7 @@ impl SharingPlan<'_> {
             Custodians { region: self.region.clone(), epoch: self.epoch, threshold: self.threshold, holders };
 
         let enough = &shares[shares.len() - usize::from(self.threshold)..];
-        let unusable_shares = InternalError("shares that open nothing");
+        let unusable_shares = InternalError("the new shares do not unlock their slot");
         let recombined = share::combine(enough, &context, &custodians.holders).map_err(|_| unusable_shares)?;
         let slot_kek = SlotKek::from_unsealing_secret(&recombined, &context, self.slot);
         slot.unlock_root_key(&slot_kek, &lineage, &root.commitment(&lineage)).ok_or(unusable_shares)?;

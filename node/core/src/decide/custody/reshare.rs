@@ -79,7 +79,10 @@ pub fn begin_resharing(
     let sharing = SharingPlan {
         cluster: &signed_genesis.genesis.cluster,
         region: &before.region,
-        epoch: before.epoch.checked_add(1).ok_or(InvalidRequest::TooMany("share epochs"))?,
+        epoch: before
+            .epoch
+            .checked_add(1)
+            .ok_or(InvalidRequest::TooMany("shares were dealt too many times, and no epoch number is left"))?,
         threshold,
         custodians: holders,
         slot: next_slot_number(txn_ctx.view)?,
@@ -129,8 +132,8 @@ fn check_no_resharing_by_another_admin(txn_ctx: &TxnContext<'_>, caller: &Identi
     }
 }
 
-const RESHARING_BY_ANOTHER_ADMIN: &str = "another administrator has dealt new shares (`claviger operator resharing` says who): \
-                              until these expire, only that person can deal others, unless you take their role away";
+const RESHARING_BY_ANOTHER_ADMIN: &str = "another administrator has dealt new shares (`claviger operator resharing` \
+     says who); ask that person to replace them, wait until they expire, or remove that person's role";
 
 const HOLDER_WITHOUT_ROLE: &str = "a person who holds a share no longer has the custodian's role: name the holders of the new \
                             shares with `claviger operator rekey`";
@@ -314,7 +317,7 @@ impl SlotsAfterSwap {
         let mut publics: Vec<SlotPublic> = txn_ctx.keyring.slot_public_keys().iter().filter(stays).cloned().collect();
 
         if slots.iter().any(|slot| slot.number == new.number) {
-            return Err(InternalError("the number of the new shares' slot was given away").into());
+            return Err(InternalError("another slot already has the number of the new shares' slot").into());
         }
         publics.push(SlotPublic { number: new.number, public: new.public.clone() });
         slots.push(new.clone());
@@ -330,7 +333,9 @@ impl SlotsAfterSwap {
 
 pub(crate) fn read_custodians(view: &dyn RecordView) -> Result<Custodians, Error> {
     let found = read_clear::<Custodians>(view, &RecordKey::singleton(Table::Custodians))?;
-    let no_custodians = InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot");
+    let no_custodians = InvalidRequest::BadRequest(
+        "this cluster has a static slot and no custodians, so this call does not apply to it",
+    );
     found.map(|(custodians, _)| custodians).ok_or(no_custodians.into())
 }
 

@@ -62,7 +62,8 @@ pub(crate) fn check_room_for_optional_rotation(txn_ctx: &TxnContext<'_>) -> Resu
     if txn_ctx.keyring.has_room_for_optional_term() { Ok(()) } else { Err(InvalidRequest::TooMany(TOO_MANY_TERMS)) }
 }
 
-const TOO_MANY_TERMS: &str = "root keys that records have yet to follow";
+const TOO_MANY_TERMS: &str = "the root key was rotated too many times in a row; wait until the cluster has \
+     re-encrypted its records, and try again";
 
 /// The writes for a new root key or keyring, with the cluster config that names it and the resealed slots.
 pub(crate) struct KeyringUpdate {
@@ -168,7 +169,7 @@ pub(crate) fn reseal_slots_for_new_root(
         Some(halves) => slot.resealed_with_half_of_root(&known.public, halves, lineage, drbg),
     });
     let resealed = if same { resealed.collect::<Option<Vec<_>>>() } else { None };
-    resealed.ok_or(InternalError("the slots are not those that the keyring remembers"))
+    resealed.ok_or(InternalError("the stored slots do not match the keyring"))
 }
 
 pub(crate) fn slots_collection() -> Collection {

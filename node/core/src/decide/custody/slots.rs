@@ -33,12 +33,17 @@ use std::collections::BTreeSet;
 pub fn next_slot_number(view: &dyn RecordView) -> Result<u32, Error> {
     let slots = read_slots(view)?;
     if slots.len() >= SLOTS_MAX {
-        return Err(InvalidRequest::TooMany("slots").into());
+        return Err(InvalidRequest::TooMany(
+            "there are too many slots; a cluster can have up to 16, so remove one first",
+        )
+        .into());
     }
 
     let dealt = read_clear::<PendingResharing>(view, &RecordKey::singleton(Table::Resharing))?;
     let last = slots.last().map_or(0, |slot| slot.number).max(dealt.map_or(0, |(one, _)| one.resharing().slot.number));
-    last.checked_add(1).ok_or(InvalidRequest::TooMany("slots").into())
+    last.checked_add(1).ok_or(
+        InvalidRequest::TooMany("there are too many slots; a cluster can have up to 16, so remove one first").into(),
+    )
 }
 
 /// The minimum number of nodes with HSM slots if unsealing needs custodians and an HSM: without any HSM the cluster
@@ -106,7 +111,10 @@ pub fn add_hsm_slot(
     let mut known = txn_ctx.keyring.slot_public_keys().to_vec();
     if all.len() >= SLOTS_MAX - 1 {
         // Resharing needs one free slot beside the old ones.
-        return Err(InvalidRequest::TooMany("slots").into());
+        return Err(InvalidRequest::TooMany(
+            "there are too many slots; a cluster can have up to 16, so remove one first",
+        )
+        .into());
     }
 
     known.push(SlotPublic { number: slot.number, public: slot.public.clone() });
@@ -145,11 +153,14 @@ pub fn find_hsm_slot(view: &dyn RecordView, number: u32, node: NodeId) -> Result
     let slot = read_slots(view)?.into_iter().find(|slot| slot.number == number).ok_or(InvalidRequest::NotFound)?;
     match slot.kind {
         SlotKind::Hsm { node: owner, .. } if owner == node => Ok(slot),
-        SlotKind::Hsm { .. } => Err(InvalidRequest::BadRequest("the node whose HSM the slot is of").into()),
-        SlotKind::Custodians { .. } | SlotKind::Static => {
-            let wanted = "the number of an HSM's slot; to replace the custodians' slot, deal new shares";
-            Err(InvalidRequest::BadRequest(wanted).into())
+        SlotKind::Hsm { .. } => {
+            Err(InvalidRequest::BadRequest("this slot belongs to another node's HSM; send the call to that node")
+                .into())
         }
+        SlotKind::Custodians { .. } | SlotKind::Static => Err(InvalidRequest::BadRequest(
+            "this is not an HSM's slot; to replace the custodians' slot, deal new shares",
+        )
+        .into()),
     }
 }
 
@@ -197,7 +208,10 @@ pub fn set_custodians_and_hsm_required(
 ) -> Result<Decision<u64>, Error> {
     let mut slots = read_slots(txn_ctx.view)?;
     if slots.iter().any(|slot| slot.kind == SlotKind::Static) {
-        return Err(InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot").into());
+        return Err(InvalidRequest::BadRequest(
+            "this cluster has a static slot and no custodians, so this call does not apply to it",
+        )
+        .into());
     }
     check_room_for_optional_rotation(txn_ctx)?;
 

@@ -187,7 +187,13 @@ fn open_tickets_are_limited_to_tickets_max() {
         create_join_ticket(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
             .map(drop)
     };
-    assert_eq!(one_more(&mut cluster), Err(InvalidRequest::TooMany("open tickets").into()));
+    assert_eq!(
+        one_more(&mut cluster),
+        Err(InvalidRequest::TooMany(
+            "there are too many unused join tickets (the limit is 256); wait until some expire"
+        )
+        .into())
+    );
     cluster.now = cluster.now.plus_ms(1_000);
     assert_eq!(one_more(&mut cluster), Ok(()), "the others have expired");
 }
@@ -250,7 +256,7 @@ fn role_change_replaces_voters_atomically_and_rejects_duplicates() {
         (now.voters(), now.previous_voters),
         (nodes(&[4, 5, 6]).into_iter().collect(), nodes(&[1, 2, 3]).into_iter().collect())
     );
-    let twice = InvalidRequest::BadRequest("nodes that are named once each");
+    let twice = InvalidRequest::BadRequest("the request names no node, or names a node twice; name each node once");
     for (come, go) in [(&[1, 1][..], &[4][..]), (&[1], &[4, 4]), (&[1], &[1]), (&[], &[4])] {
         assert_eq!(apply_role_request(&mut cluster, &req(come, go)), Err(twice.clone().into()), "{come:?} for {go:?}");
     }

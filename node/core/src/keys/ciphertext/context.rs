@@ -17,13 +17,19 @@ pub enum ContextError {
     Duplicate,
 }
 
+impl ContextError {
+    pub fn message(self) -> &'static str {
+        match self {
+            ContextError::TooMany => "the context has too many pairs; send up to 64",
+            ContextError::TooLong => "the context is too long; its names and values can have up to 8 KiB in total",
+            ContextError::Duplicate => "the context has the same name twice; remove one of the pairs",
+        }
+    }
+}
+
 impl fmt::Display for ContextError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ContextError::TooMany => write!(f, "a context has at most {CONTEXT_PAIRS_MAX} pairs"),
-            ContextError::TooLong => write!(f, "a context has at most {CONTEXT_BYTES_MAX} bytes in names and values"),
-            ContextError::Duplicate => f.write_str("the context has the same name twice"),
-        }
+        f.write_str(self.message())
     }
 }
 

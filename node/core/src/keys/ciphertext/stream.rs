@@ -67,8 +67,8 @@ impl fmt::Display for ChunkSealError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             ChunkSealError::WrongLength => "a chunk of a stream has 65,536 bytes, and only the last may have fewer",
-            ChunkSealError::TooLong => "a stream has 2^32 chunks at most",
-            ChunkSealError::OtherMaterial => "the material is not that of the stream",
+            ChunkSealError::TooLong => "a stream can have up to 2^32 chunks",
+            ChunkSealError::OtherMaterial => "the key material does not belong to this stream",
         })
     }
 }

@@ -41,7 +41,7 @@ pub(in crate::api) fn parse_update_key_annotations(
         aws_policy: None,
     };
     if change == AnnotationChange::default() {
-        return Err(bad_request("a description, or tags to set or remove"));
+        return Err(bad_request("the request changes nothing; give a description, or tags to set or remove"));
     }
     Ok((KeyRequest { name: parse_key_name(&req.name)?, idempotency_key }, change))
 }

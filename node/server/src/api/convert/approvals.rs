@@ -15,7 +15,11 @@ use claviger_proto::v1;
 pub(in crate::api) fn parse_list_approvals(req: v1::ListApprovalsRequest) -> ConvertResult<Option<[u8; 32]>> {
     match req.page_token.is_empty() {
         true => Ok(None),
-        false => parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave").map(Some),
+        false => parse_fixed_length_bytes(
+            &req.page_token,
+            "page_token is not valid; send the token from the previous page unchanged",
+        )
+        .map(Some),
     }
 }
 
@@ -58,10 +62,11 @@ fn approval_to_proto((record, required): (ApprovalRecord, Option<usize>)) -> v1:
 }
 
 pub(in crate::api) fn parse_approve_request(req: v1::ApproveRequestRequest) -> ConvertResult<ApproveRequestRequest> {
-    let id = RequestId(parse_fixed_length_bytes(&req.approved_id, "the call's number, of 16 bytes")?);
+    let id =
+        RequestId(parse_fixed_length_bytes(&req.approved_id, "approved_id must be the 16-byte number of the request")?);
     Ok(ApproveRequestRequest {
         id,
-        signature: Signature(parse_fixed_length_bytes(&req.signature, "a signature of 64 bytes")?),
+        signature: Signature(parse_fixed_length_bytes(&req.signature, "signature must have 64 bytes")?),
     })
 }
 
@@ -74,7 +79,10 @@ pub(in crate::api) fn approve_request_response(
 pub(in crate::api) fn parse_withdraw_request(
     mut req: v1::WithdrawRequestRequest,
 ) -> ConvertResult<(RequestId, OptionalIdempotencyKey)> {
-    let id = RequestId(parse_fixed_length_bytes(&req.withdrawn_id, "the call's number, of 16 bytes")?);
+    let id = RequestId(parse_fixed_length_bytes(
+        &req.withdrawn_id,
+        "approved_id must be the 16-byte number of the request",
+    )?);
     Ok((id, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
@@ -86,22 +94,33 @@ pub(in crate::api) fn parse_set_approval_policy(
     mut req: v1::SetApprovalPolicyRequest,
 ) -> ConvertResult<(ApprovalPolicy, OptionalIdempotencyKey)> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
-    Ok((parse_approval_policy(req.policy.ok_or_else(|| bad_request("a policy"))?)?, idempotency_key))
+    Ok((
+        parse_approval_policy(req.policy.ok_or_else(|| bad_request("policy is missing; set it in the request"))?)?,
+        idempotency_key,
+    ))
 }
 
 pub(super) fn parse_approval_policy(given: v1::ApprovalPolicy) -> ConvertResult<ApprovalPolicy> {
     if given.operations.len() > Operation::all_approvable().count() {
-        return Err(bad_request("each call only once"));
+        return Err(bad_request("the policy lists too many operations; list each operation only once"));
     }
     let operations =
         given.operations.iter().map(|name| parse_approvable_operation(name)).collect::<ConvertResult<Vec<_>>>()?;
-    let approvals = given.approvals.try_into().ok().and_then(|approvals| ApprovalPolicy::new(approvals, operations));
-    approvals.ok_or_else(|| bad_request("1 approval or more, and SetRole and DeleteRole both or neither"))
+    let approvals = u8::try_from(given.approvals).ok().filter(|approvals| *approvals > 0);
+    let approvals = approvals.ok_or(bad_request("the number of approvals must be from 1 to the share threshold"))?;
+
+    ApprovalPolicy::new(approvals, operations)
+        .ok_or_else(|| bad_request("the policy must list both SetRole and DeleteRole, or neither"))
 }
 
 fn parse_approvable_operation(name: &str) -> ConvertResult<Operation> {
     let known = Operation::all_approvable().find(|operation| operation.as_str() == name);
-    known.ok_or_else(|| bad_request("names of calls that can wait, as SetRole"))
+    known.ok_or_else(|| {
+        bad_request(
+            "the policy lists an operation that is unknown or cannot wait for approval; `claviger approval policy \
+             --help` lists the valid ones",
+        )
+    })
 }
 
 pub(in crate::api) fn set_approval_policy_response(revision: Revision) -> v1::SetApprovalPolicyResponse {

@@ -47,11 +47,12 @@ pub(in crate::api) struct AuditHeaders {
 pub(in crate::api) fn parse_audit_headers(headers: &MetadataMap) -> ConvertResult<AuditHeaders> {
     let merge_period_ms = headers.get(MERGE_HEADER).map(|text| {
         let ms = text.to_str().ok().and_then(|text| text.parse::<u64>().ok()?.checked_mul(1_000));
-        ms.and_then(NonZeroU64::new).ok_or(bad_request("a positive whole number in claviger-merge-seconds"))
+        ms.and_then(NonZeroU64::new)
+            .ok_or(bad_request("the header claviger-merge-seconds must be a positive whole number"))
     });
     let repeats = headers.get(REPEATS_HEADER);
     if repeats.is_some_and(|text| text != "1") {
-        return Err(bad_request("1 in claviger-repeats"));
+        return Err(bad_request("the header claviger-repeats must be 1, or left out"));
     }
     Ok(AuditHeaders { merge_period_ms: merge_period_ms.transpose()?, allows_repeats: repeats.is_some() })
 }
@@ -61,23 +62,26 @@ pub(in crate::api) fn parse_read_audit(
     headers: AuditHeaders,
 ) -> ConvertResult<ReadAuditRequest> {
     let AuditHeaders { merge_period_ms, allows_repeats: false } = headers else {
-        return Err(bad_request("claviger-repeats only with TailAudit"));
+        return Err(bad_request("the header claviger-repeats works only with TailAudit; leave it out"));
     };
     if merge_period_ms.is_some() && (req.follow || req.last.is_some()) {
-        return Err(bad_request("claviger-merge-seconds only without `follow` and `last`"));
+        return Err(bad_request(
+            "the header claviger-merge-seconds cannot be combined with `follow` or `last`; leave one of them out",
+        ));
     }
     let SearchRequest { filter, subjects, cursor: None, .. } = parse_audit_search(req.filter.unwrap_or_default())?
     else {
-        return Err(bad_request("a cursor instead of a page token"));
+        return Err(bad_request("ReadAudit takes no page token; send a cursor instead"));
     };
     let start = match (&req.cursor[..], req.last) {
         ([], None) => ReadStart::Oldest,
         ([], Some(last @ 0..=1_000)) => ReadStart::Last(last as usize),
-        ([], Some(_)) => return Err(bad_request("at most the last 1,000 records")),
-        (_, Some(_)) => return Err(bad_request("either a cursor or the last records")),
-        (cursor, None) => {
-            ReadStart::After(Canonical::from_bytes(cursor).map_err(|_| bad_request("an undamaged cursor"))?)
-        }
+        ([], Some(_)) => return Err(bad_request("`last` is too large; ask for up to 1,000 records")),
+        (_, Some(_)) => return Err(bad_request("the request has both a cursor and `last`; send only one of them")),
+        (cursor, None) => ReadStart::After(
+            Canonical::from_bytes(cursor)
+                .map_err(|_| bad_request("the cursor is damaged; send it exactly as the node returned it"))?,
+        ),
     };
     let tenant = (!req.tenant.is_empty()).then(|| parse_name("tenant", &req.tenant)).transpose()?;
     Ok(ReadAuditRequest { filter, subjects, tenant, start, follow: req.follow, merge_period_ms })
@@ -104,17 +108,19 @@ fn log_start_to_proto(start: LogStart) -> v1::AuditLogStart {
 pub(in crate::api) fn parse_tail_audit(req: v1::TailAuditRequest, headers: AuditHeaders) -> ConvertResult<TailRequest> {
     let AuditHeaders { merge_period_ms, allows_repeats } = headers;
     match (req.search, req.last) {
-        (Some(_), _) if req.last > 0 || req.follow => Err(bad_request("either a search or the last records")),
+        (Some(_), _) if req.last > 0 || req.follow => {
+            Err(bad_request("a search cannot be combined with `last` or `follow`; send only one of them"))
+        }
         (Some(search), _) => Ok(TailRequest::Search(Box::new(SearchRequest {
             merge_period_ms,
             allows_repeats,
             ..parse_audit_search(search)?
         }))),
-        (None, _) if headers != AuditHeaders::default() => {
-            Err(bad_request("claviger-merge-seconds and claviger-repeats only with a search"))
-        }
+        (None, _) if headers != AuditHeaders::default() => Err(bad_request(
+            "the headers claviger-merge-seconds and claviger-repeats work only with a search; leave them out",
+        )),
         (None, last @ 0..=1_000) => Ok(TailRequest::Last { last: last as usize, follow: req.follow }),
-        (None, _) => Err(bad_request("at most the last 1,000 records")),
+        (None, _) => Err(bad_request("`last` is too large; ask for up to 1,000 records")),
     }
 }
 
@@ -132,11 +138,13 @@ fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
         ("", role) => {
             parse_name::<Grantee>("search.role", role)?.with_patterns_above().iter().map(ToString::to_string).collect()
         }
-        (_, _) => return Err(bad_request("a key or an identity: not both")),
+        (_, _) => return Err(bad_request("the search names both a key and a role; name only one of them")),
     };
     let operation = |name: &String| {
         let known = Operation::ALL.iter().find(|operation| operation.as_str() == name);
-        known.copied().ok_or(bad_request("operations that this release knows, as Encrypt"))
+        known.copied().ok_or(bad_request(
+            "the search names an operation that this node does not know; use the name of an API call, such as Encrypt",
+        ))
     };
     let is_wanted = |operation: Operation| req.operations.iter().any(|name| name == operation.as_str());
     let also_found = ALSO_FOUND.iter().filter(|(named, _)| is_wanted(*named)).map(|(_, also)| Ok(*also));
@@ -151,7 +159,8 @@ fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
     let cursor = match req.page_token.is_empty() {
         true => None,
         false => Some(
-            Canonical::from_bytes(&req.page_token).map_err(|_| bad_request("the page token of the answer before"))?,
+            Canonical::from_bytes(&req.page_token)
+                .map_err(|_| bad_request("page_token is not valid; send the token from the previous page unchanged"))?,
         ),
     };
     Ok(SearchRequest { filter, subjects, cursor, merge_period_ms: None, allows_repeats: false })
@@ -160,7 +169,7 @@ fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
 fn parse_timestamp(time: &prost_types::Timestamp) -> ConvertResult<UnixMs> {
     let (seconds, nanos) = (u64::try_from(time.seconds).ok(), u64::try_from(time.nanos).ok());
     let ms = seconds.zip(nanos).and_then(|(s, n)| s.checked_mul(1_000)?.checked_add(n / 1_000_000));
-    ms.map(UnixMs).ok_or(bad_request("times after 1970"))
+    ms.map(UnixMs).ok_or(bad_request("a time in the search is out of range; use a time after 1970"))
 }
 
 pub(in crate::api) fn audit_record_response(record: NamedRecord) -> v1::TailAuditResponse {

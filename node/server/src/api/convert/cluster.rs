@@ -52,7 +52,7 @@ pub(in crate::api) fn save_snapshot_response(data: Vec<u8>) -> v1::SaveSnapshotR
 }
 
 pub(in crate::api) fn parse_confirm_snapshot(req: v1::ConfirmSnapshotRequest) -> ConvertResult<SnapshotConfirmation> {
-    let lineage = req.lineage[..].try_into().map(Lineage).map_err(|_| bad_request("a lineage of 32 bytes"))?;
+    let lineage = req.lineage[..].try_into().map(Lineage).map_err(|_| bad_request("lineage must have 32 bytes"))?;
     let point = req.point.map(|point| BackupPoint {
         generation: point.generation,
         revision: Revision(point.revision),
@@ -193,7 +193,9 @@ pub(in crate::api) fn parse_set_member_role(
     let role = match req.role() {
         v1::MemberRole::Voter => MemberRole::Voter,
         v1::MemberRole::Learner => MemberRole::Learner,
-        v1::MemberRole::Unspecified | v1::MemberRole::Retired => return Err(bad_request("voter or learner")),
+        v1::MemberRole::Unspecified | v1::MemberRole::Retired => {
+            return Err(bad_request("the role of a member must be voter or learner"));
+        }
     };
     let all =
         |one: u64, more: Vec<u64>| Some(one).filter(|one| *one != 0).into_iter().chain(more).map(NodeId).collect();

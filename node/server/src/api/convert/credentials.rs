@@ -55,7 +55,7 @@ pub(in crate::api) fn parse_create_credential(
 ) -> ConvertResult<(NewCredential, OptionalIdempotencyKey)> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     let lifetime_ms = match (parse_duration_ms("lifetime", req.lifetime)?, req.never_expires) {
-        (Some(_), true) => return Err(bad_field("never_expires", "excludes a lifetime")),
+        (Some(_), true) => return Err(bad_field("never_expires", "cannot be combined with a lifetime")),
         (None, false) if req.subject.is_none() => Some(ACCESS_KEY_LIFETIME_MS_DEFAULT),
         (given, _) => given,
     };
@@ -88,7 +88,12 @@ pub(in crate::api) fn parse_delete_credential(
 pub(in crate::api) fn parse_list_credentials(
     req: v1::ListCredentialsRequest,
 ) -> ConvertResult<(Option<[u8; 32]>, usize)> {
-    let after = || parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave");
+    let after = || {
+        parse_fixed_length_bytes(
+            &req.page_token,
+            "page_token is not valid; send the token from the previous page unchanged",
+        )
+    };
     Ok(((!req.page_token.is_empty()).then(after).transpose()?, parse_page_size(req.page_size)?))
 }
 
@@ -110,7 +115,7 @@ pub(in crate::api) fn parse_set_issuer(mut req: v1::SetIssuerRequest) -> Convert
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     let given = req.issuer.ok_or(bad_field("issuer", "must be set"))?;
     if !given.key_ids.is_empty() {
-        return Err(bad_field("issuer.key_ids", "is only for answers: give the keys in `keys`"));
+        return Err(bad_field("issuer.key_ids", "is output only; give the keys in `keys`"));
     }
     let issuer = Issuer {
         name: parse_name("issuer.name", &given.name)?,

@@ -27,7 +27,10 @@ pub(in crate::api) fn parse_encrypt(req: v1::EncryptRequest) -> ConvertResult<En
 
 fn parse_encrypt_item(req: v1::EncryptRequest, names: &mut KeyNameParser) -> ConvertResult<EncryptRequest> {
     if req.plaintext.len() > PLAINTEXT_BYTES_MAX {
-        return Err(InvalidRequest::TooLong("a plaintext of more than 65,536 bytes").into());
+        return Err(InvalidRequest::TooLong(
+            "the plaintext is too long; send up to 65,536 bytes, or use EncryptStream",
+        )
+        .into());
     }
     let plaintext = SecretBytes::from_vec(req.plaintext.into());
     Ok(EncryptRequest {
@@ -60,7 +63,10 @@ fn parse_decrypt_item(req: v1::DecryptRequest, names: &mut KeyNameParser) -> Con
 
 fn check_ciphertext_length(bytes: Vec<u8>) -> ConvertResult<Vec<u8>> {
     if bytes.len() > PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES {
-        return Err(InvalidRequest::TooLong("a ciphertext of more than 65,664 bytes").into());
+        return Err(InvalidRequest::TooLong(
+            "the ciphertext is too long; send up to 65,664 bytes, or use DecryptStream for a stream",
+        )
+        .into());
     }
     Ok(bytes)
 }
@@ -101,7 +107,7 @@ pub(in crate::api) fn re_encrypt_response((encrypted, revision): (ReEncryptOutpu
 
 /// Refuses read options of an item: they apply to a whole batch.
 fn refuse_item_read_options(read: Option<v1::ReadOptions>) -> ConvertResult<()> {
-    read.map_or(Ok(()), |_| Err(bad_request("read options for the batch only, not for its items")))
+    read.map_or(Ok(()), |_| Err(bad_request("an item has read options; set them on the batch instead")))
 }
 
 pub(in crate::api) fn parse_batch_encrypt(req: v1::BatchEncryptRequest) -> ConvertResult<BatchRequest<EncryptRequest>> {
@@ -169,11 +175,12 @@ pub(in crate::api) fn parse_pipeline_item(
     names: &mut KeyNameParser,
 ) -> ConvertResult<PipelineItem> {
     use pipeline_request::Ask;
-    let req = match frame.ask.ok_or(bad_request("encrypt, decrypt or re_encrypt in every frame"))? {
-        Ask::Encrypt(req) => PipelineRequest::Encrypt(parse_encrypt_item(req, names)),
-        Ask::Decrypt(req) => PipelineRequest::Decrypt(parse_decrypt_item(req, names)),
-        Ask::ReEncrypt(req) => PipelineRequest::ReEncrypt(parse_re_encrypt_item(req, names)),
-    };
+    let req =
+        match frame.ask.ok_or(bad_request("a frame is empty; set encrypt, decrypt or re_encrypt in every frame"))? {
+            Ask::Encrypt(req) => PipelineRequest::Encrypt(parse_encrypt_item(req, names)),
+            Ask::Decrypt(req) => PipelineRequest::Decrypt(parse_decrypt_item(req, names)),
+            Ask::ReEncrypt(req) => PipelineRequest::ReEncrypt(parse_re_encrypt_item(req, names)),
+        };
     Ok(PipelineItem { id: frame.id, req })
 }
 
@@ -195,7 +202,7 @@ pub(in crate::api) fn parse_encrypt_stream_frame(
     frame: v1::EncryptStreamRequest,
 ) -> ConvertResult<StreamInput<EncryptStreamRequest>> {
     use encrypt_stream_request::Part;
-    match frame.part.ok_or(bad_request("start or plaintext in every frame"))? {
+    match frame.part.ok_or(bad_request("a frame is empty; set start or plaintext in every frame"))? {
         Part::Plaintext(bytes) => Ok(StreamInput::Bytes(parse_bounded_frame_bytes(bytes.into())?)),
         Part::Start(v1::EncryptStreamStart { name, context: pairs, min_revision }) => {
             let (name, context) = (parse_key_name(&name)?, parse_encryption_context(&pairs)?);
@@ -208,7 +215,7 @@ pub(in crate::api) fn parse_decrypt_stream_frame(
     frame: v1::DecryptStreamRequest,
 ) -> ConvertResult<StreamInput<DecryptStreamRequest>> {
     use decrypt_stream_request::Part;
-    match frame.part.ok_or(bad_request("start or ciphertext in every frame"))? {
+    match frame.part.ok_or(bad_request("a frame is empty; set start or ciphertext in every frame"))? {
         Part::Ciphertext(bytes) => Ok(StreamInput::Bytes(parse_bounded_frame_bytes(bytes.into())?)),
         Part::Start(v1::DecryptStreamStart { name, context: pairs, header, min_revision }) => {
             let (name, context) = (parse_key_name(&name)?, parse_encryption_context(&pairs)?);
@@ -224,7 +231,7 @@ pub(in crate::api) fn parse_decrypt_stream_frame(
 
 fn parse_bounded_frame_bytes(bytes: Vec<u8>) -> ConvertResult<SecretBytes> {
     if bytes.is_empty() || bytes.len() > PIECE_BYTES_MAX {
-        return Err(bad_request("1 to 131,072 bytes in a frame"));
+        return Err(bad_request("a frame must have 1 to 131,072 bytes"));
     }
     Ok(SecretBytes::from_vec(bytes))
 }

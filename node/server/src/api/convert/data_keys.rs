@@ -15,7 +15,7 @@ pub(in crate::api) fn parse_generate_data_key(req: v1::GenerateDataKeyRequest) -
     let length_bytes = match req.length_bytes as usize {
         0 => DATA_KEY_BYTES_DEFAULT,
         length @ DATA_KEY_BYTES_MIN..=RANDOM_BYTES_MAX => length,
-        _ => return Err(InvalidRequest::BadRequest("length_bytes from 16 to 1,024").into()),
+        _ => return Err(InvalidRequest::BadRequest("length_bytes must be from 16 to 1,024").into()),
     };
     Ok(DataKeyRequest {
         name: parse_key_name(&req.name)?,
@@ -42,7 +42,7 @@ pub(in crate::api) fn generate_data_key_response(
 pub(in crate::api) fn parse_generate_random_bytes(req: v1::GenerateRandomBytesRequest) -> ConvertResult<usize> {
     match req.length_bytes as usize {
         length @ 1..=RANDOM_BYTES_MAX => Ok(length),
-        _ => Err(InvalidRequest::BadRequest("length_bytes from 1 to 1,024").into()),
+        _ => Err(InvalidRequest::BadRequest("length_bytes must be from 1 to 1,024").into()),
     }
 }
 

@@ -23,7 +23,7 @@ pub(in crate::api) fn parse_remove_grants(mut req: v1::RemoveGrantsRequest) -> C
 
 fn parse_change(grantee: &str, grants: &[v1::Grant]) -> ConvertResult<GrantChange> {
     if grants.len() > GRANTS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("grants: 256 at most").into());
+        return Err(InvalidRequest::TooManyInRequest("there are too many grants; send up to 256 in one request").into());
     }
     let parse_grant = |grant: &v1::Grant| {
         let uses = grant.rights.iter().map(|number| parse_right(*number)).collect::<ConvertResult<_>>()?;
@@ -36,7 +36,11 @@ fn parse_change(grantee: &str, grants: &[v1::Grant]) -> ConvertResult<GrantChang
 }
 
 fn parse_right(number: i32) -> ConvertResult<GrantUse> {
-    GrantUse::ALL.iter().copied().find(|usage| right_to_proto(*usage) == number).ok_or(bad_request("known rights"))
+    GrantUse::ALL
+        .iter()
+        .copied()
+        .find(|usage| right_to_proto(*usage) == number)
+        .ok_or(bad_request("a grant has a right that this node does not know; correct it, or upgrade the nodes"))
 }
 
 fn right_to_proto(usage: GrantUse) -> i32 {
@@ -78,9 +82,14 @@ pub(in crate::api) fn remove_grants_response((record, revision): (GrantRecord, R
 
 pub(in crate::api) fn parse_list_grants(req: v1::ListGrantsRequest) -> ConvertResult<ListGrantsRequest> {
     if !req.grantee.is_empty() && !req.page_token.is_empty() {
-        return Err(bad_request("a grantee or a page token: not both"));
+        return Err(bad_request("the request has both a grantee and a page token; send only one of them"));
     }
-    let after = || parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave");
+    let after = || {
+        parse_fixed_length_bytes(
+            &req.page_token,
+            "page_token is not valid; send the token from the previous page unchanged",
+        )
+    };
     Ok(ListGrantsRequest {
         tenant: (!req.tenant.is_empty()).then(|| parse_name("tenant", &req.tenant)).transpose()?,
         grantee: (!req.grantee.is_empty()).then(|| parse_name("grantee", &req.grantee)).transpose()?,

@@ -92,8 +92,9 @@ pub(in crate::api) fn restore_key_version_response(key: KeyWithRevision) -> v1::
 
 pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> ConvertResult<ImportRequest> {
     let version_id = (!req.version_id.is_empty()).then(|| VersionId::from_bytes(&req.version_id)).transpose();
-    let version_id = version_id
-        .map_err(|_| bad_field("version_id", "must be the 36 bytes that the export gave, or the 28 of 0.2.0"))?;
+    let version_id = version_id.map_err(|_| {
+        bad_field("version_id", "must be the 36 bytes from the export, or 28 bytes if release 0.2.0 made the export")
+    })?;
     Ok(ImportRequest {
         name: parse_key_name(&req.name)?,
         key: ImportKeyRequest {

@@ -63,10 +63,14 @@ pub(in crate::api) fn get_key_response(details: KeyDetails) -> v1::GetKeyRespons
 }
 
 pub(in crate::api) fn parse_list_keys(req: v1::ListKeysRequest) -> ConvertResult<ListKeysParams> {
-    let tenant = req.parent.strip_prefix("tenants/").ok_or(bad_request("a parent as tenants/{tenant}"))?;
+    let tenant =
+        req.parent.strip_prefix("tenants/").ok_or(bad_request("parent must have the form tenants/{tenant}"))?;
     let after = match req.page_token.is_empty() {
         true => None,
-        false => Some(parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave")?),
+        false => Some(parse_fixed_length_bytes(
+            &req.page_token,
+            "page_token is not valid; send the token from the previous page unchanged",
+        )?),
     };
     Ok(ListKeysParams {
         tenant: parse_name("parent", tenant)?,

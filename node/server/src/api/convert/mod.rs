@@ -72,12 +72,12 @@ const PAGE_ROWS_DEFAULT: u32 = 100;
 /// Rows of one page of a list, at most.
 const PAGE_ROWS_MAX: u32 = 256;
 
-fn bad_request(expected: &'static str) -> Error {
-    Error::InvalidRequest(InvalidRequest::BadRequest(expected))
+fn bad_request(sentence: &'static str) -> Error {
+    Error::InvalidRequest(InvalidRequest::BadRequest(sentence))
 }
 
-fn parse_fixed_length_bytes<const N: usize>(bytes: &[u8], expected: &'static str) -> ConvertResult<[u8; N]> {
-    bytes.try_into().map_err(|_| bad_request(expected))
+fn parse_fixed_length_bytes<const N: usize>(bytes: &[u8], sentence: &'static str) -> ConvertResult<[u8; N]> {
+    bytes.try_into().map_err(|_| bad_request(sentence))
 }
 
 /// Parses a name. The error names `field`.
@@ -122,30 +122,30 @@ fn take_idempotency_key<M: Message>(
     if id.is_empty() {
         return Ok(None);
     }
-    let id = RequestId(parse_fixed_length_bytes(&id, "a request id of 16 bytes, or none")?);
+    let id = RequestId(parse_fixed_length_bytes(&id, "request_id must have 16 bytes, or be empty")?);
     Ok(Some(IdempotencyKey::new(id, &req.encode_to_vec())))
 }
 
 fn parse_labels(given: BTreeMap<String, String>) -> ConvertResult<Labels> {
     if given.len() > LABELS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("labels: 32 at most").into());
+        return Err(InvalidRequest::TooManyInRequest("there are too many labels; a key can have up to 32").into());
     }
     given.iter().map(|(name, value)| Ok((parse_name("labels", name)?, parse_name("labels", value)?))).collect()
 }
 
 fn parse_encryption_context(pairs: &[v1::ContextPair]) -> ConvertResult<EncryptionContext> {
     if pairs.len() > CONTEXT_PAIRS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("context pairs: 64 at most").into());
+        return Err(InvalidRequest::TooManyInRequest("there are too many context pairs; send up to 64").into());
     }
     let pairs: Vec<_> = pairs.iter().map(|p| (p.name.as_str(), p.value.as_str())).collect();
-    EncryptionContext::new(&pairs).map_err(|_| bad_request("a context of at most 64 pairs and 8 KiB, each name once"))
+    EncryptionContext::new(&pairs).map_err(|error| bad_request(error.message()))
 }
 
 fn parse_page_size(page_size: u32) -> ConvertResult<usize> {
     match page_size {
         0 => Ok(PAGE_ROWS_DEFAULT as usize),
         1..=PAGE_ROWS_MAX => Ok(page_size as usize),
-        _ => Err(bad_request("a page of at most 256")),
+        _ => Err(bad_request("page_size is too large; ask for up to 256 entries")),
     }
 }
 

@@ -101,7 +101,11 @@ pub(in crate::api) fn list_restorable_objects_response(
 }
 
 fn parse_page_token(token: &[u8]) -> ConvertResult<Option<[u8; 32]>> {
-    (!token.is_empty()).then(|| parse_fixed_length_bytes(token, "the page token that the page before gave")).transpose()
+    (!token.is_empty())
+        .then(|| {
+            parse_fixed_length_bytes(token, "page_token is not valid; send the token from the previous page unchanged")
+        })
+        .transpose()
 }
 
 pub(in crate::api) fn parse_list_objects(req: v1::ListObjectsRequest) -> ConvertResult<(Segment, ObjectQuery)> {
@@ -187,7 +191,10 @@ with_object! {
 }
 
 pub(super) fn parse_tenant_from_parent_field(name: &str) -> ConvertResult<Segment> {
-    parse_name("parent", name.strip_prefix("tenants/").ok_or(bad_request("a parent as tenants/{tenant}"))?)
+    parse_name(
+        "parent",
+        name.strip_prefix("tenants/").ok_or(bad_request("parent must have the form tenants/{tenant}"))?,
+    )
 }
 
 fn parse_new_object(object: Option<v1::Object>) -> ConvertResult<NewObject> {

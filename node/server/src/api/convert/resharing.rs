@@ -14,10 +14,10 @@ use claviger_proto::v1;
 
 pub(in crate::api) fn parse_begin_resharing(req: v1::BeginResharingRequest) -> ConvertResult<ReshareRequest> {
     if req.custodians.len() > HOLDERS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("custodians: 64 at most").into());
+        return Err(InvalidRequest::TooManyInRequest("there are too many custodians; name up to 64").into());
     }
     Ok(ReshareRequest {
-        threshold: req.threshold.try_into().map_err(|_| bad_request("a threshold of at most 64"))?,
+        threshold: req.threshold.try_into().map_err(|_| bad_request("threshold is too large; it can be up to 64"))?,
         custodians: req.custodians.into_iter().map(parse_custodian_keys).collect::<ConvertResult<_>>()?,
         allow_few_spares: req.few_spares,
     })
@@ -46,15 +46,17 @@ pub(in crate::api) fn get_resharing_response(
 pub(in crate::api) fn parse_consent_to_resharing(
     mut req: v1::ConsentToResharingRequest,
 ) -> ConvertResult<ReshareConsent> {
-    let resharing = Digest(parse_fixed_length_bytes(&req.resharing, "the digest of new shares, of 32 bytes")?);
+    let resharing =
+        Digest(parse_fixed_length_bytes(&req.resharing, "resharing must be the 32-byte digest of the new shares")?);
     let signs = req.proof.is_some() || req.consent.is_some();
     if signs != req.unproven.is_empty() {
         return Err(bad_request(
-            "a signature by the new share, by the old one, or both; or the names of holders who cannot sign",
+            "the request must have either signatures (proof, consent or both) or the names of unproven holders, but \
+             not both",
         ));
     }
     if req.unproven.len() > HOLDERS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("custodians: 64 at most").into());
+        return Err(InvalidRequest::TooManyInRequest("there are too many custodians; name up to 64").into());
     }
     if !signs {
         let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
@@ -70,11 +72,11 @@ pub(in crate::api) fn parse_consent_to_resharing(
 
 pub(super) fn parse_share_signature(given: v1::ShareSignature) -> ConvertResult<consent::Consent> {
     Ok(consent::Consent {
-        index: given.index.try_into().map_err(|_| bad_request("an index of at most 64"))?,
-        signature: Signature(parse_fixed_length_bytes(&given.signature, "a signature of 64 bytes")?),
+        index: given.index.try_into().map_err(|_| bad_request("the share's index is too large; it can be up to 64"))?,
+        signature: Signature(parse_fixed_length_bytes(&given.signature, "signature must have 64 bytes")?),
         own_key_signature: Signature(parse_fixed_length_bytes(
             &given.own_signature,
-            "a signature of 64 bytes by the custodian's own key",
+            "own_signature must be a 64-byte signature by the custodian's own key",
         )?),
     })
 }

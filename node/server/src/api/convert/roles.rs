@@ -15,9 +15,12 @@ use claviger_proto::v1;
 
 pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResult<SetRoleRequest> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
-    let role = req.role.ok_or(bad_request("a role"))?;
+    let role = req.role.ok_or(bad_request("role is missing; set it in the request"))?;
     if role.keys.len() > GRANTS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("keys: 256 at most").into());
+        return Err(InvalidRequest::TooManyInRequest(
+            "the role has too many keys (the limit is 256); use a prefix, such as orders-*",
+        )
+        .into());
     }
     let kinds = role.kinds.iter().map(|number| parse_role_kind(*number)).collect::<ConvertResult<RoleSet>>()?;
     let grants = role.keys.iter().map(parse_key_grant).collect::<ConvertResult<_>>()?;
@@ -28,7 +31,10 @@ pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResu
 /// Converts the number itself: the generated accessor of the list skips unknown numbers.
 fn parse_role_kind(number: i32) -> ConvertResult<RoleKind> {
     match v1::RoleKind::try_from(number) {
-        Err(_) | Ok(v1::RoleKind::Unspecified) => Err(bad_request("a known role")),
+        Err(_) | Ok(v1::RoleKind::Unspecified) => Err(bad_request(
+            "a role is unspecified, or this node does not know it; use administrator, operator, custodian, auditor or \
+             key_user",
+        )),
         Ok(v1::RoleKind::Administrator) => Ok(RoleKind::Administrator),
         Ok(v1::RoleKind::Operator) => Ok(RoleKind::Operator),
         Ok(v1::RoleKind::Custodian) => Ok(RoleKind::Custodian),
@@ -106,13 +112,16 @@ pub(in crate::api) fn get_role_response((role, revision): (RoleWithRevision, Rev
 }
 
 pub(in crate::api) fn parse_list_roles(req: v1::ListRolesRequest) -> ConvertResult<(usize, Option<RoleCursor>)> {
-    let after = match req.page_token.is_empty() {
-        true => None,
-        false => {
-            let cursor = RoleCursor::from_bytes(&req.page_token);
-            Some(cursor.map_err(|_| bad_request("the page token that the page before gave"))?)
-        }
-    };
+    let after =
+        match req.page_token.is_empty() {
+            true => None,
+            false => {
+                let cursor = RoleCursor::from_bytes(&req.page_token);
+                Some(cursor.map_err(|_| {
+                    bad_request("page_token is not valid; send the token from the previous page unchanged")
+                })?)
+            }
+        };
     Ok((parse_page_size(req.page_size)?, after))
 }
 
@@ -138,7 +147,7 @@ pub(in crate::api) fn delete_role_response(revision: Revision) -> v1::DeleteRole
 }
 
 fn parse_key_hash(bytes: &[u8]) -> ConvertResult<KeyHash> {
-    Ok(KeyHash(parse_fixed_length_bytes(bytes, "a key hash of 32 bytes")?))
+    Ok(KeyHash(parse_fixed_length_bytes(bytes, "the key hash must have 32 bytes")?))
 }
 
 pub(in crate::api) fn parse_deny_certificate(

@@ -108,9 +108,13 @@ fn seal_state_to_proto(seal: NodeSealState) -> v1::SealState {
 
 pub(in crate::api) fn parse_initialize(req: v1::InitializeRequest) -> ConvertResult<InitRequest> {
     if req.custodians.len() > HOLDERS_MAX || req.administrators.len() > HOLDERS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("custodians or administrators: 64 at most").into());
+        return Err(InvalidRequest::TooManyInRequest(
+            "there are too many custodians or administrators; name up to 64 of each",
+        )
+        .into());
     }
-    let threshold: u8 = req.threshold.try_into().map_err(|_| bad_request("a threshold of at most 64"))?;
+    let threshold: u8 =
+        req.threshold.try_into().map_err(|_| bad_request("threshold is too large; it can be up to 64"))?;
     let count = req.custodians.len();
     let approvals = match req.approvals {
         _ if count == 0 => None,
@@ -139,8 +143,14 @@ pub(super) fn parse_custodian_keys(given: v1::CustodianKeys) -> ConvertResult<Cu
     Ok(CustodianKeys {
         identity: parse_name("custodians.identity", &given.identity)?,
         recipient: given.recipient,
-        signing: VerifyingKey(parse_fixed_length_bytes(&given.signing_key, "a signing key of 32 bytes")?),
-        duties: Signature(parse_fixed_length_bytes(&given.duties, "duties that each custodian has signed, 64 bytes")?),
+        signing: VerifyingKey(parse_fixed_length_bytes(
+            &given.signing_key,
+            "a custodian's signing_key must have 32 bytes",
+        )?),
+        duties: Signature(parse_fixed_length_bytes(
+            &given.duties,
+            "a custodian's signature of the duties must have 64 bytes",
+        )?),
     })
 }
 
@@ -173,10 +183,10 @@ pub(in crate::api) fn begin_unseal_response(begun: RunningCeremony) -> v1::Begin
 
 pub(in crate::api) fn parse_begin_recovery(req: v1::BeginRecoveryRequest) -> ConvertResult<RecoveryRequest> {
     if req.unasked.len() > ACTIVE_MEMBERS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("nodes that were not asked: 64 at most").into());
+        return Err(InvalidRequest::TooManyInRequest("`unasked` lists too many nodes; name up to 64").into());
     }
     if req.stay.len() > ACTIVE_MEMBERS_MAX {
-        return Err(InvalidRequest::TooManyInRequest("nodes that are to stay: 64 at most").into());
+        return Err(InvalidRequest::TooManyInRequest("`stay` lists too many nodes; name up to 64").into());
     }
     let nodes = |all: Vec<u64>| all.into_iter().map(NodeId).collect();
     Ok(RecoveryRequest { confirmed_lost: nodes(req.unasked), stay: nodes(req.stay), rehearsal: req.rehearsal })
@@ -198,8 +208,10 @@ pub(in crate::api) fn parse_consent_to_recovery(
     req: v1::ConsentToRecoveryRequest,
 ) -> ConvertResult<RecoveryConsentRequest> {
     Ok(RecoveryConsentRequest {
-        mandate: Digest(parse_fixed_length_bytes(&req.mandate, "a mandate's digest of 32 bytes")?),
-        consent: parse_share_signature(req.consent.ok_or_else(|| bad_request("a custodian's signature"))?)?,
+        mandate: Digest(parse_fixed_length_bytes(&req.mandate, "mandate must be the 32-byte digest of the mandate")?),
+        consent: parse_share_signature(
+            req.consent.ok_or_else(|| bad_request("consent is missing; send the custodian's signature"))?,
+        )?,
     })
 }
 
@@ -264,21 +276,24 @@ pub(in crate::api) fn get_ceremony_response(ceremony: CeremonyProgress) -> v1::G
 }
 
 fn parse_ceremony_id(bytes: &[u8]) -> ConvertResult<CeremonyId> {
-    Ok(CeremonyId(parse_fixed_length_bytes(bytes, "a ceremony id of 16 bytes")?))
+    Ok(CeremonyId(parse_fixed_length_bytes(bytes, "the ceremony id must have 16 bytes")?))
 }
 
 pub(in crate::api) fn parse_offer_share(req: v1::OfferShareRequest) -> ConvertResult<OfferShareRequest> {
     if req.sealed_share.len() > SEALED_SHARE_BYTES_MAX {
-        return Err(InvalidRequest::TooLong("a sealed share of more than 4,096 bytes").into());
+        return Err(InvalidRequest::TooLong("sealed_share is too long; the limit is 4,096 bytes").into());
     }
-    let signature = Signature(parse_fixed_length_bytes(&req.presence, "the custodian's own signature of 64 bytes")?);
+    let signature = Signature(parse_fixed_length_bytes(
+        &req.presence,
+        "presence must be a 64-byte signature by the custodian's own key",
+    )?);
     let presence = PresenceProof { signature, no_forwarding: req.stays, original_ceremony: None };
     Ok(OfferShareRequest {
         ceremony: parse_ceremony_id(&req.ceremony)?,
-        index: req.index.try_into().map_err(|_| bad_request("an index of at most 64"))?,
+        index: req.index.try_into().map_err(|_| bad_request("the share's index is too large; it can be up to 64"))?,
         sealed_share: req.sealed_share.into(),
         proofs: PossessionProof {
-            proof: Signature(parse_fixed_length_bytes(&req.proof, "a proof of 64 bytes")?),
+            proof: Signature(parse_fixed_length_bytes(&req.proof, "proof must have 64 bytes")?),
             presence,
         },
     })
@@ -356,7 +371,7 @@ pub(in crate::api) fn remove_slot_response((_, revision): (u64, Revision)) -> v1
 pub(in crate::api) fn parse_require_slots(mut req: v1::RequireSlotsRequest) -> ConvertResult<RequireSlotsRequest> {
     let both = match req.required() {
         v1::SlotsRequired::Unspecified => {
-            return Err(bad_request("whether both kinds of slots are required, or either"));
+            return Err(bad_request("`required` is not set; choose both or either"));
         }
         v1::SlotsRequired::Either => false,
         v1::SlotsRequired::Both => true,

@@ -43,7 +43,7 @@ pub(in crate::api) fn list_transcripts_response(
 }
 
 pub(in crate::api) fn parse_prove_share(req: v1::ProveShareRequest) -> ConvertResult<ProveShareRequest> {
-    let proof = req.proof.ok_or_else(|| bad_request("a signature by the share"))?;
+    let proof = req.proof.ok_or_else(|| bad_request("proof is missing; send a signature made with the share"))?;
     Ok(ProveShareRequest { time: UnixMs(req.time_ms), proof: parse_share_signature(proof)? })
 }
 

@@ -13,7 +13,11 @@ use claviger_proto::v1;
 pub(in crate::api) fn parse_list_tenants(req: v1::ListTenantsRequest) -> ConvertResult<TenantTag> {
     match req.page_token.is_empty() {
         true => Ok(TenantTag::default()),
-        false => parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave").map(TenantTag),
+        false => parse_fixed_length_bytes(
+            &req.page_token,
+            "page_token is not valid; send the token from the previous page unchanged",
+        )
+        .map(TenantTag),
     }
 }
 

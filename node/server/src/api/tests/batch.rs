@@ -246,9 +246,9 @@ fn refuses_batches_over_their_bounds_as_a_whole() {
         assert_eq!(
             outcomes,
             [
-                "InvalidArgument: refused: bad request; wanted at least one item",
-                "InvalidArgument: refused: there are too many items: 100 at most",
-                "InvalidArgument: refused: a batch of more than 3 MiB is too long",
+                "InvalidArgument: refused: the batch is empty; send at least one item",
+                "InvalidArgument: refused: the batch has too many items; send up to 100",
+                "InvalidArgument: refused: the batch is too long; split it into batches of up to 3 MiB",
                 "48"
             ]
         );

@@ -204,13 +204,12 @@ fn mixing_up_message_and_stream_gives_error_that_names_the_right_call() {
     run_with_paused_clock(async {
         let test_node = TestNode::start_open_with_keys().await;
         let message = test_node.encrypt("a", b"m").await.ciphertext;
-        let wanted_stream =
-            "InvalidArgument: refused: bad request; wanted a stream; this is a message, which Decrypt opens";
+        let wanted_stream = "InvalidArgument: refused: this ciphertext is a single message, not a stream; use Decrypt";
         assert_eq!(test_node.decrypt_in_pieces("a", &message, 1_000).await.1, wanted_stream);
         let stream = test_node.encrypt_in_pieces(b"m", 1).await;
         assert_eq!(stream.len(), b"m".len() + OVERHEAD_BYTES);
         let wanted_message =
-            "InvalidArgument: refused: bad request; wanted a message; this is a stream, which DecryptStream opens";
+            "InvalidArgument: refused: this ciphertext is a stream, not a single message; use DecryptStream";
         assert_eq!(test_node.decrypt_to_plaintext_or_error_text("a", &stream, &[("file", "f")]).await, wanted_message);
     });
 }
@@ -315,8 +314,8 @@ fn caller_without_right_cannot_start_stream() {
 fn malformed_stream_frames_are_refused() {
     run_with_paused_clock(async {
         let test_node = TestNode::start_open_with_keys().await;
-        let wanted = |what: &str| format!("InvalidArgument: refused: bad request; wanted {what}");
-        let first = wanted("the start of the stream in its first frame, and only there");
+        let refusal = |what: &str| format!("InvalidArgument: refused: {what}");
+        let first = refusal("a stream must begin with a start frame, and can have only one");
         assert_eq!(test_node.run_encrypt_stream_with_frames(vec![]).await.1, first);
         assert_eq!(test_node.run_encrypt_stream_with_frames(vec![plaintext_frame(b"x")]).await.1, first);
         assert_eq!(
@@ -326,7 +325,7 @@ fn malformed_stream_frames_are_refused() {
                 .1,
             first
         );
-        let size = wanted("1 to 131,072 bytes in a frame");
+        let size = refusal("a frame must have 1 to 131,072 bytes");
         assert_eq!(
             test_node.run_encrypt_stream_with_frames(vec![encrypt_start_frame("a", &[]), plaintext_frame(b"")]).await.1,
             size
@@ -344,7 +343,7 @@ fn malformed_stream_frames_are_refused() {
         let nothing = v1::EncryptStreamRequest { part: None };
         assert_eq!(
             test_node.run_encrypt_stream_with_frames(vec![encrypt_start_frame("a", &[]), nothing]).await.1,
-            wanted("start or plaintext in every frame")
+            refusal("a frame is empty; set start or plaintext in every frame")
         );
         assert_eq!(
             test_node

@@ -63,8 +63,12 @@ fn bad_grant_is_refused_with_its_field_and_rule() {
         let node = TestNode::start_open_with_keys().await;
         for (key, right, wanted) in [
             ("a*b", Right::Encrypt, "grants.resource: not a valid name"),
-            ("a", Right::Administer, "administer only for a whole tenant"),
-            ("a", Right::Unspecified, "known rights"),
+            ("a", Right::Administer, "applies only to a whole tenant"),
+            (
+                "a",
+                Right::Unspecified,
+                "a grant has a right that this node does not know; correct it, or upgrade the nodes",
+            ),
             ("*", Right::ExportObjects, "objects/*"),
         ] {
             let refused = node.add_grant(&node.app, key, right).await.unwrap_err();

@@ -404,7 +404,7 @@ fn jwt_gets_the_narrowest_credential_of_its_subject() {
         for number in 2..32 {
             create(&[("env", &number.to_string())]).await.unwrap();
         }
-        assert!(create(&[]).await.unwrap_err().message().contains("32 at most"));
+        assert!(create(&[]).await.unwrap_err().message().contains("up to 32"));
     });
 }
 

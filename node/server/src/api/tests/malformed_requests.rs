@@ -22,8 +22,8 @@ fn refuses_malformed_request_with_reason_and_audit_record() {
         let from = test_node.node.next_audit_record_number();
         // A field that ends before its length, and a prefix that announces one byte more than 4 MiB.
         for (message, expected, reason) in [
-            ("\0\0\0\0\u{1}\n", "wanted a message as the .proto files of claviger.v1 describe it", "bad_request"),
-            ("\0\0@\0\u{1}", "a request of more than 4 MiB is too long", "too_long"),
+            ("\0\0\0\0\u{1}\n", "send a message that matches the .proto files of claviger.v1", "bad_request"),
+            ("\0\0@\0\u{1}", "the request is too long; the limit is 4 MiB", "too_long"),
         ] {
             let refused = test_node.send_raw_get_key(message).await;
             assert!(

@@ -208,7 +208,7 @@ fn empty_frame_ends_stream_after_earlier_items_are_answered() {
         pipeline.requests.send(v1::PipelineRequest { id: 2, ask: None }).await.unwrap();
         pipeline.send(3, Ask::Encrypt(encrypt_request("a", b"x"))).await;
         assert_eq!(pipeline.receive_and_describe_next_answer().await, "1 encrypted with 1");
-        let wanted = "InvalidArgument: refused: bad request; wanted encrypt, decrypt or re_encrypt in every frame";
+        let wanted = "InvalidArgument: refused: a frame is empty; set encrypt, decrypt or re_encrypt in every frame";
         assert_eq!(pipeline.receive_and_describe_next_answer().await, wanted);
     });
 }
@@ -326,7 +326,7 @@ fn a_stream_whose_answers_are_not_read_ends_with_the_reason() {
         runtime::sleep(almost + Duration::from_millis(2)).await;
         assert!(!test_node.audit_record_summaries_from(from).is_empty(), "its items were dropped");
         let error = answers.next().await.unwrap().err().unwrap();
-        let expected = "there are too many unread answers on this stream: read them while you send, within 30 seconds";
+        let expected = "there are too many unread answers on this stream; read them while you send, within 30 seconds";
         assert!(error.to_string().ends_with(expected), "{error}");
         assert!(answers.next().await.is_none());
         assert_eq!(

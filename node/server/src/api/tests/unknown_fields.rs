@@ -54,8 +54,9 @@ impl TestNode {
         piece_bytes: usize,
     ) -> (bool, Status) {
         let server = CryptoServer::new(GrpcApi::new(self.node.unsealer()));
-        let mut server = MalformedRequestLayer::new(server, self.node.service(), MESSAGE_BYTES_MAX, "this request")
-            .with_known_fields(known);
+        let mut server =
+            MalformedRequestLayer::new(server, self.node.service(), MESSAGE_BYTES_MAX, "this request is too long")
+                .with_known_fields(known);
         let pieces: Vec<Bytes> = body.chunks(piece_bytes).map(Bytes::copy_from_slice).collect();
         let request = http::Request::post(format!("/claviger.v1.Crypto/{rpc}"));
         let mut request = request.body(tonic::body::Body::new(Pieces(pieces.into_iter()))).unwrap();
@@ -124,7 +125,7 @@ fn refuses_an_unknown_field_in_a_later_message_of_a_stream() {
 fn refuses_an_extensible_message_that_is_broken_or_too_long() {
     run_with_paused_clock(async {
         let test_node = TestNode::start_open_with_keys().await;
-        let unreadable = "wanted a message as the .proto files of claviger.v1 describe it";
+        let unreadable = "the request cannot be decoded; send a message that matches the .proto files of claviger.v1";
         // A field that ends before its length, a message that does, and a prefix that announces one byte more than 4 MiB.
         for (body, expected) in [
             (&b"\0\0\0\0\x02\n\x05"[..], unreadable),

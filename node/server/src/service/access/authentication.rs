@@ -92,7 +92,7 @@ impl Service {
     /// stolen login token could renew itself for ever.
     pub async fn login(&self, ctx: &RequestContext, lifetime_ms: Option<u64>) -> Result<LoginOutput, Error> {
         if lifetime_ms.is_some_and(|ms| ms < 1_000) {
-            return Err(InvalidRequest::BadField("lifetime", "must be a second at least").into());
+            return Err(InvalidRequest::BadField("lifetime", "must be at least one second").into());
         }
 
         let read_view = self.await_view_and_authorize_cluster_call::<Login>(ctx).await?;

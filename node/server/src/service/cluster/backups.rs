@@ -33,7 +33,11 @@ impl Service {
                 let permit = self.authorize::<ConfirmSnapshot>(ctx.caller()?, Cluster, &read_view)?;
 
                 if self.ledger.lineage() != Some(req.lineage) {
-                    return Err(InvalidRequest::BadRequest("the lineage of this cluster").into());
+                    return Err(InvalidRequest::BadRequest(
+                        "the snapshot's lineage belongs to another cluster; confirm the snapshot with the cluster that \
+                         saved it",
+                    )
+                    .into());
                 }
                 let Some(point) = req.point else { return Ok(false) };
                 point.check_against_history(&read_view.ledger, read_view.revision())?;

@@ -109,7 +109,7 @@ async fn release_export_on_timeout_or_stop(pinned: Weak<PinnedExport>, mut stopp
     }
 }
 
-const MISSING_END_ERROR: InternalError = InternalError("an image has no end");
+const MISSING_END_ERROR: InternalError = InternalError("a snapshot ended before its last part");
 
 fn export_failure_to_logged_error(why: String) -> InternalError {
     tracing::error!(why, "a snapshot of the state cannot be made");

@@ -44,14 +44,14 @@ impl<T: KeyOperation> BatchRequest<T> {
     /// The batch has no items, more than [`BATCH_ITEMS_MAX`], or more than [`BATCH_BYTES_MAX`].
     pub fn new(items: impl ExactSizeIterator<Item = Result<T, Error>>, read: ReadOptions) -> Result<Self, Error> {
         match items.len() {
-            0 => return Err(InvalidRequest::BadRequest("at least one item").into()),
+            0 => return Err(InvalidRequest::BadRequest("the batch is empty; send at least one item").into()),
             1..=BATCH_ITEMS_MAX => {}
-            _ => return Err(InvalidRequest::TooManyInRequest("items: 100 at most").into()),
+            _ => return Err(InvalidRequest::TooManyInRequest("the batch has too many items; send up to 100").into()),
         }
 
         let items: Vec<_> = items.collect();
         if items.iter().flatten().map(KeyOperation::payload_bytes).sum::<usize>() > BATCH_BYTES_MAX {
-            return Err(InvalidRequest::TooLong("a batch of more than 3 MiB").into());
+            return Err(InvalidRequest::TooLong("the batch is too long; split it into batches of up to 3 MiB").into());
         }
 
         Ok(BatchRequest { items, read })

@@ -194,7 +194,7 @@ impl Service {
 }
 
 const NOT_STARTED: Error =
-    Error::InvalidRequest(InvalidRequest::BadRequest("the start of the stream in its first frame, and only there"));
+    Error::InvalidRequest(InvalidRequest::BadRequest("a stream must begin with a start frame, and can have only one"));
 
 impl<C, P> ChunkStream<C, P> {
     /// The stream's header, which precedes the chunks.
@@ -262,7 +262,7 @@ where
             match (piece, &mut self.cutter) {
                 (Some(piece), Some(cutter)) => chunks.extend(cutter.feed_and_take_full_chunks(&piece)),
                 (None, cutter) => return Ok((chunks, cutter.take().map(Chunker::into_last_chunk))),
-                (Some(_), None) => return Err(InternalError("a stream went on behind its end").into()),
+                (Some(_), None) => return Err(InternalError("a stream continued after its end").into()),
             }
         }
 

@@ -317,7 +317,8 @@ impl Service {
             runtime::yield_now().await;
         }
 
-        Err(InvalidRequest::TooMany("objects in this tenant to search them all: search by name").into())
+        Err(InvalidRequest::TooMany("there are too many objects in this tenant to search them all; search by name")
+            .into())
     }
 
     /// For a public key, the right to encrypt is enough.

@@ -23,11 +23,12 @@ const ALL_BEHIND: &str = "another node has told the remaining nodes of changes t
                           other node, or, if it is lost, switch all remaining nodes off, and start them again";
 
 /// For a node that leads, or had a leader a moment ago.
-const STILL_HAS_LEADER: &str = "still has a leader, or has just started; try again in ten seconds: if it leads itself then, recover \
-                   that node; if it follows another leader, the cluster is not lost";
+const STILL_HAS_LEADER: &str = "still has a leader, or has just started; try again in ten seconds. If that node is \
+     then the leader, recover it instead. If it follows another leader, the cluster is not lost";
 
 const TLS_WITHOUT_ANSWER: &str = "may still run: something speaks TLS at its address, but does not talk to this node. Give this node a peer \
-                       certificate and an authority that the members accept; or, if that is no member, switch it off or block the address";
+     certificate and a CA that the members accept. If a different service uses that address, stop it or block the \
+     address";
 
 /// For a node that should stay.
 const SILENT: &str = "does not answer: start it, or leave it out of --with";

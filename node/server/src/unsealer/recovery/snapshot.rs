@@ -29,7 +29,7 @@ fn restore_failure_to_error(why: RestoreFailed) -> Error {
             InvalidRequest::FailedPrecondition("the snapshot is incomplete, or no member of its cluster has signed it")
         }
         RestoreFailed::OtherCluster => InvalidRequest::FailedPrecondition(
-            "the snapshot is of another cluster or region than this node's configuration names",
+            "the snapshot's cluster or region differs from this node's configuration",
         ),
         RestoreFailed::NoCustodians => InvalidRequest::FailedPrecondition(
             "the snapshot's cluster has no custodians, and only custodians can let a node continue from it",

@@ -185,7 +185,10 @@ fn mandate_signed_with_replaced_shares_can_be_superseded() {
         let node = cluster.isolate_and_restart_with_mandate(last).await;
         node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         cluster.shares = dealt.shares;
-        assert!(refusal_message(unseal_with_shares(&cluster, &node).await).contains("a mandate that follows"));
+        assert!(
+            refusal_message(unseal_with_shares(&cluster, &node).await)
+                .contains("the mandate does not match the newest")
+        );
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (1, false));
 
         drop(node);
@@ -432,7 +435,7 @@ fn node_with_restored_snapshot_refuses_initialization() {
         };
         assert!(
             refusal_message(node.init_cluster_without_caller(req()).await.map(drop))
-                .contains("a node that holds no restored snapshot")
+                .contains("this node holds a restored snapshot")
         );
         let enrol = peer::Enrol { cluster: "test".into(), region: "here".into(), nonce: vec![1; 32].into() };
         let body = peer::FoundRequest { step: Some(peer::found_request::Step::Enrol(enrol)) }.encode_to_vec();

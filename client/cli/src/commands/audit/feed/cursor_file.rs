@@ -110,8 +110,11 @@ impl CursorFile {
         if self.current.lineage.is_empty() {
             self.current.lineage = lineage;
         } else if !lineage.is_empty() && self.current.lineage != lineage {
-            return Err(file_error(&self.path, format!("is a cursor for another cluster than that of node {node}"))
-                .with_next_step(format!("check --addr; or {START_OVER_HINT}")));
+            return Err(file_error(
+                &self.path,
+                format!("is a cursor for another cluster; node {node} does not belong to that cluster"),
+            )
+            .with_next_step(format!("check --addr; or {START_OVER_HINT}")));
         }
         self.current.nodes.insert(node, hex::encode(cursor));
         Ok(())

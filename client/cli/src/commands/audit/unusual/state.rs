@@ -58,7 +58,7 @@ impl UnusualState {
         let current = (hex::encode(&status.lineage), status.generation);
         match status.lineage.is_empty() || *self.cluster.get_or_insert_with(|| current.clone()) == current {
             true => Ok(()),
-            false => Err(Failure::new("the file of --state is of another cluster, or from before a recovery")
+            false => Err(Failure::new("the --state file belongs to another cluster, or is from before a recovery")
                 .with_next_step(START_OVER_HINT)),
         }
     }

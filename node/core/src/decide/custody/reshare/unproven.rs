@@ -29,9 +29,10 @@ pub struct UnprovenSharesRequest {
 
 const WRONG_UNPROVEN_HOLDERS: &str =
     "name every holder whose new share is not proven, and no others: `claviger operator resharing` lists them";
-const TOO_FEW_PROVEN: &str = "too few new shares are proven: at least as many must be proven as open the cluster, and fewer \
-                       than that may be missing";
-const NOT_AGREED: &str = "too few old holders have agreed to the new shares: as many must agree as open the cluster";
+const TOO_FEW_PROVEN: &str = "too few new shares are proven: the proven shares must reach the threshold, and the \
+     unproven ones must stay below it";
+const NOT_AGREED: &str =
+    "too few old holders have agreed to the new shares; a threshold of them must run `claviger custodian accept`";
 
 /// The resharing, if this administrator may finish it without those proofs.
 ///

@@ -22,7 +22,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 const UNREAD_ANSWERS_ERROR: Error = Error::InvalidRequest(InvalidRequest::TooMany(
-    "unread answers on this stream: read them while you send, within 30 seconds",
+    "there are too many unread answers on this stream; read them while you send, within 30 seconds",
 ));
 
 /// The answers of a pipeline. The stream ends without an error when the caller has sent its last item. Otherwise it

@@ -144,7 +144,8 @@ fn refuses_staying_nodes_that_are_silent_or_not_other_members() {
         );
         for wrong in [2, 9] {
             assert!(
-                refusal_message(cluster.begin_recovery_with_staying(2, &[wrong]).await).contains("is no other member")
+                refusal_message(cluster.begin_recovery_with_staying(2, &[wrong]).await)
+                    .contains("is this node itself or not a member")
             );
         }
         cluster.kill_node(1);
