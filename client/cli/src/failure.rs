@@ -159,8 +159,8 @@ impl From<Error> for Failure {
                 Failure::new(message)
             }
             Error::Denied { .. } if message.contains("your certificate") => Failure::new(message).with_next_step(
-                "get another one from a CA that the nodes trust, or correct the clock that is wrong; `claviger \
-                 cert show FILE` shows what this one says",
+                "get a certificate from a CA that the nodes trust, or correct the clock that is wrong; `claviger cert \
+                 show FILE` shows what this one says",
             ),
             Error::Denied { .. } if message.contains("has denied the certificate") => Failure::new(message).with_next_step(
                 "get a certificate with a new key; if this one was denied by mistake, an administrator runs `claviger \

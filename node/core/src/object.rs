@@ -130,7 +130,7 @@ impl ObjectMetadata {
         let is_name = |name: &String| (1..=NAME_BYTES_MAX).contains(&name.len());
         let ObjectMetadata { names, attributes } = self;
         if names.len() > NAMES_MAX || !names.iter().all(is_name) || BTreeSet::from_iter(names).len() < names.len() {
-            return Err(InvalidRequest::BadField("names", "must be at most 8 different texts of 1 to 255 bytes"));
+            return Err(InvalidRequest::BadField("names", "must be up to 8 different strings of 1 to 255 bytes"));
         }
         let bytes: usize = attributes.iter().map(|one| one.name.len() + one.value.len()).sum();
         let each_fits = attributes.iter().all(|one| is_name(&one.name) && one.value.len() <= ATTRIBUTE_BYTES_MAX);

@@ -222,7 +222,7 @@ impl StateMachineStore {
                 let verification = machine.state_verification();
                 let result = machine.apply_entry(index, &proposal.0, &mut pending.writes).map_err(|diverged| {
                     self.shared_state.halt.halt(FatalError::Diverged { index, checkpoint: diverged.index });
-                    io::Error::other("this replica's state is not what a checkpoint says")
+                    io::Error::other("this node's state does not match a checkpoint")
                 })?;
                 pending.changes_standing |= machine.state_verification() != verification;
 

@@ -122,7 +122,7 @@ pub(super) const BLOCKED_BY_MANUAL_SEAL: &str = "it was sealed by hand: custodia
 const BLOCKED_DURING_RECOVERY: &str =
     "custodians must open it: it was sealed by hand, or other nodes answered when it should go on without them";
 const BLOCKED_BY_OLD_MANDATE: &str =
-    "its mandate to go on without the others is old: check whether they are still lost; then custodians must open it";
+    "its mandate to continue alone is old: check that the other nodes are still lost, and then let custodians open it";
 const BLOCKED_BY_TWO_FACTOR_SLOTS: &str = "only custodians and an HSM together open this cluster";
 const BLOCKED_BY_SEAL_ALL: &str = "the cluster was sealed as a whole: custodians must open it first";
 

@@ -289,7 +289,8 @@ async fn try_offer(
     if before.is_some_and(|before| CeremonyIdentity { id: current.id, ..before } != current) {
         let message = "your share was not sent: the cluster was sealed, or has begun another generation, since this \
                    command started";
-        return Err(Failure::new(message).with_next_step("ask the operators why before the cluster is opened again"));
+        return Err(Failure::new(message)
+            .with_next_step("ask the operators for the reason, and do not open the cluster until you know it"));
     }
     // `--rolled-back` counts for the first ceremony only: the user has not seen the later ones.
     verified.cluster_state.check_rollback_and_save(

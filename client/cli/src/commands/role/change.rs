@@ -92,7 +92,8 @@ pub async fn replace_rights(
         let place = describe_tenants(Some(tenants));
         return Err(Failure::new(format!("this command replaces only the rights{place}, and cannot give: {right}"))
             .with_next_step(
-                "name that right's tenant with --tenant; only a cluster administrator without --tenant gives roles",
+                "name that right's tenant with --tenant; to give a role, a cluster administrator must run the command \
+                 without --tenant",
             ));
     }
     let choice = if tenants.is_some() { CallChoice::OnlyGrants } else { CallChoice::PreferRole };

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// For a survivor that knows of a newer cluster config, but does not have it.
-const BEHIND: &str = "another node has told this node of changes that this node does not have: recover that other \
-                      node, or, if it is lost, start this node again";
+const BEHIND: &str = "another node has reported changes that this node does not have: recover that other node, or restart this node if \
+     the other one is lost";
 
 /// The same if other nodes stay: after a restart of this node alone, they would report the newer config again.
 const ALL_BEHIND: &str = "another node has told the remaining nodes of changes that none of them has: recover that \
