@@ -166,7 +166,7 @@ func loadToken(path string) (*string, error) {
 	case strings.HasPrefix(token, "-----BEGIN "):
 		return nil, configError("%s holds a certificate or a key in PEM, not a token", path)
 	case len(token) > tokenBytesMax:
-		return nil, configError("%s is longer than any token, 8 KiB", path)
+		return nil, configError("%s is longer than any token; the limit is 8 KiB", path)
 	case strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }):
 		return nil, configError("%s must hold only the token, as one word on one line", path)
 	// Only access keys: the other forms soon expire, and Kubernetes mounts its JWTs with mode 0644.

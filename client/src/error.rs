@@ -99,8 +99,8 @@ pub enum ConfigError {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ConfigError::NoAddress => f.write_str("no node is named"),
-            ConfigError::TooManyAddresses => f.write_str("more than 64 nodes are named"),
+            ConfigError::NoAddress => f.write_str("no node address is set"),
+            ConfigError::TooManyAddresses => f.write_str("more than 64 node addresses are set"),
             ConfigError::BadAddress => f.write_str("an address is not host:port"),
             ConfigError::Unreadable(path, why) => write!(f, "{}: {why}", path.display()),
             ConfigError::KeyTooOpen(path) => {

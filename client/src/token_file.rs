@@ -122,7 +122,9 @@ fn parse_token(file: &[u8]) -> Result<&[u8], &'static str> {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("is UTF-16 text: save the token as UTF-8"),
         [b'{' | b'"', ..] => Err("is JSON: save only the token, as `jq -r` prints it"),
         _ if token.starts_with(b"-----BEGIN ") => Err("holds a certificate or a key in PEM, not a token"),
-        _ if token.len() > TOKEN_BYTES_MAX || file.len() > FILE_BYTES_MAX => Err("is longer than any token, 8 KiB"),
+        _ if token.len() > TOKEN_BYTES_MAX || file.len() > FILE_BYTES_MAX => {
+            Err("is longer than any token; the limit is 8 KiB")
+        }
         _ if !token.iter().all(u8::is_ascii_graphic) => Err("must hold only the token, as one word on one line"),
         _ => Ok(token),
     }

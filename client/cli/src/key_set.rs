@@ -58,7 +58,9 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
             None if json["trust_domains"].is_object() => {
                 refuse("is a SPIFFE bundle map", "choose one bundle: jq '.trust_domains[\"example.org\"]' FILE")
             }
-            None => refuse("is JSON without a list \"keys\"", "check the command that fetches the keys"),
+            None => {
+                refuse("is not a JSON Web Key Set: it has no \"keys\" list", "check the command that fetches the keys")
+            }
         };
     };
     // Nodes refuse these too, but a secret should not leave this machine. Some issuers publish these members empty.
@@ -120,7 +122,7 @@ mod tests {
             (br#"{"issuer":"https://a.example","jwks_uri":"https://a.example/keys"}"#, "discovery document"),
             (br#"{"kty":"EC"}"#, "one key"),
             (br#"{"trust_domains":{}}"#, "bundle map"),
-            (b"[1]", "without a list"),
+            (b"[1]", "is not a JSON Web Key Set"),
             (br#"{"keys":[]}"#, "no keys"),
             (br#"{"keys":[{"kty":"EC","d":"AA"}]}"#, "private"),
             (br#"{"keys":[{"kty":"oct","k":"AA"}]}"#, "symmetric"),

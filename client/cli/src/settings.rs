@@ -182,7 +182,7 @@ impl CliSettings {
     /// The full name of the given key, or of the one in the configuration file.
     pub fn full_key_name_or_default(&self, given: Option<&str>) -> Result<String, Failure> {
         let given = given.or(self.key.as_deref()).ok_or_else(|| {
-            Failure::new("no key is named")
+            Failure::new("the command needs a key name")
                 .with_next_step("give --key NAME, set CLAVIGER_KEY, or write `key` into the configuration file")
         })?;
         Ok(self.to_full_key_name(given)?.to_string())

@@ -75,7 +75,7 @@ pub fn wording_to_store(text: String, arn: &KeyArn) -> Result<String, Refusal> {
 fn take_policy_name(fields: &mut RequestFields) -> Result<(), Refusal> {
     match fields.take_text("PolicyName")?.is_none_or(|name| name == POLICY_NAME) {
         true => Ok(()),
-        false => Err(Refusal::new(ErrorCode::NotFoundException, "the only PolicyName is default")),
+        false => Err(Refusal::new(ErrorCode::NotFoundException, "PolicyName must be `default`")),
     }
 }
 

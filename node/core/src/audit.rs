@@ -307,9 +307,7 @@ impl Canonical for OutcomeCode {
             7 => OutcomeCode::Broken,
             8 => {
                 let by = usize::from(r.u8()?).checked_sub(1).and_then(|at| OpenedBy::ALL.get(at));
-                OutcomeCode::Opened(
-                    *by.ok_or(Malformed::Unknown("an audit record has an unknown way of opening a node"))?,
-                )
+                OutcomeCode::Opened(*by.ok_or(Malformed::Unknown("an audit record names an unknown unseal method"))?)
             }
             9 => OutcomeCode::RootGiven,
             10 => OutcomeCode::Removed,

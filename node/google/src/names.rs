@@ -48,7 +48,9 @@ impl KeyRingPath {
         } else {
             format!("{}.{}", self.id, parse_id(key)?).parse()
         };
-        let segment = segment.map_err(|_| bad_name_error("up to 127 characters for key ring and key together"))?;
+        let segment = segment.map_err(|_| {
+            bad_name_error("at most 127 characters long, counting the key ring ID and the key ID together")
+        })?;
         Ok(KeyPath {
             path: format!("{}/cryptoKeys/{key}", self.path),
             name: KeyName { tenant: self.tenant.clone(), key: segment },
@@ -80,7 +82,7 @@ impl KeyPath {
             None => Ok((KeyPath::parse(path)?, None)),
             Some((key, number)) => Ok((
                 KeyPath::parse(key)?,
-                Some(number.parse().map_err(|_| bad_name_error("a number for the version"))?),
+                Some(number.parse().map_err(|_| bad_name_error("a key version name that ends in a number"))?),
             )),
         }
     }

@@ -156,7 +156,7 @@ async fn read_digest_from_arg_or_file(
         Some(digest) if digest.len() >= 16 => format!("has {} bytes", digest.len()),
         _ => "is neither a digest nor a file with one digest".into(),
     };
-    Err(Failure::new(format!("--digest {found}, and {name} needs a digest of {wanted} bytes"))
+    Err(Failure::new(format!("the value of --digest {found}, but {name} needs a digest of {wanted} bytes"))
         .with_next_step(format!("give the output of `{}sum FILE`", hash_name(hash))))
 }
 
@@ -180,7 +180,7 @@ impl SignedDataArgs {
         let Some(hash) = hash else {
             if piece.len() > DATA_BYTES_MAX {
                 let long = Failure::new(format!(
-                    "{}: has more than 64 KiB, the most that {} signs",
+                    "{}: is larger than 64 KiB, which is the most that {} can sign",
                     source.name,
                     algorithm.as_str()
                 ));

@@ -34,7 +34,10 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
     json["certificate_file"] = file.display().to_string().into();
     (json["role"], json["patterns"]) = (Value::Null, Value::Null);
     if !settings.has_addresses() {
-        return Ok(CommandReport::new(json, text + "roles        not asked for: no node is named"));
+        return Ok(CommandReport::new(
+            json,
+            text + "roles        unknown: no node address is set; use --addr or CLAVIGER_ADDR",
+        ));
     }
     let client = settings.new_client()?;
     // Every accepted certificate may make this call.

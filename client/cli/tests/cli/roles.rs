@@ -54,7 +54,7 @@ fn whoami_shows_the_certificate_at_a_sealed_node_and_without_a_node() {
     let script: Script =
         Arc::new(|call, _| if call.rpc == "GetSealStatus" { Ok(0) } else { Err(unavailable_status("sealed")) });
     let sealed = home.start_fake_node(1, SealState::Sealed, script);
-    for (nodes, expected) in [(&[&sealed][..], "is sealed"), (&[], "no node is named")] {
+    for (nodes, expected) in [(&[&sealed][..], "is sealed"), (&[], "no node address is set")] {
         let shown = run_line(&home, nodes, "whoami");
         assert!(exit_code(&shown) == 0 && stdout_text(&shown).contains(APP), "{shown:?}");
         assert!(stdout_text(&shown).contains(expected), "{shown:?}");

@@ -149,7 +149,7 @@ def _read_token(path: StrPath) -> Metadata:
         (not token, "is empty: there is no token in it"),
         (token.startswith((b"{", b'"')), "is JSON: save only the token, as `jq -r` prints it"),
         (token.startswith(b"-----BEGIN "), "holds a certificate or a key in PEM, not a token"),
-        (len(token) > TOKEN_BYTES_MAX, "is longer than any token, 8 KiB"),
+        (len(token) > TOKEN_BYTES_MAX, "is longer than any token; the limit is 8 KiB"),
         (not re.fullmatch(b"[!-~]+", token), "must hold only the token, as one word on one line"),
     ):
         if is_wrong:

@@ -53,7 +53,7 @@ impl fmt::Display for ShareError {
                 write!(f, "only {have} of the {need} shares that are needed were given")
             }
             ShareError::Foreign(i) => write!(f, "share {i} belongs to another cluster, region, epoch or set of shares"),
-            ShareError::Unheld(i) => write!(f, "no custodian holds a share {i}"),
+            ShareError::Unheld(i) => write!(f, "no custodian holds share number {i}"),
             ShareError::Forged(i) => write!(f, "share {i} is not the one that was dealt"),
             ShareError::Duplicate(i) => write!(f, "share {i} was given twice"),
         }

@@ -419,7 +419,7 @@ pub(crate) fn verify_staged_snapshot(
     // Use the member list of the snapshot: this node's own may be older or newer.
     let known = |id: &u64| member_list.is_some_and(|member_list| member_list.member(NodeId(*id)).is_some());
     if !header.members.nodes.0.iter().all(known) {
-        return Err(LoadFailed::Damaged("its members are not in its member list".into()));
+        return Err(LoadFailed::Damaged("its Raft membership does not match its member list".into()));
     }
 
     Ok(VerifiedState { machine, meta })

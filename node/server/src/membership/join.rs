@@ -123,7 +123,7 @@ impl Membership {
         }
         if self.service.ledger.is_retired_key(&from.key) {
             // Not recorded: the node still has a valid certificate, and could fill the audit log.
-            return Err("this node's key has left the cluster for ever".into());
+            return Err("this node's key was permanently removed from the cluster".into());
         }
 
         let level = FeatureLevel::from_view(&self.service.ledger.view());

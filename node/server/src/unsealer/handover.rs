@@ -328,7 +328,7 @@ impl Unsealer {
         let root = if let TransferReason::NextRoot(next) = reason { next } else { &opened.root };
         let sealed =
             key_transport::seal_root_to_one_time_key(root, key, &mut entropy::new_drbg(&*self.service.env.entropy));
-        sealed.ok_or_else(|| "its one-time key is no key".into())
+        sealed.ok_or_else(|| "its one-time key is not a valid public key".into())
     }
 
     pub(crate) async fn call_peer_with_root_protocol_step(

@@ -355,7 +355,8 @@ impl Unsealer {
     ) -> Result<peer::Countersignature, String> {
         let genesis = Genesis::from_bytes(&request.genesis).map_err(|e| e.to_string())?;
         let bytes = genesis.signed_bytes();
-        let signature = request.signature.as_ref().try_into().map(Signature).map_err(|_| "the signature is cut")?;
+        let signature =
+            request.signature.as_ref().try_into().map(Signature).map_err(|_| "the signature has the wrong length")?;
 
         let own = self.service.own_member_entry();
         let names_this_node = genesis.member_list.member(own.node) == Some(&own);

@@ -308,7 +308,7 @@ impl Unsealer {
 
         if let Some(signed_mandate) = signed_mandate {
             tracing::warn!(
-                "enough custodians have signed the mandate: this node ends, and continues alone when it is started \
+                "enough custodians have signed the mandate: this node exits, and continues alone when it is started \
                  again"
             );
             self.service

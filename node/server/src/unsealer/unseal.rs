@@ -360,13 +360,14 @@ impl Unsealer {
     }
 
     async fn handle_relayed_offer(self: &Arc<Self>, message: peer::Offer) -> Result<ceremony_response::Step, String> {
-        let cut = |_| "the offer is cut".to_string();
+        let cut = |_| "a field of the share offer has the wrong length".to_string();
         let offer = ShareOffer {
             ceremony: CeremonyId(message.ceremony.as_ref().try_into().map_err(cut)?),
             index: message.index.try_into().map_err(|_| "there is no share of that number")?,
             sealed_share: message.sealed_share.into(),
-            proofs: PossessionProof::from_bytes(&message.shown).map_err(|_| "the offer is cut")?,
-            bearer: message.bearer.parse().map_err(|_| "the bearer is no identity")?,
+            proofs: PossessionProof::from_bytes(&message.shown)
+                .map_err(|_| "a field of the share offer has the wrong length")?,
+            bearer: message.bearer.parse().map_err(|_| "the bearer of the share is not a valid identity")?,
             passed_on: message.passed_on.then(|| Duration::from_millis(message.age_ms)),
         };
 

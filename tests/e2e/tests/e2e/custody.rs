@@ -134,7 +134,7 @@ fn rekey_replaces_the_shares_and_old_shares_no_longer_open() {
         kill_all_nodes_then_restart(&mut cluster).await;
         let node = cluster.node(2).unwrap().client_address();
         let old = ada.offer_share(node, &cluster.share_path(&ada)).unwrap();
-        assert!(old.code == 1 && old.stderr.contains("opens nothing now"), "{}", old.stderr);
+        assert!(old.code == 1 && old.stderr.contains("can no longer open the cluster"), "{}", old.stderr);
         assert_eq!(
             third.offer_share(node, &cluster.share_path(&third)).unwrap().code,
             1,

@@ -289,14 +289,14 @@ fn refuses_to_remove_a_healthy_node_without_confirmation() {
         for line in [&["remove", "2"][..], &["replace", "2", "--with", "4", "--ticket", path(&ticket)]] {
             let output = operator_command_error(&cluster, line);
             assert!(output.contains("node 2 is open and answers; node 3 does not: did you mean 3?"), "{output}");
-            assert!(output.contains("to retire node 2 for ever anyway, add --yes"), "{output}");
+            assert!(output.contains("to retire node 2 permanently anyway, add --yes"), "{output}");
         }
         assert!(!ticket.exists(), "nothing was begun");
         let claviger = binary("claviger").unwrap();
         let line = format!("{} operator remove 2", path(&claviger));
         let asked = cluster.cli_as(&cluster.administrator).run_at_terminal(&line, "no\n").unwrap();
         assert_ne!(asked.code, 0, "{}", asked.text());
-        for expected in ["did you mean 3?", "To retire node 2 for ever, type yes: ", "nothing was changed"] {
+        for expected in ["did you mean 3?", "To retire node 2 permanently, type yes: ", "nothing was changed"] {
             assert!(asked.text().contains(expected), "{expected}: {}", asked.text());
         }
         assert_eq!(voter_ids(&cluster.status().await.unwrap().nodes), [1, 2, 3]);

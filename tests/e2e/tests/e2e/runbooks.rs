@@ -159,7 +159,7 @@ fn new_shares_are_dealt_and_open_a_node_that_was_restarted() {
         let ada = shell.cluster.custodians[0].clone();
         let old =
             ada.offer_share(shell.cluster.node(2).unwrap().client_address(), &shell.cluster.share_path(&ada)).unwrap();
-        assert!(old.code == 1 && old.stderr.contains("opens nothing now"), "{}", old.stderr);
+        assert!(old.code == 1 && old.stderr.contains("can no longer open the cluster"), "{}", old.stderr);
         shell.follow_runbook("restarted").await;
         assert!(node_has_seal_state(&shell.node_statuses().await, 2, SealState::Open));
         check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();

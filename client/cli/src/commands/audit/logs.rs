@@ -321,7 +321,7 @@ impl NodeLog {
 }
 
 fn search_unsupported_error() -> Failure {
-    Failure::new("its release cannot search its log")
+    Failure::new("the node's release does not support searching the audit log")
         .with_next_step("upgrade the node; `claviger audit tail` shows its last 1,000 records")
 }
 

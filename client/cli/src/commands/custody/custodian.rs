@@ -426,7 +426,7 @@ pub fn check_share_is_current(
         ));
     }
     let held = held.ok_or_else(|| {
-        file_error(path, format!("opens nothing: {} holds no share of the cluster, or none yet", file.holder))
+        file_error(path, format!("cannot open the cluster: {} does not currently hold a share", file.holder))
             .with_next_step("ask the administrators; keep the file until they have answered")
     })?;
     if held.checksum[..] == file.checksum.0 {
@@ -435,7 +435,7 @@ pub fn check_share_is_current(
     let theirs = hex::encode(&held.checksum);
     Err(file_error(
         path,
-        format!("opens nothing now: your share of the cluster is of epoch {epoch}, checksum {theirs}"),
+        format!("can no longer open the cluster: your share of the cluster is of epoch {epoch}, checksum {theirs}"),
     )
     .with_next_step(
         "find the file with that checksum (`claviger custodian show FILE`), and do not destroy any other before you \

@@ -108,7 +108,7 @@ pub fn back_up_if_share_or_private_file(path: &Path) -> Result<(), Failure> {
         || public_keys_in_private_file(&text).is_some()
         || openpgp::starts_like_pgp_message(&text);
     if opens {
-        rename_to_backup_and_warn(path, "destroy it only when you know that it opens nothing any more")
+        rename_to_backup_and_warn(path, "destroy it only when you know that it can no longer open a cluster")
     } else {
         Ok(())
     }

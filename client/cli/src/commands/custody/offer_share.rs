@@ -239,7 +239,7 @@ impl PendingShareOffer<'_> {
 
 /// When the share is offered, this is only a warning: withholding the share no longer protects anything, and the
 /// cluster may need it.
-pub const SHARE_EXPOSED_WARNING: &str = "your share was first encrypted to another person's keys, so that person can have read \
+pub const SHARE_EXPOSED_WARNING: &str = "your share was first encrypted to another person's keys, so that person may have read \
                                it: tell the other custodians, and ask for new shares (`claviger operator rekey`), \
                                dealt to public files that you have all checked";
 
@@ -382,7 +382,7 @@ fn print_ceremony_notes(
         )),
         None => Ok(()),
         Some(generation) => out.print_progress(&format!(
-            "opening node {host} begins generation {generation} of the cluster with this node alone: all other nodes are retired for ever"
+            "opening node {host} begins generation {generation} of the cluster with this node alone: all other nodes are retired permanently"
         )),
     }
 }

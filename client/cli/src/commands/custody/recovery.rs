@@ -169,7 +169,7 @@ pub async fn show_or_sign_recovery_mandate(
     let recovery = node.consent_to_recovery(request).await.map_err(recovery_failure)?.recovery.unwrap_or_default();
     let next = match recovery.given {
         true => format!(
-            "enough custodians have signed: node {} ends now; start it again, then open it with `claviger custodian \
+            "enough custodians have signed: node {} now exits; start it again, then open it with `claviger custodian \
              offer`",
             mandate.survivor.node
         ),
@@ -302,7 +302,7 @@ fn describe_mandate(
     let leave: Vec<u64> = leave.into_iter().filter(leaves).map(|node| node.0).collect();
     let (purpose, left) = match mandate.is_rehearsal() {
         true => (REHEARSAL_NOTICE, "no node: the cluster goes on without this one".to_owned()),
-        false => ("", format!("nodes {}, for ever", join_node_ids(&leave))),
+        false => ("", format!("nodes {}, permanently", join_node_ids(&leave))),
     };
     let stay: Vec<u64> = mandate.stay.iter().map(|node| node.0).collect();
     let beside = match &stay[..] {
@@ -349,7 +349,7 @@ fn describe_mandate(
     };
     let text = format!(
         "{purpose}mandate     {}\ncluster     {cluster}\nlineage     {}\n            read aloud {}\nasked by    {}\ngeneration  {}\ncontinues   node {} {beside}, disk {}{place}\n\
-         data        {state}\nleave       {left}\nuntil       {}{asked}{unasked}",
+         data        {state}\nremoves     {left}\nuntil       {}{asked}{unasked}",
         mandate.digest(),
         mandate.lineage,
         spoken_fingerprint(&mandate.lineage),

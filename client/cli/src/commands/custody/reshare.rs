@@ -434,7 +434,7 @@ impl VerifiedResharing {
             return Ok(());
         }
         Err(Failure::new(
-            "nothing is signed: your new share was first encrypted to another person's keys, so that person can have \
+            "nothing is signed: your new share was first encrypted to another person's keys, so that person may have \
              read it",
         )
         .with_next_step(
@@ -451,7 +451,7 @@ impl VerifiedResharing {
         }
         // Do not show the right digest: the user would copy it instead of comparing it.
         Err(Failure::new(
-            "nothing is signed: --resharing is not the digest of these new shares; it is mistyped, or names others",
+            "nothing is signed: --resharing is not the digest of these new shares; it is mistyped, or belongs to another resharing",
         )
         .with_next_step("have the operator read it out again: `claviger operator resharing` shows it"))
     }
@@ -555,7 +555,7 @@ mod tests {
             theirs,
         ] {
             let refused = resharing_dealt_to(keys, &new).check_dealt_to_own_keys(&new, &private);
-            assert!(refused.is_err_and(|error| error.message.contains("that person can have read it")));
+            assert!(refused.is_err_and(|error| error.message.contains("that person may have read it")));
         }
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn confirm_if_node_answers(
         let end = if warning.ends_with('?') { "" } else { "." };
         warning = format!("{warning}{end} {left}");
     }
-    confirm_or_require_yes_flag(&warning, &format!("retire node {node} for ever"))
+    confirm_or_require_yes_flag(&warning, &format!("retire node {node} permanently"))
 }
 
 /// Says that the node answers, and which others do not. None if the node does not answer or has lost its data.

@@ -173,7 +173,7 @@ fn validate_cluster_init(req: &ClusterInit, keyring: &Keyring) -> Result<(), Err
     let genesis = &req.signed_genesis.genesis;
     let key = keyring.public_txn_key();
     if key.public != genesis.txn_public {
-        return Err(InternalError("the genesis names another transaction key").into());
+        return Err(InternalError("the transaction key in the genesis does not match the one in the keyring").into());
     }
 
     if req.static_key.is_some() != genesis.custodians.is_empty() {

@@ -75,7 +75,7 @@ fn keep_old_share_advice(state: &v1::Resharing, reader: Audience) -> String {
     let until = describe_remaining_steps(state);
     match reader {
         Audience::Holder => format!("KEEP your old share: only it opens the cluster until {until}.\n{VERIFY_HINT}"),
-        Audience::NewHolder => format!("Your new share opens nothing until {until}. Keep it.\n{VERIFY_HINT}"),
+        Audience::NewHolder => format!("Your new share cannot open the cluster until {until}. Keep it.\n{VERIFY_HINT}"),
         Audience::Operator => {
             format!("Everybody must KEEP their old share: only the old ones open the cluster until {until}.")
         }
