@@ -85,7 +85,11 @@ impl Canonical for RoleBinding {
         }
         let (identity, bits) = (Identity::read(r)?, r.u8()?);
         let roles: RoleSet = RoleKind::ALL.iter().copied().filter(|k| RoleSet(bits).contains(*k)).collect();
-        let good = roles.0 == bits && !roles.is_empty() && !roles.contains(RoleKind::KeyUser);
+        if roles.0 != bits {
+            return Err(Malformed::Unknown("a role binding has an unknown role"));
+        }
+
+        let good = !roles.is_empty() && !roles.contains(RoleKind::KeyUser);
         if good {
             Ok(RoleBinding { identity, roles })
         } else {

@@ -408,11 +408,11 @@ impl SnapshotContents {
             Table::ClusterConfig if self.configs.len() < CONFIGS_MAX => {
                 self.configs.push(SignedConfig::from_bytes(value)?)
             }
-            Table::ClusterConfig => return Err(Malformed::Oversize),
+            Table::ClusterConfig => return Err(Malformed::Invalid("the snapshot has too many cluster configs")),
             Table::MemberList => self.member_list = Some(MemberList::from_bytes(value)?),
             Table::Custodians => self.custodians = Some(Custodians::from_bytes(value)?),
             Table::Slot if self.slots.len() < SLOTS_MAX => self.slots.push(KeySlot::from_bytes(value)?),
-            Table::Slot => return Err(Malformed::Oversize),
+            Table::Slot => return Err(Malformed::Invalid("the snapshot has too many slots")),
             Table::AuditHead if self.audit_heads.len() < MEMBERS_MAX => {
                 self.audit_heads.extend(SignedHead::from_bytes(value).ok());
             }

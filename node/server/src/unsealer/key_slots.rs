@@ -225,7 +225,7 @@ impl Unsealer {
             .await
     }
 
-    /// Removes an HSM slot, and replaces the root key. Returns the new key's number.
+    /// Removes an HSM slot, and replaces the root key. Returns the slot's number.
     pub async fn remove_hsm_slot_and_rotate_root(
         &self,
         ctx: &RequestContext,
