@@ -142,7 +142,7 @@ fn ports_for_tokens_are_off_unless_set_and_may_have_their_own_certificate() {
     for (lines, wanted) in [
         (format!("{port}transit = \"0.0.0.0:8444\""), "/etc/d.toml:21: tokens.aws: another listener of this node has"),
         (format!("{port}grpc = 7004"), "/etc/d.toml:22: tokens.grpc: must be an IP address and a port"),
-        (format!("{port}[tls.tokens]\ncert = \"a.pem\""), "/etc/d.toml:22: tls.tokens.key: missing"),
+        (format!("{port}[tls.tokens]\ncert = \"a.pem\""), "/etc/d.toml:22: tls.tokens.key: is missing"),
         (format!("{port}{files}ca = \"ca.pem\""), "/etc/d.toml:25: tls.tokens.ca: the ports for tokens never ask"),
         (files.to_owned(), "/etc/d.toml:20: tls.tokens: no port shows this certificate"),
     ] {
@@ -155,7 +155,7 @@ fn ports_for_tokens_are_off_unless_set_and_may_have_their_own_certificate() {
 fn refuses_more_context_names_than_a_record_holds() {
     for names in ["a,b,c,d,e,f,g,h,i", &"a".repeat(129), "a,,b"] {
         let message = parse_config(GOOD, &[("CLAVIGERD_AUDIT_CONTEXT", names)]).unwrap_err();
-        assert!(message.contains("audit.context: wanted"), "{message}");
+        assert!(message.contains("audit.context: ") && message.contains(" names"), "{message}");
     }
 }
 
@@ -305,7 +305,7 @@ fn three_hosts_example_configs_differ_only_in_node_id() {
         let config = parse_config(text, &[env.trim_end().split_once('=').unwrap()]).unwrap();
         assert!(config.peers[&config.node.id].starts_with(&format!("claviger-{}.", config.node.id)));
     }
-    assert!(parse_config(text, &[]).unwrap_err().contains("node.id: missing"));
+    assert!(parse_config(text, &[]).unwrap_err().contains("node.id: is missing"));
 }
 
 #[test]

@@ -119,8 +119,11 @@ fn check_command_line_with_token(cluster: &ProcessCluster, file: &Path, app: &st
     let (for_certificates, for_tokens) = (node.settings.listen.callers, node.token_addresses().unwrap().grpc);
     let service = cluster.cli_as(&cluster.service);
     assert_refused(&tool, &format!("reencrypt --key {TEST_KEY} --in-place {}", path(&blob)), "AWS's ReEncrypt");
-    for line in ["approval list", "audit tail", "credential list", "report"] {
+    for line in ["approval list", "audit tail"] {
         assert_refused(&tool, line, "needs a certificate");
+    }
+    for line in ["credential list", "report"] {
+        assert_refused(&tool, line, "use the certificate of another identity");
     }
     assert_refused(&tool, &format!("whoami --addr {for_certificates}"), "this port requires a certificate");
     assert_refused(&service, &format!("key list --addr {for_tokens}"), "correct the ports in --addr");
