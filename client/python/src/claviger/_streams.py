@@ -66,7 +66,9 @@ class ChunkCipher:
         if len(chunk) > TAG_BYTES or self._number == 1:  # only an empty plaintext has an empty chunk
             with contextlib.suppress(InvalidTag):
                 return self._aead.decrypt(nonce, chunk, self._associated_data)
-        raise RefusedError("the stream is damaged or cut, or was encrypted with another key or context", "undecryptable")
+        raise RefusedError(
+            "the stream is damaged or incomplete, or was encrypted with another key or context", "undecryptable"
+        )
 
 
 def read_header_or_message(source: Source) -> bytes:
