@@ -17,6 +17,12 @@ class ArmMember(Member):
         run(TOP / "tools/cross-launchers", "aarch64", folder / "arm/usr/bin", folder / "launchers", env=dict(CARGO_TARGET_DIR=str(PACKAGES.parent)))
         return (folder / "launchers/clavigerd",)
 
+    def start(self, *flags: object, **options: object) -> None:
+        """qemu translates code when it first runs. So the start and the first handshake take longer than other nodes wait."""
+        super().start(*flags, **options)
+        wait_until("the node is up", lambda: "node is up" in self.log.read_text())
+        assert not self.is_serving("claviger.v1.Crypto")
+
 
 def test_a_node_for_arm_joins_and_agrees_on_the_state(tmp_path: Path):
     with HsmCluster(tmp_path) as cluster:
