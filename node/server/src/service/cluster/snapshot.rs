@@ -8,7 +8,9 @@ use claviger_core::policy::action::SaveSnapshot;
 use claviger_core::snapshot::file;
 use claviger_env::{runtime, watch};
 use claviger_ledger::SnapshotExport;
+use futures_util::future::select;
 use parking_lot::Mutex;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -26,6 +28,8 @@ pub struct SnapshotFile {
     /// Counts towards [`CONCURRENT_EXPORTS_MAX`]. None once the time limit has passed, or the node stops.
     pinned: Arc<PinnedExport>,
     stage: SnapshotFileStage,
+    /// Dropping this ends the task that enforces the time limit.
+    _in_use: watch::Sender<()>,
 }
 
 enum SnapshotFileStage {
@@ -64,9 +68,14 @@ impl Service {
             .map_err(export_failure_to_logged_error)?
             .ok_or(UnavailableReason::NotInitialized)?;
         let pinned = Arc::new(Mutex::new(Some((export, export_guard))));
-        runtime::spawn(release_export_on_timeout_or_stop(Arc::downgrade(&pinned), self.stopping.subscribe()));
+        let (in_use, file_dropped) = watch::channel(());
+        runtime::spawn(release_export_on_timeout_or_stop(
+            Arc::downgrade(&pinned),
+            self.stopping.subscribe(),
+            file_dropped,
+        ));
 
-        Ok(SnapshotFile { service: self.clone(), pinned, stage: SnapshotFileStage::Head })
+        Ok(SnapshotFile { service: self.clone(), pinned, stage: SnapshotFileStage::Head, _in_use: in_use })
     }
 }
 
@@ -99,10 +108,14 @@ impl SnapshotFile {
 }
 
 /// Releases the old versions after the time limit, or when the node stops, even if the caller stopped reading.
-async fn release_export_on_timeout_or_stop(pinned: Weak<PinnedExport>, mut stopping: watch::Receiver<bool>) {
-    let stops = stopping.wait_for(|stopping| stopping.then_some(()));
-    // Ends at the time limit, when the node stops, or when the service is gone.
-    let _ = runtime::timeout(Duration::from_secs(EXPORT_SECONDS_MAX), stops).await;
+async fn release_export_on_timeout_or_stop(
+    pinned: Weak<PinnedExport>,
+    mut stopping: watch::Receiver<bool>,
+    mut file_dropped: watch::Receiver<()>,
+) {
+    let stops = pin!(stopping.wait_for(|stopping| stopping.then_some(())));
+    let is_dropped = pin!(file_dropped.changed());
+    let _ = runtime::timeout(Duration::from_secs(EXPORT_SECONDS_MAX), select(stops, is_dropped)).await;
 
     if let Some(pinned) = pinned.upgrade() {
         *pinned.lock() = None;
@@ -114,4 +127,29 @@ const MISSING_END_ERROR: InternalError = InternalError("a snapshot ended before 
 fn export_failure_to_logged_error(why: String) -> InternalError {
     tracing::error!(why, "a snapshot of the state cannot be made");
     InternalError("a snapshot of the state cannot be made")
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::test_cluster::{TestCluster, run_with_paused_clock};
+    use claviger_core::policy::Operation;
+
+    #[test]
+    fn finished_exports_leave_no_task_behind() {
+        const EXPORTS: usize = 100;
+        let count_tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+
+        run_with_paused_clock(async {
+            let cluster = TestCluster::start_initialized_and_sealed().await;
+            let service = cluster.node(1).service().clone();
+            let tasks_before = count_tasks();
+
+            for _ in 0..EXPORTS {
+                let ctx = service.begin_request_for_certificate(Some(&cluster.admin.der), Operation::SaveSnapshot);
+                service.begin_snapshot_export(&ctx).await.unwrap();
+            }
+
+            assert!(count_tasks() < tasks_before + EXPORTS / 2);
+        });
+    }
 }
