@@ -3,6 +3,7 @@
 use super::CheckerVerdict;
 use crate::history::{History, Operation};
 use crate::lab::operator::KEEPER;
+use crate::nemesis::Nemesis;
 use std::collections::BTreeSet;
 
 pub fn check(history: &History) -> CheckerVerdict {
@@ -54,9 +55,20 @@ pub fn check(history: &History) -> CheckerVerdict {
             verdict.add_unknown(format!("The search does not even find current records in the files of node {node}."));
         }
     }
+
+    // Only `clock-day` lets a waiting period end while the faults go on.
+    let has_day_passed = history.faults.iter().any(|fault| fault.nemesis == Nemesis::ClockDay.to_string());
+    let during_faults = match result.destroyed_during_faults {
+        0 if has_day_passed => {
+            verdict.add_unknown("No destruction met a fault, although clock-day ran. Try another seed.".into());
+            "no destruction met a fault".into()
+        }
+        0 => "no destruction met a fault; that needs clock-day".into(),
+        count => format!("{count} during faults"),
+    };
+
     verdict.summary = format!(
-        "{destroyed} versions destroyed ({} during faults) and {} kept, {} new root keys, {} backups; {} disks searched for {} old records",
-        result.destroyed_during_faults,
+        "{destroyed} versions destroyed ({during_faults}) and {} kept, {} new root keys, {} backups; {} disks searched for {} old records",
         result.versions.len() - destroyed,
         result.root_rotations,
         result.backups,
@@ -71,9 +83,16 @@ mod tests {
     use super::*;
     use crate::checker::{Validity, fixtures::*};
     use crate::history::{FileSearch, IrreversibleResult, NodeState, ObservedAuditRecord, VersionFate};
+    use crate::run_folder::{Fault, FaultClass};
+
+    fn check_with(refusals: &[(&str, &str)], change: fn(&mut IrreversibleResult)) -> CheckerVerdict {
+        let mut history = history_with(refusals);
+        change(&mut history.irreversible);
+        check(&history)
+    }
 
     /// The version of the ciphertext `c1` was destroyed, and the version of `c2` was kept.
-    fn check_with(refusals: &[(&str, &str)], change: fn(&mut IrreversibleResult)) -> CheckerVerdict {
+    fn history_with(refusals: &[(&str, &str)]) -> History {
         let undecryptable =
             refusals.iter().map(|(ciphertext, why)| (ciphertext.to_string(), why.to_string())).collect();
         let mut history = single_node_history([], NodeState { undecryptable, ..Default::default() });
@@ -97,8 +116,7 @@ mod tests {
             ..Default::default()
         };
         history.final_state.audit_logs.entry(1).or_default().records = vec![record(KEEPER), record("")];
-        change(&mut history.irreversible);
-        check(&history)
+        history
     }
 
     const DESTROYED: (&str, &str) = ("c1", "refused (destroyed)");
@@ -111,6 +129,20 @@ mod tests {
         assert_violation(&check_with(&[DESTROYED, ("c2", "refused (destroyed)")], |_| {}), "has lost a version");
         assert_violation(&check_with(&[DESTROYED], |result| result.deleted_materials = 0), "lacks only 0");
         assert_violation(&check_with(&[DESTROYED], |result| result.versions[0].key = "other".into()), "No audit log");
+    }
+
+    #[test]
+    fn run_says_if_no_destruction_met_a_fault() {
+        let mut history = history_with(&[DESTROYED]);
+        assert_valid(&check(&history));
+        assert!(check(&history).summary.contains("no destruction met a fault"));
+
+        history.faults.push(Fault { nemesis: "clock-day".into(), ..fault_of_node_1(FaultClass::DayPasses, 0..1) });
+        assert_eq!(check(&history).validity, Validity::Unknown);
+
+        history.irreversible.destroyed_during_faults = 1;
+        assert_valid(&check(&history));
+        assert!(check(&history).summary.contains("1 during faults"));
     }
 
     #[test]
