@@ -10,10 +10,12 @@ mod tls;
 use super::TenantKeys;
 use crate::display::{pluralize, quote_unless_plain};
 use crate::failure::Failure;
+use crate::key_rules;
 use crate::output::{CommandReport, warn};
 use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::{Client, v1};
+use claviger_core::keys::rules::KeyRules;
 use claviger_core::name::{KeyName, Segment};
 use copy::KeyImporter;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -90,6 +92,8 @@ pub async fn run(args: ImportTransitArgs, settings: &CliSettings) -> Result<Comm
     let server = OldServer::from_environment(mount)?;
     let client = settings.client_for_slow_calls()?;
 
+    let rules = fetch_rules(&client, &tenant).await?;
+
     let names = match args.names.is_empty() {
         true => server.list_keys().await?,
         false => args.names.iter().cloned().collect(),
@@ -97,13 +101,27 @@ pub async fn run(args: ImportTransitArgs, settings: &CliSettings) -> Result<Comm
     let rsa_uses = collect_rsa_uses(&args, &names)?;
     let existing = TenantKeys::fetch(&client, tenant.as_str()).await?.keys;
 
-    let planner = KeyPlanner { server: &server, tenant: &tenant, existing: &existing, rsa_uses };
+    let planner = KeyPlanner { server: &server, tenant: &tenant, existing: &existing, rsa_uses, rules };
     let mut outcomes = run_with_progress("read", &names, |name| planner.plan_key(name)).await?;
     if args.yes && outcomes.iter().any(|outcome| outcome.plan.is_some()) {
         outcomes = copy_keys(&server, &client, &tenant, outcomes).await?;
     }
 
     Ok(report::build_report(&server, &tenant, &outcomes, args.yes))
+}
+
+/// The plan must know what the nodes will refuse, because the user cannot undo making a key exportable.
+async fn fetch_rules(client: &Client, tenant: &Segment) -> Result<KeyRules, Failure> {
+    let Some(status) = client.backup_status().await? else {
+        return Err(Failure::new("Transit keys need a higher feature level")
+            .with_next_step("finish the upgrade; `claviger operator status` shows what the level waits for"));
+    };
+
+    let cluster_rules = key_rules::from_proto(status.key_policy.unwrap_or_default().rules.as_ref());
+    // A caller with only the right `manage` may not read the tenant's rules.
+    let tenant_rules = key_rules::fetch_tenant_rules(client, tenant.as_str()).await.unwrap_or_default();
+
+    Ok(cluster_rules.combine(tenant_rules))
 }
 
 fn choose_tenant(mount: &str, settings: &CliSettings) -> Result<Segment, Failure> {
@@ -143,6 +161,7 @@ struct KeyPlanner<'a> {
     /// Sorted by name.
     existing: &'a [v1::Key],
     rsa_uses: BTreeMap<&'a str, RsaUse>,
+    rules: KeyRules,
 }
 
 impl KeyPlanner<'_> {
@@ -163,7 +182,7 @@ impl KeyPlanner<'_> {
 
         let full_name = name_here.to_string();
         let existing = self.existing.binary_search_by(|key| key.name.cmp(&full_name)).ok().map(|at| &self.existing[at]);
-        let plan = KeyPlan::new(name_here, &old, existing, self.rsa_uses.get(name).copied());
+        let plan = KeyPlan::new(name_here, &old, existing, self.rsa_uses.get(name).copied(), self.rules);
         Ok(KeyOutcome::planned(name, old, plan))
     }
 }

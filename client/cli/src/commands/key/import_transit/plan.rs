@@ -6,6 +6,7 @@ use claviger_core::algorithm::{Algorithm, Family, RsaScheme, TransitCipher, Tran
 use claviger_core::codec::Canonical;
 use claviger_core::decide::VersionId;
 use claviger_core::keys::key::VERSIONS_MAX;
+use claviger_core::keys::rules::{KeyProperties, KeyRules};
 use claviger_core::name::{KeyId, KeyName};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -173,6 +174,7 @@ impl KeyPlan {
         old: &OldKey,
         existing: Option<&v1::Key>,
         rsa_use: Option<RsaUse>,
+        rules: KeyRules,
     ) -> Result<KeyPlan, Obstacle> {
         let lasting = |reason: String| Obstacle { reason, needs_exportable: false, algorithm: None };
         if let Some(rsa_use) = rsa_use.filter(|_| !old.is_rsa()) {
@@ -187,7 +189,14 @@ impl KeyPlan {
             check_may_be_same_key(existing, algorithm, old).map_err(lasting)?;
         }
 
-        if old.is_rsa() && rsa_use.is_none() {
+        let is_use_open = old.is_rsa() && rsa_use.is_none();
+        if existing.is_none() {
+            // The algorithm of an RSA key depends on its use.
+            let rules = if is_use_open { KeyRules { algorithms: None, ..rules } } else { rules };
+            check_policy_allows(algorithm, rules).map_err(lasting)?;
+        }
+
+        if is_use_open {
             let reason = format!("choose its only use here: --rsa-sign {0} or --rsa-decrypt {0}", name.key);
             return Err(Obstacle { reason, needs_exportable: !old.exportable, algorithm: None });
         }
@@ -212,6 +221,15 @@ impl KeyPlan {
 
 pub fn is_destroyed(version: &v1::KeyVersion) -> bool {
     version.state() == v1::KeyVersionState::Destroyed
+}
+
+fn check_policy_allows(algorithm: Algorithm, rules: KeyRules) -> Result<(), String> {
+    let properties = KeyProperties { algorithm, is_imported: true, is_exportable: false, is_in_hsm: false };
+
+    match rules.find_rules_broken_by_key(properties).next() {
+        Some(rule) => Err(format!("the key policy's rule {} refuses it; see `claviger key policy`", rule.name())),
+        None => Ok(()),
+    }
 }
 
 /// Only the import of a version that both keys have can prove that they are the same.
@@ -242,11 +260,27 @@ mod tests {
     use serde_json::{Value, json};
 
     fn plan_key(fields: Value) -> Result<Algorithm, Obstacle> {
+        plan_key_under(KeyRules::default(), fields)
+    }
+
+    fn plan_key_under(rules: KeyRules, fields: Value) -> Result<Algorithm, Obstacle> {
         let mut metadata =
             json!({ "type": "aes256-gcm96", "exportable": true, "latest_version": 1, "min_decryption_version": 1 });
         metadata.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let old = serde_json::from_value(metadata).unwrap();
-        KeyPlan::new("tenants/transit/keys/a".parse().unwrap(), &old, None, None).map(|plan| plan.algorithm)
+        KeyPlan::new("tenants/transit/keys/a".parse().unwrap(), &old, None, None, rules).map(|plan| plan.algorithm)
+    }
+
+    #[test]
+    fn refuses_what_the_key_policy_forbids_without_asking_for_exportable() {
+        let rules = KeyRules { forbid_import: true, ..KeyRules::default() };
+
+        for key_type in ["aes256-gcm96", "rsa-2048"] {
+            let obstacle = plan_key_under(rules, json!({ "type": key_type, "exportable": false })).unwrap_err();
+
+            assert!(obstacle.reason.contains("forbid_import"), "{obstacle:?}");
+            assert!(!obstacle.needs_exportable);
+        }
     }
 
     /// OpenBao can no longer create most of these keys.
