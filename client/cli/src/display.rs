@@ -170,6 +170,15 @@ pub fn is_in_hsm(key: &v1::Key) -> bool {
     key.protection_level() == v1::ProtectionLevel::Hsm
 }
 
+/// None unless the node knows that its HSM lacks key versions.
+pub fn describe_missing_hsm_keys(node: &v1::NodeStatus) -> Option<String> {
+    let versions = pluralize(node.hsm_keys_missing.filter(|count| *count > 0)?, "key version");
+    Some(format!(
+        "The HSM of node {} lacks {versions}. The node's log has each ID and what is wrong. Copy a lost object from another HSM or a backup.",
+        node.node
+    ))
+}
+
 /// For tables: the algorithm, with a mark if the key is in an HSM.
 pub fn algorithm_and_protection(key: &v1::Key) -> String {
     algorithm_label(key.algorithm) + if is_in_hsm(key) { " (HSM)" } else { "" }

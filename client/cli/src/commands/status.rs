@@ -2,7 +2,7 @@
 
 use crate::commands::audit::logs::{OTHERS_WAIT, format_nodes};
 use crate::commands::members::{member_state_label, table_with_locations, wanted_role_label};
-use crate::display::{ceremony_json, ceremony_text, is_ceremony_running, seal_state_label};
+use crate::display::{ceremony_json, ceremony_text, describe_missing_hsm_keys, is_ceremony_running, seal_state_label};
 use crate::failure::{EXIT_FAILED, EXIT_NOT_SERVING, EXIT_SEALED, Failure};
 use crate::output::{CommandReport, Printer, format_table};
 use claviger_client::{Client, Endpoint, Error, v1};
@@ -223,15 +223,6 @@ impl GatheredStatus {
         }
         text + &self.running_ceremony().map(|c| format!("\n\n{}", ceremony_text(c))).unwrap_or_default()
     }
-}
-
-/// None unless the node knows that its HSM lacks key versions.
-pub fn describe_missing_hsm_keys(node: &v1::NodeStatus) -> Option<String> {
-    let versions = crate::display::pluralize(node.hsm_keys_missing.filter(|count| *count > 0)?, "key version");
-    Some(format!(
-        "The HSM of node {} lacks {versions}. The node's log has each ID and what is wrong. Copy a lost object from another HSM or a backup.",
-        node.node
-    ))
 }
 
 /// What a node says about the caller's share.

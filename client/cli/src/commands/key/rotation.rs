@@ -3,7 +3,7 @@
 use super::{KeyNameArgs, full_key_name, key_report, version_limit_warning};
 use crate::backup_status::{BackupGap, is_second_region_behind, rotates_after_backup};
 use crate::clock;
-use crate::display::{primary_version, to_unix_ms};
+use crate::display::{describe_missing_hsm_keys, is_in_hsm, primary_version, to_unix_ms};
 use crate::failure::Failure;
 use crate::output::{CommandReport, warn};
 use crate::settings::CliSettings;
@@ -83,10 +83,20 @@ pub async fn rotate(args: &KeyRotateArgs, settings: &CliSettings) -> Result<Comm
                 .unwrap_or_else(|error| Some(format!("the key is rotated, but its backup was not checked: {error}"))),
         );
     }
+    if is_in_hsm(&key) {
+        warnings.extend(list_hsms_with_missing_keys(&client).await.into_iter().map(Some));
+    }
+
     for warning in warnings.into_iter().flatten() {
         warn(&warning);
     }
     key_report(answer.key, answer.revision)
+}
+
+/// The rule `rotate_after_backup` cannot see into the HSMs. Empty for a caller that may not read the cluster's status.
+async fn list_hsms_with_missing_keys(client: &Client) -> Vec<String> {
+    let nodes = client.cluster_status().await.map(|status| status.nodes).unwrap_or_default();
+    nodes.iter().filter_map(describe_missing_hsm_keys).collect()
 }
 
 fn suggest_override(failure: Failure, name: &str) -> Failure {
