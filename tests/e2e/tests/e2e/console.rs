@@ -149,7 +149,7 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     for expected in [
         "Version 1 of acme/orders will be destroyed in 29 days",
         "RotateRoot by operator/root: needs 2 more approvals",
-        "No backup was verified in the last 7 days.",
+        "The audit logs show no verified backup in the last 7 days.",
         "claviger key restore tenants/acme/keys/orders --version 1",
     ] {
         assert!(text.contains(expected), "no {expected:?} in:\n{text}");

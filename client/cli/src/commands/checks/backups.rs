@@ -137,7 +137,7 @@ pub(super) fn judge_backups(
         Some(record) => {
             format!("A snapshot was stored and read back {} by {}.", ago(record), short_identity(&record.caller))
         }
-        None => "No backup was verified in the last 7 days.".to_owned(),
+        None => "The audit logs show no verified backup in the last 7 days.".to_owned(),
     };
     if let Some(record) = history.unconfirmed() {
         let why = why_snapshot_is_unconfirmed(members);

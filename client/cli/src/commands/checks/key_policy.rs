@@ -124,6 +124,12 @@ pub fn suggest_rotation(key: &v1::Key) -> String {
 
 fn suggest_rotation_with_risks(key: &v1::Key) -> String {
     let command = suggest_rotation(key);
+    if Algorithm::from_number(key.algorithm).is_some_and(Algorithm::is_transit) {
+        return format!(
+            "{command}  # only after the old server has stopped serving it; lookups by HMAC or convergent ciphertext must first send key_version"
+        );
+    }
+
     let Some(algorithm) = Algorithm::from_number(key.algorithm).filter(|one| !one.names_version_in_outputs()) else {
         return command;
     };
