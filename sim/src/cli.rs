@@ -57,6 +57,9 @@ pub struct SimArgs {
     /// Search for only this many of the planted bugs, chosen by --from
     #[arg(long, value_name = "N", requires = "mutants")]
     pub some: Option<usize>,
+    /// Search for only one part of the planted bugs, such as the second of four
+    #[arg(long, value_name = "2/4", requires = "mutants", conflicts_with = "some", value_parser = parse_part)]
+    pub part: Option<Part>,
     /// Most seeds to try for each planted bug
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub within: u64,
@@ -69,6 +72,22 @@ pub struct SimArgs {
     /// Report a violation as it is, without shrinking the run
     #[arg(long)]
     pub no_shrink: bool,
+}
+
+/// One of several equal parts of a list.
+#[derive(Clone, Copy, Debug)]
+pub struct Part {
+    /// From 1.
+    number: usize,
+    parts: usize,
+}
+
+fn parse_part(text: &str) -> Result<Part, &'static str> {
+    let read = |(number, parts): (&str, &str)| Some(Part { number: number.parse().ok()?, parts: parts.parse().ok()? });
+    let part = text.split_once('/').and_then(read);
+
+    part.filter(|part| (1..=part.parts).contains(&part.number))
+        .ok_or("write the part and the number of parts, as in 2/4")
 }
 
 fn parse_mutant(name: &str) -> Result<Mutant, String> {
@@ -93,9 +112,13 @@ pub fn run_command(args: &SimArgs) -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The planted bugs to search for: the named ones or all, cut down to `--some`.
+/// The planted bugs to search for: the named ones or all, cut down to `--part` or `--some`.
 fn select_mutants(named: &[Mutant], args: &SimArgs) -> Vec<Mutant> {
     let all = if named.is_empty() { Mutant::ALL } else { named };
+    if let Some(Part { number, parts }) = args.part {
+        return all.iter().skip(number - 1).step_by(parts).copied().collect();
+    }
+
     let Some(some) = args.some else { return all.to_vec() };
     let first = (derive_u64(0, &args.from) % all.len() as u64) as usize;
     // Take bugs that are far apart in the list, because neighbours are similar.

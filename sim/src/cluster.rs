@@ -507,6 +507,10 @@ impl SimCluster {
             timings: self.plan.timings,
             strict_audit: self.plan.strict_audit,
             audit_retention: Default::default(),
+            audit_summary_limits: match self.plan.audit_summaries {
+                true => crate::audit_search::SMALL_SUMMARY_LIMITS,
+                false => claviger_server::SUMMARY_LIMITS,
+            },
             audit_context: Vec::new(),
             allow_stale_ms: self.plan.allow_stale_ms,
             reflection: false,

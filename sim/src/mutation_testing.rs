@@ -10,9 +10,10 @@ use claviger_core::mutants::Mutant;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Half of all planted bugs must be caught within this many seeds. This applies only when all are tested, because a
-/// sample may consist of the harder ones.
+/// Half of all planted bugs must be caught within this many seeds.
 const MEDIAN_SEEDS_MAX: u64 = 50;
+/// The median is not checked for fewer bugs, because a small sample may consist of the harder ones.
+const MEDIAN_SAMPLE_MIN: usize = 12;
 
 /// The invariant that must catch a planted bug.
 pub fn expected_invariant(mutant: Mutant) -> Invariant {
@@ -37,6 +38,9 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         Mutant::RightsSeenOnce | Mutant::AnswerGrownOld | Mutant::PatternNotWatched | Mutant::CredentialNotWatched => {
             Invariant::Revocation
         }
+        Mutant::LocalRefusalFinal => Invariant::Linearizable,
+        Mutant::LocalAnswerNeverExpires => Invariant::Revocation,
+        Mutant::SummaryIndexWrong => Invariant::Audit,
         Mutant::GrantTenantNotChecked => Invariant::Tenants,
         Mutant::RevisionNotAwaited | Mutant::TimeGoesBack => Invariant::MonotonicTime,
         Mutant::TickedByOneClock => Invariant::BoundedTime,
@@ -61,9 +65,28 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
     }
 }
 
-/// True if only the workloads of teams can trigger the bug. Runs about other bugs leave those workloads out: their
-/// violations could fill the list before the expected one is found.
-pub fn needs_teams(mutant: Mutant) -> bool {
+/// Leaves out the optional workloads that cannot trigger the bug. Their violations could fill the list before the expected one is found.
+pub fn remove_workloads_unrelated_to(mutant: Mutant, plan: &mut RunPlan) {
+    plan.teams &= needs_teams(mutant);
+    plan.tokens &= mutant == Mutant::CredentialNotWatched;
+    plan.aliases &= needs_aliases(mutant);
+    plan.audit_summaries &= mutant == Mutant::SummaryIndexWrong;
+    plan.leadership_checks &= needs_leadership_checks(mutant);
+    plan.safe_rotation &= needs_safe_rotation(mutant);
+
+    if !needs_local_answers(mutant) {
+        plan.allow_stale_ms = 0;
+    }
+    if !needs_hsm_keys(mutant) {
+        plan.remove_hsm_keys();
+    }
+}
+
+fn needs_local_answers(mutant: Mutant) -> bool {
+    matches!(mutant, Mutant::LocalRefusalFinal | Mutant::LocalAnswerNeverExpires)
+}
+
+fn needs_teams(mutant: Mutant) -> bool {
     matches!(
         mutant,
         Mutant::PatternNotWatched
@@ -74,19 +97,19 @@ pub fn needs_teams(mutant: Mutant) -> bool {
     )
 }
 
-pub fn needs_aliases(mutant: Mutant) -> bool {
+fn needs_aliases(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::AliasNameNotWatched | Mutant::AliasReadWithoutBarrier)
 }
 
-pub fn needs_hsm_keys(mutant: Mutant) -> bool {
+fn needs_hsm_keys(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::HsmKeyRotatedInSoftware | Mutant::HsmKeyDiscardedInDoubt | Mutant::HsmObjectNotChecked)
 }
 
-pub fn needs_leadership_checks(mutant: Mutant) -> bool {
+fn needs_leadership_checks(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::CampaignWithoutPreVote | Mutant::CutLeaderStays | Mutant::NoElectionBackoff)
 }
 
-pub fn needs_safe_rotation(mutant: Mutant) -> bool {
+fn needs_safe_rotation(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::RotatedBeforeBackup | Mutant::RotatedBeforeSecondRegion)
 }
 
@@ -109,6 +132,8 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         _ if needs_aliases(mutant) => plan.aliases && !plan.upgrade,
         _ if needs_hsm_keys(mutant) => plan.hsm_keys && !plan.upgrade,
         _ if needs_leadership_checks(mutant) => plan.leadership_checks,
+        _ if needs_local_answers(mutant) => plan.allow_stale_ms > 0 && !plan.upgrade,
+        Mutant::SummaryIndexWrong => plan.audit_summaries && !plan.upgrade,
         Mutant::CredentialNotWatched => plan.tokens && !plan.upgrade,
         Mutant::RotatedBeforeBackup => plan.safe_rotation && !plan.upgrade && plan.remote_nodes == 0,
         Mutant::RotatedBeforeSecondRegion => plan.safe_rotation && !plan.upgrade && plan.remote_nodes > 0,
@@ -142,7 +167,7 @@ pub fn check_mutants_are_caught(mutants: &[Mutant], seeds_max: u64, jobs: usize)
     tries.sort_unstable();
     let median = tries.get(tries.len() / 2).copied().unwrap_or(0);
     println!("mutants: {} of {} caught, median at seed {median}", tries.len(), mutants.len());
-    missed.is_empty() && (mutants.len() < Mutant::ALL.len() || median <= MEDIAN_SEEDS_MAX)
+    missed.is_empty() && (mutants.len() < MEDIAN_SAMPLE_MIN || median <= MEDIAN_SEEDS_MAX)
 }
 
 fn format_caught_mutant(mutant: Mutant, caught: &CatchingRun) -> String {

@@ -234,6 +234,8 @@ pub struct RunPlan {
     pub tokens: bool,
     /// Whether aliases are created, moved and used.
     pub aliases: bool,
+    /// Whether even short audit files get a summary, and the audit logs are searched.
+    pub audit_summaries: bool,
     /// Whether single links are cut after the final checks, to see who leads then.
     pub leadership_checks: bool,
     /// Whether a run without another disaster ends with rotations under the rule `rotate_after_backup`, and a recovery.
@@ -284,6 +286,7 @@ impl RunPlan {
             upgrade: Prng::new(seed, "upgrade").is_true_once_in(3),
             teams: Prng::new(seed, "tenants").is_true_once_in(3),
             aliases: Prng::new(seed, "aliases").is_true_once_in(4),
+            audit_summaries: Prng::new(seed, "audit summaries").is_true_once_in(3),
             leadership_checks: Prng::new(seed, "leadership").is_true_once_in(2),
             safe_rotation: false,
             allow_stale_ms: *Prng::new(seed, "stale reads")
@@ -411,6 +414,7 @@ impl RunPlan {
             teams: false,
             tokens: false,
             aliases: false,
+            audit_summaries: false,
             leadership_checks: false,
             allow_stale_ms: 0,
             disk_extra_latency_us: 0,

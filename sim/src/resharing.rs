@@ -30,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 pub async fn run_resharing_workload(sim: Arc<Simulation>) {
     let prng = sim.new_prng_for_purpose("new shares");
     for _ in 0..prng.in_range(0..3) {
-        tokio::time::sleep(Duration::from_millis(prng.in_range(10_000..200_000))).await;
+        sim.sleep_unless_load_ends(Duration::from_millis(prng.in_range(10_000..200_000))).await;
         if sim.is_load_over() {
             return;
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 pub async fn run_root_rotation_workload(sim: Arc<Simulation>) {
     let prng = sim.new_prng_for_purpose("root keys");
     for _ in 0..prng.in_range(0..4) {
-        tokio::time::sleep(Duration::from_millis(prng.in_range(10_000..200_000))).await;
+        sim.sleep_unless_load_ends(Duration::from_millis(prng.in_range(10_000..200_000))).await;
         let Some(node) = prng.pick(&sim.cluster.voters()).copied().filter(|_| !sim.is_load_over()) else { return };
         if prng.is_true_once_in(3) {
             rotate_barrier_key(&sim, node, &prng).await;

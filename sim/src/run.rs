@@ -10,6 +10,7 @@ use crate::aliases::run_alias_workload;
 use crate::approvals::{check_add_grants_waits_like_set_role, run_approval_workload};
 use crate::attacker::{Attacker, CapturedProposals};
 use crate::audit_feed::run_audit_feed_workload;
+use crate::audit_search::run_audit_search_workload;
 use crate::ceremonies::{initialize_cluster_and_create_oracle, run_unseal_operator};
 use crate::clients::{Protocol, SimClient, run_revocation_workload};
 use crate::cluster::{SimCluster, SimProcess};
@@ -21,12 +22,11 @@ use crate::hsm_keys::run_hsm_key_workload;
 use crate::invariants::{Invariant, Violation, Violations};
 use crate::key_lifecycle::run_key_lifecycle_workload;
 use crate::leadership::maybe_cut_links_and_check_leadership;
+use crate::local_answers::run_local_answer_workload;
 use crate::membership::run_membership_workload;
 use crate::missed_recovery::maybe_recover_while_old_generation_goes_on;
 use crate::monitor::{MonitorTap, check_nodes_periodically};
-use crate::mutation_testing::{
-    needs_aliases, needs_hsm_keys, needs_leadership_checks, needs_safe_rotation, needs_teams,
-};
+use crate::mutation_testing::remove_workloads_unrelated_to;
 use crate::network::{NetworkFaultOptions, SimNetwork};
 use crate::objects::run_object_workload;
 use crate::plan::RunPlan;
@@ -195,16 +195,8 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
     if options.interrupt.is_some() {
         plan = plan.without_faults(options.interrupt.is_some_and(|interrupt| interrupt.change.needs_hsms()));
     }
-    plan.teams &= options.mutant.or(options.control_for).is_none_or(needs_teams);
-    plan.tokens &= options.mutant.or(options.control_for).is_none_or(|mutant| mutant == Mutant::CredentialNotWatched);
-    plan.aliases &= options.mutant.or(options.control_for).is_none_or(needs_aliases);
-    plan.leadership_checks &= options.mutant.or(options.control_for).is_none_or(needs_leadership_checks);
-    plan.safe_rotation &= options.mutant.or(options.control_for).is_none_or(needs_safe_rotation);
-    if options.mutant.or(options.control_for).is_some() {
-        plan.allow_stale_ms = 0;
-    }
-    if !options.mutant.or(options.control_for).is_none_or(needs_hsm_keys) {
-        plan.remove_hsm_keys();
+    if let Some(mutant) = options.mutant.or(options.control_for) {
+        remove_workloads_unrelated_to(mutant, &mut plan);
     }
     plan.length = options.length.unwrap_or(plan.length);
     let file = options.trace_file.as_ref().map(|path| std::fs::File::create(path).expect("a file can be made there"));
@@ -321,6 +313,12 @@ impl SimRunner {
         }
         if sim.plan.aliases {
             workloads.push(tokio::spawn(run_alias_workload(sim.clone())));
+        }
+        if sim.plan.audit_summaries {
+            workloads.push(tokio::spawn(run_audit_search_workload(sim.clone())));
+        }
+        if sim.plan.allow_stale_ms > 0 {
+            workloads.push(tokio::spawn(run_local_answer_workload(sim.clone())));
         }
         if sim.plan.tokens {
             workloads.push(tokio::spawn(run_token_workload(sim.clone())));

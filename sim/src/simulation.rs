@@ -38,6 +38,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// The checkers of all invariants that keep state.
 pub struct InvariantCheckers {
@@ -297,6 +298,15 @@ impl Simulation {
     /// True if the workloads must stop.
     pub fn is_load_over(&self) -> bool {
         self.stop_requested.load(Ordering::Relaxed)
+    }
+
+    /// For a pause that is longer than the time which workloads get to finish. It ends within a minute after the load.
+    pub async fn sleep_unless_load_ends(&self, mut pause: Duration) {
+        while !pause.is_zero() && !self.is_load_over() {
+            let step = pause.min(Duration::from_secs(60));
+            tokio::time::sleep(step).await;
+            pause -= step;
+        }
     }
 
     /// The generator for `purpose` in this run.

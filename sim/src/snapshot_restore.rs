@@ -8,6 +8,7 @@ use crate::credentials::signing_key_from_seed;
 use crate::history::ClientOutcome;
 use crate::invariants::Invariant;
 use crate::invariants::ciphertexts::IssuedCiphertext;
+use crate::plan::DEFAULT_LENGTH;
 use crate::prng::{Prng, derive_u64};
 use crate::recovery::MandateCeremony;
 use crate::simulation::Simulation;
@@ -48,7 +49,14 @@ pub async fn maybe_save_one_snapshot_during_load(sim: Arc<Simulation>) {
     if !prng.is_true_once_in(3) {
         return;
     }
-    tokio::time::sleep(Duration::from_millis(prng.in_range(60_000..sim.plan.length.as_millis() as u64))).await;
+
+    // The time does not depend on the run's length, so that a shortened run replays the beginning of the whole run.
+    let delay = Duration::from_millis(prng.in_range(60_000..DEFAULT_LENGTH.as_millis() as u64));
+    if delay >= sim.plan.length {
+        return;
+    }
+    tokio::time::sleep(delay).await;
+
     while !sim.is_load_over() {
         let ciphertexts = sim.invariants.ciphertexts.sample_ciphertexts_evenly(CIPHERTEXT_SAMPLE_SIZE);
         if let Some(bytes) = try_export_snapshot_from_random_node(&sim, &prng).await {

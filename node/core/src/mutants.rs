@@ -173,6 +173,12 @@ mutants! {
     CutLeaderStays "cut-leader-stays";
     /// Elections get no more time on slow disks.
     NoElectionBackoff "no-election-backoff";
+    /// Another protocol is refused by the node's own records, without a linearizable second attempt.
+    LocalRefusalFinal "local-refusal-final";
+    /// Another protocol is answered from the node's own records, however old they are.
+    LocalAnswerNeverExpires "local-answer-never-expires";
+    /// The index of an audit summary places every record in the first block.
+    SummaryIndexWrong "summary-index-wrong";
 }
 
 #[cfg(feature = "mutants")]

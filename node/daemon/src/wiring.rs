@@ -176,6 +176,7 @@ fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Resul
         },
         strict_audit: config.strict_audit,
         audit_retention: config.audit_retention,
+        audit_summary_limits: claviger_server::SUMMARY_LIMITS,
         audit_context: config.audit_context.clone(),
         allow_stale_ms: config.protocols.allow_stale_ms,
         reflection: config.listen.reflection,

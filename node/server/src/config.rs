@@ -71,6 +71,8 @@ pub struct NodeConfig {
     pub strict_audit: bool,
     /// Applies until [`AuditManager::set_retention`](crate::AuditManager::set_retention) is called.
     pub audit_retention: AuditRetention,
+    /// [`SUMMARY_LIMITS`](crate::SUMMARY_LIMITS), except in the simulator, whose audit files are short.
+    pub audit_summary_limits: crate::SummaryLimits,
     /// Names of the context pairs that audit records hold in clear.
     pub audit_context: Vec<String>,
     /// How old the records may be when another protocol than our own gRPC uses a key, in milliseconds. 0 for linearizable.

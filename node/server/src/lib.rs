@@ -34,8 +34,11 @@ mod unreadable_records;
 pub mod unsealer;
 
 pub use api::{REQUEST_STREAMS, RESPONSE_STREAMS};
-pub use audit::{AuditCursor, AuditLogFailed, DiskUsage};
-pub use audit_manager::{AuditBatch, AuditFeed, AuditManager, DiskBudget, NamedRecord, ReadAuditRequest, ReadStart};
+pub use audit::{AuditCursor, AuditLogFailed, DiskUsage, SUMMARY_LIMITS, SummaryLimits};
+pub use audit_manager::{
+    AuditBatch, AuditFeed, AuditManager, DiskBudget, NamedRecord, ReadAuditRequest, ReadStart, SearchRequest,
+    TailRequest,
+};
 pub use authenticator::PresentedCredential;
 pub use authorizer::{LeafCertificate, parse_leaf_certificate};
 pub use call_origin::REQUEST_ID_HEADER;

@@ -114,13 +114,14 @@ impl Node {
         }
         // Open the audit log after the ledger has checked that the data folder belongs to this node: the audit log of
         // another node must not be changed, nor reported as broken.
-        let audit_log = match AuditLog::open(&env, config.node, &config.identity) {
-            Ok(audit_log) => audit_log,
-            Err(why) => {
-                ledger.shutdown().await;
-                return Err(NodeStartFailed::AuditLog(why));
-            }
-        };
+        let audit_log =
+            match AuditLog::open(env.disk.clone(), config.node, &config.identity, config.audit_summary_limits) {
+                Ok(audit_log) => audit_log,
+                Err(why) => {
+                    ledger.shutdown().await;
+                    return Err(NodeStartFailed::AuditLog(why));
+                }
+            };
         let service = Arc::new(Service {
             authorizer: Authorizer::new(config.founders.clone()),
             seal: Seal::new(ledger.clone()),
@@ -299,7 +300,7 @@ impl Node {
         exit.wait_for(Clone::clone).await.unwrap_or_else(dropped)
     }
 
-    /// Ends the callers' streams before their listener stops, because the listener waits for them. Items under way are answered, no more
+    /// Ends the callers' streams before their listener stops, because the listener waits for them. Items in flight are answered, no more
     /// are accepted.
     pub fn end_streams(&self) {
         self.service.end_streams();

@@ -264,6 +264,7 @@ impl TestCluster {
             timings: LedgerTimings::default(),
             strict_audit: false,
             audit_retention: Default::default(),
+            audit_summary_limits: crate::SUMMARY_LIMITS,
             audit_context: Vec::new(),
             allow_stale_ms: 0,
             reflection: false,

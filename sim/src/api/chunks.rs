@@ -146,8 +146,7 @@ async fn open_stream_and_send_chunks<A: StreamStart, L>(
         }
     };
     on_header(process, chunks.header());
-    let (header, revision) = (Box::new(*chunks.header()), chunks.revision().0);
-    events.send(ChunkEvent::Started { header, revision }).ok();
+    events.send(ChunkEvent::Started { header: Box::new(*chunks.header()), revision: chunks.revision().0 }).ok();
     send_output_chunks_and_end::<A>(&stream_context, chunks, &progress, &events).await;
 }
 

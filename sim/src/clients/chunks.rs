@@ -104,7 +104,8 @@ impl SimClient {
     ) -> (NodeId, StreamResult) {
         let (header, rest) = stream.split_at(STREAM_HEADER_BYTES);
         let name = self.sim.keys[stored.key as usize].clone();
-        let (header, min_revision) = (header.to_vec(), Revision(self.revision.max(stored.revision)));
+        let header = header.to_vec();
+        let min_revision = Revision(self.revision.max(stored.revision));
         let request = ChunkStreamRequest::Decrypt(DecryptStreamRequest {
             name,
             context: encryption_context(context_value),

@@ -6,4 +6,5 @@ mod interrupted;
 mod leader_transfer;
 mod proposals;
 mod refusals;
+mod short_runs;
 mod slow_disks_and_links;

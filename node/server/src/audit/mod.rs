@@ -32,6 +32,7 @@ pub(crate) use resolved_intents::{ResolvedIntent, ResolvedIntents};
 pub use retention::LogStart;
 pub(crate) use retention::{LogFile, RetentionClock, select_old_files};
 pub use search::{FoundRecords, SearchCursor};
+pub use summary::{SUMMARY_LIMITS, SummaryLimits};
 pub(crate) use tags::{TagCache, TagNames};
 pub(crate) use top_caller::CallerVolumes;
 
@@ -42,7 +43,6 @@ use claviger_core::name::{Digest, Lineage, NodeId, TxnId};
 use claviger_core::time::UnixMs;
 use claviger_env::disk::{AppendFile, Disk, DiskFailed};
 use claviger_env::{runtime, watch};
-use claviger_ledger::LedgerEnv;
 use cursor::FileOffset;
 use flood::FloodBuffer;
 use futures_util::future::join_all;
@@ -53,7 +53,7 @@ use read::LogEnd;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
-use summary::{SUMMARY_LIMITS, Summaries};
+use summary::Summaries;
 
 /// Number of the newest audit records that stay in memory, for readers that tail the audit log.
 pub const RECENT_RECORDS_MAX: usize = 1_000;
@@ -133,17 +133,18 @@ struct WriterState {
 
 impl AuditLog {
     /// Opens the audit log at its end. Cuts off what a crash left incomplete, and refuses files that were changed.
-    pub fn open(env: &LedgerEnv, node: NodeId, key: &SigningKey) -> Result<AuditLog, AuditLogFailed> {
-        AuditLog::open_on_disk(env.disk.clone(), node, key)
-    }
-
-    fn open_on_disk(disk: Arc<dyn Disk>, node: NodeId, key: &SigningKey) -> Result<AuditLog, AuditLogFailed> {
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        node: NodeId,
+        key: &SigningKey,
+        summary_limits: SummaryLimits,
+    ) -> Result<AuditLog, AuditLogFailed> {
         let state = match reopen::recover_log_end(&*disk, key)? {
             Some(log_end) => WriterState::from_recovered_log_end(log_end),
             None => WriterState::start_in_new_file(&*disk, AuditLogPosition::first(node, None), 1)?,
         };
         Ok(AuditLog {
-            summaries: Summaries::open(disk.clone(), state.file_number, SUMMARY_LIMITS),
+            summaries: Summaries::open(disk.clone(), state.file_number, summary_limits),
             disk,
             newest: watch::channel(state.writer.position().next - 1).0,
             state: Mutex::new(state),
@@ -157,6 +158,11 @@ impl AuditLog {
             resolved_intents: Mutex::default(),
             last_head_lookup: Mutex::default(),
         })
+    }
+
+    #[cfg(test)]
+    fn open_on_disk(disk: Arc<dyn Disk>, node: NodeId, key: &SigningKey) -> Result<AuditLog, AuditLogFailed> {
+        AuditLog::open(disk, node, key, SUMMARY_LIMITS)
     }
 
     /// Binds the audit log to a cluster, if it is not bound yet: begins a new file that names the cluster.

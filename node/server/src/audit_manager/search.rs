@@ -37,7 +37,7 @@ pub struct SearchRequest {
     pub cursor: Option<SearchCursor>,
     /// Allows merging similar records of each period of this length.
     pub merge_period_ms: Option<NonZeroU64>,
-    /// Allows larger pages, with [`SearchProgress::repeats`].
+    /// Allows larger pages, which list similar records as repeats.
     pub allows_repeats: bool,
 }
 

@@ -101,7 +101,9 @@ impl Service {
         let recent = self.confirmed_round_start_within(stale.min(READ_VIEW_AGE_MAX - SEND_TIME));
         let position = match recent.filter(|_| self.has_applied_revision(read.min_revision)) {
             Some(started_at) => AppliedPosition { started_at, ..self.ledger.applied_position() },
-            None if mutation!(ReadWithoutBarrier) => {
+            None if mutation!(ReadWithoutBarrier)
+                || (read.allow_stale_ms == self.config.allow_stale_ms && mutation!(LocalAnswerNeverExpires)) =>
+            {
                 AppliedPosition { started_at: self.env.clock.boottime(), ..self.ledger.applied_position() }
             }
             None => {

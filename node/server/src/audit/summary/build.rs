@@ -8,6 +8,7 @@ use crate::audit::merge::MergedRecords;
 use crate::audit::scan::{damage_at, read_start_frame};
 use claviger_core::audit::{AuditLogErrorKind, AuditLogReader, AuditRecord};
 use claviger_core::codec::Writer;
+use claviger_core::mutation;
 use claviger_core::name::VerifyingKey;
 use claviger_env::disk::{AppendFile, DiskFailed};
 use std::num::NonZeroU64;
@@ -44,7 +45,7 @@ pub(super) fn summarize_file(
         let mut add_record = |record: AuditRecord| {
             times.include(record.time);
             file_times.include(record.time);
-            index.add(&record, blocks.len() as u16);
+            index.add(&record, if mutation!(SummaryIndexWrong) { 0 } else { blocks.len() as u16 });
             if let Some(merged) = &mut merged {
                 merged.add(record);
             }

@@ -29,8 +29,9 @@ const SUMMARY_NAME_PREFIX: &str = "summary-";
 /// Opening and verifying a summary takes about as long as reading this much of the log.
 const OPENING_COST_BYTES: usize = 32 << 10;
 
-#[derive(Clone, Copy)]
-pub(super) struct SummaryLimits {
+/// Which audit files get a summary, and how detailed it is.
+#[derive(Clone, Copy, Debug)]
+pub struct SummaryLimits {
     /// Shorter audit files get no summary.
     pub file_bytes_min: u64,
     /// The part of a file that a search reads for one match.
@@ -40,7 +41,7 @@ pub(super) struct SummaryLimits {
 }
 
 /// A search reads a file of 1 MiB in a few milliseconds. The table of blocks takes 0.2 % of a file.
-pub(super) const SUMMARY_LIMITS: SummaryLimits =
+pub const SUMMARY_LIMITS: SummaryLimits =
     SummaryLimits { file_bytes_min: 1 << 20, block_bytes: 32 << 10, percent_of_file_max: 5 };
 
 pub(crate) struct Summaries {

@@ -5,6 +5,7 @@
 
 use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::error::Error;
+use claviger_core::mutation;
 use claviger_core::name::KeyName;
 use claviger_core::policy::Operation;
 
@@ -39,7 +40,8 @@ impl ReadAttempts {
     /// True if newer records may lift one of these errors. The next attempt is then linearizable.
     pub(in crate::service) fn must_repeat<'a>(&mut self, errors: impl IntoIterator<Item = &'a Error>) -> bool {
         let is_refusal = |error: &Error| !matches!(error, Error::Unavailable(_) | Error::Internal(_));
-        let must_repeat = self.allow_stale_ms > 0 && errors.into_iter().any(is_refusal);
+        let must_repeat =
+            self.allow_stale_ms > 0 && errors.into_iter().any(is_refusal) && !mutation!(LocalRefusalFinal);
         if must_repeat {
             self.allow_stale_ms = 0;
         }
