@@ -262,6 +262,10 @@ fn refuses_role_bindings_with_invalid_role_bits() {
         *bytes.last_mut().unwrap() = bits;
         assert!(RoleBinding::from_bytes(&bytes).is_err());
     }
+
+    // The role of a later release is no damage.
+    *bytes.last_mut().unwrap() = 0x80;
+    assert!(matches!(RoleBinding::from_bytes(&bytes), Err(crate::codec::Malformed::Unknown(_))));
 }
 
 #[test]
