@@ -1,4 +1,4 @@
-//! A thousand calls at once. They need no special code: while many calls are under way in a client and its clones, they
+//! A thousand calls at once. They need no special code: while many calls are in flight in a client and its clones, they
 //! share a stream. Calls that the stream does not answer are sent again one by one.
 //!
 //! ```sh
@@ -48,6 +48,6 @@ fn spawn_encrypt(client: &Client, key: &str, number: usize) -> EncryptTask {
 }
 
 async fn await_oldest(in_flight: &mut VecDeque<EncryptTask>) -> Result<usize, Box<dyn Error>> {
-    let oldest = in_flight.pop_front().ok_or("nothing is under way")?;
+    let oldest = in_flight.pop_front().ok_or("nothing is in flight")?;
     Ok(oldest.await??)
 }

@@ -93,7 +93,7 @@ func NewWithDialOptions(config Config, options ...grpc.DialOption) (*Client, err
 	return c, nil
 }
 
-// Close closes the connections. Calls that are under way fail.
+// Close closes the connections. Calls that are in flight fail.
 func (c *Client) Close() error {
 	c.close()
 	return nil

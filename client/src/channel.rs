@@ -61,7 +61,7 @@ impl std::error::Error for ConnectFailed {}
 /// A node, and the connection to it.
 pub(crate) struct NodeChannel {
     pub(crate) endpoint: Endpoint,
-    /// The newest attempt to connect, under way or done. Calls that arrive meanwhile wait for the same attempt, each
+    /// The newest attempt to connect, in flight or done. Calls that arrive meanwhile wait for the same attempt, each
     /// for its own time at most.
     newest: Mutex<Option<watch::Receiver<Option<DialResult>>>>,
     /// Since when all attempts to connect have got no reply. None while there is a connection.

@@ -24,7 +24,7 @@ const NEXT_DIAL_DELAY: Duration = Duration::from_millis(100);
 const FAR_HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Returns the first answer, with the index of its node. Attempts that are still under way then are cancelled.
+    /// Returns the first answer, with the index of its node. Attempts that are still in flight then are cancelled.
     pub(crate) async fn race_attempts<Req, Resp, SendFn, Fut>(
         &self,
         mut retry: RetryState,
@@ -38,7 +38,7 @@ impl Client {
         Fut: Future<Output = Result<Response<Resp>, Status>>,
     {
         let (mut dials, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
-        // Connections that wait for their turn, and the node and time of each request under way.
+        // Connections that wait for their turn, and the node and time of each request in flight.
         let (mut connected, mut sent) = (VecDeque::<(usize, OpenChannel)>::new(), Vec::<(usize, Instant)>::new());
         let began = Instant::now();
         let mut next_dial = began;

@@ -17,7 +17,7 @@
 //! ```
 //!
 //! Send many messages in batches ([`Client::encrypt_batch`] and similar), or on one stream ([`Client::pipeline`]). Many
-//! single calls at once need no special code: while eight or more calls that use keys are under way in a client and its
+//! single calls at once need no special code: while eight or more calls that use keys are in flight in a client and its
 //! clones, further ones share a stream. Calls that the stream does not answer are sent again one by one.
 //!
 //! [`Client::encrypt_stream`] and [`Client::decrypt_stream`] process files and pipes of any size in constant memory.

@@ -72,7 +72,7 @@ impl RetryState {
     }
 
     /// The next step. After a round without an answer there is a pause. The call fails if waiting is useless, because every node was
-    /// sealed, not initialized or unreachable; but never while an attempt is under way.
+    /// sealed, not initialized or unreachable; but never while an attempt is in flight.
     pub(crate) fn next_step(&mut self) -> RetryStep {
         let now = Instant::now();
         let is_useless =
@@ -97,7 +97,7 @@ impl RetryState {
         RetryStep::Wait(None)
     }
 
-    /// The next node of this round that has no attempt under way.
+    /// The next node of this round that has no attempt in flight.
     pub(crate) fn peek_next_node(&self) -> Option<usize> {
         self.node_order[self.step..].iter().copied().find(|index| !self.in_flight.contains(index))
     }

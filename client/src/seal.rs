@@ -136,7 +136,7 @@ impl Client {
         self.call(rpc::BeginResharing, request).await
     }
 
-    /// The resharing that is under way.
+    /// The resharing that is in progress.
     pub async fn resharing(&self) -> Result<v1::GetResharingResponse, Error> {
         self.call(rpc::GetResharing, v1::GetResharingRequest {}).await
     }

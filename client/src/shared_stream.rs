@@ -1,6 +1,6 @@
-//! One `Pipeline` stream that the calls of a client share while many are under way.
+//! One `Pipeline` stream that the calls of a client share while many are in flight.
 //!
-//! A call that uses a key goes on this stream if [`STREAM_CALLS_MIN`] or more such calls are under way in its client.
+//! A call that uses a key goes on this stream if [`STREAM_CALLS_MIN`] or more such calls are in flight in its client.
 //! If the stream is not open, it is opened in the background, and no call waits for that. A call is sent as a call of its
 //! own if the stream's node falls silent, if it has no answer after a third of its time, or if another node may answer
 //! it. So no call fails because of the stream, and a node that does not know `Pipeline` simply gets single
@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 
-/// Calls share a stream once this many are under way in one client. With fewer, a stream saves nothing.
+/// Calls share a stream once this many are in flight in one client. With fewer, a stream saves nothing.
 const STREAM_CALLS_MIN: usize = 8;
 /// Most calls on the stream at once, as many as a node accepts from one stream. Others wait.
 const STREAM_CALLS_MAX: usize = 256;
@@ -82,7 +82,7 @@ struct PendingCallGuard<'a> {
 /// Reads the answers. Dropping it ends all waiting, whatever the cause.
 struct ResponseReader(Arc<PendingCalls>);
 
-/// Counts one call under way until it is dropped.
+/// Counts one call in flight until it is dropped.
 struct InFlightGuard<'a>(&'a SharedStream);
 
 impl Client {

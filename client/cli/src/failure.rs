@@ -286,7 +286,7 @@ const NO_CLUSTER_HINT: &str = "if the node had data before: check that its disk 
 const UNREACHABLE_HINT: &str =
     "check --addr and that the nodes run; if they do, they may refuse your certificate: `claviger cert show FILE`";
 const EXPIRED_NODE_HINT: &str = "a node's certificate has expired: renew it (deploy/runbooks/renew-certificates.md)";
-const WRONG_PORT_HINT: &str = "correct the ports in --addr (CLAVIGER_ADDR): a certificate needs the port for clients, a token that of `[tokens] grpc`";
+const WRONG_PORT_HINT: &str = "correct the ports in --addr (CLAVIGER_ADDR): a certificate needs the port for clients, and a token needs the port in `[tokens] grpc`";
 const OTHER_AUTHORITY_HINT: &str = "these nodes have certificates from another CA: --addr (CLAVIGER_ADDR) and --tls-ca \
                                (CLAVIGER_CA) must belong to the same cluster";
 

@@ -137,7 +137,7 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     match identity_file::check_key_matches(&config, &configs.identity) {
         // Returned as text, so that the exit status is not 3: that status is only for a node that was started.
         Ok(compared) => compared.map_err(|other| other.to_string())?,
-        Err(e) => writeln!(text, "# tls.peers: the key was not compared with that of the data folder: {e}")?,
+        Err(e) => writeln!(text, "# tls.peers: the key was not compared with the key in the data folder: {e}")?,
     }
     // Only a warning: a service that checks before each start must reach the start, whose exit status 3 ends its
     // retries.

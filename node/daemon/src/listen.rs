@@ -120,7 +120,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     bound().map_err(|e: io::Error| io::Error::new(e.kind(), format!("cannot listen on {address}: {e}")))
 }
 
-/// Serves `routes` on `listener` until `stop`; then lets requests under way finish.
+/// Serves `routes` on `listener` until `stop`; then lets requests in flight finish.
 ///
 /// # Errors
 /// Those of the gRPC server, which has none once it runs.
@@ -149,7 +149,7 @@ where
 
 /// A gRPC server with the limits and timeouts of every connection.
 pub fn configure_grpc_server(limits: &LimitsSection) -> Server {
-    // No grace period: with one, tonic 0.14.9 never sends GOAWAY. Calls and streams under way go on.
+    // No grace period: with one, tonic 0.14.9 never sends GOAWAY. Calls and streams in flight go on.
     let server = match limits.connection_age_seconds {
         0 => Server::builder(),
         seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),
@@ -271,7 +271,7 @@ async fn handshake_and_admit<I: ToHolder>(
         let (watch, slot) = AdmissionWatch::new(connection_limit, listener_config.traffic.clone(), read_bytes_max);
         let Some(info) = (listener_config.admit)(Bytes::new(), address) else { return };
         let connection = AcceptedConnection::new(stream, listener_config, info, Proof::Token(watch));
-        // While this task lasts, the connection counts as a handshake under way.
+        // While this task lasts, the connection counts as a handshake in flight.
         if accepted_tx.send(connection).await.is_ok() && slot.hold().await {
             handshake.mark_succeeded();
         }

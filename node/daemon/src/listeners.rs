@@ -21,7 +21,7 @@ use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 pub const DRAIN_MS_MAX: u64 = 5_000;
 /// Longest wait until the node has handed over its leadership and sealed itself, in milliseconds.
 const SHUTDOWN_MS_MAX: u64 = 15_000;
-/// Requests of peers under way, in all and with one certificate: one peer leaves room for the votes of others.
+/// Requests of peers in flight, in all and with one certificate: one peer leaves room for the votes of others.
 const PEER_REQUESTS_MAX: usize = 4_096;
 const PEER_REQUESTS_PER_KEY_MAX: usize = 512;
 

@@ -54,7 +54,7 @@ pub struct PeerNetwork(Arc<PeerConnectionPool>);
 struct PeerConnectionPool {
     tls: Arc<LiveTls>,
     clock: Arc<dyn Clock>,
-    /// The last attempt to connect for each address and kind of frame, under way or done.
+    /// The last attempt to connect for each address and kind of frame, in flight or done.
     dials: Mutex<BTreeMap<PoolKey, SharedDial>>,
 }
 

@@ -228,8 +228,8 @@ async fn stopping_listener_answers_frames_in_flight_and_reads_no_more() {
         assert_eq!(call_node_2_with_text(&network, to, "late", 200).await, Err(PeerCallFailed::TimedOut));
         gate.release.notify_one();
     };
-    let (answer, ()) = tokio::join!(call_node_2_with_text(&network, to, "under way", 10_000), stopping);
-    assert_eq!(answer.unwrap(), "1: under way");
+    let (answer, ()) = tokio::join!(call_node_2_with_text(&network, to, "in flight", 10_000), stopping);
+    assert_eq!(answer.unwrap(), "1: in flight");
     assert_eq!(gate.frames_received.load(Ordering::SeqCst), 1);
 }
 

@@ -38,7 +38,7 @@ const WRITE_STALL_MS_MAX: u64 = peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP
 /// a ping.
 const SILENCE_MS_MAX: u64 = 30_000;
 
-/// Serves peers until `stop`, then finishes the frames under way.
+/// Serves peers until `stop`, then finishes the frames in flight.
 pub async fn serve_peer_connections(
     listener: TcpListener,
     listener_config: ListenerConfig<PeerCertificate>,
@@ -95,7 +95,7 @@ impl PeerHandler {
         }
     }
 
-    /// Frames under way are dropped when the connection breaks.
+    /// Frames in flight are dropped when the connection breaks.
     async fn read_and_handle_requests(
         &self,
         from: PeerCertificate,
@@ -216,7 +216,7 @@ fn decode_request(req: Option<io::Result<BytesMut>>) -> io::Result<Ask> {
     Ask::decode(req.freeze()).map_err(io::Error::other)
 }
 
-/// Fails after a long silence, but only if no frame is under way.
+/// Fails after a long silence, but only if no frame is in flight.
 fn check_idle_timeout(last: Instant, idle: bool) -> io::Result<()> {
     let silent = idle && last.elapsed() > Duration::from_millis(SILENCE_MS_MAX);
     if silent { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }

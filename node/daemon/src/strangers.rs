@@ -1,5 +1,5 @@
 //! The standing of a connection at a port for tokens. It is a *stranger* until its first good token: it then counts as a
-//! handshake under way, so it is evicted like one, and takes nothing from the limits of other callers. With that token
+//! handshake in flight, so it is evicted like one, and takes nothing from the limits of other callers. With that token
 //! it is *admitted*, and counts under the token's credential.
 
 use crate::{
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 pub const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);
 /// A stranger that was told to leave has this time to read its answers.
 const STRANGER_LEAVE_TIME: Duration = Duration::from_secs(1);
-/// The same for an admitted connection, on which a proxy may have calls of other callers under way.
+/// The same for an admitted connection, on which a proxy may have calls of other callers in flight.
 const ADMITTED_LEAVE_TIME: Duration = Duration::from_secs(5);
 /// How often an admitted connection's credential is looked up. Each request is authenticated by itself, so this only
 /// frees the connection.
@@ -62,7 +62,7 @@ impl<I> Admission<I> {
         self.admitted.get().map(|(caller, _)| caller)
     }
 
-    /// Closes the connection once its requests under way are answered.
+    /// Closes the connection once its requests in flight are answered.
     pub fn tell_to_leave(&self) {
         self.leaving.cancel();
     }

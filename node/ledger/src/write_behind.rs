@@ -65,7 +65,7 @@ impl WriteBehindDisk {
     }
 
     /// Makes `batch` readable now, and durable with the next write. Returns it if too many are in memory: write it then.
-    /// No write of the same keys may be under way.
+    /// No write of the same keys may be in flight.
     ///
     /// # Panics
     /// If the batch deletes a range.

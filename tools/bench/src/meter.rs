@@ -170,7 +170,7 @@ mod tests {
         };
         let next = async || {
             tokio::time::sleep(Duration::from_millis(1)).await;
-            under_way.borrow_mut().pop().context("nothing is under way")
+            under_way.borrow_mut().pop().context("nothing is in flight")
         };
         let this = ServerPids(vec![std::process::id()]);
         let sample = measure_stream(&this, 4, Duration::from_millis(40), send, next).await.unwrap();

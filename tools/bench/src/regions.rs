@@ -132,7 +132,7 @@ async fn create_keys_at_steady_rate(channel: Channel, round_trip_ms: u64) -> Res
 
 /// Waits for one creation to finish.
 async fn wait_for_one_creation(under_way: &mut JoinSet<Result<()>>) -> Result<()> {
-    under_way.join_next().await.context("no creation is under way")?.context("a creation")?
+    under_way.join_next().await.context("no creation is in flight")?.context("a creation")?
 }
 
 /// A remote node is down while keys are created at full speed. Then the writes stop, and it catches up.

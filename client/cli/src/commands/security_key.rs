@@ -177,7 +177,7 @@ fn read_public_key(path: &Path) -> Result<SshPublicKey, Failure> {
         Some(kind) if kind.starts_with("sk-") => {
             file_error(path, "is damaged or cut off").with_next_step("copy the .pub file again")
         }
-        Some(_) => file_error(path, "is an ordinary SSH key, not that of a security key").with_next_step(MAKE_KEY_HINT),
+        Some(_) => file_error(path, "is an ordinary SSH key, not a security key").with_next_step(MAKE_KEY_HINT),
     })?;
     if !options.is_empty() {
         warn("the options in front of the key are ignored: a security key always needs its PIN and a touch");

@@ -100,7 +100,7 @@ pub enum SnapshotFileError {
     OtherState,
     /// The cluster config chain does not lead from the genesis to the member list.
     BrokenChain,
-    /// The signature is not that of a member of the cluster.
+    /// No member of the cluster has signed the snapshot.
     Forged,
 }
 

@@ -170,15 +170,15 @@ pub struct RaftSection {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitsSection {
-    /// TLS handshakes under way on one listener. A further one evicts the oldest.
+    /// TLS handshakes in flight on one listener. A further one evicts the oldest.
     pub handshakes: usize,
     /// Connections on one listener.
     pub connections: usize,
-    /// HTTP/2 streams of a caller's connection, or frames under way on a peer's.
+    /// HTTP/2 streams of a caller's connection, or frames in flight on a peer's.
     pub streams_per_connection: u32,
     /// After this time a gRPC caller is told to connect again, and shows its current certificate; 0 for never.
     pub connection_age_seconds: u64,
-    /// Requests of callers under way in the node.
+    /// Requests of callers in flight in the node.
     pub requests_in_flight: usize,
     /// Threads that serve callers and peers; 0 for one on each processor.
     pub threads: usize,

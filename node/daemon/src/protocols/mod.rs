@@ -26,7 +26,7 @@ const TOO_MANY_CONNECTIONS: &str = "this node has too many connections, in total
 
 pub type CallerStream = AcceptedConnection<ClientConnection>;
 
-/// Runs `serve_connection` for each connection until `stop`; then lets requests under way finish. At a port for tokens,
+/// Runs `serve_connection` for each connection until `stop`; then lets requests in flight finish. At a port for tokens,
 /// its session is that of a stranger.
 pub async fn accept_and_serve_connections<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,

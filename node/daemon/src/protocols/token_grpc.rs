@@ -25,7 +25,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Layer, Service};
 
-/// Calls under way on one connection that have no good token so far: health checks, and those that wait for the cluster
+/// Calls in flight on one connection that have no good token so far: health checks, and those that wait for the cluster
 /// or for the record of their refusal. They take no permits from callers.
 const UNPROVEN_CALLS_MAX: usize = 64;
 /// A health request holds the name of a service.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub struct Membership {
     pub(crate) service: Arc<Service>,
     audit: Arc<AuditManager>,
-    /// Cluster status calls that are under way.
+    /// Cluster status calls that are in flight.
     status_call_limit: CallerLimit,
 }
 

@@ -21,7 +21,7 @@ impl Service {
         let member_list = self.ledger.member_list().ok_or("this node belongs to no cluster yet")?;
         let member = member_list.member(from.claimed_id).filter(|m| m.key == from.key && m.role != MemberRole::Retired);
         if member.is_none() {
-            return Err("the certificate is not that of a member".into());
+            return Err("the certificate does not belong to a member".into());
         }
         Ok(())
     }

@@ -343,7 +343,7 @@ impl Unsealer {
         let (from, response) = result.map_err(|e| e.to_string())?;
 
         if from.key != member.key {
-            return Err("its certificate is not that of the member".into());
+            return Err("its certificate does not belong to the member".into());
         }
         response.step.ok_or_else(|| "its answer is empty".into())
     }

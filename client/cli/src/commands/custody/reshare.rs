@@ -308,7 +308,7 @@ pub async fn accept_new_shares(
     Ok(CommandReport::new(json, format!("signed\n{}{agree}", progress::to_text(&state, reader))))
 }
 
-/// If no new shares are under way, the node's error is `no_ceremony`.
+/// If no new shares are in progress, the node's error is `no_ceremony`.
 fn is_no_resharing_error(error: &Error) -> bool {
     matches!(error, Error::Refused { reason, .. } if reason == "no_ceremony")
 }

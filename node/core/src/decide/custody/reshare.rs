@@ -53,7 +53,7 @@ pub struct BegunResharing {
 /// Deals new shares. Replaces an unfinished resharing of the same administrator.
 ///
 /// # Errors
-/// `FailedPrecondition` while a resharing of another administrator is under way; `BadRequest`, `TooMany`.
+/// `FailedPrecondition` while a resharing of another administrator is in progress; `BadRequest`, `TooMany`.
 pub fn begin_resharing(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<BeginResharing>,
@@ -119,7 +119,7 @@ pub fn begin_resharing(
 }
 
 /// Refuses to replace a resharing of another administrator, which custodians may have signed, unless that person has
-/// lost the role. Only one resharing can be under way: two could end with different holders.
+/// lost the role. Only one resharing can be in progress: two could end with different holders.
 fn check_no_resharing_by_another_admin(txn_ctx: &TxnContext<'_>, caller: &Identity) -> Result<(), Error> {
     let Some(found) = pending_resharing(txn_ctx)? else { return Ok(()) };
     let opener = &found.resharing().opener;
@@ -166,7 +166,7 @@ pub struct AgreeRequest {
 /// that it cannot conflict with other custodians' calls. The outcome is the state of the resharing.
 ///
 /// # Errors
-/// `NoCeremony` if that resharing is not under way any more; the reason if a signature does not count.
+/// `NoCeremony` if that resharing is not in progress any more; the reason if a signature does not count.
 pub fn add_resharing_proof_or_consent(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ConsentToResharing>,
@@ -215,7 +215,7 @@ pub fn add_resharing_proof_or_consent(
     Ok(draft.finish_into_decision(metadata, &[], pending, drbg))
 }
 
-/// The resharing that is under way: not expired, and of this generation.
+/// The resharing that is in progress: not expired, and of this generation.
 pub fn pending_resharing(txn_ctx: &TxnContext<'_>) -> Result<Option<PendingResharing>, InternalError> {
     Ok(pending_or_agreed_resharing(txn_ctx)?.filter(|found| txn_ctx.now < found.resharing().expires))
 }

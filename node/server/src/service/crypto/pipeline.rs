@@ -120,7 +120,7 @@ impl Service {
         Ok(PipelinePermit { caller: ctx.caller()?.clone(), origin: ctx.origin().clone() })
     }
 
-    /// Ends all streams: no more input is accepted, items under way are answered.
+    /// Ends all streams: no more input is accepted, items in flight are answered.
     pub(crate) fn end_streams(&self) {
         self.stopping.replace(true);
     }

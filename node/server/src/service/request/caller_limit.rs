@@ -127,7 +127,7 @@ impl CallerLimit {
 }
 
 impl<T> PerCaller<T> {
-    /// The state of one caller; a new one if the caller has no call under way.
+    /// The state of one caller; a new one if the caller has no call in flight.
     pub(crate) fn get_or_create(&self, caller: KeyHash, new: impl FnOnce() -> T) -> Arc<T> {
         let mut callers = self.0.lock();
         if let Some(known) = callers.get(&caller).and_then(Weak::upgrade) {

@@ -16,7 +16,7 @@ const PREVIOUS_BATCH_AGE_MAX: Duration = Duration::from_millis(5);
 
 /// Delays the first items of a burst, so that they share a read index round with the rest.
 ///
-/// A caller with many items under way sends a new one for each answer. Answers are sent together, and so are the new
+/// A caller with many items in flight sends a new one for each answer. Answers are sent together, and so are the new
 /// items, except the first: the caller's transport sends it while the caller still builds the others. On its own, that
 /// item would need a read index round, which costs as much as one round for all the others, and so would the item after
 /// it.

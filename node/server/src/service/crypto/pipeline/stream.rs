@@ -26,15 +26,15 @@ const UNREAD_ANSWERS_ERROR: Error = Error::InvalidRequest(InvalidRequest::TooMan
 ));
 
 /// The answers of a pipeline. The stream ends without an error when the caller has sent its last item. Otherwise it
-/// answers the items under way, and then returns the error that ended it.
+/// answers the items in flight, and then returns the error that ended it.
 struct PipelineStream<S> {
     service: Arc<Service>,
     caller: Caller,
-    /// That of the call which opened the stream.
+    /// From the call that opened the stream.
     origin: Arc<CallOrigin>,
     /// None once no more input is accepted.
     items: Option<Pin<Box<S>>>,
-    /// Groups that arrived while others were under way. One read view serves them all once those are answered.
+    /// Groups that arrived while others were in flight. One read view serves them all once those are answered.
     arrived: Vec<ItemGroup>,
     coalescer: ItemCoalescer,
     /// Groups that wait for their read view.
