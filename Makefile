@@ -183,6 +183,15 @@ test-years: setup-hosts setup-demo ## Age a cluster by twelve years, and count t
 	$(if $(FROM),,$(PROGRAMS))
 	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(TARGET)/ci))" tools/pytest years -k "$(ONLY)"
 
+SOAK_MINUTES = $(or $(MINUTES),120)
+
+.PHONY: test-soak
+## FROM=folder of built programs; MINUTES=120
+test-soak: setup-hosts $(if $(FROM),,release) ## Check that memory and disk use level off under two hours of load (root)
+	tests/hosts/setup "$(TOOLS)/hosts"
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(RELEASE_FOLDER)))" CLAVIGER_TEST_SECONDS_MAX=$$((60 * $(SOAK_MINUTES) + 1200)) \
+		CLAVIGER_TEST_SOAK_MINUTES=$(SOAK_MINUTES) CLAVIGER_TEST_SOAK_SAMPLES="$(abspath $(TARGET))/soak.csv" tools/pytest soak
+
 ##@ Simulator and fuzzer
 
 # The simulator has planted bugs compiled in, so it lies in a folder of its own. SIM_PROFILE=--release, or nothing for a
@@ -191,16 +200,18 @@ SIM_PROFILE ?= --profile sim
 SIM_TARGET := $(TARGET)/planted
 SIM_BUILD := -p claviger-sim --features mutants --target-dir $(SIM_TARGET)
 SIM = $(SIM_TARGET)/$(or $(lastword $(subst --release,release,$(subst --profile ,,$(SIM_PROFILE)))),debug)/sim
+SIM_OPTIONS = $(if $(WITHOUT),--without $(WITHOUT)) $(if $(UNTIL),--until $(UNTIL)) $(if $(MUTANT),--mutant $(MUTANT)) \
+	$(if $(TRACE),--trace $(TRACE)) $(if $(CANARY),--canary)
 
 .PHONY: sim
 ## SEED=n replays one; MINUTES=n
 sim: sim-build ## Simulate clusters: all kept seeds, and fresh ones for up to 4 minutes
 ifdef SEED
-	$(SIM) --seed $(SEED) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(UNTIL),--until $(UNTIL)) $(if $(MUTANT),--mutant $(MUTANT)) $(if $(TRACE),--trace $(TRACE)) $(if $(CANARY),--canary)
+	$(SIM) --seed $(SEED) $(SIM_OPTIONS)
 else ifdef MINUTES
-	$(SIM) --minutes $(MINUTES) --seeds sim/seeds.txt --twice 3 --from $(COMMIT)-$(MINUTES)
+	$(SIM) --minutes $(MINUTES) --seeds sim/seeds.txt --twice 3 --from $(COMMIT)-$(MINUTES) $(SIM_OPTIONS)
 else
-	$(SIM) --minutes 4 --at-least 30 --seeds sim/seeds.txt --twice 3 --from $(COMMIT)
+	$(SIM) --minutes 4 --at-least 30 --seeds sim/seeds.txt --twice 3 --from $(COMMIT) $(SIM_OPTIONS)
 endif
 
 .PHONY: sim-some
@@ -208,14 +219,14 @@ sim-some: sim-build ## The part that CI runs: 12 seeds, the canary, and two plan
 	sim/run-some $(SIM) $(COMMIT)
 
 .PHONY: mutants
-## NAMES=a,b
+## NAMES=a,b; PART=1/4
 mutants: sim-build ## Check that the simulator finds every planted bug
-	$(SIM) --mutants $(NAMES)
+	$(SIM) --mutants $(NAMES) $(if $(PART),--part $(PART))
 
 .PHONY: test-sim
 ## ONLY=part of a test's name
 test-sim: setup-test-sim ## The simulator's own tests; part of `make test`
-	tools/test sim $(SIM_BUILD) --tests -- $(or $(ONLY),$(shell sim/skip-slow-tests $(COMMIT)))
+	tools/test sim $(SIM_BUILD) --tests -- $(or $(ONLY),--skip interrupted::)
 
 .PHONY: test-slow
 test-slow: setup-test-sim ## Interrupt six changes of root key, shares or slots at every step; 7 minutes
@@ -224,10 +235,6 @@ test-slow: setup-test-sim ## Interrupt six changes of root key, shares or slots 
 .PHONY: sim-build
 sim-build: setup-sim
 	$(CARGO) build $(SIM_BUILD) --bin sim $(SIM_PROFILE)
-
-.PHONY: sim-build-tests
-sim-build-tests: setup-sim
-	$(CARGO) test --no-run $(SIM_BUILD) --profile sim
 
 # libFuzzer with the compiler as it is: coverage is a matter of stable flags, and only sanitizers want a nightly one, which
 # find nothing in code without `unsafe`. The flags are for the target alone, so that build scripts go without, and have a
@@ -403,6 +410,6 @@ test-fresh: ## Run `make demo` and `make test` as a user in a fresh Debian 13 (r
 	tests/fresh-machine $(TARGET)/fresh-machine
 
 .PHONY: release-check
-## ONLY=step,step; SHOW=1 prints the results
+## ONLY=step,step; SHOW=1 lists the open steps
 release-check: ## Run everything that a release must pass, or continue doing so (root)
 	@tools/release-check $(if $(SHOW),--show) $(subst $(COMMA), ,$(ONLY))
