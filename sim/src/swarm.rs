@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A seed that takes longer than this, in real time, counts as hung.
-const SEED_TIMEOUT: Duration = Duration::from_secs(400);
+/// A seed that takes longer than this, in real time, counts as hung. A seed needs up to a minute of CPU time, and CI runs it at a low
+/// priority.
+const SEED_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// Which seeds to run, and for how long.
 pub struct SwarmOptions {
