@@ -1,4 +1,4 @@
-//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 to 0.4.0
+//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 to 0.5.0
 //! exported, as programs do. Nothing here is run: the compiler is the test.
 
 #![allow(dead_code, reason = "it is compiled, not run")]
@@ -307,6 +307,19 @@ async fn use_calls_of_feature_level_8(client: &Client) -> Result<(), Error> {
         client.search_audit_in_bulk(v1::AuditSearch::default(), period).await?;
     let _: Vec<v1::AuditPage> = matches.collect();
     Ok(())
+}
+
+async fn use_calls_of_feature_level_9(client: &Client) -> Result<(), Error> {
+    let _: v1::RotateKeyResponse = client.force_rotate_key("k").await?;
+    let _: v1::UpdateKeyPolicyResponse = client.update_key_policy(v1::UpdateKeyPolicyRequest::default()).await?;
+    let _: v1::ConfirmHsmBackupResponse = client.confirm_hsm_backup("k", 1_u32).await?;
+    let _: bool = client.confirm_backup(&[0; 32], v1::BackupPoint::default()).await?;
+    let _: Option<v1::GetBackupStatusResponse> = client.backup_status().await?;
+    Ok(())
+}
+
+fn copy_for_a_child_process(client: &Client) -> Client {
+    client.copy_without_connections()
 }
 
 async fn use_credentials(endpoints: Endpoints) -> Result<(), Error> {
