@@ -17,7 +17,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Formats whose archives are kept.
-const FORMATS: [&str; 3] = ["format-1", "format-3", "format-4"];
+const FORMATS: [&str; 4] = ["format-1", "format-3", "format-4", "format-5"];
 
 /// Unpacks an archive; answers where it lies.
 fn unpacked(folder: &Folder, format: &str, name: &str) -> PathBuf {
