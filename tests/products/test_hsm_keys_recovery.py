@@ -22,11 +22,7 @@ def test_a_second_region_signs_after_the_token_was_copied(cluster: HsmCluster):
     key = near.create_key()
     far = Member(cluster, 4, Token(cluster.folder / "far", copy_of=cluster.token))
     far.location = "far"
-    cluster.nodes.append(far)
-    near.admin("operator", "join", 4, "--ticket", ticket := cluster.folder / "node4.ticket")
-    far.start("--join", ticket)
-    wait_until("the node has joined", lambda: [one["state"] for one in near.read_status()["nodes"]][3:] == ["sealed"])
-    far.open()
+    far.join(near)
     far.wait_for_missing_versions(0)
     assert far.check_signature(key["name"]) == 1
 

@@ -128,10 +128,10 @@ class Member(Node):
     def kill(self) -> None:
         self._running.close()
 
-    def open(self) -> None:
-        """Opens this node, and all other sealed nodes."""
+    def open(self, *flags: str) -> None:
+        """Opens this node, and all other sealed nodes. `flags` go to `custodian offer`."""
         wait_until("a ceremony starts", lambda: self.admin("operator", "unseal"))
-        self.run_as_custodians("custodian", "offer", "shares/NAME.share")
+        self.run_as_custodians("custodian", "offer", "shares/NAME.share", *flags)
         self.wait_until_serving()
 
     def restart(self) -> None:
@@ -139,15 +139,28 @@ class Member(Node):
         self.start()
         self.open()
 
-    def restore(self, snapshot: Path, peers: list["Member"], *flags: str) -> None:
+    def join(self, member: "Member") -> None:
+        """Starts this node as a learner of the cluster that `member` belongs to, and opens it."""
+        self.cluster.nodes.append(self)
+        member.admin("operator", "join", self.number, "--ticket", ticket := self.cluster.folder / f"node{self.number}.ticket")
+        self.start("--join", ticket)
+        read_states = lambda: [one["state"] for one in member.read_status()["nodes"] if one["node"] == self.number]
+        wait_until("the node has joined", lambda: read_states() == ["sealed"])
+        self.open()
+
+    def restore(self, snapshot: Path, peers: list["Member"], *flags: str, offer_flags: Sequence[str] = ()) -> None:
         self.start(peers=peers)
         self.admin("operator", "snapshot", "restore", snapshot)
+        self.recover(peers, *flags)
+        self.open(*offer_flags)
+
+    def recover(self, peers: list["Member"], *flags: object) -> None:
+        """Continues the cluster from this node's data, under a mandate. The node is sealed afterwards."""
         mandate = self.admin("operator", "recover", *flags)["mandate"]["digest"]
         self.run_as_custodians("custodian", "consent", "shares/NAME.share", "--mandate", mandate)
         self.process.wait(60)
         self.kill()
         self.start(peers=peers)
-        self.open()
 
     def wait_until_serving(self) -> None:
         wait_until(f"node {self.number} serves", lambda: self.is_serving("claviger.v1.Crypto"))
@@ -283,13 +296,13 @@ class HsmCluster:
             f"--administrator={ADMINISTRATOR}", f"--out={self.folder}/shares", "--addr", self.addresses(),
         )
 
-    def start_and_initialize(self) -> list[Member]:
+    def start_and_initialize(self, feature_level: int = 9) -> list[Member]:
         self.initialize()
         first = self.nodes[0]
         first.run_as_custodians("custodian", "offer", "shares/NAME.share")
         for node in self.nodes:
             node.wait_until_serving()
-        wait_until("the feature level rises", lambda: first.read_status()["feature_level"] >= 9)
+        wait_until("the feature level rises", lambda: first.read_status()["feature_level"] >= feature_level)
         first.admin("role", "grant", APP, f"{KEYS}/*=encrypt,decrypt,sign,verify,manage")
         for node in self.nodes:
             wait_until("the node has logged in to its token", lambda: not node.token or node.is_serving("claviger.hsm"))

@@ -57,6 +57,13 @@ def check_values(server: Transit, name: str, values: list[tuple[str, dict, dict]
         assert expected.items() <= server.post(f"{path}/{name}", **fields).items(), (name, fields)
 
 
+def take_back_orders(node: Member, old: OldServer) -> None:
+    """Runs the manual's lines that restore the key `orders` on the old server. They leave `now.snapshot` in the cluster's folder."""
+    (lines,) = re.findall(r"```bash\n(.*?)```", (TOP / "docs/migrating.md").read_text(), re.S)
+    lines = lines.replace("python3 read.py", f"{sys.executable} -B {TOP}/docs/vectors/read.py").replace("--share ", "--share shares/")
+    run("bash", "-euo", "pipefail", "-c", f'vault() {{ bao "$@"; }}\n{lines}', env=node.variables("me") | old.variables, cwd=node.cluster.folder)
+
+
 class Move:
     def __init__(self, old: OldServer, nodes: list[Member]):
         self.old, self.node, self.source = old, nodes[0], old.enable("transit")
@@ -156,9 +163,7 @@ def test_doctor_notes_imported_keys_until_they_rotate_and_custodians_take_them_b
     assert count_notes() == 0
 
     folder = move.node.cluster.folder
-    (lines,) = re.findall(r"```bash\n(.*?)```", (TOP / "docs/migrating.md").read_text(), re.S)
-    lines = lines.replace("python3 read.py", f"{sys.executable} -B {TOP}/docs/vectors/read.py").replace("--share ", "--share shares/")
-    run("bash", "-euo", "pipefail", "-c", f'vault() {{ bao "$@"; }}\n{lines}', env=move.node.variables("me") | move.old.variables, cwd=folder)
+    take_back_orders(move.node, move.old)
 
     # The script takes a second to open the snapshot, so the other keys share one run.
     monkeypatch.syspath_prepend(TOP / "docs/vectors")
