@@ -368,11 +368,14 @@ else
 	deploy/package/check.sh $(or $(FROM),$(TARGET)/ci)
 endif
 
+OLD_PROGRAMS = CLAVIGER_TEST_OLD_PROGRAMS="$(abspath $(or $(OLD),$(OLD_BUILD)))"
+
 .PHONY: test-upgrade
 ## OLD=folder of its built programs
-test-upgrade: setup-test $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## Build the last release, and upgrade from it under load
+test-upgrade: setup-test setup-protocols $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## Build the last release, and upgrade from it under load
 	$(PROGRAMS)
-	CLAVIGER_TEST_OLD_PROGRAMS="$(abspath $(or $(OLD),$(OLD_BUILD)))" $(TEST) --test e2e -- --ignored upgrade::
+	$(OLD_PROGRAMS) $(TEST) --test e2e -- --ignored upgrade::
+	$(OLD_PROGRAMS) tools/pytest upgrade
 
 UNPACKED = $(abspath $(TARGET))/unpacked
 PACKAGED = $(UNPACKED)/$(if $(FOR),launchers,usr/bin)

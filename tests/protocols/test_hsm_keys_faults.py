@@ -69,6 +69,8 @@ def test_a_lost_object_is_reported_until_it_is_copied_back(cluster: HsmCluster):
     node.wait_for_missing_versions(1)
     assert (node.read_health(hsm=True), node.read_health(hsm=False), other.read_health(hsm=True)) == ([False] * 3, [True] * 3, [True] * 3)
     assert other.read_reports() == dict(members=[1, 0, 0], status=["1"], doctor=["1"], report="missing")
+    other.admin("key", "prepare", shared := other.create_key()["name"])
+    assert f"The HSM of node {node.number} lacks" in other.inspect("key", "rotate", shared).stderr
 
     node.token.copy_missing_objects(cluster.token)
     node.wait_for_missing_versions(0)

@@ -130,11 +130,12 @@ def check_mixed_cluster(cluster: TwoRegions, bao: OldServer, new: Member, old: M
 
     assert NEEDS_LEVEL in refusal(new.admin, "key", "policy", "--max-rotation-period", 90)
     assert NEEDS_LEVEL in refusal(new.admin, "key", "create", CARDS, "--protection", "hsm")
-    assert "finish the upgrade" in bao.import_keys(new, "transit", "orders", "--yes")["orders"]["reason"]
 
     assert "upgrade them" in refusal(old.admin, "key", "policy", "--max-rotation-period", 90)
     assert "must be an EC_SIGN or RSA_SIGN algorithm" in refusal(old.admin, "key", "create", CARDS, "--protection", "hsm")
-    assert bao.import_keys(old, "transit", "orders", "--yes")["orders"]["state"] == "skipped"
+
+    for node in new, old:
+        assert "finish the upgrade" in bao.run_import(node, "transit", "orders", "--yes").stderr
 
     for name in CARDS, IMPORTED["orders"]:
         assert refusal(old.admin, "key", "get", name).startswith("not_found")
@@ -174,6 +175,7 @@ def turn_on_key_policy(cluster: TwoRegions) -> None:
         "no backup has reported its revision", *(f"transit/{name} breaks the rule forbid_import" for name in TRANSIT_KEYS),
         notes=("cards/numbers has no rotation schedule", "transit/orders has no rotation schedule"),
     )
+    assert re.search("key rotate .*/hmac-32 .* must first send key_version", node.inspect("doctor").stdout)
 
 
 def check_cluster(cluster: TwoRegions, acknowledged: Acknowledged) -> None:
