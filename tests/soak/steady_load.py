@@ -6,7 +6,7 @@ import os
 import random
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -33,6 +33,7 @@ class SteadyLoad:
         self.connections = Connections(cluster)
         self.successes: Counter[str] = Counter()
         self.planned_per_second: Counter[str] = Counter()
+        self.slowest_seconds: dict[str, float] = defaultdict(float)
         self.failures: list[str] = []
         self._stop = threading.Event()
         self._lock = threading.Lock()
@@ -86,10 +87,12 @@ class SteadyLoad:
         due = time.monotonic() + random.uniform(0, period)
 
         while not self._stop.wait(due - time.monotonic()):
+            began = time.monotonic()
             try:
                 action()
                 with self._lock:
                     self.successes[name] += 1
+                    self.slowest_seconds[name] = max(self.slowest_seconds[name], time.monotonic() - began)
             except Exception as error:
                 self.failures.append(f"{time.strftime('%T')} {name}: {error!r}"[:1000])
 
@@ -97,7 +100,7 @@ class SteadyLoad:
             due = max(due + period, time.monotonic())
 
     def describe(self) -> str:
-        counts = "".join(f"{count:>9,} {name}\n" for name, count in sorted(self.successes.items()))
+        counts = "".join(f"{count:>9,} {name}, up to {self.slowest_seconds[name]:.1f} s\n" for name, count in sorted(self.successes.items()))
         return counts + f"{len(self.failures):>9,} failures\n" + "\n".join(self.failures[:FAILURES_SHOWN_MAX])
 
 
