@@ -1,6 +1,7 @@
 //! One request, from its arrival to its audit record. No answer is sent before its record is written.
 
 mod answer;
+mod in_doubt;
 mod records;
 mod span;
 

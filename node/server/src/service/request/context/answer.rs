@@ -5,7 +5,7 @@ use crate::audit::{AuditLogFailed, ResolvedIntent};
 use crate::service::Service;
 use crate::service_error::ServiceError;
 use claviger_core::audit::OutcomeCode;
-use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::error::{Error, UnavailableKind, UnavailableReason};
 use claviger_core::{buggify, mutation};
 use claviger_env::runtime;
 use std::time::Duration;
@@ -125,11 +125,12 @@ impl RequestContext {
     async fn write_audit_records(&self, outcome: OutcomeCode) -> Result<(), AuditLogFailed> {
         self.service.audit_log.write_rate_limited(self.build_audit_records(outcome), self.service.boottime()).await?;
 
-        // The intent is resolved only if the transaction was certainly accepted. Otherwise it stays in the ledger, and
-        // is checked when the node opens again.
-        let proposed = self.state.lock().proposed;
-        if let (Some((txn, _)), OutcomeCode::Ok) = (proposed, outcome) {
-            self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
+        // An intent that is not resolved stays in the ledger, and is checked after the node's next start.
+        let Some((txn, _)) = self.state.lock().proposed else { return Ok(()) };
+        match outcome {
+            OutcomeCode::Ok => self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn)),
+            OutcomeCode::Unavailable(UnavailableKind::Unknown) => self.follow_in_doubt_txn(txn),
+            _ => {}
         }
 
         Ok(())

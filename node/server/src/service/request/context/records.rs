@@ -83,7 +83,7 @@ impl RequestContext {
         }
     }
 
-    fn build_main_audit_record(&self, state: &RequestState, outcome: OutcomeCode) -> AuditRecord {
+    pub(super) fn build_main_audit_record(&self, state: &RequestState, outcome: OutcomeCode) -> AuditRecord {
         // The first key of a denied batch stands for all, so that its tenant sees the attempt.
         let keys = state.items.first_with_key().filter(|_| outcome == OutcomeCode::Denied).unwrap_or(&state.keys);
         let mut record =
