@@ -216,7 +216,7 @@ endif
 
 .PHONY: sim-some
 sim-some: sim-build ## The part that CI runs: 12 seeds, the canary, and two planted bugs
-	sim/run-some $(SIM) $(COMMIT)
+	sim/run-some $(SIM)
 
 .PHONY: mutants
 ## NAMES=a,b; PART=1/4

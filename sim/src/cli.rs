@@ -54,11 +54,8 @@ pub struct SimArgs {
     /// Search for every planted bug, or for those named, and print which seed and invariant caught it
     #[arg(long, value_name = "NAME,NAME...", num_args = 0.., value_delimiter = ',', value_parser = parse_mutant)]
     pub mutants: Option<Vec<Mutant>>,
-    /// Search for only this many of the planted bugs, chosen by --from
-    #[arg(long, value_name = "N", requires = "mutants")]
-    pub some: Option<usize>,
     /// Search for only one part of the planted bugs, such as the second of four
-    #[arg(long, value_name = "2/4", requires = "mutants", conflicts_with = "some", value_parser = parse_part)]
+    #[arg(long, value_name = "2/4", requires = "mutants", value_parser = parse_part)]
     pub part: Option<Part>,
     /// Most seeds to try for each planted bug
     #[arg(long, value_name = "N", default_value_t = 200)]
@@ -112,17 +109,12 @@ pub fn run_command(args: &SimArgs) -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The planted bugs to search for: the named ones or all, cut down to `--part` or `--some`.
+/// The planted bugs to search for: the named ones or all, cut down to `--part`.
 fn select_mutants(named: &[Mutant], args: &SimArgs) -> Vec<Mutant> {
     let all = if named.is_empty() { Mutant::ALL } else { named };
-    if let Some(Part { number, parts }) = args.part {
-        return all.iter().skip(number - 1).step_by(parts).copied().collect();
-    }
+    let Part { number, parts } = args.part.unwrap_or(Part { number: 1, parts: 1 });
 
-    let Some(some) = args.some else { return all.to_vec() };
-    let first = (derive_u64(0, &args.from) % all.len() as u64) as usize;
-    // Take bugs that are far apart in the list, because neighbours are similar.
-    all.iter().cycle().skip(first).step_by(all.len() / 2 + 1).take(some).copied().collect()
+    all.iter().skip(number - 1).step_by(parts).copied().collect()
 }
 
 fn run_and_report_one_seed(args: &SimArgs, seed: u64) -> bool {
