@@ -148,7 +148,7 @@ test-external: setup-external ## With a browser, an S3 server, rsyslog and other
 .PHONY: test-protocols
 test-protocols: setup-protocols ## With unmodified clients of KMIP, Transit, AWS, Google and Kubernetes
 	$(PROGRAMS)
-	tools/pytest protocols -k "$(ONLY)"
+	$(if $(ONLY),tools/pytest protocols -k "$(ONLY)",tests/protocols/run-all)
 
 .PHONY: test-products
 test-products: setup-products ## With OpenTofu, Ansible, Ceph, Spring, MongoDB and more; installs 3.5 GB
