@@ -123,14 +123,16 @@ impl RequestContext {
 
     /// Shares one write to the file with other requests: a write costs as much as an encryption.
     async fn write_audit_records(&self, outcome: OutcomeCode) -> Result<(), AuditLogFailed> {
+        let proposed = self.state.lock().proposed;
+        if let (Some((txn, _)), OutcomeCode::Unavailable(UnavailableKind::Unknown)) = (proposed, outcome) {
+            self.follow_in_doubt_txn(txn);
+        }
+
         self.service.audit_log.write_rate_limited(self.build_audit_records(outcome), self.service.boottime()).await?;
 
         // An intent that is not resolved stays in the ledger, and is checked after the node's next start.
-        let Some((txn, _)) = self.state.lock().proposed else { return Ok(()) };
-        match outcome {
-            OutcomeCode::Ok => self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn)),
-            OutcomeCode::Unavailable(UnavailableKind::Unknown) => self.follow_in_doubt_txn(txn),
-            _ => {}
+        if let (Some((txn, _)), OutcomeCode::Ok) = (proposed, outcome) {
+            self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
         }
 
         Ok(())

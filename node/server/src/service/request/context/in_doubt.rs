@@ -4,7 +4,7 @@ use super::RequestContext;
 use crate::audit::ResolvedIntent;
 use crate::service::Service;
 use crate::task::spawn_detached;
-use claviger_core::audit::{AuditRecord, OutcomeCode};
+use claviger_core::audit::AuditRecord;
 use claviger_core::name::TxnId;
 use claviger_core::txn::{OUTCOME_RETENTION_TXNS, TxnOutcome};
 use claviger_env::runtime;
@@ -16,24 +16,26 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 impl RequestContext {
     /// Without this, the record `ok` would wait for the node's next start, which may be months away.
     pub(super) fn follow_in_doubt_txn(&self, txn: TxnId) {
-        let record = self.build_main_audit_record(&self.state.lock(), OutcomeCode::Ok);
+        let records = self.build_records_of_accepted_change();
         let last_chance = self.service.ledger.view().applied_position().txn_count + OUTCOME_RETENTION_TXNS;
 
-        spawn_detached(log_txn_when_accepted(Arc::downgrade(&self.service), txn, record, last_chance));
+        spawn_detached(log_txn_when_accepted(Arc::downgrade(&self.service), txn, records, last_chance));
     }
 }
 
 /// `last_chance`: the count of transactions after which the ledger refuses this one as too old.
-async fn log_txn_when_accepted(service: Weak<Service>, txn: TxnId, record: AuditRecord, last_chance: u64) {
+async fn log_txn_when_accepted(service: Weak<Service>, txn: TxnId, records: Vec<AuditRecord>, last_chance: u64) {
     loop {
         runtime::sleep(CHECK_EVERY).await;
         let Some(service) = service.upgrade() else { return };
 
         match service.ledger.txn_outcome(&txn) {
             Some(TxnOutcome::Accepted(revision)) => {
-                let record = AuditRecord { time: service.env.clock.now(), revision, ..record };
-                // After an error, the audit log keeps the record, and resolves the intent when it has written it.
-                if service.audit_log.append_record(record).is_ok() {
+                let time = service.env.clock.now();
+                let records = records.into_iter().map(|record| AuditRecord { time, revision, ..record });
+
+                // After an error, the audit log keeps the records, and resolves the intent when it has written them.
+                if service.audit_log.append_records(records).is_ok() {
                     service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
                 }
                 return;
@@ -49,6 +51,7 @@ async fn log_txn_when_accepted(service: Weak<Service>, txn: TxnId, record: Audit
 mod tests {
     use super::*;
     use crate::test_cluster::{TEST_TIMEOUT, TestCluster, run_with_paused_clock, unseal_with_shares};
+    use claviger_core::audit::OutcomeCode;
     use claviger_core::error::{Error, UnavailableReason};
     use claviger_core::name::{KeyHash, NodeId};
     use claviger_core::policy::Operation;

@@ -61,6 +61,14 @@ impl RequestContext {
         records
     }
 
+    /// The records that would say `ok` for the request's change. The metrics do not count them.
+    pub(super) fn build_records_of_accepted_change(&self) -> Vec<AuditRecord> {
+        let state = self.state.lock();
+        let mut records = self.build_detail_records(&state, OutcomeCode::Ok);
+        records.push(self.build_main_audit_record(&state, OutcomeCode::Ok));
+        records
+    }
+
     /// One record for each detail except the last, which is in the request's own record.
     fn build_detail_records(&self, state: &RequestState, outcome: OutcomeCode) -> Vec<AuditRecord> {
         let fields =
@@ -83,7 +91,7 @@ impl RequestContext {
         }
     }
 
-    pub(super) fn build_main_audit_record(&self, state: &RequestState, outcome: OutcomeCode) -> AuditRecord {
+    fn build_main_audit_record(&self, state: &RequestState, outcome: OutcomeCode) -> AuditRecord {
         // The first key of a denied batch stands for all, so that its tenant sees the attempt.
         let keys = state.items.first_with_key().filter(|_| outcome == OutcomeCode::Denied).unwrap_or(&state.keys);
         let mut record =
