@@ -42,10 +42,10 @@ def test_page_with_reboot_backup_and_restore(boot: Boot, package: Path) -> None:
     cluster = PlannedCluster(boot, package, PLAN)
     cluster.follow("Start the nodes")
     cluster.initialize()
-    cluster.encrypt_invoice()
     cluster.follow(START_BACKUPS)
     cluster.backup.wait_for("sudo journalctl --unit claviger-backup | grep 'read back and checked'")
     cluster.follow("Check")
+    cluster.encrypt_invoice()
 
     assert "acme" in cluster.mailbox.read_text(), "the installation sends a test message"
     assert cluster.run_daily_doctor() == ""

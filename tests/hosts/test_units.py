@@ -14,11 +14,12 @@ from planned_cluster import PLAN, SERVICE, PlannedCluster
 def test_node_without_the_package(boot: Boot, package: Path) -> None:
     host, token = boot("claviger-1"), os.urandom(16).hex()
     host.copy_to_home(package, TOP / "deploy")
-    install, start = read_unit_examples("clavigerd.service")
+    (start,) = read_unit_examples("clavigerd.service")
     host.run(f"""
         dpkg-deb --extract claviger_*.deb unpacked
-        sudo cp unpacked/usr/bin/* /usr/bin/
-        {install}
+        mkdir tar-file
+        cp -R deploy unpacked/usr/bin tar-file/
+        sudo sh tar-file/deploy/package/install.sh
         claviger cert bootstrap --out pki --domain example.org
         sudo install -o claviger -m 600 pki/node-1/* /etc/claviger/tls/
         sudo cp deploy/three-hosts/clavigerd.toml /etc/claviger/
