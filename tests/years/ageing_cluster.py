@@ -75,7 +75,7 @@ class AgeingCluster(PlannedCluster):
         for hour in range(0, 12, 2):
             self.ageing.move_to(day + hour / 24)
             self.wait_until_all_decrypt()
-            if "rotation is overdue" not in self.workstation.attempt("claviger doctor").stdout:
+            if "was last rotated" not in self.workstation.attempt("claviger doctor").stdout:
                 return
 
     def wait_until_all_decrypt(self) -> None:
