@@ -137,7 +137,8 @@ def test_opencryptoki_derives_the_same_bytes_as_software(tmp_path: Path):
     (folder := tmp_path / "other").mkdir()
 
     with start_opencryptoki(folder) as token, HsmCluster(tmp_path) as cluster:
-        token.add_hmac_key("0a", secret := os.urandom(32))
+        # openCryptoki sets CKA_DERIVE by default, and nodes refuse such a key.
+        token.add_hmac_key("0a", secret := os.urandom(32), DERIVE=False)
         (node,) = cluster.start([token])
         check_same_bytes_as_software(node, "0a", secret)
 
