@@ -148,7 +148,7 @@ test-external: setup-external ## With a browser, an S3 server, rsyslog and other
 .PHONY: test-protocols
 test-protocols: setup-protocols ## With unmodified clients of KMIP, Transit, AWS, Google and Kubernetes
 	$(PROGRAMS)
-	$(if $(ONLY),tools/pytest protocols -k "$(ONLY)",tests/protocols/run-all)
+	$(if $(ONLY),tools/pytest protocols -k "$(ONLY)",tools/test-protocols)
 
 .PHONY: test-products
 test-products: setup-products ## With OpenTofu, Ansible, Ceph, Spring, MongoDB and more; installs 3.5 GB
