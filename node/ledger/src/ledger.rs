@@ -133,7 +133,9 @@ impl Ledger {
             match self.0.proposer.propose(txn, deadline.remaining()).await? {
                 TxnOutcome::Accepted(_) => return Ok(TxnOutcome::Refused(Conflict::Cancelled)),
                 TxnOutcome::Refused(Conflict::Decided) => {
-                    return self.txn_outcome(&unknown.id).ok_or(ProposeFailed::Unknown(unknown));
+                    // The view shows the cancellation, and so the earlier transaction too. It may lag behind later ones.
+                    let outcome = self.0.shared_state.machine.lock().txn_outcome(&unknown.id).cloned();
+                    return outcome.ok_or(ProposeFailed::Unknown(unknown));
                 }
                 // The transaction key was rotated meanwhile. Try again: by now this node has the new key.
                 TxnOutcome::Refused(Conflict::Superseded) if deadline.remaining() > Duration::ZERO => (),

@@ -2,10 +2,12 @@
 
 use super::leadership::{leader_seen_by, start_stable_cluster};
 use super::split_brain::LedgerTestCluster;
-use super::{LIMIT, MemoryDisk, empty_txn, run_with_paused_time};
-use crate::{LedgerTimings, LedgerUnavailable, RaftRole};
+use super::{LIMIT, MemoryDisk, TestSigner, empty_txn, run_with_paused_time};
+use crate::{InDoubtTxn, LedgerTimings, LedgerUnavailable, RaftRole};
 use claviger_core::name::TxnId;
+use claviger_core::txn::TxnOutcome;
 use claviger_env::runtime;
+use futures_util::future::join;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -161,6 +163,30 @@ fn one_slow_follower_delays_no_call_at_the_other_nodes() {
 
         cluster.node(slow).wait_for_read_index(LIMIT).await.unwrap();
         assert_eq!(cluster.node(slow).status().term, term);
+    });
+}
+
+#[test]
+fn slow_follower_resolves_a_transaction_while_it_applies_later_ones() {
+    run_with_paused_time(async {
+        let (cluster, leader, [slow, _]) = start_stable_cluster().await;
+        let node = cluster.node(slow);
+        node.set_txn_signer(Some(Arc::new(TestSigner)));
+        cluster.disks[&slow].set_sync_delay(Duration::from_millis(300));
+
+        let txn = empty_txn(&node, 9);
+        let in_doubt = InDoubtTxn { id: txn.id, txn_count: txn.txn_count };
+        cluster.propose_via_node(leader, txn).await;
+
+        let later_changes = async {
+            for id in 10..=250 {
+                cluster.propose_via_node(leader, empty_txn(&cluster.node(leader), id)).await;
+                runtime::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let (outcome, ()) = join(node.resolve_or_cancel(in_doubt, LIMIT), later_changes).await;
+
+        assert!(matches!(outcome, Ok(TxnOutcome::Accepted(_))), "{outcome:?}");
     });
 }
 
