@@ -76,7 +76,7 @@ class Machine:
         join_cgroups = "".join(f"mkdir '{cgroup}'; echo $$ > '{cgroup}/cgroup.procs'; " for cgroup in cgroups)
         options = f"""
             --boot --directory={self.root} --machine={self.name} --network-namespace-path=/run/netns/{self.name} --register=no --keep-unit
-            --link-journal=no --resolv-conf=off --timezone=off --settings=no --console=read-only
+            --link-journal=no --resolv-conf=off --timezone=off --settings=no --console=read-only --capability=CAP_IPC_LOCK
         """.split()
         for_podman = f"--bind={self.folder}/containers:/var/lib/containers", "--capability=CAP_NET_ADMIN,CAP_BPF", "--system-call-filter=@keyring bpf"
         env = dict(PATH=SYSTEM_PATH, SYSTEMD_NSPAWN_UNIFIED_HIERARCHY="1", SYSTEMD_NSPAWN_API_VFS_WRITABLE="network")

@@ -33,6 +33,9 @@ class Daemon:
         pid = run("pgrep", "--ns", self.machine.init, "--nslist", "pid", "--full", f"^/usr/bin/{self.program} run")
         self.process = Path("/proc", pid.strip())
 
+    def has_locked_memory(self) -> bool:
+        return re.search(r"^VmLck:\s+0 kB", (self.process / "status").read_text(), re.M) is None
+
     def measure(self) -> dict[str, float]:
         """Fails if the daemon has exited."""
         status = dict(re.findall(r"^(\w+):\s+(\d+)", (self.process / "status").read_text(), re.M))

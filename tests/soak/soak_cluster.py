@@ -16,6 +16,10 @@ PORTS = dict(grpc=7001, kmip=5696, transit=8200, token_grpc=7004, token_transit=
 # The default budget takes weeks to fill, and keeps three days. With this one, files are still long enough to get summaries.
 AUDIT_MIB_MAX = 32
 
+# Allocators cannot give locked pages back, so the nodes must lock their memory as on a real host. A container may forbid the unit's
+# LimitMEMLOCK.
+ALLOW_LOCKING = "[Service]\nCapabilityBoundingSet=CAP_IPC_LOCK\nAmbientCapabilities=CAP_IPC_LOCK\n"
+
 SOAK_PLAN = PLAN + f"""
 [listen]
 google = true
@@ -40,6 +44,8 @@ keep_days_min = 0
 class SoakCluster(PlannedCluster):
     def __init__(self, boot: Boot, package: Path):
         super().__init__(boot, package, SOAK_PLAN)
+        for host in self.hosts.values():
+            host.write("/etc/systemd/system/clavigerd.service.d/allow-locking.conf", ALLOW_LOCKING)
         self.follow("Start the nodes")
         self.initialize()
         self.follow(START_BACKUPS)

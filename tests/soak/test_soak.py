@@ -55,6 +55,7 @@ def test_resources_level_off(boot, package, capsys):
     turn_off_huge_pages()
     cluster = SoakCluster(boot, package)
     daemons = [Daemon(host, "clavigerd", NODE_FOLDERS) for host in cluster.hosts.values()]
+    assert all(node.has_locked_memory() for node in daemons)
     daemons.append(Daemon(cluster.backup, "claviger-backup", {}))
 
     load = SteadyLoad(cluster)
