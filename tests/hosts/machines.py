@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import threading
 from pathlib import Path
 
 from conftest import run
@@ -106,11 +107,12 @@ class Machine:
 
     def attempt(self, lines: str) -> subprocess.CompletedProcess:
         """Runs the lines as the user, up to the first failure. As in one terminal, exported variables and the folder carry over to the next call."""
-        script = f"[ ! -e ~/.terminal ] || . ~/.terminal\n{lines}\n" + '{ export -p; echo "cd $PWD"; } > ~/.terminal'
+        script = f"[ ! -e ~/.terminal ] || . ~/.terminal\n{lines}\n" + '{ export -p; echo "cd $PWD"; } > ~/.terminal$$; mv ~/.terminal$$ ~/.terminal'
         # Through the machine's systemd, so that the lines get its cgroups and capabilities, and not ours. In a file, to stay out of its journal.
-        self.write("/opt/lines", script)
+        script_path = f"/opt/lines-{threading.get_ident()}"
+        self.write(script_path, script)
         enter = "nsenter", "--target", str(self.init), "--all", "systemd-run", "--quiet", "--pipe", "--collect", "--property=KillMode=process"
-        command = *enter, f"--uid={USER}", "--property=WorkingDirectory=~", "bash", "-euo", "pipefail", "/opt/lines"
+        command = *enter, f"--uid={USER}", "--property=WorkingDirectory=~", "bash", "-euo", "pipefail", script_path
         return subprocess.run(command, env=dict(PATH=SYSTEM_PATH), input="", capture_output=True, text=True, timeout=300)
 
     def run(self, lines: str) -> str:
