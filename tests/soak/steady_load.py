@@ -13,6 +13,7 @@ from functools import partial
 from claviger.v1 import keys_pb2
 from claviger.v1.keys_pb2_grpc import KeysStub
 from connections import TIMEOUT_SECONDS, Connections
+from planned_cluster import address
 from soak_cluster import KEYS, SoakCluster
 
 # For each kind of connection.
@@ -22,7 +23,8 @@ ROUND_TRIPS_PER_NEW_CONNECTION = 2
 ROUND_TRIPS_PER_SECOND = 2
 # For each node. Nodes keep the outcomes of the last 65,536 changes, so that window fills in half an hour too.
 CHANGES_PER_SECOND = 12
-ROTATION_SECONDS = 20
+# Copies may use a tenth of the backup program's time, and each takes about two seconds on a slow machine.
+ROTATION_SECONDS = 30
 INSPECTION_SECONDS = 60
 FAILURES_SHOWN_MAX = 20
 
@@ -82,6 +84,10 @@ class SteadyLoad:
             claviger audit search --key {random.choice(KEYS)} --by caller
             claviger doctor || [ $? = 4 ]
         """)
+
+        # A node needs 20 MiB to send a snapshot, and keeps them. That would look like a leak if the backup program chose the node only late.
+        for node in self.cluster.hosts:
+            self.cluster.run_quietly(f"claviger operator snapshot save --addr {address(node)} --force --out soak.snapshot")
 
     def _repeat(self, name: str, period: float, action: Callable[[], None]) -> None:
         due = time.monotonic() + random.uniform(0, period)
