@@ -5,7 +5,7 @@
 
 #![allow(clippy::print_stdout, reason = "cargo reads a build script's standard output")]
 
-fn main() {
+pub fn main() {
     println!("cargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
     if let Ok(folder) = std::env::var("ROCKSDB_LIB_DIR") {
         println!("cargo:rustc-link-arg=-Wl,-rpath,{folder}");

@@ -1,12 +1,10 @@
 //! `clavigerd`: runs the verb of the command line, and turns its result into an exit status.
 
+mod allocator;
+
 use clap::Parser;
 use clavigerd::args::{DaemonCli, DaemonVerb};
 use std::{io::Write, process::ExitCode};
-
-/// Wipes freed memory: secrets pass through buffers of libraries that do not wipe them.
-#[global_allocator]
-static ALLOCATOR: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 
 /// Exit status if a person must act before the node is started again.
 const EXIT_NEEDS_OPERATOR: u8 = 3;
