@@ -1,15 +1,17 @@
-//! Searches a node's memory as root: keys and the secrets of credentials are there while the node is open, and gone when
-//! it is sealed.
+//! A node's memory: keys and the secrets of credentials are there only while the node is open, and free pages go back to
+//! the system.
 
 use claviger_harness::canaries::{MemoryCanaries, MemoryCanary, derive_canaries};
 use claviger_harness::ceremony::decrypt_share_file;
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, encrypt_as_service, ensure_key};
-use claviger_harness::memory::find_values_in_process_memory;
+use claviger_harness::memory::{find_values_in_process_memory, resident_bytes};
 use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::token_caller::{TokenAnswer, encrypt_at_all_token_ports};
 use claviger_harness::tokens::{create_access_key, start_open_with_token_ports};
-use claviger_proto::v1::SealState;
+use claviger_proto::v1::{BatchEncryptRequest, EncryptRequest, SealState};
+use futures_util::future::join_all;
+use std::time::{Duration, Instant};
 
 fn node_pid(cluster: &ProcessCluster, node: u64) -> u32 {
     cluster.node(node).unwrap().pid().unwrap()
@@ -128,6 +130,49 @@ fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
             }) {
                 assert!(!shown.windows(form.len()).any(|window| window == form), "{} is shown", canary.name);
             }
+        }
+    });
+}
+
+/// `MADV_DONTNEED_LOCKED` came with Linux 5.18.
+fn can_drop_locked_pages() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version: Vec<u32> = release.split('.').take(2).map(|number| number.parse().unwrap()).collect();
+    version >= vec![5, 18]
+}
+
+/// Sends 3 MiB on each of 16 connections at once.
+async fn send_burst(cluster: &ProcessCluster) {
+    let item = EncryptRequest { name: TEST_KEY.into(), plaintext: vec![7; 64 << 10].into(), ..Default::default() };
+    let batch = BatchEncryptRequest { requests: vec![item; 47], read: None };
+    let connections = join_all((0..16).map(|_| cluster.connect(1, &cluster.service))).await;
+
+    let calls = connections.into_iter().map(async |connection| {
+        connection.unwrap().crypto().batch_encrypt(batch.clone()).await.unwrap();
+    });
+    join_all(calls).await;
+}
+
+#[test]
+fn a_node_with_locked_memory_shrinks_after_a_burst() {
+    block_on_test_with_timeout(async {
+        let cluster = ProcessCluster::start_open(1, "burst").await.unwrap();
+        if !cluster.node(1).unwrap().read_log().unwrap().contains("memory is locked") || !can_drop_locked_pages() {
+            return claviger_needs::skip("Linux 5.18, and the right to lock memory");
+        }
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let resident_mib = || resident_bytes(node_pid(&cluster, 1)).unwrap() >> 20;
+
+        let before = resident_mib();
+        send_burst(&cluster).await;
+        let peak = resident_mib();
+        assert!(peak > before + 20, "the burst was too small: from {before} to {peak} MiB");
+
+        // The allocator returns pages only while it is in use.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while resident_mib() > (before + peak) / 2 {
+            assert!(Instant::now() < deadline, "from {before} to {peak} MiB, and still {} MiB", resident_mib());
+            encrypt_as_service(&cluster, 1, TEST_KEY, b"small").await.unwrap();
         }
     });
 }
