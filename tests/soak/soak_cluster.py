@@ -16,8 +16,7 @@ PORTS = dict(grpc=7001, kmip=5696, transit=8200, token_grpc=7004, token_transit=
 # The default budget takes weeks to fill, and keeps three days. With this one, files are still long enough to get summaries.
 AUDIT_MIB_MAX = 32
 
-# Allocators cannot give locked pages back, so the nodes must lock their memory as on a real host. A container may forbid the unit's
-# LimitMEMLOCK.
+# Locked pages are harder to give back, so the nodes must lock their memory as on a real host. A container may forbid the unit's LimitMEMLOCK.
 ALLOW_LOCKING = "[Service]\nCapabilityBoundingSet=CAP_IPC_LOCK\nAmbientCapabilities=CAP_IPC_LOCK\n"
 
 SOAK_PLAN = PLAN + f"""

@@ -85,7 +85,7 @@ class SteadyLoad:
             claviger doctor || [ $? = 4 ]
         """)
 
-        # A node needs 20 MiB to send a snapshot, and keeps them. That would look like a leak if the backup program chose the node only late.
+        # A snapshot needs large blocks of memory, and the backup program asks only one node.
         for node in self.cluster.hosts:
             self.cluster.run_quietly(f"claviger operator snapshot save --addr {address(node)} --force --out soak.snapshot")
 
