@@ -23,8 +23,8 @@ ROUND_TRIPS_PER_NEW_CONNECTION = 2
 ROUND_TRIPS_PER_SECOND = 2
 # For each node. Nodes keep the outcomes of the last 65,536 changes, so that window fills in half an hour too.
 CHANGES_PER_SECOND = 12
-# Copies may use a tenth of the backup program's time, and each takes about two seconds on a slow machine.
-ROTATION_SECONDS = 30
+# Copies may use a tenth of the backup program's time. On a slow machine, each takes two to five seconds under this load.
+ROTATION_SECONDS = 90
 INSPECTION_SECONDS = 60
 FAILURES_SHOWN_MAX = 20
 
