@@ -99,7 +99,7 @@ def test_what_was_stored_at_feature_level_5_opens(tmp_path: Path):
         again = exchange(node.connect(node.kmip), kept("kmip.request"))
         assert repr(again[3:]) == kept("kmip.response").decode() and again.reasons == []
         # No name is cached yet, also not that of the destroyed object.
-        assert "tenants/default/objects/" in node.audit("--operation", "DestroyObject")
+        assert "tenants/default/objects/" in node.audit("--since", "2026-12-01", "--operation", "DestroyObject")
         url = f"{node.url}/v1/default/decrypt/kept"
         opened = requests.post(url, kept("transit.json"), cert=(node.cert, node.key), verify=node.ca)
         assert opened.json()["data"]["plaintext"] == "dGV4dA=="

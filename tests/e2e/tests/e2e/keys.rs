@@ -245,7 +245,7 @@ fn grants_and_audit_records_of_teams_still_open() {
         r#"
         app decrypt -k tenants/shop/keys/orders-eu order.clav | cmp - order.txt
         admin role list --output json | jq --exit-status --slurpfile kept roles.json '.roles | contains($kept[0].roles)'
-        admin audit search --operation DeleteRole > deleted.txt
+        admin audit search --since 2026-12-01 --operation DeleteRole > deleted.txt
         grep 'ns/gone/sa/job.*took decrypt tenants/shop/keys/old-\*' deleted.txt
         admin operator snapshot save --out now.snapshot
         /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --audit log/* > read.txt
@@ -264,7 +264,7 @@ fn credentials_and_issuers_still_open() {
     let script = r#"
         admin credential list --output json | jq --exit-status --slurpfile kept credentials.json '.credentials | contains($kept[0].credentials)'
         admin issuer list --output json | jq --exit-status --slurpfile kept issuers.json '.issuers == $kept[0].issuers'
-        admin audit search --operation DeleteCredential > deleted.txt
+        admin audit search --since 2026-12-01 --operation DeleteCredential > deleted.txt
         grep 'credential CLAV.*ns/gone/sa/job' deleted.txt
         . node/env
         for file in access.key job.jwt; do
@@ -315,7 +315,7 @@ fn aliases_annotations_and_wide_names_still_open() {
         for text in 'Für Bestellungen' 'Cost Centre.*4711' shop/orders; do grep "$text" key.txt; done
         admin key alias list | grep 'shop/orders.*KEK-Orders'
         admin role get spiffe://example.org/ns/kafka/sa/proxy | grep -F 'KEK-*'
-        admin audit search --key KEK-Orders | grep 'DeleteAlias.*aliases/old000'
+        admin audit search --since 2026-12-01 --key KEK-Orders | grep 'DeleteAlias.*aliases/old000'
         app decrypt -k KEK-Orders message.clav | cmp - message
         for file in *.sig; do app verify -k "${file%.sig}" --hash sha384 -s "$file" message; done
     "#;
