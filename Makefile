@@ -389,7 +389,7 @@ test-kept-data: setup-test ## Open every release's kept data with the programs o
 	"$(PACKAGED)/clavigerd" --version
 	"$(PACKAGED)/claviger" --version
 	$(PROGRAMS) --tests
-	CLAVIGER_TEST_PROGRAMS="$(PACKAGED)" $(TEST) --test compat --test e2e -- stored::a_ stored_in_format_2 still_open
+	CLAVIGER_TEST_PROGRAMS="$(PACKAGED)" $(TEST) --test compat --test e2e -- stored::a_ keys::stored_ stored_in_format_2 still_open
 
 .PHONY: test-arm
 test-arm: setup-protocols setup-portable ## Let the node of `make package FOR=aarch64` join two x86 nodes, under qemu (root)
