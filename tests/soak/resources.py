@@ -1,7 +1,6 @@
 """Measures what a daemon uses, and decides whether that has levelled off."""
 
 import contextlib
-import ctypes
 import re
 import statistics
 from dataclasses import dataclass
@@ -14,12 +13,6 @@ MIB = 1 << 20
 # How much more the last third of the run may use than the second third. The first third fills the caches.
 GROWTH_MAX = dict(memory_mib=4, descriptors=3, threads=2, database_mib=8, files_mib=2)
 COLUMNS = 12
-PR_SET_THP_DISABLE = 41
-
-
-def turn_off_huge_pages() -> None:
-    """For all processes that start later. With huge pages, a node's memory moves by 20 MiB without any cause in the node, and hides leaks."""
-    assert ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0) == 0
 
 
 @dataclass

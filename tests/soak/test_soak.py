@@ -6,7 +6,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-from resources import GROWTH_MAX, Daemon, format_row, measure_growth, turn_off_huge_pages
+from resources import GROWTH_MAX, Daemon, format_row, measure_growth
 from soak_cluster import AUDIT_MIB_MAX, KEYS, SoakCluster
 from steady_load import SteadyLoad
 
@@ -52,7 +52,6 @@ def describe_nodes(samples):
 
 
 def test_resources_level_off(boot, package, capsys):
-    turn_off_huge_pages()
     cluster = SoakCluster(boot, package)
     daemons = [Daemon(host, "clavigerd", NODE_FOLDERS) for host in cluster.hosts.values()]
     assert all(node.has_locked_memory() for node in daemons)

@@ -2,12 +2,18 @@
 
 #![allow(unsafe_code, reason = "mimalloc has no setting for the system call with which it returns memory")]
 
-use rustix::mm::Advice;
 use std::ffi::{c_int, c_void};
 
 /// Wipes freed memory: secrets pass through buffers of libraries that do not wipe them.
 #[global_allocator]
 static ALLOCATOR: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
+
+/// mimalloc asks for transparent huge pages. With them, Linux refills the pages that the node has returned, and a page fault can
+/// wait for memory compaction.
+pub fn turn_off_huge_pages() {
+    // Emulators and some sandboxes refuse the call. The node works there too.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
 
 unsafe extern "C" {
     /// The C library's `madvise`, under the name that the linker's `--wrap` gives it.
@@ -25,10 +31,10 @@ unsafe extern "C" {
 unsafe extern "C" fn __wrap_madvise(start: *mut c_void, bytes: usize, advice: c_int) -> c_int {
     // SAFETY: these are the caller's arguments.
     let result = unsafe { __real_madvise(start, bytes, advice) };
-    if result == 0 || advice != Advice::LinuxDontNeed as c_int {
+    if result == 0 || advice != libc::MADV_DONTNEED {
         return result;
     }
 
     // SAFETY: the caller has given up the contents of this range.
-    unsafe { __real_madvise(start, bytes, Advice::LinuxDontneedLocked as c_int) }
+    unsafe { __real_madvise(start, bytes, libc::MADV_DONTNEED_LOCKED) }
 }

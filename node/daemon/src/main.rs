@@ -10,6 +10,8 @@ use std::{io::Write, process::ExitCode};
 const EXIT_NEEDS_OPERATOR: u8 = 3;
 
 fn main() -> ExitCode {
+    allocator::turn_off_huge_pages();
+
     let result = match DaemonCli::parse().verb {
         DaemonVerb::Run { config, ticket } => clavigerd::run_node(&config, ticket.as_deref()),
         DaemonVerb::Check { config, hsm, pin_file } => clavigerd::check_config_and_report_settings(&config)

@@ -176,3 +176,13 @@ fn a_node_with_locked_memory_shrinks_after_a_burst() {
         }
     });
 }
+
+#[test]
+fn a_node_turns_off_huge_pages() {
+    block_on_test_with_timeout(async {
+        let cluster = ProcessCluster::start_open(1, "huge-pages").await.unwrap();
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node_pid(&cluster, 1))).unwrap();
+
+        assert!(!status.contains("THP_enabled:\t1"), "{status}");
+    });
+}
