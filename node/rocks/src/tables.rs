@@ -20,6 +20,9 @@ pub(crate) type DB = DBWithThreadMode<MultiThreaded>;
 
 /// Cache of uncompressed blocks, in bytes.
 pub(crate) const BLOCK_CACHE_BYTES_MAX: usize = 64 << 20;
+/// By default, the blocks of a deleted table file stay in the cache until it is full. Even a node with little data would then grow for
+/// hours. This value means "always remove them". The bindings have no setter for it.
+const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=10000";
 /// Unflushed writes of all spaces in memory, in bytes.
 pub(crate) const MEMTABLES_BYTES_MAX: usize = 64 << 20;
 /// Unflushed writes of one space, in bytes: more are flushed.
@@ -198,7 +201,7 @@ fn family_options(cache: &Cache) -> Options {
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_bloom_filter(10.0, false);
     blocks.set_format_version(TABLE_FORMAT);
-    let mut o = Options::default();
+    let mut o = Options::default().get_options_from_string(UNCACHE_DELETED_FILES).expect("RocksDB has this option");
     o.set_block_based_table_factory(&blocks);
     o.set_write_buffer_size(MEMTABLE_BYTES_MAX);
     o.set_max_write_buffer_number(2);
@@ -221,4 +224,34 @@ fn to_open_error(folder: &LockedFolder, cause: &rocksdb::Error) -> OpenFailed {
 
 pub(crate) fn to_disk_error(operation: &'static str, cause: &rocksdb::Error) -> DiskFailed {
     DiskFailed { operation, cause: cause.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compaction::compact;
+    use rocksdb::properties::BLOCK_CACHE_USAGE;
+
+    #[test]
+    fn the_blocks_of_deleted_files_leave_the_cache() {
+        let folder = tempfile::tempdir().unwrap();
+        let tables = Tables::open(LockedFolder::create_and_lock(folder.path()).unwrap()).unwrap();
+        let cached_bytes = || tables.db().property_int_value(BLOCK_CACHE_USAGE).unwrap().unwrap();
+
+        let mut batch = Batch::default();
+        for number in 0..5_000_u32 {
+            batch.put(Space::Records, number.to_be_bytes().to_vec(), vec![7; 4_000]);
+        }
+        tables.write_batches_and_sync(&[batch]).unwrap();
+        compact(&tables, u64::MAX).unwrap();
+
+        // Only a few blocks, because RocksDB may stop looking for cached blocks if it finds few.
+        for number in (0..5_000_u32).step_by(50) {
+            tables.read(&ReadOptions::default(), Space::Records, &number.to_be_bytes()).unwrap().unwrap();
+        }
+        let before = cached_bytes();
+
+        compact(&tables, u64::MAX).unwrap();
+        assert!(cached_bytes() + 100 * 4_000 <= before, "from {before} to {} bytes", cached_bytes());
+    }
 }
