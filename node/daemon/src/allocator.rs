@@ -1,6 +1,6 @@
-//! The allocator of `clavigerd`. It wipes freed memory, and returns that memory to the system.
+//! The allocators of `clavigerd`. Rust code uses mimalloc, and RocksDB uses the C library's. Both return free memory to the system.
 
-#![allow(unsafe_code, reason = "mimalloc has no setting for the system call with which it returns memory")]
+#![allow(unsafe_code, reason = "neither allocator has a safe setting for how it returns memory")]
 
 use std::ffi::{c_int, c_void};
 
@@ -8,9 +8,27 @@ use std::ffi::{c_int, c_void};
 #[global_allocator]
 static ALLOCATOR: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 
+/// Call it before any thread starts.
+pub fn configure() {
+    turn_off_huge_pages();
+    #[cfg(target_env = "gnu")]
+    keep_large_blocks_out_of_the_heap();
+}
+
+/// glibc gives a large block a mapping of its own, which ends when the block is freed. But it then raises its limit for "large",
+/// unless that limit was set. RocksDB's write buffers would come from the heap, which keeps them after each flush.
+#[cfg(target_env = "gnu")]
+fn keep_large_blocks_out_of_the_heap() {
+    /// glibc's limit at the start.
+    const LARGE_BYTES: c_int = 128 << 10;
+
+    // SAFETY: the call takes no pointers.
+    unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE_BYTES) };
+}
+
 /// mimalloc asks for transparent huge pages. With them, Linux refills the pages that the node has returned, and a page fault can
 /// wait for memory compaction.
-pub fn turn_off_huge_pages() {
+fn turn_off_huge_pages() {
     // Emulators and some sandboxes refuse the call. The node works there too.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
@@ -37,4 +55,38 @@ unsafe extern "C" fn __wrap_madvise(start: *mut c_void, bytes: usize, advice: c_
 
     // SAFETY: the caller has given up the contents of this range.
     unsafe { __real_madvise(start, bytes, libc::MADV_DONTNEED_LOCKED) }
+}
+
+#[cfg(all(test, target_env = "gnu"))]
+mod tests {
+    use std::alloc::{GlobalAlloc, Layout, System};
+    use std::hint::black_box;
+
+    fn resident_mib() -> usize {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB")).unwrap();
+        kib.trim().parse::<usize>().unwrap() >> 10
+    }
+
+    #[test]
+    fn the_c_library_returns_freed_write_buffers() {
+        super::configure();
+        let mib = Layout::new::<[u8; 1 << 20]>();
+        let before = resident_mib();
+
+        // Like a flush, each round frees all blocks but the newest.
+        for _ in 0..2 {
+            // SAFETY: the size is not zero, and each block is checked before use and freed at most once.
+            unsafe {
+                let blocks = [(); 33].map(|()| System.alloc(mib));
+                for block in blocks {
+                    assert!(!block.is_null());
+                    block.write_bytes(7, mib.size());
+                }
+                black_box(&blocks)[..32].iter().for_each(|&block| System.dealloc(block, mib));
+            }
+        }
+
+        assert!(resident_mib() < before + 16, "from {before} to {} MiB", resident_mib());
+    }
 }

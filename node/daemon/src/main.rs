@@ -10,7 +10,7 @@ use std::{io::Write, process::ExitCode};
 const EXIT_NEEDS_OPERATOR: u8 = 3;
 
 fn main() -> ExitCode {
-    allocator::turn_off_huge_pages();
+    allocator::configure();
 
     let result = match DaemonCli::parse().verb {
         DaemonVerb::Run { config, ticket } => clavigerd::run_node(&config, ticket.as_deref()),
