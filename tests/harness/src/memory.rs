@@ -71,3 +71,10 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
     let kib: u64 = line.trim().strip_suffix(" kB").context("memory")?.parse().context("memory")?;
     Ok(kib << 10)
 }
+
+/// Peak resident memory of a process, in KiB. `None` once it has exited.
+pub fn peak_resident_kib(pid: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+    line.trim().strip_suffix(" kB")?.parse().ok()
+}

@@ -4,6 +4,7 @@
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::fixture::{SharedCluster, TEST_KEY, check_all_open_nodes_decrypt};
 use claviger_harness::load::new_client;
+use claviger_harness::memory::peak_resident_kib;
 use claviger_harness::tool::{Tool, binary};
 use claviger_proto::v1::{self, crypto_client::CryptoClient};
 use claviger_proto::v1::{decrypt_stream_request as to_open, decrypt_stream_response as opened};
@@ -47,13 +48,6 @@ impl BlockGenerator {
         self.next += 1;
         &self.block
     }
-}
-
-/// Peak resident memory of a process, in KiB. `None` once it has exited.
-fn peak_resident_kib(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    line.trim().strip_suffix(" kB")?.parse().ok()
 }
 
 fn write_generated_blocks(mut to: ChildStdin, blocks: u64) {

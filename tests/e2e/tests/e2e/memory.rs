@@ -5,7 +5,7 @@ use claviger_harness::canaries::{MemoryCanaries, MemoryCanary, derive_canaries};
 use claviger_harness::ceremony::decrypt_share_file;
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, encrypt_as_service, ensure_key};
-use claviger_harness::memory::{find_values_in_process_memory, resident_bytes};
+use claviger_harness::memory::{find_values_in_process_memory, peak_resident_kib, resident_bytes};
 use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::token_caller::{TokenAnswer, encrypt_at_all_token_ports};
 use claviger_harness::tokens::{create_access_key, start_open_with_token_ports};
@@ -162,11 +162,13 @@ fn a_node_with_locked_memory_shrinks_after_a_burst() {
         }
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         let resident_mib = || resident_bytes(node_pid(&cluster, 1)).unwrap() >> 20;
+        // The node may have shrunk again before the last answer arrives.
+        let peak_mib = || peak_resident_kib(node_pid(&cluster, 1)).unwrap() >> 10;
 
-        let before = resident_mib();
+        let (before, earlier_peak) = (resident_mib(), peak_mib());
         send_burst(&cluster).await;
-        let peak = resident_mib();
-        assert!(peak > before + 20, "the burst was too small: from {before} to {peak} MiB");
+        let peak = peak_mib();
+        assert!(peak > earlier_peak + 20, "the burst was too small: from {earlier_peak} to {peak} MiB");
 
         // The allocator returns pages only while it is in use.
         let deadline = Instant::now() + Duration::from_secs(60);
