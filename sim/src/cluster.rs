@@ -68,6 +68,8 @@ pub struct SimProcess {
     pub node: Arc<Node>,
     /// Its clock.
     pub clock: Arc<SkewedClock>,
+    /// Audit records with lower numbers come from earlier processes, or from the start of this one.
+    pub first_audit_record: u64,
 }
 
 impl SimProcess {
@@ -419,7 +421,8 @@ impl SimCluster {
         match tokio::time::timeout(START_TIMEOUT, starting).await {
             Ok(Ok(Ok(node))) => {
                 *listener.0.lock() = Some(node.peer_listener());
-                self.record_started_process(SimProcess { id, incarnation, context, node: Arc::new(node), clock });
+                let (first_audit_record, node) = (node.next_audit_record_number(), Arc::new(node));
+                self.record_started_process(SimProcess { id, incarnation, context, node, clock, first_audit_record });
             }
             Ok(Ok(Err(error))) => self.clean_up_and_check_failed_start(id, &context, &error),
             // The node lost power while it was starting.

@@ -10,13 +10,13 @@ use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
 use claviger_core::error::UnavailableReason;
 use claviger_core::keys::ciphertext::EncryptionContext;
 use claviger_core::keys::key::{Algorithm, KeyRecord, Labels, VersionState};
-use claviger_core::name::{KeyName, NodeId};
+use claviger_core::name::{KeyName, NodeId, TxnId};
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
     CreateKeyParams, DecryptRequest, EncryptRequest, KeyVersionRequest, ReadOptions, UpdateKeyParams,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ struct KeyLifecycleWorkload {
     ciphertexts: BTreeMap<u32, Vec<u8>>,
     /// When the destruction of each version was first requested.
     destroy_requested: BTreeMap<u32, Duration>,
+    /// Changes that took effect, although their audit record says `deadline`.
+    accepted_after_deadline: BTreeSet<TxnId>,
 }
 
 /// Runs in only half of all runs, because each destruction purges the logs, and some runs need long logs.
@@ -47,10 +49,12 @@ pub async fn run_key_lifecycle_workload(sim: Arc<Simulation>) {
         name,
         ciphertexts: BTreeMap::new(),
         destroy_requested: BTreeMap::new(),
+        accepted_after_deadline: BTreeSet::new(),
     };
     while !sim.is_load_over() {
         tokio::time::sleep(Duration::from_millis(workload.prng.in_range(2_000..8_000))).await;
         let Some(node) = workload.prng.pick(&sim.cluster.voters()).copied() else { continue };
+        workload.check_records_of_abandoned_updates(node);
         match workload.check_lifecycle_and_return_key(node, started) {
             Some(_) if workload.prng.is_true_once_in(4) => workload.send_key_update_and_disconnect(node).await,
             Some(key) => workload.destroy_or_use_version(node, &key).await,
@@ -75,18 +79,32 @@ impl KeyLifecycleWorkload {
                 DESTROY_WAIT,
             );
         }
-        for record in
-            process.node.audit_records_from(0).iter().filter(|record| record.operation == Some(Operation::UpdateKey))
-        {
-            let Some(txn) = record.txn else { continue };
-            let is_late = record.outcome == OutcomeCode::from_result::<()>(&Err(UnavailableReason::Deadline.into()));
-            self.sim.violations.report_unless(
-                Invariant::Audit,
-                !is_late || !oracle.has_audit_record_of_txn(&view, txn),
-                || format!("node {node} has recorded a change that took effect as `deadline`"),
-            );
-        }
         Some(key)
+    }
+
+    /// A node that ends may record an abandoned change as `deadline`. If the change took effect, the next process must record `ok`.
+    fn check_records_of_abandoned_updates(&mut self, node: NodeId) {
+        let Some(process) = self.sim.cluster.running_process(node).filter(|process| process.node.is_open()) else {
+            return;
+        };
+        let Some(oracle) = self.sim.oracle.get() else { return };
+        let (view, records) = (process.node.ledger().view(), process.node.audit_records_from(0));
+        let deadline = OutcomeCode::from_result::<()>(&Err(UnavailableReason::Deadline.into()));
+
+        for record in records.iter().filter(|r| r.operation == Some(Operation::UpdateKey) && r.outcome == deadline) {
+            let Some(txn) = record.txn else { continue };
+            if oracle.has_audit_record_of_txn(&view, txn) {
+                self.accepted_after_deadline.insert(txn);
+                self.sim.violations.report_unless(Invariant::Audit, record.number < process.first_audit_record, || {
+                    format!("node {node} has recorded a change that took effect as `deadline`")
+                });
+            } else if self.accepted_after_deadline.contains(&txn) {
+                let is_corrected = records.iter().any(|r| r.intent == record.intent && r.outcome == OutcomeCode::Ok);
+                self.sim.violations.report_unless(Invariant::Audit, is_corrected, || {
+                    format!("node {node} has not recorded `ok` for a change that took effect after `deadline`")
+                });
+            }
+        }
     }
 
     /// Requests a change, and disconnects at a random point of it.
