@@ -264,6 +264,8 @@ pub struct ObservedAuditRecord {
 pub struct IrreversibleResult {
     pub versions: Vec<VersionFate>,
     pub root_rotations: usize,
+    /// When each attempt ran. A failed one may have taken effect too.
+    pub root_rotation_times: Vec<Range<Nanos>>,
     pub backups: usize,
     /// How many versions the nodes had destroyed before the faults ended.
     pub destroyed_during_faults: usize,

@@ -248,6 +248,11 @@ impl FaultClass {
     pub fn slows_all_disks(self) -> bool {
         matches!(self, FaultClass::SlowDisks | FaultClass::SlowElection)
     }
+
+    pub fn breaks_links_between_nodes(self) -> bool {
+        use FaultClass::{CannotBeCalled, DegradedLinks, MinorityCutOff, RegionsApart};
+        matches!(self, MinorityCutOff | CannotBeCalled | RegionsApart | DegradedLinks)
+    }
 }
 
 /// The result of a recovery by mandate.

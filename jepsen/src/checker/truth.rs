@@ -4,6 +4,7 @@ use super::spans::{Span, cluster_spans, node_spans};
 use super::{CheckerVerdict, group_by};
 use crate::history::{History, Observation, SECOND, Signal, format_duration};
 use crate::run_folder::{FaultClass, Nanos, NodeId};
+use std::ops::Range;
 
 /// How long a signal may take to follow a change.
 pub const SIGNAL_DELAY_MAX: Nanos = 5 * SECOND;
@@ -27,7 +28,8 @@ pub fn check(history: &History) -> CheckerVerdict {
             let due = observations
                 .iter()
                 .filter(|seen| seen.serving.is_some() && span.covers_after_delay(seen, SIGNAL_DELAY_MAX))
-                .filter(|seen| span.works || !is_on_slow_disks(history, seen));
+                .filter(|seen| span.works || !is_on_slow_disks(history, seen))
+                .filter(|seen| !span.works || !may_lack_new_root_key(history, seen));
             let count = if has_worked { due.clone().count() } else { 0 };
             compared += count;
             compared_in_failure += if span.works { 0 } else { count };
@@ -61,6 +63,21 @@ fn is_on_slow_disks(history: &History, seen: &Observation) -> bool {
     faults.any(|fault| fault.began <= seen.ended && seen.began <= fault.healed)
 }
 
+/// A node with a broken link can miss a new root key. It then seals itself until a peer opens it, which may fit between two probes.
+fn may_lack_new_root_key(history: &History, seen: &Observation) -> bool {
+    let removals = history.faults.iter().filter(|fault| !fault.retired.is_empty());
+    let rotations = history.irreversible.root_rotation_times.iter().cloned();
+    let meets_broken_link = |change: &Range<Nanos>| {
+        let mut faults = history.faults.iter().filter(|fault| fault.class.breaks_links_between_nodes());
+        faults.any(|fault| fault.began <= change.end && change.start <= fault.healed)
+    };
+
+    let mut changes = rotations.chain(removals.map(|removal| removal.began..removal.healed));
+    changes.any(|change| {
+        change.start <= seen.ended && seen.began <= change.end + SIGNAL_DELAY_MAX && meets_broken_link(&change)
+    })
+}
+
 fn describe_disagreement(
     history: &History,
     node: Option<NodeId>,
@@ -91,11 +108,10 @@ mod tests {
     use super::*;
     use crate::checker::{Validity, fixtures::*};
     use crate::history::MILLISECOND;
-    use std::ops::Range;
 
     /// Node 1 fails from 20 s to 40 s, and node 2 from 30 s to 50 s. The signals follow at once, except `signal`, which
     /// says "not serving" during `says_no_ms`.
-    fn verdict_with_signal_down(signal: Signal, says_no_ms: Range<u64>) -> CheckerVerdict {
+    fn history_with_signal_down(signal: Signal, says_no_ms: Range<u64>) -> History {
         let mut history = single_node_history(
             probe_calls(1, 20_000..40_000).chain(probe_calls(2, 30_000..50_000)),
             Default::default(),
@@ -116,7 +132,28 @@ mod tests {
                 });
             }
         }
-        check(&history)
+        history
+    }
+
+    fn verdict_with_signal_down(signal: Signal, says_no_ms: Range<u64>) -> CheckerVerdict {
+        check(&history_with_signal_down(signal, says_no_ms))
+    }
+
+    #[test]
+    fn node_may_stop_between_two_probes_only_if_it_can_have_missed_a_root_key() {
+        let verdict = |rotation_s: Range<u64>, class| {
+            let mut history = history_with_signal_down(Signal::TransitHealth, 20_000..40_000);
+            let at_ten = |seen: &&mut Observation| seen.signal == Signal::TransitHealth && seen.began == 10 * SECOND;
+            history.observations.iter_mut().find(at_ten).unwrap().serving = Some(false);
+            history.irreversible.root_rotation_times.push(rotation_s.start * SECOND..rotation_s.end * SECOND);
+            history.faults.push(fault_of_node_1(class, 1_000..7_000));
+            check(&history)
+        };
+
+        assert_valid(&verdict(6..9, FaultClass::MinorityCutOff));
+        assert_violation(&verdict(6..9, FaultClass::WrongClock), "worked at node 1");
+        assert_violation(&verdict(8..9, FaultClass::MinorityCutOff), "worked at node 1");
+        assert_violation(&verdict(2..4, FaultClass::MinorityCutOff), "worked at node 1");
     }
 
     #[test]

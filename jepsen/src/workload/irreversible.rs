@@ -9,7 +9,7 @@ use crate::lab::interrupt::{self, retry};
 use crate::lab::operator::{KEEPER, KEEPER_APP, Operator, RETRY_TIME_MAX};
 use crate::nemesis::clock::TIME_UNTIL_NEXT_SCAN;
 use crate::nemesis::disk::REWRITE_DELAY_MAX;
-use crate::run_folder::Run;
+use crate::run_folder::{Run, now};
 use claviger_harness::{ErrorContext, Result};
 use serde_json::Value;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -46,13 +46,21 @@ impl IrreversibleWorkload {
                 break;
             }
             self.destroy_and_restore_keys(round).ok();
-            // The pause lets the nodes remove the old keys.
-            let members = self.run.read_members().map(|members| members.all());
-            let rotated =
-                members.and_then(|members| self.operator.rotate_root_unless_recent(&members, REWRITE_DELAY_MAX));
-            self.result.root_rotations += usize::from(rotated.unwrap_or(false));
+            self.rotate_root_key().ok();
         }
         self
+    }
+
+    fn rotate_root_key(&mut self) -> Result<()> {
+        let (members, began) = (self.run.read_members()?.all(), now());
+        // The pause lets the nodes remove the old keys.
+        let rotated = self.operator.rotate_root_unless_recent(&members, REWRITE_DELAY_MAX);
+        if !matches!(rotated, Ok(false)) {
+            self.result.root_rotation_times.push(began..now());
+        }
+
+        self.result.root_rotations += usize::from(rotated?);
+        Ok(())
     }
 
     /// Records the fate of a version only when the cluster has acknowledged it.
