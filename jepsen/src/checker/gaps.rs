@@ -26,6 +26,8 @@ pub enum Situation {
     PlannedSwitch,
     PlannedChange,
     WrongClock,
+    /// All timers expire at once. Calls time out, every connection is made anew, and the work of days is due.
+    TimeSkipped,
     DiskHangs,
     SlowDisks,
     SlowElection,
@@ -58,7 +60,7 @@ impl Situation {
             // An election takes about ten syncs, one after another.
             Situation::SlowElection => (20_000, 20_000, 20_000),
             // The library's deadline.
-            Situation::DegradedLinks => (10_000, 10_000, 10_000),
+            Situation::DegradedLinks | Situation::TimeSkipped => (10_000, 10_000, 10_000),
             Situation::NoAnswerExpected => return None,
         };
         Some(match client {
@@ -229,7 +231,8 @@ fn classify_fault(history: &History, fault: &Fault, host: &str, region: Option<R
         FaultClass::PlannedSwitch => Situation::PlannedSwitch,
         FaultClass::PlannedChange => Situation::PlannedChange,
         FaultClass::DegradedLinks => Situation::DegradedLinks,
-        FaultClass::WrongClock | FaultClass::DayPasses => Situation::WrongClock,
+        FaultClass::WrongClock => Situation::WrongClock,
+        FaultClass::DayPasses => Situation::TimeSkipped,
         FaultClass::DiskHangs => Situation::DiskHangs,
         FaultClass::SlowDisks => Situation::SlowDisks,
         FaultClass::SlowElection => Situation::SlowElection,
@@ -269,6 +272,13 @@ mod tests {
         assert_violation(&check(ClientKind::LibraryEncrypt, 21_000..23_100), "no answer for 2.10 s from 21.00 s");
         assert_valid(&check(ClientKind::Grpcio, 21_000..27_000));
         assert_violation(&check(ClientKind::Grpcio, 21_000..27_100), "node-lost is 6.00 s");
+    }
+
+    #[test]
+    fn skipped_time_allows_a_longer_gap_than_a_wrong_clock() {
+        let check = |class| check_with_slow_call(ClientKind::LibraryWrite, class, 10, 21_000..24_000);
+        assert_valid(&check(FaultClass::DayPasses));
+        assert_violation(&check(FaultClass::WrongClock), "wrong-clock is 2.00 s");
     }
 
     #[test]
