@@ -26,7 +26,7 @@ pub enum Situation {
     PlannedSwitch,
     PlannedChange,
     WrongClock,
-    /// All timers expire at once. Calls time out, every connection is made anew, and the work of days is due.
+    /// All timers expire at once. Calls time out, all connections close, and all scheduled work becomes due.
     TimeSkipped,
     DiskHangs,
     SlowDisks,
