@@ -19,10 +19,13 @@ OWN_CERTIFICATE = 'tls.kmip = { cert = "tls/kmip.pem", key = "tls/kmip.key" }\n'
 def issue_company_certificate(node: Node, name: str) -> None:
     run(*"openssl req -x509 -newkey rsa:2048 -nodes -keyout kmip.key -out kmip.pem".split(), "-subj", f"/CN={name}",
         "-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=IP:127.0.0.1", cwd=node.tls)
+    # The client still trusts the earlier certificates, because the node needs a moment to read the new one.
+    with open(node.tls / "trusted.pem", "a") as trusted:
+        trusted.write((node.tls / "kmip.pem").read_text())
 
 
 def connect_with_only_rsa(node: Node, client: str) -> ssl.SSLSocket:
-    context = ssl.create_default_context(cafile=node.tls / "kmip.pem")
+    context = ssl.create_default_context(cafile=node.tls / "trusted.pem")
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers("ECDHE-RSA-AES256-GCM-SHA384")
     context.load_cert_chain(node.tls / f"{client}.crt", node.tls / f"{client}.key")
