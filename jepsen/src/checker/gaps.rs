@@ -54,9 +54,11 @@ impl Situation {
             Situation::SeveralNodesLost => (4_000, 4_000, 12_000),
             // `docs/health.md` gives a leader five seconds to hand over. Then the bounds of a lost node apply.
             Situation::DiskHangs => (7_000, 7_000, 11_000),
-            // A change waits for up to two batches before it, and each batch for two syncs in the log and two in the state.
-            Situation::SlowDisks if client == ClientKind::LibraryWrite => (12_000, 12_000, 12_000),
-            Situation::SlowDisks => (6_000, 6_000, 6_000),
+            // A change needs up to ten syncs, so one call may time out after 10 s. The next call must succeed.
+            Situation::SlowDisks if client == ClientKind::LibraryWrite => (20_000, 20_000, 20_000),
+            // A commit waits only for a majority, so the other followers can lag by several syncs. The library then calls a second
+            // node. Other clients wait for their timeout, as they do for a lost node.
+            Situation::SlowDisks => (6_000, 6_000, 12_000),
             // An election takes about ten syncs, one after another.
             Situation::SlowElection => (20_000, 20_000, 20_000),
             // The library's deadline.
@@ -279,6 +281,13 @@ mod tests {
         let check = |class| check_with_slow_call(ClientKind::LibraryWrite, class, 10, 21_000..24_000);
         assert_valid(&check(FaultClass::DayPasses));
         assert_violation(&check(FaultClass::WrongClock), "wrong-clock is 2.00 s");
+    }
+
+    #[test]
+    fn slow_disks_let_plain_grpc_time_out_at_a_lagging_follower_but_not_the_library() {
+        let check = |client, slow_ms| check_with_slow_call(client, FaultClass::SlowDisks, 10, slow_ms);
+        assert_valid(&check(ClientKind::Grpcio, 21_000..29_500));
+        assert_violation(&check(ClientKind::LibraryEncrypt, 21_000..27_100), "slow-disks is 6.00 s");
     }
 
     #[test]
