@@ -11,6 +11,10 @@ use std::ops::Range;
 const AFTER_RECOVERY: Nanos = 10 * SECOND;
 /// A client's usual latency is measured for this long before and after a planned switch.
 const BASELINE: Nanos = 5 * SECOND;
+/// The bound for a silent region assumes that a client lists this many near addresses.
+const USUAL_NEAR_ADDRESSES: usize = 3;
+/// The library needs this long for each further near address, before it calls a far node.
+const MS_PER_NEAR_ADDRESS: u64 = 100;
 
 /// What a period of the run means for one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -107,7 +111,10 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
             };
             let baseline = if situation == Situation::PlannedSwitch { usual_latency(history, calls, &time) } else { 0 };
             let gap = (longest.end - longest.start).saturating_sub(baseline);
-            let (gap_ms, bound_ms) = (gap / MILLISECOND, situation.bound_ms(client));
+            let gap_ms = gap / MILLISECOND;
+            let dial_ms = if situation == Situation::NearRegionSilent { extra_dial_ms(history, host) } else { 0 };
+            let bound_ms = situation.bound_ms(client).map(|bound_ms| bound_ms + dial_ms);
+
             let at = history.describe_time(longest.start);
             let cpu_pressure_percent = history.cpu_pressure_percent(&longest);
             measured += usize::from(bound_ms.is_some());
@@ -133,6 +140,14 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
     }
     verdict.summary = format!("{} clients, {measured} periods with a bound", clients.len());
     (verdict, worst.into_values().collect())
+}
+
+/// Clients also list the spare nodes, so a long run can have up to eleven near addresses.
+fn extra_dial_ms(history: &History, host: &str) -> u64 {
+    let region = history.client_regions.get(host);
+    let near_addresses = history.node_regions.values().filter(|other| Some(*other) == region).count();
+
+    near_addresses.saturating_sub(USUAL_NEAR_ADDRESSES) as u64 * MS_PER_NEAR_ADDRESS
 }
 
 /// A wait lasts from the first call after a success to the end of the next success. So the client's own pace is no gap.
@@ -344,6 +359,25 @@ mod tests {
         assert_valid(&check_with(&[3]));
         assert_violation(&check_with(&[1]), "degraded-links");
         assert_violation(&check_with(&[1, 2, 3]), "degraded-links");
+    }
+
+    #[test]
+    fn bound_for_a_silent_region_grows_with_its_addresses() {
+        let check_with = |near_addresses: NodeId| {
+            let call = successful_call(ClientKind::LibraryEncrypt, Operation::Encrypt, 21_000);
+            let call = Call { host: "c".into(), ended: 23_500 * MILLISECOND, ..call };
+            let fault = fault_of_node_1(FaultClass::NearRegionSilent, 20_000..30_000);
+
+            let mut history = single_node_history([call], Default::default());
+            history.client_regions.insert("c".into(), Region::North);
+            history.node_regions = (1..=near_addresses).map(|node| (node, Region::North)).collect();
+            history.node_regions.insert(20, Region::South);
+            history.faults.push(Fault { clients: vec!["c".into()], ..fault });
+            check(&history).0
+        };
+        assert_violation(&check_with(3), "near-region-silent is 2.00 s");
+        assert_violation(&check_with(7), "near-region-silent is 2.40 s");
+        assert_valid(&check_with(9));
     }
 
     #[test]
