@@ -23,6 +23,8 @@ const OFFSETS_SECONDS: [i64; 6] = [-240, -30, 30, 600, 2 * 3_600, 30 * 86_400];
 pub const PEOPLE: NodeId = 0;
 /// A node looks for due keys once an hour.
 pub const TIME_UNTIL_NEXT_SCAN: Duration = Duration::from_secs(3_700);
+/// During a partition, a scan waits for the missing voter and for an election. An earlier skip would make it time out.
+const SCAN_TIME: Duration = Duration::from_secs(3);
 const HOUR: Duration = Duration::from_secs(3_600);
 /// Ends the shortest waiting period of a destruction, and a node's distrust after a leap of its clock.
 const DAY_AND_AN_HOUR: Duration = Duration::from_secs(25 * 3_600);
@@ -95,16 +97,21 @@ pub(super) fn jump_clocks(runner: &mut FaultRunner) -> Result<()> {
 /// Ends the waiting periods of the workload `irreversible` during a network fault, so that the nodes destroy keys then.
 pub(super) fn skip_a_day(runner: &mut FaultRunner) -> Result<()> {
     let members = runner.members();
-    runner.begin_fault(FaultClass::DayPasses, &members, "26 hours pass on all clocks of all nodes".into());
+    runner.begin_fault(FaultClass::DayPasses, &members, "27 hours pass on all clocks of all nodes".into());
+
+    // The first scan after a node has opened destroys nothing. Let it run now, because the network fault would delay it.
+    runner.cluster.clocks()?.skip_time(TIME_UNTIL_NEXT_SCAN)?;
+    runner.leader = runner.cluster.wait_until_healthy()?;
+
     runner.planned.is_disturbed = true;
     let disturbances = [Nemesis::PartitionLeader, Nemesis::PortLeaderIn, Nemesis::PacketLoss, Nemesis::PacketReset];
     run_with_disturbance(runner, &disturbances, |cluster| {
-        // The first scan after a node has opened destroys nothing.
-        for time in [DAY_AND_AN_HOUR, TIME_UNTIL_NEXT_SCAN] {
-            interrupt::sleep(DISTURBANCE_DELAY_MAX)?;
-            cluster.clocks()?.skip_time(time)?;
-        }
-        Ok(())
+        interrupt::sleep(DISTURBANCE_DELAY_MAX)?;
+        cluster.clocks()?.skip_time(DAY_AND_AN_HOUR)?;
+
+        // A scan can fail during the fault, so the nodes get a second one.
+        interrupt::sleep(SCAN_TIME)?;
+        cluster.clocks()?.skip_time(TIME_UNTIL_NEXT_SCAN)
     })?;
     runner.await_recovery(false)?;
     let nodes_time = SystemTime::now() + runner.cluster.clocks()?.skipped.get();
