@@ -81,3 +81,18 @@ def test_a_change_during_a_step_leaves_no_result(repository, change):
 
     assert repository.check().returncode == 1
     assert not (repository.top / "record.md").exists()
+
+
+def test_stopping_a_background_job_stops_its_step(repository):
+    started = repository.top / "target/started"
+    started.parent.mkdir()
+    os.mkfifo(started)
+    repository.commit({"first.sh": "echo > target/started; exec sleep 60"})
+
+    # A script starts its background jobs like this.
+    command = ["sh", "-c", "trap '' INT; exec tools/release-check"]
+    with subprocess.Popen(command, cwd=repository.top, env=dict(PATH=os.environ["PATH"]), stderr=subprocess.PIPE, text=True) as job:
+        started.read_text()
+        job.terminate()
+
+        assert "release-check: stopped" in job.communicate(timeout=30)[1]
