@@ -306,6 +306,20 @@ mod tests {
     }
 
     #[test]
+    fn slow_disks_still_limit_plain_grpc_and_changes() {
+        let check_with = |client, ended_ms: u64| {
+            let call = Call { ended: ended_ms * MILLISECOND, ..successful_call(client, Operation::Encrypt, 21_000) };
+
+            let mut history = single_node_history([call], Default::default());
+            history.faults.push(fault_of_node_1(FaultClass::SlowDisks, 20_000..45_000));
+            check(&history).0
+        };
+        assert_violation(&check_with(ClientKind::Grpcio, 33_100), "slow-disks is 12.00 s");
+        assert_valid(&check_with(ClientKind::LibraryWrite, 41_000));
+        assert_violation(&check_with(ClientKind::LibraryWrite, 41_100), "slow-disks is 20.00 s");
+    }
+
+    #[test]
     fn switch_counts_only_the_pause_beyond_the_round_trips() {
         let check = |slow_ms| check_with_slow_call(ClientKind::LibraryWrite, FaultClass::PlannedSwitch, 300, slow_ms);
         assert_valid(&check(21_000..21_800));
