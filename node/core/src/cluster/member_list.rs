@@ -193,9 +193,10 @@ impl Canonical for MemberList {
         let (epoch, members) = (r.u64()?, r.list(MEMBERS_MAX)?);
         let before: Vec<NodeId> = if following { r.list(MEMBERS_MAX)? } else { Vec::new() };
         let member_list = MemberList { epoch, members, previous_voters: before.iter().copied().collect() };
-        // The first epoch has no previous voters; every later one has some.
-        let whole = member_list.is_sorted() && before.is_sorted_by(|a, b| a < b) && (epoch > 1) != before.is_empty();
-        if whole {
+
+        // The first epoch has no previous voters. Every later one has some, and only those use the second format.
+        let matches_epoch = (epoch > 1) == following && following != before.is_empty();
+        if matches_epoch && member_list.is_sorted() && before.is_sorted_by(|a, b| a < b) {
             Ok(member_list)
         } else {
             Err(Malformed::Invalid("a member list is not sorted, or its previous voters do not match its epoch"))
@@ -510,5 +511,15 @@ mod tests {
         assert_eq!(first.to_bytes()[..2], [0, 1], "the first is of the format that founded every cluster so far");
         let orphan = MemberList { epoch: 2, ..first };
         assert!(MemberList::from_bytes(&orphan.to_bytes()).is_err(), "a later one says who voted before");
+    }
+
+    #[test]
+    fn first_member_list_is_refused_in_the_second_format() {
+        let mut bytes = MemberList::initial(vec![test_member(1, MemberRole::Voter)]).to_bytes();
+        bytes[..2].copy_from_slice(&FORMAT_WITH_PREVIOUS_VOTERS.to_be_bytes());
+        let no_previous_voters = 0u32.to_be_bytes();
+        bytes.extend(no_previous_voters);
+
+        assert!(matches!(MemberList::from_bytes(&bytes), Err(Malformed::Invalid(_))));
     }
 }
