@@ -2,21 +2,22 @@
 //! interrupted and given again: it continues where it stopped.
 
 use crate::clock::now;
-use crate::display::{pluralize, seal_state_label};
+use crate::display::pluralize;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, file_error};
-use crate::output::{CommandReport, Printer, format_table};
+use crate::output::{CommandReport, Printer};
 use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::{Client, v1};
 use claviger_core::cluster::ticket::{JoinTicket, TICKET_BYTES_MAX};
 use claviger_core::name::NodeId;
 use claviger_core::time::UnixMs;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 mod retirement;
+pub mod table;
 mod voter_change;
 
 use retirement::{check_not_last_open_node, confirm_if_node_answers, remaining_voters_warning, retirement_text};
@@ -191,19 +192,6 @@ fn stalled_change_hint(status: &v1::GetClusterStatusResponse) -> String {
         ),
         None => CONTINUE_HINT.to_owned(),
     }
-}
-
-pub async fn show_members(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let status = settings.new_client()?.newest_cluster_status().await?;
-    let rows: Vec<Vec<String>> = status.nodes.iter().map(|node| member_row(node, status.leader)).collect();
-    let json = json!({
-        "roster_epoch": status.roster_epoch, "moving": status.moving, "leader": status.leader,
-        "nodes": status.nodes.iter().map(member_json).collect::<Vec<_>>(),
-    });
-    let moving = if status.moving { "\nthe votes are moving from one set of nodes to another" } else { "" };
-    let head = ["node", "wanted", "is", "state", "log", "applied", "address", "identity"];
-    let members = table_with_locations(&head, rows, &status.nodes);
-    Ok(CommandReport::new(json, format!("member list epoch {}{moving}\n{members}", status.roster_epoch)))
 }
 
 pub async fn create_join_ticket_file(args: &JoinArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
@@ -461,74 +449,6 @@ fn has_caught_up(status: &v1::GetClusterStatusResponse, node: u64) -> bool {
     status.nodes.iter().any(|one| one.node == node && near(one))
 }
 
-/// A node cannot tell a wiped disk from one that is not mounted, and a replacement cannot be undone.
-pub const NO_DATA_LABEL: &str = "no data: is its disk mounted?";
-
-/// The state of a node's seal. A voter without data lacks its disk; a learner may still wait for its first data.
-pub fn member_state_label(node: &v1::NodeStatus) -> &'static str {
-    match (node.wanted(), node.reachable) {
-        (v1::MemberRole::Retired, _) => "retired",
-        (_, false) if node.refuses => "answers, but refuses the node that was asked",
-        (_, false) => "unreachable",
-        (_, true) if node.votes && node.state() == v1::SealState::Uninitialized => NO_DATA_LABEL,
-        (_, true) if node.state() == v1::SealState::Open && node.serving == Some(false) => "open, cannot answer",
-        (_, true) => seal_state_label(node.state),
-    }
-}
-
-/// The node's role in the member list.
-pub fn wanted_role_label(role: v1::MemberRole) -> &'static str {
-    match role {
-        v1::MemberRole::Unspecified => "founder",
-        v1::MemberRole::Voter => "voter",
-        v1::MemberRole::Learner => "learner",
-        v1::MemberRole::Retired => "retired",
-    }
-}
-
-/// A table of nodes, with a column for their locations if any node has one.
-pub fn table_with_locations(head: &[&str], mut rows: Vec<Vec<String>>, nodes: &[v1::NodeStatus]) -> String {
-    if nodes.iter().all(|node| node.location.is_empty()) {
-        return format_table(head, &rows);
-    }
-    rows.iter_mut().zip(nodes).for_each(|(row, node)| row.push(node.location.clone()));
-    format_table(&[head, &["location"]].concat(), &rows)
-}
-
-/// The node's present role in Raft.
-fn raft_role_label(node: &v1::NodeStatus, leader: u64) -> &'static str {
-    match (node.seated, node.votes) {
-        (_, true) if node.node == leader => "leader",
-        (_, true) => "voter",
-        (true, false) => "learner",
-        (false, false) => "-",
-    }
-}
-
-fn member_row(node: &v1::NodeStatus, leader: u64) -> Vec<String> {
-    let identity = hex::encode(&node.key_hash);
-    vec![
-        node.node.to_string(),
-        wanted_role_label(node.wanted()).into(),
-        raft_role_label(node, leader).into(),
-        if node.wanted() == v1::MemberRole::Retired { "-" } else { member_state_label(node) }.into(),
-        node.last_log_index.to_string(),
-        node.applied_index.to_string(),
-        node.address.clone(),
-        identity.get(..16).unwrap_or_default().into(),
-    ]
-}
-
-fn member_json(node: &v1::NodeStatus) -> Value {
-    json!({
-        "node": node.node, "wanted": wanted_role_label(node.wanted()), "seated": node.seated, "votes": node.votes,
-        "reachable": node.reachable, "state": seal_state_label(node.state), "last_log_index": node.last_log_index,
-        "applied_index": node.applied_index, "matched_index": node.matched_index, "address": node.address,
-        "key_hash": hex::encode(&node.key_hash), "disk": hex::encode(&node.disk), "links": node.links,
-        "location": node.location,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -620,15 +540,6 @@ mod tests {
         files::write_atomically(&file, b"letters", ReadableBy::Owner).unwrap();
         assert!(
             has_valid_ticket(&file, 4, UnixMs(9)).is_err_and(|error| error.message.contains("is not a join ticket"))
-        );
-    }
-
-    #[test]
-    fn a_member_is_shown_as_leader_voter_or_learner() {
-        assert_eq!(raft_role_label(&node(1, true, 0), 1), "leader");
-        assert_eq!(
-            (raft_role_label(&node(1, true, 0), 2), raft_role_label(&node(1, false, 0), 2)),
-            ("voter", "learner")
         );
     }
 }

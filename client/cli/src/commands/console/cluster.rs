@@ -8,7 +8,7 @@ use crate::clock;
 use crate::commands::audit::logs::format_nodes;
 use crate::commands::checks::Severity;
 use crate::commands::checks::nodes::{check_restarts, find_rehearsals, next_node_number};
-use crate::commands::members::member_state_label;
+use crate::commands::members::table::member_state_label;
 use crate::commands::status::{GatheredStatus, endpoint_row, version_and_commit};
 use crate::display::{format_time_to_the_second, format_timestamp_seconds, group_digits_in_fours, pluralize};
 use crate::failure::Failure;

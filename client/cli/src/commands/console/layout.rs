@@ -38,7 +38,7 @@ pub fn state_badge(state: &str) -> Markup {
     let tone = match state {
         "open" | "enabled" | "ok" | "offered" | "signed" => Tone::Good,
         _ if state.starts_with("opened_by") => Tone::Good,
-        "sealed" | "unreachable" | "open, cannot answer" | crate::commands::members::NO_DATA_LABEL => Tone::Bad,
+        "sealed" | "unreachable" | "open, cannot answer" | crate::commands::members::table::NO_DATA_LABEL => Tone::Bad,
         _ if state.ends_with("destroy_scheduled") || is_refusal_outcome(state) && state != "disabled" => Tone::Bad,
         _ if state.ends_with("destroyed") || state == "pending" => Tone::Neutral,
         _ => Tone::Warning,

@@ -3,7 +3,7 @@
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use crate::commands::checks::nodes::ReplicaCounts;
-use crate::commands::members::member_state_label;
+use crate::commands::members::table::member_state_label;
 use crate::commands::snapshot::{can_confirm_snapshots, why_snapshot_is_unconfirmed};
 use crate::display::format_timestamp_seconds;
 use claviger_client::v1;

@@ -2,7 +2,7 @@
 
 use super::GatheredStatus;
 use crate::commands::audit::logs::format_nodes;
-use crate::commands::members::{NO_DATA_LABEL, member_state_label};
+use crate::commands::members::table::{NO_DATA_LABEL, member_state_label};
 use claviger_client::v1::{self, MemberRole, SealState};
 use std::collections::{BTreeMap, BTreeSet};
 
