@@ -59,7 +59,7 @@ pub enum ChunkSealError {
     WrongLength,
     /// No number is left for the next chunk: a stream has at most 2^32 chunks, which are 256 TiB.
     TooLong,
-    /// The material is not that of the stream.
+    /// The stream was started with different key material.
     OtherMaterial,
 }
 
