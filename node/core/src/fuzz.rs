@@ -1,6 +1,7 @@
 //! Properties that must hold for every input of this crate's parsers. The test at the end of this file checks them with seeds and
 //! mutants, and `make fuzz` searches for inputs that break them.
 
+use crate::approval::{ApprovalPolicy, ApprovalRecord, PendingApproval};
 use crate::audit::{
     AuditLogPosition, AuditLogReader, AuditLogWriter, AuditRecord, AuditedRequestId, CallDetails, SignedHead,
 };
@@ -16,19 +17,21 @@ use crate::crypto::{PLAINTEXT_BYTES_MAX, SigningKey};
 use crate::custody::ceremony::{CeremonyKey, SignedCeremonyKey};
 use crate::custody::key_slot::KeySlot;
 use crate::custody::mandate::{Mandate, SignedMandate};
+use crate::custody::resharing::{Resharing, SignedResharing};
 use crate::custody::share::{Share, ShareFile};
 use crate::custody::transcript::{Transcript, TranscriptFile};
-use crate::decide::{FormerName, RoleCursor, subject};
+use crate::decide::{ClusterKeyPolicy, FormerName, RoleCursor, subject};
 use crate::keys::alias::AliasRecord;
 use crate::keys::annotations::KeyAnnotations;
 use crate::keys::ciphertext::{
     CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, Ciphertext, EncryptionContext, OVERHEAD_BYTES, StreamHeader, Suite,
 };
-use crate::keys::key::{Algorithm, KeyRecord, KeyState, KeyVersion, Labels};
+use crate::keys::key::{Algorithm, KeyRecord, KeyState, KeyVersion, Labels, TenantPolicy};
 use crate::name::{
     AliasName, CeremonyId, Digest, Identity, KeyId, KeyName, Lineage, MaterialId, NodeId, RequestId, Segment,
     Signature, TxnId, VerifyingKey,
 };
+use crate::object::ObjectRecord;
 use crate::policy::{DeniedRecord, GrantRecord, KeyGrant, Operation, RoleBinding, UseSet};
 use crate::record::{RecordKey, Table};
 use crate::secret::Secret32;
@@ -299,6 +302,11 @@ fn fuzz_records(bytes: &[u8]) {
     assert_reencodes_to_same_bytes::<TicketRecord>(bytes);
     assert_reencodes_to_same_bytes::<RoleCursor>(bytes);
     assert_reencodes_to_same_bytes::<AuditRecord>(bytes);
+    assert_reencodes_to_same_bytes::<TenantPolicy>(bytes);
+    assert_reencodes_to_same_bytes::<ClusterKeyPolicy>(bytes);
+    assert_reencodes_to_same_bytes::<ObjectRecord>(bytes);
+    assert_reencodes_to_same_bytes::<ApprovalPolicy>(bytes);
+    assert_reencodes_to_same_bytes::<ApprovalRecord>(bytes);
 }
 
 fn fuzz_member_list_and_configs(bytes: &[u8]) {
@@ -322,6 +330,9 @@ fn fuzz_signed_statements(bytes: &[u8]) {
     assert_reencodes_to_same_bytes::<SealedBox>(bytes);
     assert_reencodes_to_same_bytes::<SignedHead>(bytes);
     assert_reencodes_to_same_bytes::<AddressAnnouncement>(bytes);
+    assert_reencodes_to_same_bytes::<PendingApproval>(bytes);
+    assert_reencodes_to_same_bytes::<Resharing>(bytes);
+    assert_reencodes_to_same_bytes::<SignedResharing>(bytes);
     if let (Ok(key), Some((signature, _))) = (CeremonyKey::from_bytes(bytes), bytes.split_first_chunk::<64>()) {
         let signed = SignedCeremonyKey { key, signature: Signature(*signature) };
         assert!(!signed.is_signed_by(&VerifyingKey([7; 32])), "a signature out of nothing");
