@@ -16,7 +16,7 @@ use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// A gRPC connection to one node.
 #[derive(Clone)]
@@ -35,13 +35,22 @@ macro_rules! services {
 impl NodeConnection {
     /// Connects. Without credentials, it presents no certificate.
     pub async fn open(node: SocketAddrV4, ca: &Path, who: Option<&TestCredentials>) -> Result<NodeConnection> {
+        NodeConnection::open_with_call_timeout(node, ca, who, ANSWER_WITHIN).await
+    }
+
+    pub(crate) async fn open_with_call_timeout(
+        node: SocketAddrV4,
+        ca: &Path,
+        who: Option<&TestCredentials>,
+        answer_within: Duration,
+    ) -> Result<NodeConnection> {
         let mut tls = ClientTlsConfig::new().domain_name(node.ip().to_string());
         tls = tls.ca_certificate(Certificate::from_pem(std::fs::read(ca).context(ca.display())?));
         if let Some(who) = who {
             tls = tls.identity(Identity::from_pem(who.read_cert()?, who.read_key()?));
         }
         let endpoint = Endpoint::from_shared(format!("https://{node}"))?.tls_config(tls)?;
-        let endpoint = endpoint.tcp_nodelay(true).connect_timeout(CONNECT_WITHIN).timeout(ANSWER_WITHIN);
+        let endpoint = endpoint.tcp_nodelay(true).connect_timeout(CONNECT_WITHIN).timeout(answer_within);
         Ok(NodeConnection { channel: endpoint.connect().await.map_err(|e| format_error_chain(&e)).context(node)? })
     }
 

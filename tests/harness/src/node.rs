@@ -1,7 +1,7 @@
 //! One `clavigerd` under test: its configuration, its process and its faults.
 
 use crate::cluster::SETTLED_WITHIN;
-use crate::connection::NodeConnection;
+use crate::connection::{ANSWER_WITHIN, NodeConnection};
 use crate::error::{ErrorContext, HarnessError, Result};
 use crate::folder::Folder;
 use crate::pki::{CertificateAuthority, TestCredentials};
@@ -95,6 +95,8 @@ pub struct NodeProcess {
     pub environment: Vec<(String, String)>,
     /// Longest time from its start to its first answer.
     pub ready_within: Duration,
+    /// Timeout of each call on a connection from [`NodeProcess::connect`].
+    pub answer_within: Duration,
     /// The binary to run: `clavigerd`, unless a test needs another build, such as one with a planted bug.
     /// An absolute path names a build outside our own folder.
     pub program: String,
@@ -115,6 +117,7 @@ impl NodeProcess {
             program,
             ticket: None,
             ready_within: READY_WITHIN,
+            answer_within: ANSWER_WITHIN,
             home,
             process: None,
         };
@@ -233,7 +236,8 @@ impl NodeProcess {
 
     /// Connects to the node as `who`.
     pub async fn connect(&self, ca: &CertificateAuthority, who: &TestCredentials) -> Result<NodeConnection> {
-        NodeConnection::open(self.client_address(), &ca.cert_path(), Some(who)).await
+        NodeConnection::open_with_call_timeout(self.client_address(), &ca.cert_path(), Some(who), self.answer_within)
+            .await
     }
 
     /// Waits until the node answers, and returns its seal status.

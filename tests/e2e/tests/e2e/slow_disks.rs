@@ -8,8 +8,11 @@ use claviger_harness::process::LOOK_EVERY;
 use futures_util::future::join_all;
 use std::cell::Cell;
 use std::path::Path;
+use std::time::Duration;
 
 const SHIM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/shim.c");
+/// Longer than a node's own limit of 30 s. A change, or a call to a follower that has fallen behind, can take over 10 s here.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Creates keys one after another, while a caller encrypts at each node without retries.
 async fn assert_encryptions_succeed_beside_changes(cluster: &ProcessCluster, nodes: &[u64], prefix: &str) {
@@ -48,6 +51,7 @@ fn cluster_keeps_and_finds_a_leader_and_names_the_slow_disks() {
         let install = |node| FaultyDisk::install(node, &cluster.folder, Path::new(SHIM), DiskFault::Slow).unwrap();
         // One flag controls all three.
         let disks: Vec<_> = cluster.nodes.iter_mut().map(install).collect();
+        cluster.nodes.iter_mut().for_each(|node| node.answer_within = ANSWER_WITHIN);
         cluster.start_open_and_grant_roles().await.unwrap();
         cluster.wait_for_newest_feature_level().await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
