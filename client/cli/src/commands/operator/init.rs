@@ -98,7 +98,8 @@ pub(super) async fn init_cluster_and_write_shares(
         }
         None => Vec::new(),
     };
-    let (administrators, client) = (parse_administrators(args)?, settings.new_client()?);
+    let administrators = parse_administrators(args)?;
+    let client = settings.new_client()?;
     if !args.without_me && !administrators.iter().any(|name| name == client.identity()) {
         return Err(caller_not_administrator_error(client.identity()));
     }
@@ -140,7 +141,8 @@ pub(super) async fn init_cluster_and_write_shares(
     let json = json!({
         "lineage": lineage.to_string(), "administrators": ours, "shares": written, "revision": answer.revision,
     });
-    let (aloud, ours) = (spoken_fingerprint(&lineage), ours.join(", "));
+    let aloud = spoken_fingerprint(&lineage);
+    let ours = ours.join(", ");
     Ok(CommandReport::new(
         json,
         format!("initialized\nlineage  {lineage}\n         read aloud {aloud}\nadministrators: {ours}{files}"),
