@@ -385,7 +385,7 @@ PACKAGED = $(UNPACKED)/$(if $(FOR),launchers,usr/bin)
 test-kept-data: setup-test ## Open every release's kept data with the programs of `make package`
 	rm -rf "$(UNPACKED)"
 	dpkg-deb --extract $(PACKAGES)/claviger_*.deb "$(UNPACKED)"
-	$(if $(FOR),tools/cross-launchers $(FOR) "$(UNPACKED)/usr/bin" "$(PACKAGED)")
+	$(if $(FOR),tools/cross-launchers $(FOR) "$(UNPACKED)/usr/bin" "$(PACKAGED)" --softhsm)
 	"$(PACKAGED)/clavigerd" --version
 	"$(PACKAGED)/claviger" --version
 	$(PROGRAMS) --tests
