@@ -4,6 +4,7 @@
 mod batches;
 mod chunks;
 mod revocation;
+mod work_item;
 
 pub use revocation::run_revocation_workload;
 

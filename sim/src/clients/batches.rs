@@ -1,22 +1,19 @@
 //! Workload for re-encryptions, batches (often with one invalid item) and pipelines. The history records each item as
 //! one operation, and a re-encryption as two: a decryption and an encryption at the same time.
 
-use super::{
-    SimClient, attempt_if_received, check_ciphertext_nonce_and_version, client_outcome_of_error, encryption_context,
-};
+use super::work_item::{ItemAction, WorkItem};
+use super::{SimClient, attempt_if_received, check_ciphertext_nonce_and_version, client_outcome_of_error};
 use crate::api::{ApiCall, CallResult, PipelineConnection, PipelineItemResult};
 use crate::cluster::SimProcess;
-use crate::history::{ClientOperation, ClientOutcome, NodeAttempt, Timestamp};
+use crate::history::{ClientOperation, ClientOutcome, NodeAttempt};
 use crate::invariants::Invariant;
 use crate::invariants::ciphertexts::IssuedCiphertext;
 use claviger_core::audit::OutcomeCode;
 use claviger_core::error::Error;
-use claviger_core::name::{KeyName, NodeId, Revision};
+use claviger_core::name::{NodeId, Revision};
 use claviger_core::policy::Operation;
-use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
-    BatchRequest, BatchResponse, DecryptRequest, EncryptRequest, PipelineItem, PipelineOutput, PipelineRequest,
-    ReEncryptRequest, ReadOptions, RequestContext,
+    BatchRequest, BatchResponse, PipelineItem, PipelineOutput, ReadOptions, RequestContext,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -27,37 +24,6 @@ use std::time::Duration;
 const ITEMS_MAX: u64 = 5;
 /// Upper bound on the bursts of one pipeline.
 const BURSTS_MAX: u64 = 6;
-
-/// One item of a batch or pipeline, as the client remembers it.
-#[derive(Clone)]
-struct WorkItem {
-    /// The key's number in this run.
-    key: u64,
-    name: KeyName,
-    action: ItemAction,
-    invoked: Timestamp,
-    read: ReadOptions,
-}
-
-#[derive(Clone)]
-enum ItemAction {
-    Encrypt {
-        plaintext: Vec<u8>,
-        context_value: Option<String>,
-    },
-    Decrypt {
-        stored: IssuedCiphertext,
-        wrong_context: bool,
-    },
-    ReEncrypt {
-        stored: IssuedCiphertext,
-        context_value: Option<String>,
-    },
-    /// Encrypts with a key that does not exist, or decrypts garbage. The node must refuse this item, and only this one.
-    Invalid {
-        decrypts: bool,
-    },
-}
 
 /// The operation that all items of one batch share.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -459,78 +425,6 @@ impl SimClient {
                 (ClientOutcome::NotDone, 0)
             }
             None => (ClientOutcome::NotDone, 0),
-        }
-    }
-}
-
-impl WorkItem {
-    fn to_encrypt_request(&self) -> EncryptRequest {
-        let (plaintext, context_value) = match &self.action {
-            ItemAction::Encrypt { plaintext, context_value } => (plaintext.clone(), context_value.as_deref()),
-            ItemAction::Decrypt { .. } | ItemAction::ReEncrypt { .. } | ItemAction::Invalid { .. } => {
-                (Vec::new(), None)
-            }
-        };
-        let plaintext = SecretBytes::from_vec(plaintext);
-        EncryptRequest {
-            name: self.name.clone(),
-            version: 0,
-            plaintext,
-            context: encryption_context(context_value),
-            read: self.read,
-        }
-    }
-
-    fn to_decrypt_request(&self) -> DecryptRequest {
-        let (ciphertext, context_value) = match &self.action {
-            ItemAction::Decrypt { stored, wrong_context: false } => {
-                (stored.ciphertext.clone(), stored.context.as_deref())
-            }
-            ItemAction::Decrypt { stored, wrong_context: true } => (stored.ciphertext.clone(), Some("another context")),
-            ItemAction::Encrypt { .. } | ItemAction::ReEncrypt { .. } | ItemAction::Invalid { .. } => {
-                (vec![7; 200], None)
-            }
-        };
-        DecryptRequest {
-            name: self.name.clone(),
-            ciphertext,
-            version: 0,
-            context: encryption_context(context_value),
-            read: self.read,
-        }
-    }
-
-    fn to_re_encrypt_request(&self) -> ReEncryptRequest {
-        let (ciphertext, old, new) = match &self.action {
-            ItemAction::ReEncrypt { stored, context_value } => {
-                (stored.ciphertext.clone(), stored.context.as_deref(), context_value.as_deref())
-            }
-            ItemAction::Encrypt { .. } | ItemAction::Decrypt { .. } | ItemAction::Invalid { .. } => {
-                (vec![7; 200], None, None)
-            }
-        };
-        let (name, context, new_context) = (self.name.clone(), encryption_context(old), Some(encryption_context(new)));
-        ReEncryptRequest {
-            name,
-            new_version: 0,
-            ciphertext,
-            version: 0,
-            context,
-            destination: None,
-            new_context,
-            read: self.read,
-        }
-    }
-
-    fn to_pipeline_request(&self) -> PipelineRequest {
-        match &self.action {
-            ItemAction::Encrypt { .. } | ItemAction::Invalid { decrypts: false } => {
-                PipelineRequest::Encrypt(Ok(self.to_encrypt_request()))
-            }
-            ItemAction::Decrypt { .. } | ItemAction::Invalid { decrypts: true } => {
-                PipelineRequest::Decrypt(Ok(self.to_decrypt_request()))
-            }
-            ItemAction::ReEncrypt { .. } => PipelineRequest::ReEncrypt(Ok(self.to_re_encrypt_request())),
         }
     }
 }
