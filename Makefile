@@ -303,7 +303,8 @@ files: setup-test ## Encrypt many gigabytes in constant memory
 ##@ Measure
 
 # The release profile: `ci` has assertions on, those of openraft among them.
-BENCH_PROGRAMS = $(RELEASE_CARGO) build --workspace --release --lib $(addprefix --bin ,clavigerd claviger claviger-backup claviger-baseline claviger-kms-plugin bench)
+BENCH_PROGRAMS = CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(RELEASE_CARGO) build --workspace --release --lib \
+	$(addprefix --bin ,clavigerd claviger claviger-backup claviger-baseline claviger-kms-plugin bench)
 
 .PHONY: bench
 ## ONLY=calls,bulk,algorithms,pkcs11,hsm,protocols,file,writes,failover,openbao,
