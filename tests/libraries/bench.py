@@ -8,6 +8,9 @@ from pathlib import Path
 from cluster import Cluster, run
 from drivers import HERE, build_go
 
+# Python exits 1 after an exception. tools/bench/run reports only that as a failure to measure.
+EXIT_AIM_MISSED = 3
+
 
 def measure(folder: Path) -> list[dict]:
     commands = [[build_go("./bench", folder / "go-bench")], [sys.executable, HERE / "python_bench.py"]]
@@ -30,7 +33,12 @@ def main() -> int:
         bound = "at most" if ratio["at_most"] else "at least"
         print(f"{'met' if ratio['met'] else 'MISSED':6} {measured:5.2f}  {bound:>8} {aim}  {ratio['name']}")
     Path(sys.argv[1]).write_text(json.dumps(ratios, indent=2) + "\n")
-    return 0 if all(ratio["met"] for ratio in ratios) else 1
+
+    missed = [ratio["name"] for ratio in ratios if not ratio["met"]]
+    if missed:
+        print(f"bench: below the aim: {'; '.join(missed)}")
+        return EXIT_AIM_MISSED
+    return 0
 
 
 if __name__ == "__main__":
