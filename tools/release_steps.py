@@ -81,8 +81,9 @@ STEPS = {
         f"jepsen-{run}": step(f"jepsen TIME=25m {plan} {FROM_RELEASE if run % 2 == 0 else ''}".strip(), PROGRAMS, JEPSEN)
         for run, plan in enumerate(JEPSEN_RUNS, 1)
     },
-    "bench": step("bench", PROGRAMS, BENCH),
+    # Both write bench.json, and `make bench-chart` needs the results of the whole run.
     "bench-audit": step("bench ONLY=audit", PROGRAMS, BENCH),
+    "bench": step("bench", PROGRAMS, BENCH),
     "bench-region": step("bench-region", PROGRAMS, BENCH),
     "fresh": step("test-fresh", PROGRAMS, SET_UP),
     "book": step("book", EVERYTHING),
