@@ -302,15 +302,14 @@ files: setup-test ## Encrypt many gigabytes in constant memory
 
 ##@ Measure
 
-# The release profile: `ci` has assertions on, those of openraft among them.
-BENCH_PROGRAMS = CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(RELEASE_CARGO) build --workspace --release --lib \
-	$(addprefix --bin ,clavigerd claviger claviger-backup claviger-baseline claviger-kms-plugin bench)
+# The benchmarks measure the programs of `make release`. With the same crates selected, cargo reuses that build for the baseline node.
+BENCH_PROGRAMS = $(RELEASE_BUILD) $(RELEASE_CRATES) -p claviger-test-nodes -p claviger-bench --bin claviger-baseline --bin bench
 
 .PHONY: bench
 ## ONLY=calls,bulk,algorithms,pkcs11,hsm,protocols,file,writes,failover,openbao,
 ## import,access,overload,growth,backups,libraries
 ## not in the whole run: ONLY=teams, ONLY=audit, ONLY=builds AGAINST=another clavigerd
-bench: setup-bench ## What operations cost, beside etcd and OpenBao; 20 minutes
+bench: setup-bench release ## What operations cost, beside etcd and OpenBao; 20 minutes
 	$(BENCH_PROGRAMS)
 	tools/bench/run $(TARGET) "$(ONLY)" "$(AGAINST)"
 
@@ -319,12 +318,12 @@ bench-chart: ## Redraw the manual's chart from the last `make bench`
 	/usr/bin/python3 tools/bench/chart.py $(TARGET)/bench.json docs/speed-openbao.svg
 
 .PHONY: bench-scale
-bench-scale: setup-build ## A node with 100, 100,000 and a million keys
+bench-scale: release ## A node with 100, 100,000 and a million keys
 	$(BENCH_PROGRAMS)
 	$(TARGET)/release/bench --out $(TARGET)/bench-scale.json --only growth --keys 100,100000,1000000 --rounds 91
 
 .PHONY: bench-region
-bench-region: setup-build ## A second region 0, 20 and 80 ms away, and a restore of 100,000 keys
+bench-region: release ## A second region 0, 20 and 80 ms away, and a restore of 100,000 keys
 	$(BENCH_PROGRAMS)
 	$(TARGET)/release/bench --out $(TARGET)/bench-region.json --only regions
 
@@ -343,16 +342,18 @@ unusual-table: setup-demo ## What `claviger audit unusual` finds in invented usa
 RELEASE_COMMIT = $(or $(CLAVIGER_COMMIT),$(shell tools/release-commit))
 
 # FOR=x86_64 or FOR=aarch64 builds for that CPU and for glibc 2.28, with a compiler from conda-forge.
-RELEASE_BUILD = $(if $(FOR),tools/cross-cargo $(FOR)-unknown-linux-gnu build,$(RELEASE_CARGO) build --locked) --release
+RELEASE_BUILD = CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(if $(FOR),tools/cross-cargo $(FOR)-unknown-linux-gnu build,$(RELEASE_CARGO) build --locked) --release
 RELEASE_FOLDER = $(TARGET)/$(if $(FOR),cross/$(FOR)-unknown-linux-gnu/)release
 PACKAGES = $(TARGET)/package$(if $(FOR),-$(FOR))
 
 # Without --workspace, so that no library has features that only tests want.
+RELEASE_CRATES := -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin
+
 .PHONY: release
 ## FOR=x86_64|aarch64
 release: setup-build ## Build the programs and the PKCS #11 module for real hosts, in target/release
-	CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(RELEASE_BUILD) -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin
-	CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(RELEASE_BUILD) -p claviger-pkcs11-module
+	$(RELEASE_BUILD) $(RELEASE_CRATES)
+	$(RELEASE_BUILD) -p claviger-pkcs11-module
 
 .PHONY: package
 ## FOR=x86_64|aarch64 packs for glibc 2.28, with an RPM; FROM=folder of built programs
