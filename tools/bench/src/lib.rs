@@ -178,8 +178,7 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
         BenchPart::Failover,
     ];
     if with_baseline.into_iter().any(has) {
-        // These nodes serve the baseline beside their own services.
-        let mut cluster = prepare_cluster(3, "claviger-baseline", plan.threads)?;
+        let mut cluster = prepare_baseline_cluster(plan.threads)?;
         cluster.start_open_and_grant_roles().await?;
         calls::create_bench_key(&cluster).await?;
         if has(BenchPart::Calls) {
@@ -262,6 +261,18 @@ fn prepare_cluster(count: u64, program: &str, threads: usize) -> Result<ProcessC
     for node in &mut cluster.nodes {
         node.program = program.into();
         node.environment.push(("CLAVIGERD_LIMITS_THREADS".into(), threads.to_string()));
+    }
+    Ok(cluster)
+}
+
+/// Prepares three nodes that serve the baseline beside their own services.
+fn prepare_baseline_cluster(threads: usize) -> Result<ProcessCluster> {
+    // `clavigerd` makes these settings in its `main`, which the baseline node does not share.
+    let allocator_settings = [("MIMALLOC_ALLOW_THP", "0"), ("MALLOC_MMAP_THRESHOLD_", "131072")];
+
+    let mut cluster = prepare_cluster(3, "claviger-baseline", threads)?;
+    for node in &mut cluster.nodes {
+        node.environment.extend(allocator_settings.map(|(name, value)| (name.into(), value.into())));
     }
     Ok(cluster)
 }
