@@ -1,4 +1,4 @@
-"""Compares the caller's processor time for an encryption through the Python library and through the bare stub."""
+"""Compares the caller's CPU time for an encryption through the Python library and through the bare stub."""
 
 import asyncio
 import json
@@ -46,7 +46,7 @@ async def compare(name: str, library: Callable[[], Any], bare: Callable[[], Any]
 
 
 async def main() -> None:
-    # Both sides must ask the same node: a follower answers later than the leader, and waiting costs processor time.
+    # Both sides must ask the same node: a follower answers later than the leader, and waiting costs CPU time.
     os.environ["CLAVIGER_ADDR"] = os.environ["CLAVIGER_ADDR"].replace(";", ",").split(",")[0]
     with claviger.Client() as blocking:
         stub = open_stub(grpc.secure_channel)

@@ -65,23 +65,27 @@ async fn node_and_local_cases_for_algorithm(
 ) -> Result<Vec<BenchCase>> {
     let secret = private::generate_non_rsa_secret(algorithm, &mut Drbg::from_seed(Fresh::from_entropy([1; 32])));
     let secret = secret.or_else(|| private::generate_rsa(algorithm).ok()).context("no key")?;
-    let (key, duration) = (Rc::new(PrivateKey::parse(algorithm, &secret).context("no key")?), target.duration / 5);
+    let key = Rc::new(PrivateKey::parse(algorithm, &secret).context("no key")?);
+    let duration = target.duration / 5;
+
     let local_case = |verb: &str, work: Box<dyn Fn(&PrivateKey) -> bool>| {
         let key = key.clone();
         BenchCase::new(format!("{verb} {algorithm_name} alone"), move || {
             std::future::ready(work(&key).then(|| measure_on_this_thread(duration, || work(&key))).context("it fails"))
         })
     };
-    let (name, mut node) =
-        (format!("tenants/default/keys/{algorithm_name}"), CryptoClient::new(target.channel.clone()));
+
+    let name = format!("tenants/default/keys/{algorithm_name}");
+    let mut node = CryptoClient::new(target.channel.clone());
+
     if algorithm.check_purpose(Purpose::Sign).is_ok() {
         let scheme = SignatureScheme::default_for(algorithm);
-        let (data, input) = (Some(DATA.into()), || SignInput::Data(DATA.into()));
+        let data = Some(DATA.into());
+        let input = || SignInput::Data(DATA.into());
         let sign = v1::SignRequest { name: name.clone(), data: data.clone(), ..Default::default() };
-        let (signature, own) = (
-            node.sign(sign.clone()).await?.into_inner().signature,
-            key.sign(&input(), scheme).context(algorithm_name)?,
-        );
+        let signature = node.sign(sign.clone()).await?.into_inner().signature;
+        let own = key.sign(&input(), scheme).context(algorithm_name)?;
+
         return Ok(vec![
             at_node!(target, algorithm_name, sign, sign),
             local_case("sign", Box::new(move |key| key.sign(&input(), scheme).is_ok())),
@@ -89,15 +93,13 @@ async fn node_and_local_cases_for_algorithm(
             local_case("verify", Box::new(move |key| key.verify(&input(), scheme, &own).is_ok())),
         ]);
     }
+
     if algorithm.check_purpose(Purpose::Encrypt).is_ok() {
-        let (encrypt, input) = (
-            v1::EncryptRequest { name: name.clone(), plaintext: DATA.into(), ..Default::default() },
-            SecretBytes::from_vec(DATA.into()),
-        );
-        let (ciphertext, own) = (
-            node.encrypt(encrypt.clone()).await?.into_inner().ciphertext,
-            key.encrypt(&input, OaepHash::KeyDefault).context(algorithm_name)?,
-        );
+        let encrypt = v1::EncryptRequest { name: name.clone(), plaintext: DATA.into(), ..Default::default() };
+        let input = SecretBytes::from_vec(DATA.into());
+        let ciphertext = node.encrypt(encrypt.clone()).await?.into_inner().ciphertext;
+        let own = key.encrypt(&input, OaepHash::KeyDefault).context(algorithm_name)?;
+
         return Ok(vec![
             at_node!(target, algorithm_name, encrypt, encrypt),
             local_case("encrypt", Box::new(move |key| key.encrypt(&input, OaepHash::KeyDefault).is_ok())),
@@ -105,6 +107,7 @@ async fn node_and_local_cases_for_algorithm(
             local_case("decrypt", Box::new(move |key| key.decrypt(&own, OaepHash::KeyDefault).is_ok())),
         ]);
     }
+
     // ML-KEM takes the same time for any bytes of the right length.
     let theirs = match algorithm {
         MlKem768 => vec![7; 1_088],

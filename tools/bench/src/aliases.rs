@@ -26,7 +26,8 @@ pub async fn measure_long_list(
     results: &mut BenchResults,
 ) -> Result<()> {
     let create = |number: usize| async move {
-        let (key, algorithm) = (format!("{TENANT}/keys/key-{number}"), v1::Algorithm::Aes256Gcm.into());
+        let key = format!("{TENANT}/keys/key-{number}");
+        let algorithm = v1::Algorithm::Aes256Gcm.into();
         administrator
             .keys()
             .create_key(v1::CreateKeyRequest { name: key.clone(), algorithm, ..Default::default() })
@@ -34,13 +35,15 @@ pub async fn measure_long_list(
         create_alias(administrator, &format!("alias-{number}"), &key).await
     };
     stream::iter(0..ALIASES).map(Ok).try_for_each_concurrent(32, create).await?;
+
     let slowest_ms = measure_list_ms(plan.long_rounds(), ALIASES, async || count_aliases(administrator).await).await?;
     results.add_ratio("list_aliases_vs_a_second", Some(slowest_ms), Some(1e3), 1.0, 2.0);
     Ok(())
 }
 
 async fn count_aliases(connection: &NodeConnection) -> Result<usize> {
-    let (mut request, mut count) = (message!(v1::ListAliasesRequest { parent: TENANT.into() }), 0);
+    let mut request = message!(v1::ListAliasesRequest { parent: TENANT.into() });
+    let mut count = 0;
     loop {
         let page = connection.keys().list_aliases(request.clone()).await?.into_inner();
         count += page.aliases.len();

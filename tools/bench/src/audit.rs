@@ -26,10 +26,13 @@ pub async fn measure_long_log(plan: &BenchPlan, results: &mut BenchResults) -> R
     let mut cluster = prepare_cluster(1, &plan.clavigerd, plan.threads)?;
     cluster.start_open_and_grant_roles().await?;
     let filler = LogFiller::create_keys(&cluster).await?;
-    let (data, mut peaks) = (cluster.node(1)?.settings.data.clone(), Vec::new());
+    let data = cluster.node(1)?.settings.data.clone();
+
+    let mut peaks = Vec::new();
     for length in [plan.audit_records / 10, plan.audit_records] {
         let records = filler.fill_to(length).await? as f64;
         wait_for_summaries(&data).await?;
+
         let mut highest_mib = 0.0_f64;
         for command in COMMANDS {
             let (seconds, peak_mib) = run_and_measure(&cluster, command)?;
@@ -47,6 +50,7 @@ pub async fn measure_long_log(plan: &BenchPlan, results: &mut BenchResults) -> R
         }
         peaks.push(highest_mib);
     }
+
     results.add_ratio("audit_memory_vs_a_tenth", Some(peaks[1]), Some(peaks[0]), 1.1, 1.5);
     measure_cost_of_summaries(plan, &mut cluster, filler.fill_to(0).await?, results).await
 }
@@ -93,7 +97,8 @@ async fn measure_cost_of_summaries(
 
 /// Seconds, and the peak of resident memory in MiB, as GNU time reports it.
 fn run_and_measure(cluster: &ProcessCluster, arguments: &str) -> Result<(f64, f64)> {
-    let (mut command, began) = (Command::new("time"), Instant::now());
+    let mut command = Command::new("time");
+    let began = Instant::now();
     command.args(["--format", "%M"]).arg(binary("claviger")?).args(arguments.split(' ')).stdout(Stdio::null());
     let ended = cluster.cli_as(&cluster.auditor).apply_env_to(&mut command).output().context("GNU time")?;
     let stderr = String::from_utf8_lossy(&ended.stderr);

@@ -1,4 +1,4 @@
-//! Compares the processor time of an encryption in two builds of the node. Each runs a cluster of three, and the two
+//! Compares the CPU time of an encryption in two builds of the node. Each runs a cluster of three, and the two
 //! leaders are called in turns.
 
 use super::{BenchPlan, BenchResults, BenchTarget, calls, prepare_cluster};

@@ -41,12 +41,15 @@ pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result
 
 /// Measures the bare cipher: encrypts one chunk in place repeatedly.
 pub(super) fn measure_cipher(duration: Duration) -> Result<BenchSample> {
-    let (key, mut chunk) = (AeadKey::new(&Secret32::copy_from(&[7; 32]).context("32 bytes")?), vec![7; CHUNK_BYTES]);
+    let key = AeadKey::new(&Secret32::copy_from(&[7; 32]).context("32 bytes")?);
+    let mut chunk = vec![7; CHUNK_BYTES];
     Ok(measure_on_this_thread(duration, || key.seal_in_place(&[0; 12], &[], &mut chunk)))
 }
 
 pub(super) fn measure_on_this_thread<T>(duration: Duration, mut work: impl FnMut() -> T) -> BenchSample {
-    let (began_us, started, mut latencies) = (cpu_time_us(ClockId::ThreadCPUTime), Instant::now(), Vec::new());
+    let began_us = cpu_time_us(ClockId::ThreadCPUTime);
+    let started = Instant::now();
+    let mut latencies = Vec::new();
     while started.elapsed() < duration {
         let started_at = Instant::now();
         black_box(work());
@@ -55,19 +58,20 @@ pub(super) fn measure_on_this_thread<T>(duration: Duration, mut work: impl FnMut
     summarize_into_sample(latencies, started.elapsed(), &[cpu_time_us(ClockId::ThreadCPUTime) - began_us])
 }
 
-/// Processor time so far, in microseconds.
+/// CPU time so far, in microseconds.
 fn cpu_time_us(clock: ClockId) -> u64 {
     let time = clock_gettime(clock);
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }
 
-/// Encrypts one file for the whole duration. The client does the encryption, so the CPU time is that of this process.
+/// Encrypts one file for the whole duration. The client does the encryption, so this process's CPU time counts.
 /// There is only one operation, so there are no latencies.
 fn client_file_encryption_case(client: Client, duration: Duration) -> BenchCase {
     BenchCase::new(FILE_CASE, move || {
         let client = client.clone();
         async move {
-            let (before_us, started) = (cpu_time_us(ClockId::ProcessCPUTime), Instant::now());
+            let before_us = cpu_time_us(ClockId::ProcessCPUTime);
+            let started = Instant::now();
             let from = TimedReader { deadline: started + duration };
             let done = client.encrypt_stream(KEY, &[], from, tokio::io::sink()).await.context("a file")?;
             let chunks = done.written_bytes as f64 / CHUNK_BYTES as f64;
@@ -103,7 +107,7 @@ pub fn add_throughput_figures(results: &mut BenchResults) {
         .collect();
     for (name, sample) in measured {
         results.add_figure(format!("{name}: on the clock"), sample.rate * CHUNK_BYTES as f64 / 1e9, "GB/s");
-        let by_processor = CHUNK_BYTES as f64 / (sample.cpu_us * 1e3);
-        results.add_figure(format!("{name}: for a second of processor time"), by_processor, "GB/s");
+        let per_cpu_second = CHUNK_BYTES as f64 / (sample.cpu_us * 1e3);
+        results.add_figure(format!("{name}: per second of CPU time"), per_cpu_second, "GB/s");
     }
 }

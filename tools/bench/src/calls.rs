@@ -41,6 +41,7 @@ pub async fn create_bench_key(cluster: &ProcessCluster) -> Result<()> {
 pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result<Vec<BenchCase>> {
     let (leader, _) = cluster.wait_for_leader(None).await?;
     let follower = cluster.nodes.iter().map(|n| n.id()).find(|id| *id != leader).context("a follower")?;
+
     let mut cases = Vec::new();
     for (place, node) in [("leader", leader), ("follower", follower)] {
         let target = BenchTarget::connect(cluster, node, &cluster.service, duration).await?;
@@ -59,7 +60,7 @@ pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result
     Ok(cases)
 }
 
-/// Measures unary encryptions and a stream of them at two named targets, in turns. Returns the first target's processor
+/// Measures unary encryptions and a stream of them at two named targets, in turns. Returns the first target's CPU
 /// time divided by the second's: for a call, and for an item. `None` where the plan has left out a case.
 pub async fn compare_encryption_cost(
     plan: &BenchPlan,
@@ -126,7 +127,8 @@ async fn encrypt_batch_expecting_success(channel: Channel, request: BatchEncrypt
 
 fn to_per_item_sample(batch: BenchSample) -> BenchSample {
     let items = ITEMS as f64;
-    let (cpu_us, target_cpu_us) = (batch.cpu_us / items, batch.target_cpu_us / items);
+    let cpu_us = batch.cpu_us / items;
+    let target_cpu_us = batch.target_cpu_us / items;
     BenchSample { rate: batch.rate * items, cpu_us, target_cpu_us, ..batch }
 }
 

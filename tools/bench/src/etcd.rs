@@ -80,12 +80,15 @@ impl EtcdCluster {
     pub async fn start(threads: usize) -> Result<EtcdCluster> {
         let folder = Folder::new("etcd")?;
         let ca = write_server_certificate(&folder)?;
-        let (ca_pem, client) = (ca.pem(), issue_certificate(&ca)?);
+        let ca_pem = ca.pem();
+        let client = issue_certificate(&ca)?;
+
         let member = |n: usize| {
             Ok(EtcdMember { clients: ports::free()?, peers: ports::free()?, name: format!("etcd-{n}"), process: None })
         };
         let members = (1..=3).map(member).collect::<Result<Vec<_>>>()?;
         let mut etcd = EtcdCluster { folder, members, ca_pem, client, threads };
+
         for n in 0..3 {
             etcd.start_member(n)?;
         }
@@ -101,7 +104,9 @@ impl EtcdCluster {
     pub fn start_member(&mut self, n: usize) -> Result<()> {
         let all: Vec<_> = self.members.iter().map(|m| format!("{}=https://{}", m.name, m.peers)).collect();
         let member = &self.members[n];
-        let (clients, peers) = (format!("https://{}", member.clients), format!("https://{}", member.peers));
+        let clients = format!("https://{}", member.clients);
+        let peers = format!("https://{}", member.peers);
+
         let mut command = Command::new("etcd");
         command.args(["--name", &member.name, "--data-dir"]).arg(self.file_path(&member.name));
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
@@ -115,6 +120,7 @@ impl EtcdCluster {
         if self.threads > 0 {
             command.env("GOMAXPROCS", self.threads.to_string());
         }
+
         let name = member.name.clone();
         self.members[n].process = Some(Process::start(&self.folder, &name, &mut command)?);
         Ok(())
@@ -126,7 +132,7 @@ impl EtcdCluster {
         process.kill().map(drop)
     }
 
-    /// The process ids, that of the first node first.
+    /// The process ids, in the order of the members.
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(|m| m.process.as_ref().map(Process::pid)).collect()
     }

@@ -62,14 +62,17 @@ pub async fn measure_failovers(
     results: &mut BenchResults,
 ) -> Result<()> {
     print_line(format_args!("bench: {ELECTION_TIMEOUTS_NOTE}"));
+
     for (round, (Fault { name, signal }, ratio, aim, floor)) in FAULTS.into_iter().enumerate() {
-        let (mut ours, mut theirs) = (FailoverTimes::default(), Vec::new());
+        let mut ours = FailoverTimes::default();
+        let mut theirs = Vec::new();
         for number in round * kills..(round + 1) * kills {
             measure_claviger_failover(cluster, signal, number, &mut ours).await?;
             if let Some(etcd) = &mut peer {
                 theirs.push(measure_etcd_failover(etcd, signal, number).await?);
             }
         }
+
         let rows = [
             (", to the next write", &ours.next_write),
             (", gap of encryptions, fresh", &ours.gap),
@@ -98,22 +101,27 @@ async fn measure_claviger_failover(
     let (leader, _) = cluster.wait_for_leader(None).await?;
     let left: Vec<u64> = cluster.nodes.iter().map(|node| node.id()).filter(|id| *id != leader).collect();
     let channel = cluster.connect(left[0], &cluster.administrator).await?.channel();
-    let (mut fresh, mut stale) = (Vec::new(), Vec::new());
+
+    let mut fresh = Vec::new();
+    let mut stale = Vec::new();
     for id in left {
         let connection = cluster.connect(id, &cluster.service).await?;
         fresh.push(GapProbe::start(&connection, ReadOptions::default()).await?);
         let old = ReadOptions { allow_stale_ms: STALE_MS, ..Default::default() };
         stale.push(GapProbe::start(&connection, old).await?);
     }
+
     let killed = Instant::now();
     send_signal(cluster.node(leader)?.pid().context("the leader's process")?, signal)?;
     let write = |attempt| {
-        let (name, channel) = (format!("tenants/bench/keys/failover-{number}-{attempt}"), channel.clone());
+        let name = format!("tenants/bench/keys/failover-{number}-{attempt}");
+        let channel = channel.clone();
         async move {
             KeysClient::new(channel).create_key(CreateKeyRequest { name, ..Default::default() }).await?;
             Ok(())
         }
     };
+
     times.next_write.push(time_to_first_success_ms(killed, write).await?);
     times.gap.push(GapProbe::stop_all_and_get_longest_gap(fresh, killed).await?);
     times.gap_stale.push(GapProbe::stop_all_and_get_longest_gap(stale, killed).await?);
@@ -131,13 +139,16 @@ pub(super) async fn restart_and_open_node(cluster: &mut ProcessCluster, id: u64)
 async fn measure_etcd_failover(etcd: &mut EtcdCluster, signal: Signal, number: usize) -> Result<f64> {
     let leader = etcd.find_leader().await?;
     let channel = etcd.connect_to_member((leader + 1) % etcd.members.len()).await?;
+
     let killed = Instant::now();
     send_signal(etcd.pids()[leader], signal)?;
     let write = |attempt| {
-        let (key, channel) = (format!("failover-{number}-{attempt}"), channel.clone());
+        let key = format!("failover-{number}-{attempt}");
+        let channel = channel.clone();
         async move { etcd::put(&channel, key, Bytes::from_static(b"x")).await }
     };
     let next_write = time_to_first_success_ms(killed, write).await?;
+
     etcd.kill_member(leader)?;
     etcd.start_member(leader)?;
     etcd.wait_until_writable(leader).await?;
@@ -150,17 +161,20 @@ pub(super) async fn time_to_first_success_ms<Doing>(since: Instant, call: impl F
 where
     Doing: Future<Output = Result<()>> + Send + 'static,
 {
-    let (mut under_way, mut begin, mut number) = (JoinSet::new(), tokio::time::interval(LOOK_EVERY), 0);
+    let mut in_flight = JoinSet::new();
+    let mut begin = tokio::time::interval(LOOK_EVERY);
+    let mut number = 0;
     let mut last = HarnessError::new("none was answered");
+
     while since.elapsed() < WRITE_TIMEOUT {
         tokio::select! {
             biased;
-            Some(done) = under_way.join_next() => match done.context("a call")? {
+            Some(done) = in_flight.join_next() => match done.context("a call")? {
                 Ok(()) => return Ok(since.elapsed().as_secs_f64() * 1e3),
                 Err(error) => last = error,
             },
             _ = begin.tick() => {
-                under_way.spawn(call(number));
+                in_flight.spawn(call(number));
                 number += 1;
             }
         }
@@ -184,6 +198,7 @@ impl GapProbe {
             |_| tokio::spawn(encrypt_in_loop_recording_times(connection.clone(), read, first.clone(), stop.clone()));
         let workers = (0..IN_FLIGHT).map(worker).collect();
         drop(first);
+
         for _ in 0..IN_FLIGHT {
             firsts
                 .recv()
@@ -223,11 +238,15 @@ async fn encrypt_in_loop_recording_times(
     first: Sender<()>,
     stop: Arc<AtomicBool>,
 ) -> Result<Vec<Instant>> {
-    let (mut response_times, began) = (Vec::new(), Instant::now());
+    let mut response_times = Vec::new();
+    let began = Instant::now();
+
     while began.elapsed() < WRITE_TIMEOUT {
-        let (last, sent_at) = (stop.load(Ordering::Relaxed), Instant::now());
+        let last = stop.load(Ordering::Relaxed);
+        let sent_at = Instant::now();
         let plaintext = Bytes::from_static(&[7; 32]);
         let request = EncryptRequest { name: KEY.into(), plaintext, read: Some(read), ..Default::default() };
+
         match connection.crypto().encrypt(request).await {
             Ok(_) => {
                 if response_times.is_empty() {
@@ -237,6 +256,7 @@ async fn encrypt_in_loop_recording_times(
             }
             Err(_) => tokio::time::sleep(LOOK_EVERY / 10).await,
         }
+
         let back = response_times.last().is_some_and(|at| *at > sent_at);
         if last && back {
             return Ok(response_times);

@@ -52,10 +52,12 @@ pub async fn measure_far_calls(
     for (place, node) in [(AT_LEADER, leader), (FAR_AND_STALE, STALE_NODE), ("80 ms away", LINEARIZABLE_NODE)] {
         let [transit, aws, kmip] = addresses[node as usize - 1];
         let pid = cluster.node(node)?.pid().context("the node does not run")?;
-        let (ca, duration) = (cluster.callers.cert_path(), plan.call_duration);
+        let ca = cluster.callers.cert_path();
+        let duration = plan.call_duration;
         let port = |address, who| SingleCaller { address, pid, ca: ca.clone(), who, duration };
-        let (access_key, kmip_request, service) =
-            (access_key.clone(), kmip_request.clone(), Some(cluster.service.clone()));
+        let access_key = access_key.clone();
+        let kmip_request = kmip_request.clone();
+        let service = Some(cluster.service.clone());
         let transit_request = || transit_encrypt_request(KEY, DATA, None).into();
         let aws_request = move || aws_encrypt_request(KEY, DATA, &access_key).into();
         cases.extend([
@@ -89,6 +91,7 @@ async fn restart_with_protocols(cluster: &mut ProcessCluster) -> Result<Vec<[Soc
         }
         addresses.push(own);
     }
+
     cluster.start_nodes().await?;
     cluster.open_with_shares().await?;
     cluster.wait_for_newest_feature_level().await?;
@@ -114,15 +117,18 @@ impl SingleCaller {
     async fn measure(self, request: Vec<u8>, is_success: fn(&[u8]) -> bool) -> Result<BenchSample> {
         let connection = flood::connect_tls(self.address, &self.ca, self.who.as_ref(), b"http/1.1").await?;
         let shared = Arc::new((Mutex::new(connection), request));
+
         let exchange = move |_, _| {
             let shared = shared.clone();
             async move {
-                let (mut connection, mut answer) = (shared.0.lock().await, [0; 1_024]);
+                let mut connection = shared.0.lock().await;
+                let mut answer = [0; 1_024];
                 connection.write_all(&shared.1).await?;
                 let length = connection.read(&mut answer).await?;
                 is_success(&answer[..length]).then_some(()).context("the encryption failed")
             }
         };
+
         measure_calls(&ServerPids(vec![self.pid]), 1, self.duration, exchange).await
     }
 }

@@ -24,6 +24,7 @@ pub fn measure_file_encryption_against_cp(
     let mut file = File::create(&from)?;
     (0..FILE_BYTES / CHUNK_BYTES).try_for_each(|_| file.write_all(&[7; CHUNK_BYTES]))?;
     file.sync_all()?;
+
     let speed = |write: &dyn Fn() -> Result<()>| -> Result<f64> {
         let began = Instant::now();
         write()?;
@@ -32,7 +33,9 @@ pub fn measure_file_encryption_against_cp(
         fs::remove_file(&to)?;
         Ok(speed)
     };
-    let (mut copied, mut encrypted) = (Vec::new(), Vec::new());
+
+    let mut copied = Vec::new();
+    let mut encrypted = Vec::new();
     for _ in 0..plan.long_rounds() {
         copied.push(speed(&|| {
             Command::new("cp")
@@ -48,11 +51,13 @@ pub fn measure_file_encryption_against_cp(
         })?);
     }
     fs::remove_file(&from)?;
+
     let [copied, encrypted] = [copied, encrypted].map(|mut speeds| {
         speeds.sort_by(f64::total_cmp);
         speeds[speeds.len() / 2]
     });
     let cipher = measure_cipher(plan.call_duration)?.rate * CHUNK_BYTES as f64 / 1e9;
+
     for (name, speed) in [("cp", copied), ("claviger encrypt", encrypted), ("the cipher alone", cipher)] {
         results.add_figure(format!("4 GiB: {name}"), speed, "GB/s");
     }

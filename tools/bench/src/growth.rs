@@ -29,14 +29,19 @@ const STORED_WITHIN: Duration = Duration::from_secs(600);
 /// One node stays at the first key count. Another grows step by step, and the two are measured alternately.
 pub async fn measure_cost_of_many_keys(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let (&few, steps) = plan.keys.split_first().context("no numbers of keys")?;
-    let (mut small, mut large) = (start_single_node(plan, "few").await?, start_single_node(plan, "growth").await?);
+    let mut small = start_single_node(plan, "few").await?;
+    let mut large = start_single_node(plan, "growth").await?;
+
     create_numbered_keys(&small, 0, few).await?;
     measure_restart_and_first_use(&mut small, few, results).await?;
-    let (mut created, mut worst) = (0, [0.0_f64; 2]);
+
+    let mut created = 0;
+    let mut worst = [0.0_f64; 2];
     for &keys in steps {
         create_numbered_keys(&large, created, keys).await?;
         created = keys;
         measure_restart_and_first_use(&mut large, keys, results).await?;
+
         let names = [
             format!("encrypt 32 B, {few} keys beside {keys}, {IN_FLIGHT}"),
             format!("encrypt 32 B, {keys} keys, {IN_FLIGHT}"),
@@ -50,13 +55,16 @@ pub async fn measure_cost_of_many_keys(plan: &BenchPlan, results: &mut BenchResu
             results,
         )
         .await?;
+
         let ratio = |field| results.median_ratio([&names[1], &names[0]], field).unwrap_or_default();
         worst = [worst[0].max(ratio(|sample| sample.cpu_us)), worst[1].max(ratio(|sample| sample.p99_us))];
     }
+
     // Last, because the node encrypts all records again afterwards.
     let began = Instant::now();
     new_client(&large, &large.administrator)?.rotate_root().await?;
     results.add_figure(format!("{created} keys: another root key"), began.elapsed().as_secs_f64() * 1e3, "ms");
+
     results.add_ratio("many_keys_cpu_vs_few", Some(worst[0]), Some(1.0), 1.2, 1.5);
     results.add_ratio("many_keys_p99_vs_few", Some(worst[1]), Some(1.0), 1.2, 2.0);
     Ok(())
@@ -66,7 +74,7 @@ async fn start_single_node(plan: &BenchPlan, purpose: &str) -> Result<ProcessClu
     ProcessCluster::start_open_with_env(1, purpose, &[("CLAVIGERD_LIMITS_THREADS", &plan.threads.to_string())]).await
 }
 
-/// Restarts the node, so that its memory is that of its keys. Then uses each key once, and waits until that is stored.
+/// Restarts the node, so that only its keys take memory. Then uses each key once, and waits until that is stored.
 async fn measure_restart_and_first_use(
     cluster: &mut ProcessCluster,
     keys: u64,
@@ -75,25 +83,31 @@ async fn measure_restart_and_first_use(
     let mut figure = |what: &str, value, unit| results.add_figure(format!("{keys} keys: {what}"), value, unit);
     cluster.wait_for_newest_feature_level().await?;
     cluster.node_mut(1)?.stop_gracefully(READY_WITHIN)?;
+
     let began = Instant::now();
     cluster.node_mut(1)?.ready_within = STORED_WITHIN;
     cluster.start_stopped_node(1).await?;
     figure("from the start until it takes shares", began.elapsed().as_secs_f64(), "s");
     figure("from the last share to the first answer", measure_unseal_to_first_answer_ms(cluster, 1).await?, "ms");
+
     let pid = cluster.node(1)?.pid().context("a process")?;
     let resident_mib = || resident_bytes(pid).map(|bytes| bytes as f64 / f64::from(1 << 20));
     figure("resident", resident_mib()?, "MiB");
-    let (user, before_us) = (new_client(cluster, &cluster.service)?, process_cpu_us(pid)?);
+
+    let user = new_client(cluster, &cluster.service)?;
+    let before_us = process_cpu_us(pid)?;
     for first in (0..keys).step_by(100) {
         let batch = user.encrypt_batch((first..keys.min(first + 100)).map(encrypt_request).collect()).await?;
         batch.into_iter().try_for_each(|item| item.map(drop))?;
     }
+
     let began = Instant::now();
     while read_metric(cluster, 1, "claviger_keys_last_use_waiting")? != Some(0.0) {
         (began.elapsed() < STORED_WITHIN).then_some(()).context("last uses are not stored")?;
         tokio::time::sleep(10 * LOOK_EVERY).await;
     }
-    figure("processor time of a key's first use", (process_cpu_us(pid)? - before_us) as f64 / keys as f64, "us");
+
+    figure("CPU time of a key's first use", (process_cpu_us(pid)? - before_us) as f64 / keys as f64, "us");
     figure("resident with all keys in use", resident_mib()?, "MiB");
     Ok(())
 }
@@ -121,6 +135,7 @@ pub(super) async fn create_numbered_keys(cluster: &ProcessCluster, from: u64, to
             })
         })
         .collect();
+
     for maker in makers {
         maker.await.context("a maker")??;
     }
@@ -152,6 +167,7 @@ pub(super) async fn measure_unseal_to_first_answer_ms(cluster: &ProcessCluster, 
             .then_some(())
             .context(format!("{} could not offer a share: {}", custodian.name, result.stderr))?;
     }
+
     while began.elapsed() < SETTLED_WITHIN {
         if encrypt_as_service(cluster, node, &key_name(0), b"first").await.is_ok() {
             return Ok(began.elapsed().as_secs_f64() * 1e3);

@@ -44,15 +44,18 @@ const ENCRYPT_DURING_HANG: &str = "encrypt 32 B, HSM hangs";
 
 pub async fn measure_hsm_keys(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let mut cluster = prepare_cluster(3, "clavigerd", plan.threads)?;
-    let (hang_file, softhsm_conf) = (cluster.folder.join("hang"), share_token_of_first_node(&mut cluster)?);
+    let hang_file = cluster.folder.join("hang");
+    let softhsm_conf = share_token_of_first_node(&mut cluster)?;
     cluster
         .nodes
         .iter_mut()
         .for_each(|node| node.environment.push(("CLAVIGER_TEST_HANG_FILE".into(), path(&hang_file).into())));
+
     cluster.start_open_and_grant_roles().await?;
     create_bench_key(&cluster).await?;
     let administrator = cluster.cli_as(&cluster.administrator);
     administrator.must(&["role", "grant", &identity_uri("service", "billing"), "*=sign,encrypt,decrypt"])?;
+
     let leadership = cluster.wait_for_leader(None).await?;
     let target = BenchTarget::connect(&cluster, leadership.0, &cluster.service, plan.call_duration).await?;
     let mut cases = Vec::new();
@@ -131,22 +134,27 @@ async fn decrypt_case(target: &BenchTarget, name: &str, key: &str, administrator
 
 /// The nodes reach the token through a module that can hang. Returns SoftHSM's configuration file.
 fn share_token_of_first_node(cluster: &mut ProcessCluster) -> Result<String> {
-    let (source, device) = (cluster.folder.join("device.c"), cluster.folder.join("device.so"));
+    let source = cluster.folder.join("device.c");
+    let device = cluster.folder.join("device.so");
     std::fs::write(&source, DEVICE_SOURCE)?;
     let compiled = std::process::Command::new("cc")
         .args(["-shared", "-fPIC", "-o", path(&device), path(&source), "-ldl"])
         .status()?;
     compiled.success().then_some(()).context("cc cannot compile the test device")?;
+
     let first = cluster.node_mut(1)?;
     HsmToken::create_for_node(first, false)?;
     HsmToken::generate_key(first)?;
+
     let pin_file = first.config_path().with_file_name("hsm.pin");
     let section = first.settings.extra_toml.replace(&module_path()?, path(&device)).replace("hsm.pin", path(&pin_file));
     let mut environment = first.environment.clone();
     environment
         .extend([("CLAVIGER_TEST_DEVICE".into(), "hangs".into()), ("CLAVIGER_TEST_SOFTHSM".into(), module_path()?)]);
+
     for node in &mut cluster.nodes {
-        (node.settings.extra_toml, node.environment) = (section.clone(), environment.clone());
+        node.settings.extra_toml = section.clone();
+        node.environment = environment.clone();
         node.write_config()?;
     }
     environment.into_iter().find(|(name, _)| name == "SOFTHSM2_CONF").map(|(_, file)| file).context("no SOFTHSM2_CONF")
@@ -159,10 +167,12 @@ async fn sign(channel: Channel, key: &str) -> Result<()> {
 }
 
 fn encrypt_during_hang_case(target: &BenchTarget, hang_file: PathBuf) -> BenchCase {
-    let (encrypt, channel) =
-        (Rc::new(encrypt_case(target, ENCRYPT_DURING_HANG, 32, IN_FLIGHT)), target.channel.clone());
+    let encrypt = Rc::new(encrypt_case(target, ENCRYPT_DURING_HANG, 32, IN_FLIGHT));
+    let channel = target.channel.clone();
     BenchCase::new(ENCRYPT_DURING_HANG, move || {
-        let (encrypt, channel, hang_file) = (encrypt.clone(), channel.clone(), hang_file.clone());
+        let encrypt = encrypt.clone();
+        let channel = channel.clone();
+        let hang_file = hang_file.clone();
         async move { while_hsm_hangs(&channel, &hang_file, (encrypt.run)()).await? }
     })
 }

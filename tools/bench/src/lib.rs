@@ -83,7 +83,7 @@ pub enum BenchPart {
     Regions,
     /// Fifty tenants: lists of keys and grants, and an encryption through a pattern.
     Teams,
-    /// An encryption, against that of another build of the node.
+    /// An encryption, against another build of the node.
     Builds,
     /// Searches and reports on a long audit log.
     Audit,
@@ -153,12 +153,14 @@ pub async fn measure_alternately(
     results: &mut BenchResults,
 ) -> Result<()> {
     cases.retain(|case| case.name.contains(&plan.case_filter));
+
     let mut samples: BTreeMap<&str, Vec<BenchSample>> = BTreeMap::new();
     for _ in 0..plan.rounds {
         for case in &cases {
             samples.entry(&case.name).or_default().push((case.run)().await.context(&case.name)?);
         }
     }
+
     for case in &cases {
         results.add_rounds(&case.name, &samples[case.name.as_str()]);
     }
@@ -177,10 +179,12 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
         BenchPart::Writes,
         BenchPart::Failover,
     ];
+
     if with_baseline.into_iter().any(has) {
         let mut cluster = prepare_baseline_cluster(plan.threads)?;
         cluster.start_open_and_grant_roles().await?;
         calls::create_bench_key(&cluster).await?;
+
         if has(BenchPart::Calls) {
             print_line(format_args!("bench: calls, against empty calls"));
             measure_alternately(plan, calls::build_cases(&cluster, plan.call_duration).await?, results).await?;
@@ -204,6 +208,7 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
         }
         measure_against_etcd(plan, &mut cluster, results).await?;
     }
+
     if has(BenchPart::Hsm) {
         print_line(format_args!("bench: keys in an HSM, against the token alone"));
         hsm::measure_hsm_keys(plan, results).await?;
@@ -300,11 +305,13 @@ async fn measure_against_etcd(
     if !has(BenchPart::Writes) && !has(BenchPart::Failover) {
         return Ok(());
     }
+
     let mut etcd = None;
     if let Some(version) = find_peer_version("etcd", "--version")? {
         results.add_peer("etcd", &version, plan.threads, etcd::ELECTION_TIMEOUT_NOTE);
         etcd = Some(EtcdCluster::start(plan.threads).await?);
     }
+
     if has(BenchPart::Writes) {
         print_line(format_args!("bench: durable writes, against etcd's"));
         let cases = writes::build_cases(cluster, etcd.as_ref(), plan.write_duration).await?;
@@ -321,6 +328,7 @@ async fn measure_against_etcd(
 pub fn add_encrypt_and_write_ratios(results: &mut BenchResults) {
     let cpu = |of: &str, to: &str| results.median_ratio([of, to], |sample| sample.cpu_us);
     let rate = |of: &str, to: &str| results.median_ratio([of, to], |sample| sample.rate);
+
     let pairs = [
         ("encrypt_unary_vs_ping", cpu("empty call, leader, 64", "encrypt 32 B, leader, 64"), 0.8, 0.6),
         ("encrypt_stream_vs_empty", cpu("empty stream, leader, 64", "pipeline 32 B, leader, 64"), 0.33, 0.2),
@@ -330,6 +338,7 @@ pub fn add_encrypt_and_write_ratios(results: &mut BenchResults) {
         ("writes_vs_etcd_256", rate("create key, 256", "etcd put, 256"), 1.5, 0.8),
         ("write_cpu_vs_etcd", cpu("create key, 64", "etcd put, 64"), 0.7, 1.3),
     ];
+
     for (name, ratio, aim, floor) in pairs {
         results.add_ratio(name, ratio, Some(1.0), aim, floor);
     }

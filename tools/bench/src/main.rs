@@ -1,4 +1,4 @@
-//! `make bench` and `make bench-region`: prints a table and writes it as JSON. Ends with status 0 when no ratio misses its floor.
+//! `make bench` and `make bench-region`: prints a table and writes it as JSON. Exits 0 when no ratio misses its floor.
 
 use clap::{Parser, ValueEnum};
 use claviger_bench::{BenchPart, BenchPlan, add_encrypt_and_write_ratios, run_bench_plan, table::BenchResults};
@@ -65,6 +65,7 @@ impl BenchArgs {
             let on_request = [BenchPart::Regions, BenchPart::Teams, BenchPart::Builds, BenchPart::Audit];
             parts.extend(BenchPart::value_variants().iter().filter(|part| !on_request.contains(part)));
         }
+
         BenchPlan {
             rounds: self.rounds,
             call_duration: Duration::from_millis(self.calls_ms),
@@ -97,15 +98,18 @@ async fn main() -> ExitCode {
     if let Some(task) = &cli.pkcs11_host {
         return run_pkcs11_host(task);
     }
+
     let mut results = BenchResults::default();
     let result = run_bench_plan(&cli.to_plan(), &mut results).await;
     add_encrypt_and_write_ratios(&mut results);
     print_line(format_args!("{results}"));
+
     let written = result.and_then(|()| results.write_json(&cli.out));
     if let Err(error) = written {
         print_line(format_args!("bench: FAILED: {error}"));
         return ExitCode::FAILURE;
     }
+
     let missed = results.ratios_missing_their_floor();
     if missed.is_empty() {
         return ExitCode::SUCCESS;

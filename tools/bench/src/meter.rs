@@ -1,4 +1,4 @@
-//! Measures rate, latency percentiles, and the servers' CPU time per operation. On shared processors wall time says
+//! Measures rate, latency percentiles, and the servers' CPU time per operation. On shared CPUs wall time says
 //! little; CPU time shows what an operation costs.
 
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 /// One measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BenchSample {
-    /// Operations a second.
+    /// Operations per second.
     pub rate: f64,
     /// Median latency, in microseconds.
     pub p50_us: f64,
     /// 99th percentile of latency, in microseconds.
     pub p99_us: f64,
-    /// Processor time of all servers for one operation, in microseconds.
+    /// CPU time of all servers for one operation, in microseconds.
     pub cpu_us: f64,
     /// The same for the server that received the calls.
     pub target_cpu_us: f64,
@@ -27,7 +27,7 @@ pub struct BenchSample {
 pub struct ServerPids(pub Vec<u32>);
 
 impl ServerPids {
-    /// Processor time so far of each, user and system, in microseconds.
+    /// CPU time so far of each, user and system, in microseconds.
     pub fn cpu_times_us(&self) -> Result<Vec<u64>> {
         self.0.iter().map(|pid| process_cpu_us(*pid)).collect()
     }
@@ -55,7 +55,10 @@ where
     Op: Fn(usize, u64) -> Doing + Send + Sync + 'static,
     Doing: Future<Output = Result<()>> + Send,
 {
-    let (begin, before, started) = (Arc::new(begin), servers.cpu_times_us()?, Instant::now());
+    let begin = Arc::new(begin);
+    let before = servers.cpu_times_us()?;
+    let started = Instant::now();
+
     let workers: Vec<_> = (0..in_flight)
         .map(|worker| {
             let begin = begin.clone();
@@ -70,6 +73,7 @@ where
             })
         })
         .collect();
+
     let mut latencies = Vec::new();
     for worker in workers {
         latencies.extend(worker.await.context("a worker")??);
@@ -102,12 +106,16 @@ pub async fn measure_stream(
     send: impl Fn(u64) -> Result<()>,
     mut next: impl AsyncFnMut() -> Result<u64>,
 ) -> Result<BenchSample> {
-    let (before, started) = (servers.cpu_times_us()?, Instant::now());
-    let (mut sent_at, mut latencies) = (Vec::new(), Vec::new());
+    let before = servers.cpu_times_us()?;
+    let started = Instant::now();
+    let mut sent_at = Vec::new();
+    let mut latencies = Vec::new();
+
     while sent_at.len() < in_flight {
         sent_at.push(Instant::now());
         send(sent_at.len() as u64 - 1)?;
     }
+
     while latencies.len() < sent_at.len() {
         let at = usize::try_from(next().await?).context("no number of an item")?;
         latencies.push(sent_at.get(at).context("a response without a request")?.elapsed());
@@ -116,6 +124,7 @@ pub async fn measure_stream(
             send(sent_at.len() as u64 - 1)?;
         }
     }
+
     Ok(summarize_into_sample(latencies, started.elapsed(), &servers.cpu_times_since_us(&before)?))
 }
 
@@ -160,21 +169,25 @@ mod tests {
 
     #[tokio::test]
     async fn measure_stream_keeps_the_window_full_and_drains_it_in_any_order() {
-        let under_way = std::cell::RefCell::new(Vec::new());
-        let (most, last) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
+        let in_flight = std::cell::RefCell::new(Vec::new());
+        let most = std::cell::Cell::new(0);
+        let last = std::cell::Cell::new(0);
+
         let send = |id: u64| {
-            under_way.borrow_mut().push(id);
-            most.set(most.get().max(under_way.borrow().len()));
+            in_flight.borrow_mut().push(id);
+            most.set(most.get().max(in_flight.borrow().len()));
             last.set(id);
             Ok(())
         };
         let next = async || {
             tokio::time::sleep(Duration::from_millis(1)).await;
-            under_way.borrow_mut().pop().context("nothing is in flight")
+            in_flight.borrow_mut().pop().context("nothing is in flight")
         };
+
         let this = ServerPids(vec![std::process::id()]);
         let sample = measure_stream(&this, 4, Duration::from_millis(40), send, next).await.unwrap();
-        assert_eq!((most.get(), under_way.borrow().len()), (4, 0));
+
+        assert_eq!((most.get(), in_flight.borrow().len()), (4, 0));
         assert!(last.get() > 4 && sample.rate > 4.0 && sample.p50_us >= 1_000.0, "{} asked, {sample:?}", last.get());
     }
 

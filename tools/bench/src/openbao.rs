@@ -50,13 +50,18 @@ impl OpenBaoCluster {
     pub async fn start(threads: usize) -> Result<OpenBaoCluster> {
         let folder = Folder::new("openbao")?;
         write_server_certificate(&folder)?;
+
         let mut nodes = Vec::new();
         for name in ["bao-1", "bao-2", "bao-3"] {
             let clients = write_config(&folder, name)?;
             nodes.push(OpenBaoNode { name: name.into(), clients, process: spawn_server(&folder, name, threads)? });
         }
-        let (unseal_key, last_unsealed_at, token) = (Value::Null, Instant::now(), String::new());
+
+        let unseal_key = Value::Null;
+        let last_unsealed_at = Instant::now();
+        let token = String::new();
         let mut cluster = OpenBaoCluster { folder, nodes, threads, unseal_key, last_unsealed_at, token };
+
         cluster.initialize().await?;
         cluster.enable_transit().await?;
         cluster.port(cluster.wait_for_leader().await?).create_bench_keys().await?;
@@ -71,6 +76,7 @@ impl OpenBaoCluster {
         self.token = secrets["root_token"].as_str().context("no root token")?.into();
         self.unseal(0).await?;
         self.wait_for_leader().await?;
+
         let ca = std::fs::read_to_string(self.folder.join("ca.pem")).context("ca.pem")?;
         let leader = json!({ "leader_api_addr": format!("https://{}", self.nodes[0].clients), "leader_ca_cert": ca });
         for n in 1..self.nodes.len() {
@@ -78,6 +84,7 @@ impl OpenBaoCluster {
             self.write(n, "sys/storage/raft/join", leader.clone()).await?;
             self.unseal(n).await?;
         }
+
         poll_until_ok("a node does not vote", async || {
             let raft = self.read(0, "sys/storage/raft/configuration").await?;
             let servers = raft["data"]["config"]["servers"].as_array().context("no servers")?;
@@ -172,7 +179,9 @@ impl OpenBaoCluster {
 
 /// Writes a node's configuration into a new folder. Returns its address for clients.
 fn write_config(folder: &Folder, name: &str) -> Result<SocketAddrV4> {
-    let (clients, peers) = (ports::free()?, ports::free()?);
+    let clients = ports::free()?;
+    let peers = ports::free()?;
+
     let config = format!(
         r#"api_addr = "https://{clients}"
 cluster_addr = "https://{peers}"
@@ -191,6 +200,7 @@ audit "file" "file" {{
 }}
 "#
     );
+
     std::fs::create_dir(folder.join(name)).context(name)?;
     std::fs::write(folder.join(name).join("bao.hcl"), config).context("bao.hcl")?;
     Ok(clients)

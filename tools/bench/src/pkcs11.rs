@@ -25,12 +25,18 @@ pub async fn measure_module_against_client(
     let administrator = cluster.cli_as(&cluster.administrator);
     administrator.must(&["key", "create", KEY, "--algorithm", "ec_sign_p256_sha256"])?;
     administrator.must(&["role", "grant", &identity_uri("service", "billing"), &format!("{KEY}=sign")])?;
-    let (leader, duration) = (cluster.wait_for_leader(None).await?.0, plan.call_duration);
-    let (host, servers) = (write_settings(cluster, leader)?, server_pids(cluster, leader));
+
+    let leader = cluster.wait_for_leader(None).await?.0;
+    let duration = plan.call_duration;
+    let host = write_settings(cluster, leader)?;
+    let servers = server_pids(cluster, leader);
     let client = new_client_for_nodes(cluster, &[leader], &cluster.service)?;
+
     let mut request =
         v1::SignVersionRequest { name: format!("tenants/default/keys/{KEY}"), version: 1, ..Default::default() };
-    (request.digest, request.format) = (Some(DIGEST.into()), v1::SignatureFormat::Jws.into());
+    request.digest = Some(DIGEST.into());
+    request.format = v1::SignatureFormat::Jws.into();
+
     let names = |threads| [format!("C_Sign P-256, {threads}"), format!("sign P-256, Rust client, {threads}")];
     let mut cases = Vec::new();
     for (threads, ..) in RATIOS {
@@ -38,16 +44,23 @@ pub async fn measure_module_against_client(
         let module = binary("libclaviger_pkcs11_module.so")?;
         let task = HostTask { module, pin: None, key: HostKey::Ecdsa, threads, duration, servers: servers.0.clone() };
         cases.push(task.into_case(&through_module, &host)?);
-        let (client, request, servers) = (client.clone(), request.clone(), servers.clone());
+
+        let client = client.clone();
+        let request = request.clone();
+        let servers = servers.clone();
         cases.push(BenchCase::new(through_client, move || {
-            let (client, request, servers) = (client.clone(), request.clone(), servers.clone());
+            let client = client.clone();
+            let request = request.clone();
+            let servers = servers.clone();
             let sign = move |_, _| {
-                let (client, request) = (client.clone(), request.clone());
+                let client = client.clone();
+                let request = request.clone();
                 async move { client.sign_version(request).await.map(drop).context("sign") }
             };
             async move { measure_calls(&servers, threads, duration, sign).await }
         }));
     }
+
     measure_alternately(plan, cases, results).await?;
     for (threads, name, aim, floor) in RATIOS {
         let [module, client] = names(threads);
@@ -57,7 +70,8 @@ pub async fn measure_module_against_client(
 }
 
 fn write_settings(cluster: &ProcessCluster, node: u64) -> Result<Tool> {
-    let (file, ca) = (cluster.folder.join("pkcs11.toml"), cluster.callers.cert_path());
+    let file = cluster.folder.join("pkcs11.toml");
+    let ca = cluster.callers.cert_path();
     let settings = format!(
         "addr = '{}'\nca = '{}'\ncert = '{}'\nkey_file = '{}'\nkeys = ['{KEY}']\n",
         cluster.node(node)?.client_address(),

@@ -58,7 +58,8 @@ pub struct HostTask {
 impl HostTask {
     /// `environment` holds the module's variables.
     pub fn into_case(self, name: &str, environment: &Tool) -> Result<BenchCase> {
-        let (host, task) = (environment.clone().with_program(binary("bench")?), serde_json::json!(self).to_string());
+        let host = environment.clone().with_program(binary("bench")?);
+        let task = serde_json::json!(self).to_string();
         Ok(BenchCase::new(name, move || {
             let printed = host.must(&["--pkcs11-host", &task]).and_then(|ran| ran.json());
             std::future::ready(printed.and_then(|json| serde_json::from_value(json).context("the host's output")))
@@ -72,18 +73,24 @@ pub fn run_host(task: &str) -> Result<BenchSample> {
         serde_json::from_str(task).context("the task")?;
     let module = Pkcs11::new(module).context("loading the module")?;
     module.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)).context("C_Initialize")?;
+
     let slot = *module.get_slots_with_initialized_token().context("C_GetSlotList")?.first().context("no token")?;
     let session = module.open_ro_session(slot).context("C_OpenSession")?;
     session.login(UserType::User, pin.map(|pin| AuthPin::new(pin.into())).as_ref()).context("C_Login")?;
     let key = *session.find_objects(&kind.template()).context("C_FindObjects")?.first().context("no key")?;
-    let (servers, mut signers) = (ServerPids(servers), Vec::new());
+
+    let servers = ServerPids(servers);
+    let mut signers = Vec::new();
     for _ in 0..threads {
         let session = module.open_ro_session(slot).context("C_OpenSession")?;
         let sign = move || session.sign(&kind.mechanism(), key, DIGEST).map(drop).context("C_Sign");
         (0..WARM_UP_SIGNATURES.div_ceil(threads)).try_for_each(|_| sign())?;
         signers.push(sign);
     }
-    let (before, started, mut latencies) = (servers.cpu_times_us()?, Instant::now(), Vec::new());
+
+    let before = servers.cpu_times_us()?;
+    let started = Instant::now();
+    let mut latencies = Vec::new();
     std::thread::scope(|scope| {
         let spawn = |sign| scope.spawn(move || repeat_until(started + duration, sign));
         let workers: Vec<_> = signers.into_iter().map(spawn).collect();

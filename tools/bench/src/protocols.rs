@@ -28,7 +28,7 @@ use tonic::transport::{Channel, Endpoint};
 const IN_FLIGHT: usize = 16;
 const DATA: &[u8] = &[0; 32];
 const SUBJECT: &str = "system:serviceaccount:shop:app";
-/// Each ratio of the called node's processor time: its name, the two cases, the aim and the floor.
+/// Each ratio of the called node's CPU time: its name, the two cases, the aim and the floor.
 const RATIOS: [(&str, [&str; 2], f64, f64); 5] = [
     ("transit_access_key_vs_certificate", ["Transit, access key", "Transit"], 1.1, 1.2),
     ("transit_jwt_vs_certificate", ["Transit, JWT", "Transit"], 1.1, 1.2),
@@ -38,9 +38,11 @@ const RATIOS: [(&str, [&str; 2], f64, f64); 5] = [
 ];
 
 pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
-    let (mut cluster, mut addresses) = (ProcessCluster::prepare_without_starting(3, "protocols")?, Vec::new());
+    let mut cluster = ProcessCluster::prepare_without_starting(3, "protocols")?;
+    let mut addresses = Vec::new();
     for node in &mut cluster.nodes {
-        let (kmip, transit) = (ports::free()?, ports::free()?);
+        let kmip = ports::free()?;
+        let transit = ports::free()?;
         let settings = [
             ("KMIP_LISTEN", kmip.to_string()),
             ("TRANSIT_LISTEN", transit.to_string()),
@@ -51,22 +53,26 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
         node.enable_token_ports()?;
         addresses.push((kmip, transit));
     }
+
     cluster.start_open_and_grant_roles().await?;
     cluster.wait_for_newest_feature_level().await?;
     calls::create_bench_key(&cluster).await?;
+
     let identity = identity_uri("service", "billing");
     cluster.cli_as(&cluster.administrator).must(&["role", "grant", &identity, "--objects", "default=create,use"])?;
-    let (access_key, issuer) = (create_access_key(&cluster, &identity).await?, TestIssuer::generate("bench")?);
+    let access_key = create_access_key(&cluster, &identity).await?;
+    let issuer = TestIssuer::generate("bench")?;
     issuer.register_with_subject(&cluster, SUBJECT, &identity).await?;
     let object = cluster.cli_as(&cluster.service).must(&["object", "create", "bench", "--output", "json"])?.json()?;
+
     let (leader, _) = cluster.wait_for_leader(None).await?;
-    let ((kmip, transit), target) = (
-        addresses[leader as usize - 1],
-        BenchTarget::connect(&cluster, leader, &cluster.service, plan.call_duration).await?,
-    );
+    let (kmip, transit) = addresses[leader as usize - 1];
+    let target = BenchTarget::connect(&cluster, leader, &cluster.service, plan.call_duration).await?;
+
     let (plugin, channel) = start_kubernetes_plugin(&cluster, leader).await?;
     let mut through_plugin = BenchTarget { channel, ..target.clone() };
     through_plugin.servers.0.push(plugin.pid());
+
     let tokens = cluster.node(leader)?.token_addresses()?;
     let at_token_port =
         BenchTarget { channel: connect_to_token_port(&cluster, leader).await?.channel(), ..target.clone() };
@@ -75,9 +81,12 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
         let request = transit_encrypt_request(KEY, DATA, token).into_bytes();
         port.case(name, move || request.clone(), is_http_success)
     };
-    let (token, certificate) = (access_key.token(), || Some(cluster.service.clone()));
+
+    let token = access_key.token();
+    let certificate = || Some(cluster.service.clone());
     let administrator = cluster.connect(leader, &cluster.administrator).await?;
     aliases::create_alias(&administrator, "shop/bench", KEY).await?;
+
     let access_key = Arc::new(access_key);
     let aws_case = |name: &str, key: &'static str| {
         let access_key = access_key.clone();
@@ -87,8 +96,10 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
             is_http_success,
         )
     };
+
     let kmip_request = kmip_encrypt_request(object["object"]["id"].as_str().context("no id")?);
     let grpc_request = || v1::EncryptRequest { name: KEY.into(), plaintext: DATA.into(), ..Default::default() };
+
     let cases = vec![
         target.case(case_name("gRPC"), IN_FLIGHT, move |channel, _| async move {
             Ok(CryptoClient::new(channel).encrypt(grpc_request()).await.map(drop)?)
@@ -111,18 +122,20 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
         raw_port(kmip, certificate()).case("KMIP", move || kmip_request.clone(), is_kmip_success),
         through_plugin.case(case_name("the Kubernetes plugin"), IN_FLIGHT, |channel, _| async move {
             // prost writes bytes as a message with one field, which is the plaintext here.
-            let (mut grpc, codec) =
-                (tonic::client::Grpc::new(channel), tonic_prost::ProstCodec::<Vec<u8>, Vec<u8>>::default());
+            let mut grpc = tonic::client::Grpc::new(channel);
+            let codec = tonic_prost::ProstCodec::<Vec<u8>, Vec<u8>>::default();
             grpc.ready().await.context("the plugin")?;
             let path = "/v2.KeyManagementService/Encrypt".parse().expect("a constant path");
             Ok(grpc.unary(tonic::Request::new(DATA.to_vec()), path, codec).await.map(drop)?)
         }),
     ];
+
     measure_alternately(plan, cases, results).await?;
     for (name, cases, aim, floor) in RATIOS {
         let [of, to] = cases.map(case_name);
         results.add_ratio(name, results.median_ratio([&of, &to], |sample| sample.target_cpu_us), Some(1.0), aim, floor);
     }
+
     aliases::measure_long_list(plan, &administrator, results).await
 }
 
@@ -131,7 +144,8 @@ fn case_name(protocol: &str) -> String {
 }
 
 async fn start_kubernetes_plugin(cluster: &ProcessCluster, node: u64) -> Result<(Process, Channel)> {
-    let (socket, mut command) = (cluster.folder.join("kms.sock"), Command::new(binary("claviger-kms-plugin")?));
+    let socket = cluster.folder.join("kms.sock");
+    let mut command = Command::new(binary("claviger-kms-plugin")?);
     cluster.cli_at_node_as(node, &cluster.service)?.apply_env_to(command.args(["--key", KEY, "--socket"]).arg(&socket));
     let mut plugin = Process::start(&cluster.folder, "plugin", &mut command)?;
     while !socket.exists() && plugin.exit_status()?.is_none() {
@@ -161,16 +175,19 @@ impl RawTlsPort {
             connections
                 .push(Mutex::new(flood::connect_tls(self.address, &self.ca, self.who.as_ref(), b"http/1.1").await?));
         }
+
         let shared = Arc::new((connections, request));
         let exchange = move |worker: usize, _| {
             let shared = shared.clone();
             async move {
-                let (mut connection, mut answer) = (shared.0[worker].lock().await, [0; 1_024]);
+                let mut connection = shared.0[worker].lock().await;
+                let mut answer = [0; 1_024];
                 connection.write_all(&shared.1).await?;
                 let length = connection.read(&mut answer).await?;
                 is_success(&answer[..length]).then_some(()).context("the encryption failed")
             }
         };
+
         // The node finishes a handshake, and verifies a JWT, with the first request of a connection.
         futures_util::future::try_join_all((0..IN_FLIGHT).map(|worker| exchange(worker, 0))).await?;
         measure_calls(&self.target.servers, IN_FLIGHT, self.target.duration, exchange).await

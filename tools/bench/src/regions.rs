@@ -45,10 +45,11 @@ pub async fn measure_remote_nodes(plan: &BenchPlan, results: &mut BenchResults) 
     let environment = vec![("CLAVIGERD_LIMITS_THREADS".to_owned(), plan.threads.to_string())];
     print_line(format_args!("bench: calls through other protocols on a remote node"));
     measure_far_calls(plan, environment.clone(), results).await?;
+
     let (mut cluster, mut regions) =
         Regions::start_cluster_in_first_region("bench-regions", environment.clone()).await?;
     // Measure the lag with only one remote node. All nodes run on this machine, so more of them would wait for its
-    // processors rather than for each other.
+    // CPUs rather than for each other.
     regions.join_and_open_learners(&mut cluster, SimulatedRegion::Second, &[REMOTE_NODE]).await?;
     for (round_trip_ms, ratio) in ROUND_TRIPS_MS {
         print_line(format_args!("bench: a remote node, {round_trip_ms} ms away"));
@@ -56,6 +57,7 @@ pub async fn measure_remote_nodes(plan: &BenchPlan, results: &mut BenchResults) 
         let lag_ms = measure_steady_lag_ms(&cluster, round_trip_ms, results).await?;
         results.add_ratio(ratio, Some(lag_ms), Some((ALLOWED_LAG_MS + round_trip_ms) as f64), 1.0, 2.0);
     }
+
     regions.join_and_open_learners(&mut cluster, SimulatedRegion::Second, &[5, 6]).await?;
     let mut pauses_ms = Vec::new();
     for (round_trip_ms, _) in ROUND_TRIPS_MS {
@@ -66,6 +68,7 @@ pub async fn measure_remote_nodes(plan: &BenchPlan, results: &mut BenchResults) 
         }
         pauses_ms.push(measure_region_switch_write_pauses(&cluster, round_trip_ms, results).await?);
     }
+
     let longest_ms = pauses_ms.into_iter().fold(0.0, f64::max);
     results.add_ratio("switch_vs_a_second", Some(longest_ms), Some(1_000.0), 1.0, 3.0);
     measure_write_cost_of_remote_nodes(plan, &cluster, environment, results).await
@@ -79,7 +82,9 @@ async fn measure_steady_lag_ms(
 ) -> Result<f64> {
     let (leader, term) = cluster.wait_for_leader(None).await?;
     let channel = cluster.connect(leader, &cluster.administrator).await?.channel();
-    let (writing, began) = (tokio::spawn(create_keys_at_steady_rate(channel, round_trip_ms)), Instant::now());
+
+    let writing = tokio::spawn(create_keys_at_steady_rate(channel, round_trip_ms));
+    let began = Instant::now();
     let mut seen = Vec::new();
     while !writing.is_finished() {
         // Query only the leader, because each query costs CPU time. A new leader does not know the node's progress yet,
@@ -88,10 +93,12 @@ async fn measure_steady_lag_ms(
         seen.extend(lag.filter(|lag| *lag <= began.elapsed()));
         tokio::time::sleep(LAG_SAMPLE_INTERVAL).await;
     }
+
     let rate = writing.await.context("the writes")??;
     let lag_ms = summarize_into_sample(seen, began.elapsed(), &[]).p99_us / 1e3;
-    results.add_figure(format!("{round_trip_ms} ms away: new keys"), rate, "a second");
+    results.add_figure(format!("{round_trip_ms} ms away: new keys"), rate, "per second");
     results.add_figure(format!("{round_trip_ms} ms away: lag meanwhile, p99"), lag_ms, "ms");
+
     let elections = cluster.wait_for_leader(None).await?.1 - term;
     results.add_figure(format!("{round_trip_ms} ms away: elections meanwhile"), elections as f64, "");
     Ok(lag_ms)
@@ -109,62 +116,73 @@ fn read_remote_lag_if_leader(cluster: &ProcessCluster, node: u64, unit: &str) ->
 
 /// Starts one key creation per millisecond. Returns the achieved rate per second.
 async fn create_keys_at_steady_rate(channel: Channel, round_trip_ms: u64) -> Result<f64> {
-    let (mut under_way, mut next, began) =
-        (JoinSet::new(), tokio::time::interval(Duration::from_millis(1)), Instant::now());
+    let mut in_flight = JoinSet::new();
+    let mut next = tokio::time::interval(Duration::from_millis(1));
+    let began = Instant::now();
     let mut number = 0_u32;
+
     while began.elapsed() < STEADY_DURATION {
         next.tick().await;
-        if under_way.len() >= IN_FLIGHT_MAX {
-            wait_for_one_creation(&mut under_way).await?;
+        if in_flight.len() >= IN_FLIGHT_MAX {
+            wait_for_one_creation(&mut in_flight).await?;
         }
-        let (name, channel) = (format!("tenants/bench/keys/steady-{round_trip_ms}-{number}"), channel.clone());
-        under_way.spawn(async move {
+
+        let name = format!("tenants/bench/keys/steady-{round_trip_ms}-{number}");
+        let channel = channel.clone();
+        in_flight.spawn(async move {
             KeysClient::new(channel).create_key(CreateKeyRequest { name, ..Default::default() }).await?;
             Result::Ok(())
         });
         number += 1;
     }
-    while !under_way.is_empty() {
-        wait_for_one_creation(&mut under_way).await?;
+
+    while !in_flight.is_empty() {
+        wait_for_one_creation(&mut in_flight).await?;
     }
     Ok(f64::from(number) / began.elapsed().as_secs_f64())
 }
 
 /// Waits for one creation to finish.
-async fn wait_for_one_creation(under_way: &mut JoinSet<Result<()>>) -> Result<()> {
-    under_way.join_next().await.context("no creation is in flight")?.context("a creation")?
+async fn wait_for_one_creation(in_flight: &mut JoinSet<Result<()>>) -> Result<()> {
+    in_flight.join_next().await.context("no creation is in flight")?.context("a creation")?
 }
 
 /// A remote node is down while keys are created at full speed. Then the writes stop, and it catches up.
 async fn measure_catch_up(cluster: &mut ProcessCluster, results: &mut BenchResults) -> Result<()> {
     let (leader, _) = cluster.wait_for_leader(None).await?;
     let channel = cluster.connect(leader, &cluster.administrator).await?.channel();
+
     cluster.node_mut(REMOTE_NODE)?.kill()?;
     let target = BenchTarget { channel, servers: ServerPids(Vec::new()), duration: DOWNTIME };
     let made = (create_key_case("new keys", "away", IN_FLIGHT[1], &target).run)().await?;
     let missed = read_remote_lag_from_leader(cluster, "entries").context("no node leads")?;
+
     cluster.start_stopped_node(REMOTE_NODE).await?;
-    let (behind, began) = (read_remote_lag_from_leader(cluster, "entries").context("no node leads")?, Instant::now());
+    let behind = read_remote_lag_from_leader(cluster, "entries").context("no node leads")?;
+    let began = Instant::now();
     while read_remote_lag_from_leader(cluster, "entries").is_none_or(|entries| entries > 0.0) {
         if began.elapsed() > CAUGHT_UP_WITHIN {
             return Err(HarnessError::new(format!("node {REMOTE_NODE} has not caught up after {CAUGHT_UP_WITHIN:?}")));
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+
     // One log entry may hold many keys. Entries that the node received before it answered are not counted.
     let keys = made.rate * DOWNTIME.as_secs_f64() * behind / missed.max(1.0);
     let caught_up = keys / began.elapsed().as_secs_f64();
+
     results.add_figure(
         format!("{CATCH_UP_ROUND_TRIP_MS} ms away: new keys while a far node is off"),
         made.rate,
-        "a second",
+        "per second",
     );
     results.add_figure(
         format!("{CATCH_UP_ROUND_TRIP_MS} ms away: keys that it catches up with"),
         caught_up,
-        "a second",
+        "per second",
     );
     results.add_ratio("catch_up_vs_new_keys", Some(caught_up), Some(made.rate), 1.5, 1.0);
+
     cluster.open_with_shares().await
 }
 
@@ -174,12 +192,15 @@ async fn measure_region_switch_write_pauses(
     round_trip_ms: u64,
     results: &mut BenchResults,
 ) -> Result<f64> {
-    let (creator, name) = (new_client(cluster, &cluster.administrator)?, format!("switch-{round_trip_ms}"));
+    let creator = new_client(cluster, &cluster.administrator)?;
+    let name = format!("switch-{round_trip_ms}");
     let journal = cluster.folder.join(format!("logs/{name}.jsonl"));
     let writer = spawn_create_key_worker(creator, &format!("tenants/default/keys/{name}-"), &journal)?;
+
     let there_ms = move_votes_and_measure_write_gap(cluster, &writer, "4,5,6", "1,2,3").await?;
     let back_ms = move_votes_and_measure_write_gap(cluster, &writer, "1,2,3", "4,5,6").await?;
     writer.stop_and_get_journal_path().await?;
+
     results.add_figure(format!("{round_trip_ms} ms away: writes pause for a switch there"), there_ms, "ms");
     results.add_figure(format!("{round_trip_ms} ms away: writes pause for a switch back"), back_ms, "ms");
     Ok(there_ms.max(back_ms))
@@ -194,6 +215,7 @@ async fn measure_write_cost_of_remote_nodes(
     results: &mut BenchResults,
 ) -> Result<()> {
     let (alone, _relays) = Regions::start_cluster_in_first_region("bench-region", environment).await?;
+
     let mut cases = Vec::new();
     for in_flight in IN_FLIGHT {
         for (nodes, cluster) in [("no far nodes", &alone), ("three far nodes", with_far)] {
@@ -204,6 +226,7 @@ async fn measure_write_cost_of_remote_nodes(
         }
     }
     measure_alternately(plan, cases, results).await?;
+
     let cases = ["create key, three far nodes, 64", "create key, no far nodes, 64"];
     results.add_ratio(
         "write_with_far_nodes",

@@ -98,6 +98,7 @@ impl BenchResults {
             .iter()
             .map(|r| (r.name.to_owned(), json!({ "value": r.value, "aim": r.aim, "floor": r.floor })))
             .collect();
+
         let setting = bench_conditions_json(&self.peers);
         let all = json!({ "setting": setting, "samples": samples, "figures": figures, "ratios": ratios });
         std::fs::write(file, format!("{all:#}\n")).context(file.display())

@@ -48,13 +48,14 @@ impl BenchTarget {
     {
         let target = self.clone();
         BenchCase::new(name, move || {
-            let (BenchTarget { channel, servers, duration }, begin) = (target.clone(), begin.clone());
+            let BenchTarget { channel, servers, duration } = target.clone();
+            let begin = begin.clone();
             async move { measure_calls(&servers, in_flight, duration, move |_, n| begin(channel.clone(), n)).await }
         })
     }
 }
 
-/// The process ids of a cluster, with that of node `first` at the front.
+/// The process ids of a cluster, starting with the node `first`.
 pub fn server_pids(cluster: &ProcessCluster, first: u64) -> ServerPids {
     let mut nodes: Vec<_> = cluster.nodes.iter().filter_map(|node| Some((node.id(), node.pid()?))).collect();
     nodes.sort_by_key(|(id, _)| (*id != first, *id));

@@ -25,6 +25,7 @@ const TENANT: &str = "t0";
 pub async fn measure_many_tenants(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let enough = plan.keys.last().filter(|keys| **keys >= KEYS_PER_GROUP);
     let keys = *enough.context(format!("--keys must end with {KEYS_PER_GROUP} or more"))?;
+
     let mut slowest_ms = 0.0_f64;
     for tenants in [TENANTS, 1] {
         let node = SharedNode::start(plan, tenants, keys).await?;
@@ -36,6 +37,7 @@ pub async fn measure_many_tenants(plan: &BenchPlan, results: &mut BenchResults) 
             node.measure_encryption_through_pattern(plan, results).await?;
         }
     }
+
     results.add_ratio("slowest_list_vs_a_second", Some(slowest_ms), Some(1e3), 0.5, 1.0);
     Ok(())
 }
@@ -53,12 +55,15 @@ impl SharedNode {
         let mesh = MeshAuthority::create(MeshProduct::Spire, DOMAIN)?;
         cluster.nodes[0].settings.extra_toml = mesh.write_root_and_get_toml(&cluster.folder.join("mesh-ca.pem"))?;
         cluster.nodes[0].write_config()?;
+
         cluster.start_open_and_grant_roles().await?;
         cluster.wait_for_newest_feature_level().await?;
         let administrator = cluster.connect(1, &cluster.administrator).await?;
+
         let add_key_and_grantee = async |number: u64| {
             let group = number / KEYS_PER_GROUP;
-            let (tenant, key) = (format!("t{}", group % tenants), format!("g{group}-{number}"));
+            let tenant = format!("t{}", group % tenants);
+            let key = format!("g{group}-{number}");
             let request = CreateKeyRequest { name: format!("tenants/{tenant}/keys/{key}"), ..Default::default() };
             administrator.keys().create_key(request).await?;
             if number.is_multiple_of(KEYS_PER_GRANTEE) {
@@ -67,6 +72,7 @@ impl SharedNode {
             }
             Ok::<_, HarnessError>(())
         };
+
         let changes = stream::iter(0..keys).map(&add_key_and_grantee).buffer_unordered(CHANGES_IN_FLIGHT);
         changes.try_collect::<()>().await?;
         Ok(SharedNode { cluster, mesh, administrator })
@@ -78,11 +84,13 @@ impl SharedNode {
         grants.add(&format!("spiffe://{DOMAIN}/ns/group/*"), "g0-*", &[Right::Encrypt]).await?;
         grants.add(&identity_uri("operator", "tina"), "*", &[Right::Administer]).await?;
         let grantees = grants.list().await?.len();
+
         let with_key = self.cluster.connect(1, &self.issue_workload(TENANT, "w0")?).await?;
         let with_prefix = self.cluster.connect(1, &self.issue_workload("group", "api")?).await?;
         let tina = self.cluster.connect(1, &self.cluster.callers.issue("operator", "tina")?).await?;
         let count_grantees = async || Ok(TenantGrants::new(&tina, TENANT).list().await?.len());
         let group = KEYS_PER_GROUP as usize;
+
         Ok([
             ("list own key", measure_list_ms(rounds, 1, async || count_keys(&with_key).await).await?),
             ("list own prefix", measure_list_ms(rounds, group, async || count_keys(&with_prefix).await).await?),
@@ -133,7 +141,8 @@ pub(crate) async fn measure_list_ms(
 
 /// Reads all pages of the tenant's keys, of the default size.
 async fn count_keys(connection: &NodeConnection) -> Result<usize> {
-    let (mut request, mut count) = (ListKeysRequest { parent: format!("tenants/{TENANT}"), ..Default::default() }, 0);
+    let mut request = ListKeysRequest { parent: format!("tenants/{TENANT}"), ..Default::default() };
+    let mut count = 0;
     loop {
         let page = connection.keys().list_keys(request.clone()).await?.into_inner();
         count += page.keys.len();

@@ -77,7 +77,8 @@ pub(super) struct TransitNodes {
 
 impl TransitNodes {
     pub(super) async fn of_claviger(cluster: &ProcessCluster, token: &str) -> Result<TransitNodes> {
-        let (mut ports, mut pids) = (Vec::new(), Vec::new());
+        let mut ports = Vec::new();
+        let mut pids = Vec::new();
         for node in &cluster.nodes {
             let address = node.token_addresses()?.transit;
             ports.push(TransitPort { address, ca: cluster.callers.cert_path(), token: token.into() });
@@ -109,7 +110,9 @@ pub(super) struct TransitTarget {
 
 impl TransitTarget {
     pub(super) async fn connect(nodes: &TransitNodes, n: usize) -> Result<Arc<TransitTarget>> {
-        let (port, mut pids, mut connections) = (nodes.ports[n].clone(), nodes.pids.clone(), Vec::new());
+        let port = nodes.ports[n].clone();
+        let mut pids = nodes.pids.clone();
+        let mut connections = Vec::new();
         pids.swap(0, n);
         for _ in 0..CONNECTIONS {
             let mut connection = port.connect().await?;
@@ -152,7 +155,7 @@ pub async fn measure_against_openbao(plan: &BenchPlan, results: &mut BenchResult
     measure_rates(plan, &sides, results).await?;
     if plan.case_filter.is_empty() {
         print_line(format_args!("bench: failover, against OpenBao's"));
-        measure_failovers(plan.kills.min(KILLS_MAX), (&mut cluster, &token), &mut openbao, results).await?;
+        measure_failovers(plan.kills.min(KILLS_MAX), &mut cluster, &token, &mut openbao, results).await?;
     }
     Ok(())
 }
@@ -164,23 +167,29 @@ pub(super) async fn start_claviger(plan: &BenchPlan, allow_stale_ms: u32) -> Res
         node.environment.push(("CLAVIGERD_PROTOCOLS_ALLOW_STALE_MS".into(), allow_stale_ms.to_string()));
         node.enable_token_ports()?;
     }
+
     cluster.start_open_and_grant_roles().await?;
     cluster.wait_for_newest_feature_level().await?;
+
     let identity = identity_uri("service", "shop");
     let grant = ["role", "grant", &identity, "tenants/default/keys/*=encrypt,sign,manage"];
     cluster.cli_as(&cluster.administrator).must(&grant)?;
     let token = create_access_key(&cluster, &identity).await?.token();
+
     TransitNodes::of_claviger(&cluster, &token).await?.ports[0].create_bench_keys().await?;
     Ok((cluster, token))
 }
 
 async fn measure_rates(plan: &BenchPlan, sides: &[TransitNodes; 2], results: &mut BenchResults) -> Result<()> {
     let plan = BenchPlan { rounds: plan.rounds.min(ROUNDS_MAX), ..plan.clone() };
+
     let mut targets = Vec::new();
     for (system, nodes) in ["Claviger", "OpenBao"].into_iter().zip(sides) {
         targets.push((system, TransitTarget::connect(nodes, 0).await?, TransitTarget::connect(nodes, 1).await?));
     }
-    let (mut reads, mut writes) = (Vec::new(), Vec::new());
+
+    let mut reads = Vec::new();
+    let mut writes = Vec::new();
     for (call, in_flight, ..) in COMPARISONS {
         let (cases, duration) = match call {
             TransitCall::CreateKey => (&mut writes, plan.write_duration),
@@ -192,9 +201,11 @@ async fn measure_rates(plan: &BenchPlan, sides: &[TransitNodes; 2], results: &mu
             cases.push(BenchCase::new(call.case_name(system, in_flight), measure));
         }
     }
+
     // Writes come last, so that the work that they leave behind does not slow down the other calls.
     measure_alternately(&plan, reads, results).await?;
     measure_alternately(&plan, writes, results).await?;
+
     for (call, in_flight, name, floor) in COMPARISONS {
         let [ours, theirs] = ["Claviger", "OpenBao"].map(|system| call.case_name(system, in_flight));
         let ratio = results.median_ratio([&ours, &theirs], |sample| sample.rate);
@@ -231,12 +242,14 @@ async fn measure_stale_encryptions(plan: &BenchPlan, theirs: &TransitNodes, resu
 
 async fn measure_failovers(
     kills: usize,
-    (cluster, token): (&mut ProcessCluster, &str),
+    cluster: &mut ProcessCluster,
+    token: &str,
     openbao: &mut OpenBaoCluster,
     results: &mut BenchResults,
 ) -> Result<()> {
     for (fault, ratio) in [(failover::KILLED, "failover_vs_openbao"), (failover::SILENT, "silent_leader_vs_openbao")] {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for number in 0..kills {
             let key_prefix = format!("{ratio}-{number}");
             let (leader, _) = cluster.wait_for_leader(None).await?;
@@ -247,6 +260,7 @@ async fn measure_failovers(
             theirs.push(measure_outage(&TransitNodes::of_openbao(openbao).await?, fault, &key_prefix).await?);
             openbao.restart_node(leader).await?;
         }
+
         let [ours, theirs] = [("Claviger", ours), ("OpenBao", theirs)].map(|(system, outages)| {
             let (writes, encryptions): (Vec<_>, Vec<_>) = outages.into_iter().unzip();
             let name = format!("{system}, Transit: {}", fault.name);
@@ -269,15 +283,20 @@ async fn measure_outage(nodes: &TransitNodes, fault: Fault, key_prefix: &str) ->
     };
     let write = |number| attempt(number, &|port| port.build_create_request(&format!("{key_prefix}-{number}")));
     let encrypt = |number| attempt(number, &TransitPort::build_encrypt_request);
-    let (is_written, killed) = (Cell::new(false), Instant::now());
+
+    let is_written = Cell::new(false);
+    let killed = Instant::now();
     send_signal(nodes.pids[0], fault.signal)?;
+
     let next_write = async {
         let waited_ms = failover::time_to_first_success_ms(killed, write).await;
         is_written.set(true);
         waited_ms
     };
+
     let longest_wait = async {
-        let (mut longest_ms, mut since) = (0.0_f64, killed);
+        let mut longest_ms = 0.0_f64;
+        let mut since = killed;
         loop {
             longest_ms = longest_ms.max(failover::time_to_first_success_ms(since, &encrypt).await?);
             if is_written.get() {
@@ -287,5 +306,6 @@ async fn measure_outage(nodes: &TransitNodes, fault: Fault, key_prefix: &str) ->
             since = Instant::now();
         }
     };
+
     tokio::try_join!(next_write, longest_wait)
 }

@@ -28,7 +28,8 @@ impl TransitPort {
 
     /// The text of a request. `path` follows `/v1/`.
     pub fn build_request(&self, method: &str, path: &str, body: &str) -> String {
-        let (TransitPort { address, token, .. }, length) = (self, body.len());
+        let TransitPort { address, token, .. } = self;
+        let length = body.len();
         format!(
             "{method} /v1/{path} HTTP/1.1\r\nHost: {address}\r\nX-Vault-Token: {token}\r\nContent-Length: {length}\r\n\r\n{body}"
         )

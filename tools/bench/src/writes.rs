@@ -30,6 +30,7 @@ pub async fn build_cases(
         Some(etcd) => Some(connect_to_etcd_leader(etcd, duration).await?),
         None => None,
     };
+
     let pair = |in_flight| {
         let creating = create_key_case(&format!("create key, {in_flight}"), &format!("k{in_flight}"), in_flight, &ours);
         std::iter::once(creating).chain(theirs.as_ref().map(|theirs| etcd_put_case(in_flight, theirs)))
@@ -46,7 +47,8 @@ async fn connect_to_etcd_leader(etcd: &EtcdCluster, duration: Duration) -> Resul
 
 /// A case that creates keys whose names begin with `prefix`.
 pub(super) fn create_key_case(name: &str, prefix: &str, in_flight: usize, target: &BenchTarget) -> BenchCase {
-    let (number, prefix) = (Arc::new(AtomicU64::new(0)), prefix.to_owned());
+    let number = Arc::new(AtomicU64::new(0));
+    let prefix = prefix.to_owned();
     target.case(name, in_flight, move |channel, _| {
         let name = format!("tenants/bench/keys/{prefix}-{}", number.fetch_add(1, Ordering::Relaxed));
         async move {
@@ -57,7 +59,8 @@ pub(super) fn create_key_case(name: &str, prefix: &str, in_flight: usize, target
 }
 
 fn etcd_put_case(in_flight: usize, target: &BenchTarget) -> BenchCase {
-    let (number, value) = (Arc::new(AtomicU64::new(0)), Bytes::from(vec![7; VALUE_BYTES]));
+    let number = Arc::new(AtomicU64::new(0));
+    let value = Bytes::from(vec![7; VALUE_BYTES]);
     target.case(format!("etcd put, {in_flight}"), in_flight, move |channel, _| {
         let key = format!("k{in_flight}-{}", number.fetch_add(1, Ordering::Relaxed));
         let value = value.clone();

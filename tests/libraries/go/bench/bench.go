@@ -1,4 +1,4 @@
-// Bench compares the library's processor time with that of the bare stub and of Go's own AES-GCM, and prints one JSON line for each ratio.
+// Bench compares the CPU time of the library, the bare stub and Go's own AES-GCM, and prints one JSON line for each ratio.
 package main
 
 import (
@@ -39,7 +39,7 @@ func main() {
 	config.Addr = config.Addr[:strings.IndexAny(config.Addr+",", ",;")]
 	client := must(claviger.New(config))
 	defer client.Close()
-	report("go: an encryption through the library / through the bare stub, processor time", compareCalls(client, config), 1.2, true)
+	report("go: an encryption through the library / through the bare stub, CPU time", compareCalls(client, config), 1.2, true)
 	encrypting, decrypting := compareFiles(client)
 	report("go: encrypting a file / Go's own AES-GCM, speed", encrypting, 0.5, false)
 	report("go: decrypting a file / Go's own AES-GCM, speed", decrypting, 0.5, false)
@@ -99,13 +99,13 @@ func compareFiles(client *claviger.Client) (encrypting, decrypting float64) {
 func medianRatio(numerator, denominator func()) float64 {
 	ratios := make([]float64, turns)
 	for i := range ratios {
-		ratios[i] = processorTime(numerator) / processorTime(denominator)
+		ratios[i] = cpuTime(numerator) / cpuTime(denominator)
 	}
 	slices.Sort(ratios)
 	return ratios[turns/2]
 }
 
-func processorTime(work func()) float64 {
+func cpuTime(work func()) float64 {
 	now := func() int64 {
 		var usage syscall.Rusage
 		must(0, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
