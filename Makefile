@@ -302,14 +302,14 @@ files: setup-test ## Encrypt many gigabytes in constant memory
 
 ##@ Measure
 
-# The benchmarks measure the programs of `make release`. With the same crates selected, cargo reuses that build for the baseline node.
+# The benchmarks measure the programs of `make release`. With the same crates selected, the baseline node reuses their RocksDB.
 BENCH_PROGRAMS = $(RELEASE_BUILD) $(RELEASE_CRATES) -p claviger-test-nodes -p claviger-bench --bin claviger-baseline --bin bench
 
 .PHONY: bench
 ## ONLY=calls,bulk,algorithms,pkcs11,hsm,protocols,file,writes,failover,openbao,
 ## import,access,overload,growth,backups,libraries
 ## not in the whole run: ONLY=teams, ONLY=audit, ONLY=builds AGAINST=another clavigerd
-bench: setup-bench release ## What operations cost, beside etcd and OpenBao; 20 minutes
+bench: setup-bench release ## What operations cost, beside etcd and OpenBao; 30 minutes
 	$(BENCH_PROGRAMS)
 	tools/bench/run $(TARGET) "$(ONLY)" "$(AGAINST)"
 
