@@ -11,6 +11,7 @@ mod storage;
 
 pub use compaction::RemovalClaim;
 pub use faults::{DiskCorruption, DiskImage, RollbackScope, SyncedFile};
+pub(crate) use files::AUDIT_FILE_PREFIX;
 
 use crate::prng::Prng;
 use crate::trace::Trace;
@@ -208,6 +209,10 @@ impl Disk for SimDisk {
     }
 
     fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
+        if files::would_exceed_unsynced_audit_files(&self.storage.lock().files, name) {
+            return Err(disk_error("opening a file", "too many open files"));
+        }
+
         Ok(Arc::new(SimFile::new(self.clone(), name)))
     }
 

@@ -7,7 +7,7 @@
 //! [`SYNC_DELAY_MAX`].
 
 use super::{Invariant, Violations};
-use crate::disk::SimDisk;
+use crate::disk::{AUDIT_FILE_PREFIX, SimDisk};
 use claviger_core::audit::{AuditLogError, AuditLogReader, AuditRecord, OutcomeCode, SignedHead};
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::sha256;
@@ -25,8 +25,6 @@ use std::time::Duration;
 /// Longest time until a record is synced on a node that no fault slows: the node's own 100 ms, a sync in flight and the
 /// next one at up to 100 ms each, and a margin.
 pub const SYNC_DELAY_MAX: Duration = Duration::from_secs(1);
-/// What an audit file's name begins with.
-const FILE_PREFIX: &str = "audit-";
 /// The domain of a frame's hash, followed by the frame kind of a record (docs/formats.md).
 const RECORD_DOMAIN: &[u8] = b"claviger/v1/book\0\x02";
 
@@ -440,7 +438,7 @@ impl AuditLogCursor {
         disk: &SimDisk,
         each: &mut dyn FnMut(AuditRecord, Digest),
     ) -> Result<(), AuditLogError> {
-        for synced in disk.synced_files_from(FILE_PREFIX, &self.file, self.offset) {
+        for synced in disk.synced_files_from(AUDIT_FILE_PREFIX, &self.file, self.offset) {
             if synced.name != self.file {
                 if !self.file.is_empty() {
                     self.reader.begin_next_file()?;
@@ -466,7 +464,7 @@ fn record_digest(record: &AuditRecord) -> Digest {
 }
 
 fn sorted_audit_files(files: &[(String, Vec<u8>)]) -> Vec<&(String, Vec<u8>)> {
-    let mut audit_files: Vec<_> = files.iter().filter(|(name, _)| name.starts_with(FILE_PREFIX)).collect();
+    let mut audit_files: Vec<_> = files.iter().filter(|(name, _)| name.starts_with(AUDIT_FILE_PREFIX)).collect();
     audit_files.sort();
     audit_files
 }
