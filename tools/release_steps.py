@@ -17,13 +17,13 @@ EVERYTHING: Files = (".",)
 MANUAL: Files = "docs", "deploy", "!docs/speed*", "!docs/testing.md", "!docs/platforms.md"
 HSM_DEVICE = "node/pkcs11/tests/device.c"
 SIMULATOR: Files = "sim", "!sim/fuzz", "!*.md"
-JEPSEN: Files = "jepsen", "sim/checker", "tests/harness", "tests/nodes", "deploy/prometheus", "!*.md", "!*.svg"
-BENCH: Files = "tools/bench", "tests/harness", "tests/nodes", "tests/libraries", "client/go", "client/python", HSM_DEVICE, "!*.md"
+JEPSEN: Files = "jepsen", "sim/checker", "tests/support/harness", "tests/support/nodes", "deploy/prometheus", "!*.md", "!*.svg"
+BENCH: Files = "tools/bench", "tests/support/harness", "tests/support/nodes", "tests/libraries", "client/go", "client/python", HSM_DEVICE, "!*.md"
 PYTEST: Files = "tests/protocols", "tests/libraries/cluster.py", HSM_DEVICE, "tools/pytest"
 HOSTS: Files = *PYTEST, "tests/hosts", "tests/deploy"
 SOAK: Files = "tests/soak", "tests/hosts", "!tests/hosts/test_*", "tests/protocols/conftest.py", "deploy/*.service", "client/python/src"
-UPGRADE: Files = "tests/upgrade", "tests/harness", "tests/e2e/tests/e2e/upgrade*", "client/python/src", "tools/build-old-release"
-SET_UP: Files = "Makefile", ".ci", "tools/cargo", "tools/rocksdb-*", "tools/test", "tests/fresh-machine", "tests/needs"
+UPGRADE: Files = "tests/upgrade", "tests/support/harness", "tests/e2e/tests/e2e/upgrade*", "client/python/src", "tools/build-old-release"
+SET_UP: Files = "Makefile", ".ci", "tools/cargo", "tools/rocksdb-*", "tools/test", "tests/fresh-machine", "tests/support/needs"
 
 # Two CPU hours of fresh seeds. The kept seeds run first, and need part of the time.
 SIM_MINUTES = -(-140 // len(os.sched_getaffinity(0)))

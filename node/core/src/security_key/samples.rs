@@ -1,4 +1,4 @@
-//! For tests and fuzzing: keys and signatures that `ssh-keygen` of OpenSSH 9.2 wrote, with the key of `tests/harness/src/security_key.c`.
+//! For tests and fuzzing: keys and signatures that `ssh-keygen` of OpenSSH 9.2 wrote, with the key of the harness's `security_key.c`.
 
 use super::SshPublicKey;
 use data_encoding::BASE64;

@@ -42,7 +42,7 @@ pub fn skip_without(program: &str) -> bool {
 
 /// The path of SoftHSM's PKCS #11 module on this machine.
 pub fn find_softhsm_module() -> Result<String, String> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/softhsm-module");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tools/softhsm-module");
     let output = Command::new(script).output().map_err(|error| format!("{script}: {error}"))?;
 
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();

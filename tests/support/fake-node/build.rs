@@ -1,7 +1,7 @@
 //! Generates server traits whose methods answer `UNIMPLEMENTED` by default. The traits of `claviger-proto` have no defaults, so that
 //! a real node cannot forget an RPC.
 
-const PROTO: &str = "../../proto/proto";
+const PROTO: &str = "../../../proto/proto";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={PROTO}");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use tempfile::TempDir;
 
-const TOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+const TOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
 const BASE_PROGRAMS: &str = "bash cat cut dirname env grep ln make mktemp realpath rm sed sort tee true";
 const BUILD_STARTED: &str = "cargo build --workspace";
 
