@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import requests
-from conftest import ENVIRONMENT, TOP, free_port, run, running
+from claviger_tests.node import ENVIRONMENT, TOP, free_port, run, running
 
 CONTROLLERS = (
     "statefulset,deployment,replicaset,endpointslice,disruption,job,serviceaccount,garbagecollector,"

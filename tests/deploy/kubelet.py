@@ -17,7 +17,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from conftest import run
+from claviger_tests.node import run
 from control_plane import ControlPlane, wait_until
 
 SYSTEM_PATH = "/usr/sbin:/usr/bin"

@@ -12,9 +12,21 @@ import pytest
 import requests
 import yaml
 from chart_pages import (
-    CHART, NAMESPACE, OPERATIONS, PAGE, ROOT, UPGRADE, follow, forwarded, installed, node_state, open_node, save_backup, wait_for_ready_nodes,
+    CHART,
+    NAMESPACE,
+    OPERATIONS,
+    PAGE,
+    ROOT,
+    UPGRADE,
+    follow,
+    forwarded,
+    installed,
+    node_state,
+    open_node,
+    save_backup,
+    wait_for_ready_nodes,
 )
-from conftest import TOP
+from claviger_tests.node import TOP
 from control_plane import ControlPlane, read_block
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization

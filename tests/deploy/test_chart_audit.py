@@ -6,7 +6,7 @@ import tomllib
 import pytest
 import yaml
 from chart_pages import CHART, PAGE
-from conftest import TOP, needs_isolation, run
+from claviger_tests.node import TOP, needs_isolation, run
 from control_plane import ControlPlane, read_block, wait_until
 from test_chart_values import REQUIRED, render
 

@@ -7,10 +7,22 @@ from pathlib import Path
 import pytest
 import yaml
 from chart_pages import (
-    CHART, NAMESPACE, OPERATIONS, PAGE, ROOT, UPGRADE,
-    follow, forwarded, installed, node_state, open_node, run_as_custodian, save_backup, wait_for_ready_nodes,
+    CHART,
+    NAMESPACE,
+    OPERATIONS,
+    PAGE,
+    ROOT,
+    UPGRADE,
+    follow,
+    forwarded,
+    installed,
+    node_state,
+    open_node,
+    run_as_custodian,
+    save_backup,
+    wait_for_ready_nodes,
 )
-from conftest import TOP, run
+from claviger_tests.node import TOP, run
 from control_plane import read_block
 from kubelet import Kubelet
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from conftest import TOP, run
+from claviger_tests.node import TOP, run
 from control_plane import read_block
 
 CHART = TOP / "deploy/helm/claviger"

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from conftest import APP, ENVIRONMENT, Node, free_port, needs_isolation, run, running
+from claviger_tests.node import APP, ENVIRONMENT, Node, free_port, needs_isolation, run, running
 from control_plane import read_block, wait_until
 
 PAGE = "unwrap-program.md"

@@ -6,9 +6,9 @@ import os
 import shlex
 
 import yaml
-from conftest import TOP, run
+from claviger_tests.hosts.machines import Machine
+from claviger_tests.node import TOP, run
 from kubelet import write_volume
-from machines import Machine
 
 
 class Release:

@@ -5,7 +5,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cluster import Cluster, run
+from claviger_tests.cluster import Cluster, run
 from drivers import HERE, build_go
 
 # Python exits 1 after an exception. tools/bench/run reports only that as a failure to measure.

@@ -5,7 +5,7 @@ import functools
 from collections.abc import Callable, Iterator
 
 import pytest
-from cluster import Cluster
+from claviger_tests.cluster import Cluster
 from drivers import LIBRARIES, Driver, prepare_driver
 from relay import Relay
 

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from cluster import ENVIRONMENT, TOP, WAIT_SECONDS, run
+from claviger_tests.cluster import ENVIRONMENT, TOP, WAIT_SECONDS, run
 
 LIBRARIES = ("rust", "go", "blocking", "asyncio")
 HERE = TOP / "tests/libraries"

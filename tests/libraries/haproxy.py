@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster import WAIT_SECONDS, Node, free_address, is_listening, wait_until
+from claviger_tests.cluster import WAIT_SECONDS, Node, free_address, is_listening, wait_until
 
 # `.ci/setup` puts the program there, unless it is on the path.
 TOOLS = Path(sys.prefix).parent.parent

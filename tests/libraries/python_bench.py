@@ -9,9 +9,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-import grpc
-
 import claviger
+import grpc
 from claviger.v1 import common_pb2, crypto_pb2, crypto_pb2_grpc
 
 KEY = "tenants/default/keys/bench"

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from cluster import APP, Cluster, wait_until, write_private
+from claviger_tests.cluster import APP, Cluster, wait_until, write_private
 from conftest import Connect
 from relay import Relay
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from cluster import APP, Cluster, free_address, new_key_name, run, wait_until
+from claviger_tests.cluster import APP, Cluster, free_address, new_key_name, run, wait_until
 from conftest import Connect
 from drivers import Driver
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, Node, new_key_name, wait_until
+from claviger_tests.cluster import Cluster, Node, new_key_name, wait_until
 from conftest import Connect
 from drivers import Driver
 from relay import Relay

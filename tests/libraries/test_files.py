@@ -7,7 +7,7 @@ import runpy
 from pathlib import Path
 
 import pytest
-from cluster import TOP, Cluster, run
+from claviger_tests.cluster import TOP, Cluster, run
 from conftest import Connect
 from drivers import LIBRARIES, Driver, kind_and_reason
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import jwt
 import pytest
-from cluster import TOP, Cluster, run
+from claviger_tests.cluster import TOP, Cluster, run
 from drivers import GO_ENVIRONMENT
 
 # `setup` keeps them beside the virtual environment.

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, Node, free_address, wait_until
+from claviger_tests.cluster import Cluster, Node, free_address, wait_until
 from conftest import Connect
 from drivers import Driver
 from haproxy import port_of, run_haproxy

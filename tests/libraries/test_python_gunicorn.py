@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cluster import ENVIRONMENT, WAIT_SECONDS, Cluster, wait_until
+from claviger_tests.cluster import ENVIRONMENT, WAIT_SECONDS, Cluster, wait_until
 from drivers import HERE
 from relay import Relay
 

@@ -11,7 +11,7 @@ import jwt
 import pytest
 from claviger.testing import start_dev_node
 from claviger.v1 import keys_pb2
-from cluster import TOP, is_listening, run, wait_until
+from claviger_tests.cluster import TOP, is_listening, run, wait_until
 
 
 def read_snippets(heading: str) -> str:

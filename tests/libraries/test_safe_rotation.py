@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, run, wait_until
+from claviger_tests.cluster import Cluster, run, wait_until
 from conftest import Connect
 
 DEFAULT_DEADLINE_MS = 10_000

@@ -3,8 +3,8 @@
 import os
 from pathlib import Path
 
-from conftest import TOP, run
-from hsm_cluster import HsmCluster, Member, new_key_name, wait_until
+from claviger_tests.hsm import HsmCluster, Member, new_key_name, wait_until
+from claviger_tests.node import TOP, run
 
 PACKAGES = Path(os.environ["CLAVIGER_TEST_CROSS"]).with_name("package-aarch64")
 ALGORITHMS = "aes_256_gcm", "ec_sign_ed25519", "ec_sign_p256_sha256", "hmac_sha256"

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conftest import APP
-from hsm_cluster import DOMAIN, KEYS, HsmCluster, Member, wait_until
+from claviger_tests.hsm import DOMAIN, KEYS, HsmCluster, Member, wait_until
+from claviger_tests.node import APP
 from wine import Laptop, start_laptop
 
 CUSTODIAN = "--private-file", "ada.custodian"

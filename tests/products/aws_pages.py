@@ -2,7 +2,7 @@
 
 import boto3
 from botocore.client import BaseClient
-from manual import Cluster
+from claviger_tests.manual_node import Cluster
 
 
 def connect_product(cluster: Cluster, page: str) -> BaseClient:

@@ -9,17 +9,14 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conftest import TOP, needs_isolation, run
-from manual import PRODUCTS
-
-sys.path.append(str(TOP / "tests/libraries"))
-from cluster import Cluster
+from claviger_tests.cluster import Cluster
+from claviger_tests.manual_node import PRODUCTS
+from claviger_tests.node import TOP, needs_isolation, run
 
 P256, P384, RSA, ED25519 = "ec_sign_p256_sha256", "ec_sign_p384_sha384", "rsa_sign_2048", "ec_sign_ed25519"
 SETTINGS = "/etc/claviger-pkcs11/config.toml"

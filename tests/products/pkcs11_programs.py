@@ -6,9 +6,9 @@ import socket
 import ssl
 import zipfile
 
+from claviger_tests.manual_node import wait_until
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
-from manual import wait_until
 from pkcs11_machine import Machine
 
 NGINX_CONFIG = "/etc/nginx/nginx.conf"

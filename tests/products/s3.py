@@ -4,8 +4,8 @@ import random
 import shlex
 import sys
 
-from conftest import run
-from manual import PRODUCTS, Cluster
+from claviger_tests.manual_node import PRODUCTS, Cluster
+from claviger_tests.node import run
 
 ACCESS_KEY = SECRET_KEY = "made-up"
 

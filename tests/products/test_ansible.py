@@ -1,10 +1,10 @@
 """Ansible's collection amazon.aws, with the lines of docs/protocols/ansible.md."""
 
 import pytest
-from aws_caller import isolated
 from aws_pages import connect_product, describe_key
-from conftest import ENVIRONMENT, run
-from manual import PRODUCTS, Cluster, cluster
+from claviger_tests.aws import isolated
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import ENVIRONMENT, run
 
 PAGE, ANSIBLE, ALIAS = "protocols/ansible", PRODUCTS / "ansible", "alias/shop/orders"
 

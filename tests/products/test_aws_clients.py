@@ -7,12 +7,12 @@ from pathlib import Path
 
 import boto3
 import pytest
-from aws_caller import isolated
 from botocore.client import BaseClient
-from conftest import JwtIssuer, free_port, run, running
+from claviger_tests.aws import isolated
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import JwtIssuer, free_port, run, running
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from manual import PRODUCTS, Cluster, cluster
 from s3 import ACCESS_KEY, SECRET_KEY, S3Client
 
 PAGE, SOURCES, BUILT = "protocols/aws", Path(__file__).parent / "aws", PRODUCTS / "aws"

@@ -4,9 +4,9 @@ import base64
 import sys
 
 import requests
-from conftest import free_port, running
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import free_port, running
 from cryptography.hazmat.primitives import serialization
-from manual import PRODUCTS, Cluster, cluster
 
 PAGE = "protocols/barbican", "OpenStack Barbican"
 SERVE = """

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from conftest import free_port, run, running
-from manual import PRODUCTS, Cluster, cluster
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import free_port, run, running
 from s3 import ACCESS_KEY, SECRET_KEY, S3Client
 
 PAGE, IDENTITY = "protocols/ceph", "spiffe://example.org/claviger/service/ceph"

@@ -1,9 +1,9 @@
 """Foundry's cast, with the lines of docs/protocols/foundry.md."""
 
-from aws_caller import isolated
 from aws_pages import connect_product
-from conftest import run, running
-from manual import PRODUCTS, Cluster, cluster
+from claviger_tests.aws import isolated
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import run, running
 
 PAGE, PROGRAMS = "protocols/foundry", PRODUCTS / "foundry/bin"
 # Ethereum refuses a signature with a high S, and about half of all ECDSA signatures have one.

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conftest import run
-from hsm_cluster import HSM_AWAY, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
-from pkcs11.keys import P256
-from softhsm import Token
+from claviger_tests.hsm import HSM_AWAY, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
+from claviger_tests.node import run
+from claviger_tests.pkcs11.keys import P256
+from claviger_tests.softhsm import Token
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from conftest import needs_isolation, run, running
-from hsm_cluster import HsmCluster
-from manual import PRODUCTS
-from pkcs11.keys import P256
-from softhsm import LABEL, PIN, Token
+from claviger_tests.hsm import HsmCluster
+from claviger_tests.manual_node import PRODUCTS
+from claviger_tests.node import needs_isolation, run, running
+from claviger_tests.pkcs11.keys import P256
+from claviger_tests.softhsm import LABEL, PIN, Token
 from test_hsm_devices import check_node_opens_itself, read_findings
 from test_hsm_encryption import check_same_bytes_as_software
 

@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from conftest import run
-from manual import PRODUCTS, Cluster, cluster
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import run
 
 PAGE = "protocols/jsign"
 

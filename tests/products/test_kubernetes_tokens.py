@@ -6,7 +6,7 @@ from pathlib import Path
 import hvac
 import pytest
 import requests
-from conftest import APP, Node, free_port, needs, run, running
+from claviger_tests.node import APP, Node, free_port, needs, run, running
 
 ISS = "https://kubernetes.default.svc.cluster.local"
 

@@ -1,7 +1,7 @@
 """PyMongo and a MongoDB server, with the programs of docs/protocols/mongodb.md."""
 
-from conftest import running
-from manual import PRODUCTS, Cluster, cluster
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import running
 
 PAGE = "protocols/mongodb"
 ROUND_TRIP = 'print(encryption.decrypt(encryption.encrypt("secret", Algorithm.AEAD_AES_256_CBC_HMAC_SHA_512_Random, key_id)))\n'

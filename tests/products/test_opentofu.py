@@ -3,9 +3,9 @@
 import re
 
 import pytest
-from conftest import run
-from manual import PRODUCTS, Cluster, cluster
-from old_server import start_old_server
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import run
+from claviger_tests.openbao import start_old_server
 
 PLUGINS = PRODUCTS / "conda/plugins"
 KEY, RESOURCE = "tenants/acme/keys/orders", "vault_transit_secret_backend_key.orders"

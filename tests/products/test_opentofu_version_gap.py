@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from aws_caller import isolated
-from conftest import run
-from recovered_cluster import Recovered, recovered
+from claviger_tests.aws import isolated
+from claviger_tests.node import run
+from claviger_tests.recovered_cluster import Recovered, recovered
 from test_opentofu import PLUGINS
 from test_products import vault_variables
 

@@ -4,8 +4,8 @@ import re
 import shutil
 
 import pytest
-from conftest import TOP, run
-from manual import PRODUCTS
+from claviger_tests.manual_node import PRODUCTS
+from claviger_tests.node import TOP, run
 from pkcs11_machine import ED25519, P256, P384, RSA, SETTINGS, Machine, machine, nodes, package  # noqa: F401
 
 NEW_REQUEST = "openssl req -new -newkey ed25519 -noenc -subj /CN=app -keyout app.key -out app.csr"

@@ -1,20 +1,19 @@
 """Slow tests of the PKCS #11 module in its host: idle connections, failover, descriptors, limits, and valgrind."""
 
 import re
-import runpy
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conftest import TOP, Node, needs
+from claviger_tests.cluster import Cluster
+from claviger_tests.node import Node, needs
+from claviger_tests.pkcs11.cryptoki import Module, format_settings, wait_until
+from claviger_tests.pkcs11.host import SCENARIOS, Host
+from claviger_tests.pkcs11.keys import P256, Tenant, check_signature
+from claviger_tests.relay import Relay
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
-from pkcs11.cryptoki import Module, format_settings, wait_until
-from pkcs11.host import SCENARIOS, Host
-from pkcs11.keys import P256, Tenant, check_signature
-from pkcs11.relay import Relay
 
-Cluster = runpy.run_path(str(TOP / "tests/libraries/cluster.py"))["Cluster"]
 # The module leaks its state on purpose. valgrind runs one thread at a time, and without fair scheduling a busy one starves the others.
 VALGRIND = "valgrind", "--quiet", "--error-exitcode=99", "--leak-check=no", "--fair-sched=yes"
 # With four forks or threads, because each takes seconds there.

@@ -4,7 +4,7 @@ import socket
 import ssl
 
 import pytest
-from manual import PRODUCTS, wait_until
+from claviger_tests.manual_node import PRODUCTS, wait_until
 from pkcs11_machine import P256, RSA, Machine, machine, nodes, package  # noqa: F401
 
 SECTION = "haproxy, stunnel and BIND"

@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from conftest import free_port, running
-from manual import Cluster, cluster
+from claviger_tests.manual_node import Cluster, cluster
+from claviger_tests.node import free_port, running
 from s3 import ACCESS_KEY, SECRET_KEY, S3Client
 
 PAGE = "protocols/seaweedfs", "SeaweedFS"

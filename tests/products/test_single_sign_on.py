@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from conftest import ENVIRONMENT, run, running
+from claviger_tests.manual_node import ADMINISTRATOR, PRODUCTS, Cluster, wait_until
+from claviger_tests.node import ENVIRONMENT, run, running
 from cryptography import x509
-from manual import ADMINISTRATOR, PRODUCTS, Cluster, wait_until
 from oidc_provider import CLIENT_ID, CLIENT_SECRET, OidcProvider
 
 PAGE = "single-sign-on"

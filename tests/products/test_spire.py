@@ -6,12 +6,12 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from aws_caller import isolated
 from aws_pages import connect_product, describe_key
-from conftest import running
+from claviger_tests.aws import isolated
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster, wait_until
+from claviger_tests.node import running
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
-from manual import PRODUCTS, Cluster, cluster, wait_until
 
 PAGE, ALIAS = "protocols/spire", "alias/SPIRE_SERVER/example_org/server-1/x509-CA-A"
 

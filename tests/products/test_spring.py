@@ -4,8 +4,8 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 import pytest
-from conftest import TOP, JwtIssuer, run, running
-from manual import PRODUCTS, Cluster, cluster, wait_until
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster, wait_until
+from claviger_tests.node import TOP, JwtIssuer, run, running
 
 PAGE = "protocols/spring"
 SOURCE = TOP / "tests/products/spring/Shop.java"

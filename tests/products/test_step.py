@@ -3,12 +3,12 @@
 import base64
 import json
 
-from aws_caller import isolated
 from aws_pages import connect_product, describe_key
-from conftest import run
+from claviger_tests.aws import isolated
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
+from claviger_tests.node import run
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_der_public_key
-from manual import PRODUCTS, Cluster, cluster
 
 PAGE = "protocols/step-ca"
 

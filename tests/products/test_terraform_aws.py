@@ -3,10 +3,10 @@
 import json
 
 import pytest
-from aws_caller import isolated, refusal
 from aws_pages import connect_product, describe_key
 from botocore.client import BaseClient
-from manual import PRODUCTS, Cluster, cluster
+from claviger_tests.aws import isolated, refusal
+from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
 from test_opentofu import tofu
 
 PAGE, PLUGINS, ALIAS = "protocols/terraform-aws", PRODUCTS / "provider/plugins", "alias/shop/orders"

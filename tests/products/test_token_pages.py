@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 import requests
-from conftest import TOP, free_port, needs, run, running
+from claviger_tests.node import TOP, free_port, needs, run, running
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 

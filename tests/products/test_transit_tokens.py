@@ -6,7 +6,7 @@ from pathlib import Path
 import hvac
 import pytest
 import requests
-from conftest import APP, TOP, Node, free_port, needs, run, running
+from claviger_tests.node import APP, TOP, Node, free_port, needs, run, running
 
 
 def read_block(node: Node, page: str, heading: str, language: str) -> str:

@@ -5,11 +5,11 @@ import sys
 import tempfile
 from pathlib import Path
 
-from conftest import Node, run
+from claviger_tests.node import Node, run
+from claviger_tests.ttlv import exchange, message
 from test_kmip import Op, create, named, on
 from test_kmip_key_pairs import active, new_pair, oaep
 from test_kmip_rekey import rekey
-from ttlv import exchange, message
 
 with tempfile.TemporaryDirectory() as temporary:
     folder = Path(temporary)

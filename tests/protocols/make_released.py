@@ -6,10 +6,10 @@ import tempfile
 from pathlib import Path
 
 import requests
-from conftest import APP, Node, run
+from claviger_tests.node import APP, Node, run
+from claviger_tests.ttlv import exchange, message
 from test_google import client_of
 from test_kmip import ACTIVATE, GET, Op, attribute, create, locate, named, on, register
-from ttlv import exchange, message
 
 with tempfile.TemporaryDirectory() as temporary:
     folder = Path(temporary)

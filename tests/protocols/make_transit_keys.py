@@ -5,8 +5,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from conftest import APP, Node, run
-from old_server import start_old_server
+from claviger_tests.node import APP, Node, run
+from claviger_tests.openbao import start_old_server
 from test_import_transit import CIPHERS, KEYS, MACS, list_versions, make_values
 
 NAMES = *CIPHERS, *MACS, "ed25519", "ecdsa-p256", "sign-2048", "decrypt-2048"

@@ -7,8 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import ENVIRONMENT, JwtIssuer, Node, run
-from manual import Cluster, wait_until
+from claviger_tests.manual_node import Cluster, wait_until
+from claviger_tests.node import ENVIRONMENT, JwtIssuer, Node, run
 from test_aws_approvals import cluster, run_as_custodians
 
 SERVICE = "spiffe://example.org/claviger/service"

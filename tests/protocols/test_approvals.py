@@ -7,8 +7,8 @@ from collections.abc import Callable
 import grpc
 import hvac
 import pytest
+from claviger_tests.manual_node import Cluster
 from google.api_core.exceptions import InvalidArgument
-from manual import Cluster
 from test_aws_approvals import cluster, run_as_custodians
 from test_google import SYMMETRIC, Client
 

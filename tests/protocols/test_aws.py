@@ -11,11 +11,11 @@ from pathlib import Path
 import boto3
 import pytest
 import requests
-from aws_caller import AwsCaller, create_manager, endpoint_variables, isolated, refusal
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from conftest import APP, TOP, JwtIssuer, Node, needs, run
+from claviger_tests.aws import AwsCaller, create_manager, endpoint_variables, isolated, refusal
+from claviger_tests.node import APP, TOP, JwtIssuer, Node, needs, run
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding
 

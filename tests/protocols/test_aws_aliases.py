@@ -4,8 +4,8 @@ import json
 
 import hvac
 import pytest
-from aws_caller import AwsCaller, create_manager, isolated, refusal
-from conftest import APP, Node
+from claviger_tests.aws import AwsCaller, create_manager, isolated, refusal
+from claviger_tests.node import APP, Node
 from hvac.api.secrets_engines import Transit
 
 ALIAS = "alias/Shop/orders"

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from aws_caller import create_manager, isolated, refusal
-from conftest import APP, run
-from manual import ADMINISTRATOR, Cluster, wait_until
+from claviger_tests.aws import create_manager, isolated, refusal
+from claviger_tests.manual_node import ADMINISTRATOR, Cluster, wait_until
+from claviger_tests.node import APP, run
 
 CUSTODIANS = "ada", "ben", "cleo"
 

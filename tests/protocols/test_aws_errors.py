@@ -12,11 +12,11 @@ from pathlib import Path
 import botocore.auth
 import pytest
 import requests
-from aws_caller import AwsCaller, isolated, refusal
 from botocore import xform_name
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from conftest import APP, Node, run
+from claviger_tests.aws import AwsCaller, isolated, refusal
+from claviger_tests.node import APP, Node, run
 
 GOOD = dict(KeyId="orders", Plaintext="YQ==")
 SERVED = {

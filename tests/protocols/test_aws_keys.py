@@ -7,8 +7,8 @@ import uuid
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from aws_caller import AwsCaller, create_manager, endpoint_variables, isolated, refusal
-from conftest import TOP, Node, run
+from claviger_tests.aws import AwsCaller, create_manager, endpoint_variables, isolated, refusal
+from claviger_tests.node import TOP, Node, run
 
 
 def tags(*names: str, value: str = "") -> list[dict[str, str]]:

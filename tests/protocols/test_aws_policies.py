@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 import pytest
-from aws_caller import AwsCaller, create_manager, isolated, refusal
-from conftest import TOP, Node, run
+from claviger_tests.aws import AwsCaller, create_manager, isolated, refusal
+from claviger_tests.node import TOP, Node, run
 
 
 @pytest.fixture

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 import requests
-from aws_caller import isolated  # noqa: F401
-from conftest import APP, run
-from hsm_cluster import HsmCluster, Member, free_address, wait_until
+from claviger_tests.aws import isolated  # noqa: F401
+from claviger_tests.cluster import free_address
+from claviger_tests.hsm import HsmCluster, Member, wait_until
+from claviger_tests.node import APP, run
 from test_stale_reads import GRANTS, REFUSALS, Clients
 
 

@@ -5,8 +5,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from conftest import ENVIRONMENT, TOP, Node, free_port, run, running
-from old_server import start_old_server
+from claviger_tests.node import ENVIRONMENT, TOP, Node, free_port, run, running
+from claviger_tests.openbao import start_old_server
 
 
 def test_try_a_move_from_openbao(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import google_crc32c
 import grpc
 import pytest
 import tink
-from conftest import Node, run
+from claviger_tests.node import Node, run
 from google.api_core import exceptions
 from google.cloud import kms
 from tink.integration import gcpkms

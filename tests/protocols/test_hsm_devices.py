@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from conftest import APP
-from hsm_cluster import HSM_AWAY, HsmCluster, Member, read_reason, refusal, wait_until, write_private
+from claviger_tests.hsm import HSM_AWAY, HsmCluster, Member, read_reason, refusal, wait_until, write_private
+from claviger_tests.node import APP
 from test_hsm_keys_faults import cluster, start_creation
 
 SHARED = ("shared",) * 3

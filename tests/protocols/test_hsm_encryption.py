@@ -9,12 +9,12 @@ from pathlib import Path
 
 import hvac
 import pytest
-from aws_caller import AwsCaller, isolated
-from conftest import APP, TOP, run
+from claviger_tests.aws import AwsCaller, isolated
+from claviger_tests.hsm import CUSTODIANS, KEYS, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal
+from claviger_tests.node import APP, TOP, run
+from claviger_tests.pkcs11.cryptoki import CKO
+from claviger_tests.pkcs11.keys import DATA
 from google.cloud import kms
-from hsm_cluster import CUSTODIANS, KEYS, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal
-from pkcs11.cryptoki import CKO
-from pkcs11.keys import DATA
 from test_hsm_keys import attach, new_id, try_to_read
 
 sys.path.append(str(TOP / "client/python/src"))

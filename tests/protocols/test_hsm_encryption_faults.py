@@ -6,9 +6,9 @@ import time
 from pathlib import Path
 
 import grpc
-from hsm_cluster import CUSTODIANS, HSM_AWAY, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
-from pkcs11.keys import DATA
-from softhsm import Token
+from claviger_tests.hsm import CUSTODIANS, HSM_AWAY, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
+from claviger_tests.pkcs11.keys import DATA
+from claviger_tests.softhsm import Token
 from test_hsm_devices import count, set_habit
 from test_hsm_encryption import CryptoStub, pb
 from test_hsm_keys import attach

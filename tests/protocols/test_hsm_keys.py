@@ -10,16 +10,16 @@ from pathlib import Path
 
 import hvac
 import pytest
-from aws_caller import AwsCaller, isolated
-from conftest import APP
+from claviger_tests.aws import AwsCaller, isolated
+from claviger_tests.hsm import KEYS, HsmCluster, Member, get_object_id, new_key_name, refusal, wait_until
+from claviger_tests.node import APP
+from claviger_tests.pkcs11.cryptoki import CKA, CKK, CKO, Module, Session, format_settings, mechanism
+from claviger_tests.pkcs11.keys import DATA, P256, verify_ecdsa
+from claviger_tests.softhsm import template
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa, utils
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat, load_pem_public_key
-from hsm_cluster import KEYS, HsmCluster, Member, get_object_id, new_key_name, refusal, wait_until
-from pkcs11.cryptoki import CKA, CKK, CKO, Module, Session, format_settings, mechanism
-from pkcs11.keys import DATA, P256, verify_ecdsa
-from softhsm import template
 
 PSS = "-pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:"
 SECP256K1_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141

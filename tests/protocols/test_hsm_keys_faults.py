@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 import requests
-from conftest import ENVIRONMENT
-from hsm_cluster import HSM_AWAY, KEYS, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
-from pkcs11.keys import P256
-from softhsm import Token
+from claviger_tests.hsm import HSM_AWAY, KEYS, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
+from claviger_tests.node import ENVIRONMENT
+from claviger_tests.pkcs11.keys import P256
+from claviger_tests.softhsm import Token
 
 SIGNING_THREADS = 4
 # For one certificate.

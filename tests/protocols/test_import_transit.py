@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conftest import APP, TOP, run
-from hsm_cluster import CUSTODIANS, HsmCluster, Member, wait_until
-from old_server import OldServer, Refused, Transit, b64, connect_to_node, start_old_server
+from claviger_tests.hsm import CUSTODIANS, HsmCluster, Member, wait_until
+from claviger_tests.node import APP, TOP, run
+from claviger_tests.openbao import OldServer, Refused, Transit, b64, connect_to_node, start_old_server
 
 CARD, CONTEXT, AAD = b64(b"4111111111111111"), b64(b"customer 7"), b64(b"orders.card")
 MODES = dict(plain={}, derived=dict(derived=True), convergent=dict(derived=True, convergent_encryption=True))

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 import requests
-from aws_caller import AwsCaller, isolated, refusal
-from conftest import TOP, Node, run
+from claviger_tests.aws import AwsCaller, isolated, refusal
+from claviger_tests.node import TOP, Node, run
+from claviger_tests.openbao import TOKEN, OldServer, Refused, Transit, b64, connect_to_node, old, source
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from google.api_core.exceptions import GoogleAPICallError
-from old_server import TOKEN, OldServer, Refused, Transit, b64, connect_to_node, old, source
 from test_google import client_of
 
 CARD, CONTEXT = b64(b"4111111111111111"), b64(b"customer 7")

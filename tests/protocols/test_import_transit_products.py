@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from conftest import Node, free_port, needs, run, running
-from old_server import TOKEN, OldServer, Transit, old, source, start_old_server
+from claviger_tests.node import Node, free_port, needs, run, running
+from claviger_tests.openbao import TOKEN, OldServer, Transit, old, source, start_old_server
 
 SEAL = """
 seal "transit" {{

@@ -4,15 +4,15 @@ import json
 from pathlib import Path
 
 import pytest
-from conftest import TOP, Node, free_port, run, running
+from claviger_tests.node import TOP, Node, free_port, run, running
+from claviger_tests.openbao import Refused, connect_to_node
+from claviger_tests.softhsm import SOFTHSM
+from claviger_tests.ttlv import exchange, message
 from kmip.core.enums import LinkType
-from old_server import Refused, connect_to_node
-from softhsm import SOFTHSM
 from test_import_transit import check_values
 from test_kmip import Op, attribute, locate, named, on
 from test_kmip_key_pairs import PRIVATE, PUBLIC, oaep
 from test_kmip_rekey import REPLACED, REPLACEMENT, read_links
-from ttlv import exchange, message
 
 
 def unpack(name: str, folder: Path) -> None:

@@ -8,15 +8,15 @@ from datetime import UTC, datetime
 
 import hvac
 import pytest
-from aws_caller import AwsCaller, isolated
-from conftest import APP, ENVIRONMENT, Node, run
-from hsm_cluster import wait_until
+from claviger_tests.aws import AwsCaller, isolated
+from claviger_tests.hsm import wait_until
+from claviger_tests.node import APP, ENVIRONMENT, Node, run
+from claviger_tests.ttlv import exchange, message
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
 from test_google import SYMMETRIC, client_of
 from test_kmip import create, on, register
 from test_kmip_key_pairs import create_pair
-from ttlv import exchange, message
 
 DAY = 86400
 RULES = dict(

@@ -7,14 +7,14 @@ import time
 from collections.abc import Callable, Iterator
 
 import pytest
-from conftest import Node
+from claviger_tests.node import Node
+from claviger_tests.ttlv import Response, exchange, item, message, raw
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
 from kmip.pie import objects
 from kmip.pie.client import ProxyKmipClient
-from ttlv import Response, exchange, item, message, raw
 
 Ask = Callable[..., Response]
 AES, SYMMETRIC = enums.CryptographicAlgorithm.AES, enums.ObjectType.SYMMETRIC_KEY

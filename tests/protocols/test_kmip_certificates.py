@@ -7,11 +7,11 @@ import ssl
 from pathlib import Path
 
 import pytest
-from conftest import APP, Node, run
+from claviger_tests.manual_node import wait_until
+from claviger_tests.node import APP, Node, run
+from claviger_tests.ttlv import exchange
 from cryptography import x509
-from manual import wait_until
 from test_listeners import CONFIG, LOCATE
-from ttlv import exchange
 
 OWN_CERTIFICATE = 'tls.kmip = { cert = "tls/kmip.pem", key = "tls/kmip.key" }\n'
 

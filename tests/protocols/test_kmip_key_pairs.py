@@ -5,7 +5,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import Node
+from claviger_tests.node import Node
+from claviger_tests.ttlv import exchange, message
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, PublicFormat
@@ -16,7 +17,6 @@ from kmip.core.enums import KeyFormatType as Format
 from kmip.core.enums import Operation as Op
 from kmip.pie.client import ProxyKmipClient
 from test_kmip import ALL, GET, SUPERSEDED, Ask, ask, attribute, create, locate, named, on
-from ttlv import exchange, message
 
 RSA = enums.CryptographicAlgorithm.RSA
 PUBLIC, PRIVATE = enums.ObjectType.PUBLIC_KEY, enums.ObjectType.PRIVATE_KEY

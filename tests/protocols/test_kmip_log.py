@@ -5,9 +5,9 @@ import ssl
 from pathlib import Path
 
 import pytest
-from conftest import APP, Node
+from claviger_tests.manual_node import wait_until
+from claviger_tests.node import APP, Node
 from kmip.core.enums import Operation as Op
-from manual import wait_until
 from test_kmip import ALL, Ask, ask, attribute, create
 from test_listeners import CONFIG
 

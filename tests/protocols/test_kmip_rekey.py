@@ -3,13 +3,13 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from conftest import Node
+from claviger_tests.node import Node
+from claviger_tests.ttlv import exchange, message, raw
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
 from kmip.pie.client import ProxyKmipClient
 from test_kmip import ACTIVATE, AES, ALL, GET, SUPERSEDED, Ask, ask, attribute, create, locate, named, on, register
 from test_kmip_key_pairs import DENIED, INVALID, UNSUPPORTED, new_pair, read
-from ttlv import exchange, message, raw
 
 REPLACEMENT, REPLACED = enums.LinkType.REPLACEMENT_OBJECT_LINK.value, enums.LinkType.REPLACED_OBJECT_LINK.value
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import grpc
 import pytest
 import requests
-from conftest import TOP, Node, free_port, needs, run, running
+from claviger_tests.manual_node import Cluster, cluster
+from claviger_tests.node import TOP, Node, free_port, needs, run, running
 from google.protobuf.wrappers_pb2 import BytesValue
-from manual import Cluster, cluster
 
 
 def call(socket: Path, method: str, first_field: bytes = b"") -> bytes:

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 import requests
-from conftest import TOP, Node, needs, run
+from claviger_tests.node import TOP, Node, needs, run
+from claviger_tests.ttlv import exchange, message
 from google.api_core.exceptions import MethodNotImplemented
 from kmip.core.enums import Operation
 from test_google import client_of
-from ttlv import exchange, message
 
 LOCATE = message((Operation.LOCATE, {}))
 CONFIG = """

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator
 import grpc
 import hvac
 import pytest
-from conftest import APP, Node, run
+from claviger_tests.node import APP, Node, run
+from claviger_tests.ttlv import exchange, message
 from google.api_core import exceptions
 from kmip.core import enums
 from kmip.pie.client import ProxyKmipClient
 from kmip.pie.exceptions import KmipOperationFailure
 from test_google import SYMMETRIC, client_of
-from ttlv import exchange, message
 
 Record = dict[str, object]
 NewRecords = Callable[[], list[Record]]

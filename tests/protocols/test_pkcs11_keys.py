@@ -11,15 +11,15 @@ from pathlib import Path
 
 import grpc
 import pytest
-from conftest import APP, Node
+from claviger_tests.node import APP, Node
+from claviger_tests.pkcs11.cryptoki import CKO, Module, Session, format_settings, mechanism, wait_until
+from claviger_tests.pkcs11.keys import DATA, P256, Tenant, check_signature
+from claviger_tests.relay import Relay
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding
-from pkcs11.cryptoki import CKO, Module, Session, format_settings, mechanism, wait_until
-from pkcs11.keys import DATA, P256, Tenant, check_signature
-from pkcs11.relay import Relay
 
 CA_KEY = ec.generate_private_key(ec.SECP256R1())
 

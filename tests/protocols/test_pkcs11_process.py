@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conftest import Node, run
-from pkcs11.cryptoki import find_library
-from pkcs11.host import SCENARIOS, Host
-from pkcs11.relay import Relay
+from claviger_tests.node import Node, run
+from claviger_tests.pkcs11.cryptoki import find_library
+from claviger_tests.pkcs11.host import SCENARIOS, Host
+from claviger_tests.relay import Relay
 
 
 @pytest.fixture(scope="module")

@@ -5,13 +5,28 @@ import itertools
 from collections.abc import Iterator
 
 import pytest
-from conftest import Node
+from claviger_tests.node import Node
+from claviger_tests.pkcs11.cryptoki import (
+    CKA,
+    CKF,
+    CKG,
+    CKM,
+    CKO,
+    CKS,
+    CKU,
+    FUNCTIONS,
+    UNAVAILABLE,
+    Module,
+    Session,
+    format_settings,
+    mechanism,
+    word,
+)
+from claviger_tests.pkcs11.keys import DATA, P256, Tenant, verify_ecdsa
+from claviger_tests.relay import Relay
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
-from pkcs11.cryptoki import CKA, CKF, CKG, CKM, CKO, CKS, CKU, FUNCTIONS, UNAVAILABLE, Module, Session, format_settings, mechanism, word
-from pkcs11.keys import DATA, P256, Tenant, verify_ecdsa
-from pkcs11.relay import Relay
 
 HASHES = {256: hashes.SHA256(), 384: hashes.SHA384(), 512: hashes.SHA512()}
 ED25519, RSA, PSS, PKCS1 = "ec_sign_ed25519", "rsa_sign_2048", "rsa_sign_pss_2048_sha256", "rsa_sign_pkcs1_2048_sha256"

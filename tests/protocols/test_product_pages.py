@@ -5,12 +5,12 @@
 
 import hvac
 import pytest
-from conftest import needs
+from claviger_tests.manual_node import Cluster, cluster
+from claviger_tests.node import needs
 from kmip.core.enums import BlockCipherMode, CryptographicAlgorithm, CryptographicUsageMask, PaddingMethod
 from kmip.pie.client import ProxyKmipClient
 from kmip.pie.exceptions import KmipOperationFailure
 from kmip.pie.objects import SymmetricKey
-from manual import Cluster, cluster
 
 pytestmark = pytest.mark.usefixtures("own_network")
 AES = CryptographicAlgorithm.AES

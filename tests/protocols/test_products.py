@@ -8,7 +8,7 @@ from pathlib import Path
 import bson
 import pytest
 import requests
-from conftest import TOP, Node, free_port, needs, run, running
+from claviger_tests.node import TOP, Node, free_port, needs, run, running
 from pymongocrypt.explicit_encrypter import ExplicitEncrypter
 from pymongocrypt.mongocrypt import MongoCryptOptions
 from pymongocrypt.state_machine import MongoCryptCallback

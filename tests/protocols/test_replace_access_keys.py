@@ -2,8 +2,8 @@
 
 import json
 
-from conftest import TOP
-from manual import cluster
+from claviger_tests.manual_node import cluster
+from claviger_tests.node import TOP
 
 SERVICE = "spiffe://example.org/claviger/service"
 SCRIPT = TOP / "deploy/replace-access-keys.sh"

@@ -8,13 +8,13 @@ from pathlib import Path
 import boto3
 import hvac
 import pytest
-from aws_caller import create_manager, isolated
 from botocore.config import Config
-from conftest import APP, Node, run
+from claviger_tests.aws import create_manager, isolated
+from claviger_tests.hsm import refusal, wait_until
+from claviger_tests.node import APP, Node, run
+from claviger_tests.pkcs11.cryptoki import Module, format_settings
 from google.api_core.exceptions import FailedPrecondition
-from hsm_cluster import refusal, wait_until
 from hvac.exceptions import InvalidRequest
-from pkcs11.cryptoki import Module, format_settings
 from test_google import client_of
 from test_products import vault_variables
 from test_transit import b64, vault

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import hvac
 import pytest
-from aws_caller import RIGHTS, AwsCaller, isolated, refusal
-from conftest import Node, base64url
+from claviger_tests.aws import RIGHTS, AwsCaller, isolated, refusal
+from claviger_tests.node import Node, base64url
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
 from hvac.api.secrets_engines import Transit

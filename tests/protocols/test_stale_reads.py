@@ -16,20 +16,21 @@ import boto3
 import hvac
 import pytest
 import requests
-from aws_caller import CONFIG, isolated  # noqa: F401
 from botocore.client import BaseClient
 from botocore.exceptions import ClientError
-from conftest import APP
+from claviger_tests.aws import CONFIG, isolated  # noqa: F401
+from claviger_tests.cluster import free_address
+from claviger_tests.hsm import KEYS, HsmCluster, Member, wait_until
+from claviger_tests.node import APP
+from claviger_tests.pkcs11.cryptoki import Module, format_settings, mechanism
+from claviger_tests.pkcs11.keys import DATA, P256
+from claviger_tests.ttlv import Response, exchange, message
 from google.api_core.exceptions import GoogleAPICallError
 from google.cloud import kms
-from hsm_cluster import KEYS, HsmCluster, Member, free_address, wait_until
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
-from pkcs11.cryptoki import Module, format_settings, mechanism
-from pkcs11.keys import DATA, P256
 from slow_link import SlowLink
 from test_kmip import ACTIVATE, CBC, SUPERSEDED, attribute, create, on
-from ttlv import Response, exchange, message
 
 ROUND_TRIP_SECONDS = 0.2
 STALE_SECONDS = 2

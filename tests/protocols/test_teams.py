@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import hvac
 import pytest
-from conftest import APP, Node, run
+from claviger_tests.node import APP, Node, run
 from google.api_core.exceptions import PermissionDenied
 from kmip.core.enums import CryptographicAlgorithm, ResultReason
 from kmip.pie.client import ProxyKmipClient

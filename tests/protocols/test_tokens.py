@@ -11,7 +11,7 @@ from pathlib import Path
 import hvac
 import pytest
 import requests
-from conftest import APP, TOP, JwtIssuer, Node, base64url, run
+from claviger_tests.node import APP, TOP, JwtIssuer, Node, base64url, run
 
 POD = "system:serviceaccount:shop:app"
 TEXT = "dGV4dA=="

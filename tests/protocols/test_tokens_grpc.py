@@ -8,7 +8,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from conftest import APP, JwtIssuer, Node, needs_isolation
+from claviger_tests.node import APP, JwtIssuer, Node, needs_isolation
 from google.cloud.kms import KeyManagementServiceClient
 from google.protobuf.wrappers_pb2 import BytesValue
 

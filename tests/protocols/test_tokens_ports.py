@@ -15,7 +15,7 @@ from pathlib import Path
 import grpc
 import pytest
 import requests
-from conftest import Node, free_port, run
+from claviger_tests.node import Node, free_port, run
 from test_listeners import CONFIG
 from test_tokens_grpc import NOT_SERVING, call, check_health, open_channel
 

@@ -8,7 +8,7 @@ import hvac
 import pytest
 import requests
 import tink
-from conftest import APP, Node
+from claviger_tests.node import APP, Node
 from tink import aead
 from tink.integration import hcvault
 

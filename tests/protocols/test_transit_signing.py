@@ -7,7 +7,7 @@ from pathlib import Path
 
 import hvac
 import pytest
-from conftest import APP, TOP, Node, needs, run
+from claviger_tests.node import APP, TOP, Node, needs, run
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, utils
 from hvac.api.secrets_engines import Transit

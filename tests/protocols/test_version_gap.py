@@ -4,13 +4,13 @@ import json
 from pathlib import Path
 
 import pytest
-from aws_caller import isolated
-from conftest import needs, run
+from claviger_tests.aws import isolated
+from claviger_tests.node import needs, run
+from claviger_tests.pkcs11.cryptoki import Module, format_settings
+from claviger_tests.pkcs11.keys import DATA, check_signature
+from claviger_tests.recovered_cluster import GOOGLE_KEY, Recovered, connect_google, connect_hvac, recovered
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from hvac.exceptions import InvalidRequest
-from pkcs11.cryptoki import Module, format_settings
-from pkcs11.keys import DATA, check_signature
-from recovered_cluster import GOOGLE_KEY, Recovered, connect_google, connect_hvac, recovered
 from test_products import vault_variables
 from test_transit import b64
 

@@ -19,10 +19,10 @@ from pathlib import Path
 
 import claviger
 import grpc
+from claviger_tests.ttlv import exchange, message
 from kmip.core import enums
 from kmip.core.enums import Operation
 from soak_cluster import JWT_SUBJECT, KEYS, PORTS, SoakCluster
-from ttlv import exchange, message
 
 RoundTrip = Callable[[], None]
 TIMEOUT_SECONDS = 30

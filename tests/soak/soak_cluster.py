@@ -4,10 +4,10 @@ import json
 import shlex
 from pathlib import Path
 
-from conftest import JwtIssuer, run
-from host_fixtures import Boot
+from claviger_tests.hosts.fixtures import Boot
+from claviger_tests.hosts.planned_cluster import PLAN, SERVICE, START_BACKUPS, PlannedCluster
+from claviger_tests.node import JwtIssuer, run
 from kubelet import ip
-from planned_cluster import PLAN, SERVICE, START_BACKUPS, PlannedCluster
 
 APP = f"{SERVICE}/app"
 JWT_SUBJECT = "soak"

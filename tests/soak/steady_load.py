@@ -12,8 +12,8 @@ from functools import partial
 
 from claviger.v1 import keys_pb2
 from claviger.v1.keys_pb2_grpc import KeysStub
+from claviger_tests.hosts.planned_cluster import address
 from connections import TIMEOUT_SECONDS, Connections
-from planned_cluster import address
 from soak_cluster import KEYS, SoakCluster
 
 # For each kind of connection.

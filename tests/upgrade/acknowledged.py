@@ -7,10 +7,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from conftest import TOP
-from hsm_cluster import KEYS, Member
-from old_server import Transit, b64, connect_to_node
-from pkcs11.keys import DATA
+from claviger_tests.hsm import KEYS, Member
+from claviger_tests.node import TOP
+from claviger_tests.openbao import Transit, b64, connect_to_node
+from claviger_tests.pkcs11.keys import DATA
 from test_import_transit import check_values, make_values
 
 sys.path.append(str(TOP / "client/python/src"))

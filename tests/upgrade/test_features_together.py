@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from acknowledged import CARDS, FIRMWARE, IMPORTED, INVOICES, TRANSIT_KEYS, Acknowledged
-from conftest import APP
-from hsm_cluster import KEYS, Member, get_object_id, refusal, wait_until
-from old_server import OldServer, start_old_server
-from pkcs11.keys import P256
+from claviger_tests.hsm import KEYS, Member, get_object_id, refusal, wait_until
+from claviger_tests.node import APP
+from claviger_tests.openbao import OldServer, start_old_server
+from claviger_tests.pkcs11.keys import P256
 from test_import_transit import KEYS as TRANSIT_OPTIONS
 from test_import_transit import check_values, take_back_orders
 from two_regions import TwoRegions, use_old_programs

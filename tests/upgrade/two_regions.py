@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
 
-from conftest import ENVIRONMENT, run, running
-from hsm_cluster import DOMAIN, HsmCluster, Member, wait_until
-from softhsm import Token
+from claviger_tests.hsm import DOMAIN, HsmCluster, Member, wait_until
+from claviger_tests.node import ENVIRONMENT, run, running
+from claviger_tests.softhsm import Token
 
 AUDITOR = f"spiffe://{DOMAIN}/claviger/operator/backup"
 # These checks judge the test's people, certificates and machine.

@@ -4,11 +4,11 @@ import re
 import time
 
 from ageing_hosts import DAY_SECONDS, AgeingHosts
+from claviger_tests.hosts.planned_cluster import PAGE, PLAN, SERVICE, START_BACKUPS, PlannedCluster, address
+from claviger_tests.manual import read_section
 from control_plane import wait_until
 from kubelet import ip
 from load import PORT, Load
-from pages import read_section
-from planned_cluster import PAGE, PLAN, SERVICE, START_BACKUPS, PlannedCluster, address
 
 AUDIT_MIB_MAX = 4
 AGEING_PLAN = PLAN.replace('open_by = "custodians"', 'open_by = "program"\nservices = ["app"]') + f"""

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from machines import ADDRESSES
+from claviger_tests.hosts.machines import ADDRESSES
 
 PORT = 8443
 # Nodes record the context in Base64, up to 256 bytes.

@@ -7,10 +7,10 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from conftest import ENVIRONMENT, TOP, run
+from claviger_tests.node import ENVIRONMENT, TOP, run
+from claviger_tests.pkcs11.cryptoki import CKA, CKF, CKK, CKO, CKU, HERE, Module, Session, word
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from pkcs11.cryptoki import CKA, CKF, CKK, CKO, CKU, HERE, Module, Session, word
 
 SOFTHSM = subprocess.check_output([TOP / "tools/softhsm-module"], text=True).strip()
 LABEL, PIN = "claviger", "271828"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import requests
-from conftest import APP, ENVIRONMENT, Node, free_port, run, running
+from claviger_tests.node import APP, ENVIRONMENT, Node, free_port, run, running
 
 TOKEN = "old-token"
 TLS_LISTENER = """

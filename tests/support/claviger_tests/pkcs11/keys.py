@@ -2,13 +2,12 @@
 
 import os
 
-from conftest import APP, Node
+from claviger_tests.node import APP, Node
+from claviger_tests.pkcs11.cryptoki import Session, mechanism
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, utils
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
-
-from pkcs11.cryptoki import Session, mechanism
 
 DATA = b"release 1.0"
 P256 = "ec_sign_p256_sha256"

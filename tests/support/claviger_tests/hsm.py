@@ -4,7 +4,6 @@ import contextlib
 import json
 import os
 import re
-import runpy
 import shutil
 import subprocess
 from collections.abc import Sequence
@@ -13,17 +12,14 @@ from pathlib import Path
 import grpc
 import pytest
 import requests
-from conftest import APP, TOP, Node, run, running
+from claviger_tests.cluster import free_address, is_listening, wait_until, write_private
+from claviger_tests.node import APP, TOP, Node, run, running
+from claviger_tests.pkcs11.keys import DATA, P256
+from claviger_tests.softhsm import LABEL, PIN, SOFTHSM, Token
 from google.protobuf.wrappers_pb2 import BytesValue
 from google.rpc.error_details_pb2 import ErrorInfo
 from grpc_status import rpc_status
-from pkcs11.keys import DATA, P256
-from softhsm import LABEL, PIN, SOFTHSM, Token
 
-_library_cluster = runpy.run_path(str(TOP / "tests/libraries/cluster.py"))
-free_address, is_listening, wait_until, write_private = (
-    _library_cluster[name] for name in ("free_address", "is_listening", "wait_until", "write_private")
-)
 DOMAIN = "dev.claviger"
 ADMINISTRATOR = f"spiffe://{DOMAIN}/claviger/operator/me"
 # The first two reach the threshold.

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from conftest import TOP, run
+from claviger_tests.hosts.machines import ROOTS, USER, Machine, mount_copy
+from claviger_tests.node import TOP, run
 from kubelet import ip
-from machines import ROOTS, USER, Machine, mount_copy
 
 PROGRAMS = Path(os.environ["CLAVIGER_TEST_PROGRAMS"])
 # A container inside a test machine cannot raise its limits, and may have no cgroup controllers.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from conftest import TOP, Node, run, running
+from claviger_tests.node import TOP, Node, run, running
 
 PRODUCTS = Path(os.environ["CLAVIGER_TEST_PRODUCTS"])
 ADMINISTRATOR = "spiffe://example.org/claviger/operator/me"

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa, utils
 
 APP = "spiffe://dev.claviger/claviger/service/app"
-TOP = Path(__file__).parents[2]
+TOP = Path(__file__).parents[3]
 # No proxy, token or cloud credential of the person who runs the tests.
 ENVIRONMENT = {name: os.environ[name] for name in ("PATH", "PYTHONPATH") if name in os.environ}
 os.environ["no_proxy"] = "*"

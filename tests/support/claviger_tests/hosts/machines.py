@@ -6,7 +6,7 @@ import subprocess
 import threading
 from pathlib import Path
 
-from conftest import run
+from claviger_tests.node import run
 from control_plane import wait_until
 from kubelet import ip
 

@@ -5,11 +5,11 @@ from dataclasses import dataclass
 
 import hvac
 import pytest
-from aws_caller import AwsCaller
-from conftest import APP, needs_isolation, run
+from claviger_tests.aws import AwsCaller
+from claviger_tests.hsm import KEYS, HsmCluster, Member
+from claviger_tests.node import APP, needs_isolation, run
+from claviger_tests.pkcs11.keys import DATA, P256
 from google.cloud.kms import KeyManagementServiceClient
-from hsm_cluster import KEYS, HsmCluster, Member
-from pkcs11.keys import DATA, P256
 from test_transit import b64
 
 ALGORITHMS = {

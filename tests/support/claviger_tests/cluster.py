@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-TOP = Path(__file__).resolve().parents[2]
+TOP = Path(__file__).resolve().parents[3]
 ADMINISTRATOR = "spiffe://example.org/claviger/operator/root"
 APP = "spiffe://example.org/claviger/service/app"
 # Longest wait for anything. Only a failing test waits that long.

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
-from conftest import ENVIRONMENT, Node
+from claviger_tests.node import ENVIRONMENT, Node
 
 HERE = Path(__file__).parent
 INCLUDE = Path("/usr/include/p11-kit-1")

@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
-from host_fixtures import Boot
-from pages import read_blocks, read_section
+from claviger_tests.hosts.fixtures import Boot
+from claviger_tests.manual import read_blocks, read_section
 
 PAGE = "deploy/three-hosts/README.md"
 PLAN = read_section(PAGE, "Write the plan", "toml")

@@ -6,11 +6,10 @@ import subprocess
 import threading
 from pathlib import Path
 
-from conftest import ENVIRONMENT, Node, run
+from claviger_tests.node import ENVIRONMENT, Node, run
+from claviger_tests.pkcs11.cryptoki import HERE, INCLUDE, WAIT_SECONDS, Module, find_library, format_settings, mechanism
+from claviger_tests.relay import Relay
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
-
-from pkcs11.cryptoki import HERE, INCLUDE, WAIT_SECONDS, Module, find_library, format_settings, mechanism
-from pkcs11.relay import Relay
 
 KEYS = dict(ed="ec_sign_ed25519", disabled="ec_sign_ed25519", p256="ec_sign_p256_sha256", rsa="rsa_sign_2048")
 MESSAGES = 16

@@ -8,7 +8,7 @@ import pytest
 from botocore.client import BaseClient
 from botocore.config import Config
 from botocore.exceptions import ClientError
-from conftest import APP, Node, needs_isolation
+from claviger_tests.node import APP, Node, needs_isolation
 
 RIGHTS = "encrypt,decrypt,sign,verify"
 # No retries, and no checks in the client: the node must refuse.
