@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from claviger_tests.node import needs_isolation
+from claviger_tests import needs_isolation
 from control_plane import ControlPlane, read_block
 from kubelet import Kubelet
 

@@ -5,12 +5,11 @@ import json
 import os
 import re
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
-import requests
-from claviger_tests.node import ENVIRONMENT, TOP, free_port, run, running
+from claviger_tests import TOP, run, running, try_run
+from claviger_tests.kubernetes import ApiServer
 
 CONTROLLERS = (
     "statefulset,deployment,replicaset,endpointslice,disruption,job,serviceaccount,garbagecollector,"
@@ -23,28 +22,16 @@ ADMISSION = dict(apiVersion="apiserver.config.k8s.io/v1", kind="AdmissionConfigu
 )])
 
 
-def wait_until(what: str, condition: Callable[[], object], seconds: int = 120) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.3)
-
-
 def read_block(page: str, heading: str, language: str) -> str:
     """The first block of that language after a heading of the manual."""
     section = (TOP / "docs" / page).read_text().split(f"# {heading}\n", 1)[1]
     return re.search(rf"^```{language}\n(.*?)^```", section, re.M | re.S)[1]
 
 
-class ControlPlane:
+class ControlPlane(ApiServer):
     def __init__(self, folder: Path):
-        self.folder, self.port = folder, free_port()
-        self.env = dict(KUBECONFIG=str(folder / "kubeconfig"), HOME=str(folder))
-
-    def api(self, method: str, path: str, body: object = None) -> requests.Response:
-        kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        headers = {"Authorization": "Bearer test", "Content-Type": kind}
-        return requests.request(method, f"https://127.0.0.1:{self.port}/{path}", json=body, headers=headers, verify=False, timeout=30)
+        super().__init__(folder)
+        self.env = dict(KUBECONFIG=str(self.kubeconfig), HOME=str(folder))
 
     def items(self, path: str) -> list[dict]:
         return self.api("GET", path).json()["items"]
@@ -53,32 +40,17 @@ class ControlPlane:
         return run("bash", "-euo", "pipefail", "-c", script, env=self.env, cwd=self.folder)
 
     def try_shell(self, script: str) -> subprocess.CompletedProcess:
-        return subprocess.run(["bash", "-c", script], env=ENVIRONMENT | self.env, cwd=self.folder, capture_output=True, text=True, timeout=180)
+        return try_run("bash", "-c", script, env=self.env, cwd=self.folder)
 
     @contextlib.contextmanager
     def started(self) -> Iterator["ControlPlane"]:
-        folder, (etcd, peers) = self.folder, (f"http://127.0.0.1:{free_port()}" for _ in range(2))
-        (folder / "tokens").write_text("test,test,1,system:masters\n")
+        folder = self.folder
         (folder / "admission.json").write_text(json.dumps(ADMISSION))
         (folder / "deploy").symlink_to(TOP / "deploy")
-        self.shell(f"""
-            openssl genrsa -out accounts.key
-            kubectl config set-cluster test --server=https://127.0.0.1:{self.port} --insecure-skip-tls-verify
-            kubectl config set-credentials test --token=test
-            kubectl config set-context test --cluster=test --user=test && kubectl config use-context test""")
         member = "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0"
         with (
-            running(
-                folder / "etcd.log", lambda: requests.get(f"{etcd}/health").ok, "etcd",
-                f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}", f"--listen-peer-urls={peers}",
-            ),
-            running(
-                folder / "apiserver.log", lambda: self.api("GET", "readyz").ok, "kube-apiserver", f"--etcd-servers={etcd}",
-                "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", f"--secure-port={self.port}",
-                "--cert-dir=apiserver", "--token-auth-file=tokens", "--service-account-issuer=test", "--service-account-key-file=accounts.key",
-                "--service-account-signing-key-file=accounts.key", "--service-cluster-ip-range=10.0.0.0/24",
-                "--admission-control-config-file=admission.json", "--disable-admission-plugins=TaintNodesByCondition",
-            ),
+            self.run_etcd(),
+            self.run_apiserver("--admission-control-config-file=admission.json", "--disable-admission-plugins=TaintNodesByCondition"),
             running(
                 folder / "controllers.log", lambda: self.api("GET", "api/v1/namespaces/default/serviceaccounts/default").ok,
                 "kube-controller-manager", *member, f"--controllers={CONTROLLERS}",

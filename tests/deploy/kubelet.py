@@ -17,32 +17,12 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from claviger_tests.node import run
-from control_plane import ControlPlane, wait_until
+from claviger_tests import ip, run, wait_until
+from claviger_tests.kubernetes import write_volume
+from control_plane import ControlPlane
 
 SYSTEM_PATH = "/usr/sbin:/usr/bin"
 PROGRAMS = "clavigerd", "claviger", "claviger-backup"
-
-
-def ip(words: str, inside: int | None = None) -> None:
-    run(*(("nsenter", "-t", inside, "-n") if inside else ()), "ip", *words.split(), env=dict(PATH=SYSTEM_PATH))
-
-
-def write_volume(folder: Path, files: dict[str, bytes], mode: int, group: int) -> None:
-    """As the kubelet does: root owns the files, and one link switches to all new ones at once."""
-    data = folder / "..data"
-    if data.exists() and {file.name: file.read_bytes() for file in data.iterdir()} == files:
-        return
-    version = folder / f"..{os.urandom(4).hex()}"
-    version.mkdir(parents=True)
-    for name, content in files.items():
-        (version / name).write_bytes(content)
-        (version / name).chmod(mode)
-        os.chown(version / name, 0, group)
-        with contextlib.suppress(FileExistsError):
-            (folder / name).symlink_to(f"..data/{name}")
-    (folder / "..new").symlink_to(version.name)
-    (folder / "..new").replace(data)
 
 
 class Pod:
@@ -133,7 +113,7 @@ class Kubelet:
 
     def wait_until(self, what: str, condition: object) -> None:
         try:
-            wait_until(what, lambda: self.failure or condition())
+            wait_until(what, lambda: self.failure or condition(), retry_on=())
             assert not self.failure, repr(self.failure)
         except AssertionError as error:
             logs = "".join(f"\n{name}:\n{pod.log.read_text()[-700:]}" for name, pod in list(self.pods.items()))

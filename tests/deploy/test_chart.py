@@ -26,7 +26,7 @@ from chart_pages import (
     save_backup,
     wait_for_ready_nodes,
 )
-from claviger_tests.node import TOP
+from claviger_tests import TOP
 from control_plane import ControlPlane, read_block
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -34,7 +34,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from kubelet import Kubelet
 
 REQUIRED = "--set cluster=acme,domain=example.org,image.repository=registry.example.org/claviger"
-pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 
 
 @pytest.fixture(scope="module")

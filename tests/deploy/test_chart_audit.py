@@ -6,9 +6,9 @@ import tomllib
 import pytest
 import yaml
 from chart_pages import CHART, PAGE
-from claviger_tests.node import TOP, needs_isolation, run
-from control_plane import ControlPlane, read_block, wait_until
-from test_chart_values import REQUIRED, render
+from chart_values import REQUIRED, render
+from claviger_tests import TOP, needs_isolation, run, wait_until
+from control_plane import ControlPlane, read_block
 
 COMMIT_OF_0_4_0 = "a5b4375f"
 DEFAULTS = dict(keep_bytes="7168MiB", keep_days_min=3)

@@ -4,7 +4,6 @@ import json
 import re
 from pathlib import Path
 
-import pytest
 import yaml
 from chart_pages import (
     CHART,
@@ -22,12 +21,11 @@ from chart_pages import (
     save_backup,
     wait_for_ready_nodes,
 )
-from claviger_tests.node import TOP, run
+from claviger_tests import TOP, run
 from control_plane import read_block
 from kubelet import Kubelet
 
 RESTORE, COMMIT_OF_0_3_0 = "kubernetes-restore.md", "7fc7f659"
-pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 
 
 def restart_node(kubelet: Kubelet, number: int) -> None:

@@ -8,18 +8,12 @@ from pathlib import Path
 
 import pytest
 import yaml
-from claviger_tests.node import TOP, run
+from chart_pages import CHART
+from chart_values import REQUIRED, render
+from claviger_tests import TOP
 from control_plane import read_block
 
-CHART = TOP / "deploy/helm/claviger"
-REQUIRED = dict(cluster="acme", domain="example.org", image=dict(repository="registry.example.org/claviger"))
 ALL_VALUES = yaml.safe_load((TOP / "tests/deploy/all-values.yaml").read_text())
-
-
-def render(values: dict, *options: str, chart: Path = CHART) -> dict[str, dict]:
-    """The resources, by names such as Service/claviger."""
-    text = run("helm", "template", "claviger", chart, "-n", "keys", "-f", "-", *options, input=json.dumps(values))
-    return {f"{one['kind']}/{one['metadata']['name']}": one for one in yaml.safe_load_all(text) if one}
 
 
 def list_pods(resources: dict[str, dict]) -> list[dict]:
@@ -37,7 +31,7 @@ def test_config_takes_exactly_the_settings_of_the_example_file():
     text = (TOP / "deploy/clavigerd.example.toml").read_text()
     example = parse_sections(re.sub(r"^#(?=\S)", "", text, flags=re.M))
     example["hsm"] |= tomllib.loads(re.search(r"program = .*", text)[0])
-    schema = json.loads((CHART / "values.schema.json").read_text())["properties"]["config"]["properties"]
+    schema = json.loads((TOP / CHART / "values.schema.json").read_text())["properties"]["config"]["properties"]
     assert schema.keys() == example.keys()
     for section in example.keys() - {"peers", "tls.workloads"}:
         assert schema[section]["properties"].keys() == example[section].keys() and schema[section]["additionalProperties"] is False
@@ -98,7 +92,7 @@ def test_null_removes_the_fixed_user(context: dict | None):
 
 
 def test_a_parent_chart_enables_the_chart_for_openshift(tmp_path: Path):
-    shutil.copytree(CHART, tmp_path / "charts/claviger")
+    shutil.copytree(TOP / CHART, tmp_path / "charts/claviger")
     dependency = dict(name="claviger", version="*", condition="claviger.enabled")
     (tmp_path / "Chart.yaml").write_text(json.dumps(dict(apiVersion="v2", name="parent", version="1.0.0", dependencies=[dependency])))
     values = ALL_VALUES | yaml.safe_load(read_block("kubernetes.md", "OpenShift", "yaml")) | dict(enabled=True)

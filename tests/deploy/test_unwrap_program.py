@@ -3,14 +3,13 @@
 import contextlib
 import json
 import os
-import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests.node import APP, ENVIRONMENT, Node, free_port, needs_isolation, run, running
-from control_plane import read_block, wait_until
+from claviger_tests import APP, ENVIRONMENT, Node, free_port, is_listening, needs_isolation, run, running, wait_until
+from control_plane import read_block
 
 PAGE = "unwrap-program.md"
 CONFIG = """
@@ -22,11 +21,6 @@ peers = {{ 1 = "127.0.0.1:1" }}
 founders = {{ administrators = ["spiffe://example.org/claviger/operator/root"] }}
 """
 Provider = Callable[[Path, Node], contextlib.AbstractContextManager[dict[str, str]]]
-
-
-def is_listening(port: int) -> bool:
-    with socket.create_connection(("127.0.0.1", port), 5):
-        return True
 
 
 def wrap_program(folder: Path, name: str, script: str) -> str:
@@ -41,7 +35,7 @@ def wrap_program(folder: Path, name: str, script: str) -> str:
 def tpm(folder: Path, _: Node) -> Iterator[dict[str, str]]:
     ports = "--server", "type=tcp,port=2321", "--ctrl", "type=tcp,port=2322"
     command = "swtpm", "socket", "--tpm2", "--tpmstate", "dir=.", *ports, "--flags", "not-need-init,startup-clear"
-    with running(folder / "swtpm.log", lambda: is_listening(2321), *command):
+    with running(folder / "swtpm.log", lambda: is_listening("127.0.0.1:2321"), *command):
         # Behind /dev/tpmrm0 the kernel frees the sessions that a program leaves. swtpm has room for three.
         path = wrap_program(folder, "systemd-creds", "tpm2_flushcontext -l; tpm2_flushcontext -t; exec /usr/bin/systemd-creds")
         yield dict(TPM2TOOLS_TCTI="swtpm:port=2321", PATH=path)

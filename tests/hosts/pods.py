@@ -6,9 +6,9 @@ import os
 import shlex
 
 import yaml
+from claviger_tests import TOP, run
 from claviger_tests.hosts.machines import Machine
-from claviger_tests.node import TOP, run
-from kubelet import write_volume
+from claviger_tests.kubernetes import write_volume
 
 
 class Release:

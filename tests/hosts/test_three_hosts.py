@@ -4,10 +4,10 @@ import os
 import re
 from pathlib import Path
 
+from claviger_tests import wait_until
 from claviger_tests.hosts.fixtures import Boot
 from claviger_tests.hosts.planned_cluster import PAGE, PLAN, START_BACKUPS, PlannedCluster, address
 from claviger_tests.manual import read_blocks, read_section
-from control_plane import wait_until
 
 # Needs a file and a secret variable, as the client of a key store does.
 UNWRAP_PROGRAM = """

@@ -5,10 +5,10 @@ import re
 import shlex
 from pathlib import Path
 
+from claviger_tests import TOP
 from claviger_tests.hosts.fixtures import Boot
 from claviger_tests.hosts.planned_cluster import PLAN, SERVICE, PlannedCluster
 from claviger_tests.manual import read_section, read_unit_examples
-from claviger_tests.node import TOP
 
 
 def test_node_without_the_package(boot: Boot, package: Path) -> None:

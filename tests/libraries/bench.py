@@ -5,7 +5,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from claviger_tests.cluster import Cluster, run
+from claviger_tests import Cluster, run
 from drivers import HERE, build_go
 
 # Python exits 1 after an exception. tools/bench/run reports only that as a failure to measure.
@@ -15,7 +15,8 @@ EXIT_AIM_MISSED = 3
 def measure(folder: Path) -> list[dict]:
     commands = [[build_go("./bench", folder / "go-bench")], [sys.executable, HERE / "python_bench.py"]]
     ratios = []
-    with Cluster(folder) as cluster:
+    with Cluster(folder, opens_itself=True) as cluster:
+        cluster.start()
         cluster.admin("key", "create", "bench")
         for command in commands:
             lines = run(*command, env=cluster.variables()).splitlines()

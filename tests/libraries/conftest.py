@@ -5,20 +5,17 @@ import functools
 from collections.abc import Callable, Iterator
 
 import pytest
-from claviger_tests.cluster import Cluster
-from drivers import LIBRARIES, Driver, prepare_driver
+from claviger_tests import APP, Cluster
+from drivers import LIBRARIES, Connect, Driver, prepare_driver
 from relay import Relay
-
-# Starts a driver. Keywords replace variables: `ADDR="..."` sets CLAVIGER_ADDR, and None removes one.
-Connect = Callable[..., Driver]
 
 
 @pytest.fixture(scope="session")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("cluster")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("cluster"), opens_itself=True) as cluster:
+        cluster.start()
+        cluster.admin("role", "grant", APP, "tenants/many/keys/*=encrypt,decrypt,sign,verify,manage")
         yield cluster
-    for node in cluster.nodes:
-        assert "panicked" not in (node.folder / "log").read_text()
 
 
 @pytest.fixture

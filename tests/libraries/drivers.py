@@ -7,10 +7,11 @@ import select
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from claviger_tests.cluster import ENVIRONMENT, TOP, WAIT_SECONDS, run
+from claviger_tests import ENVIRONMENT, TOP, WAIT_SECONDS, run
 
 LIBRARIES = ("rust", "go", "blocking", "asyncio")
 HERE = TOP / "tests/libraries"
@@ -87,3 +88,7 @@ class Driver:
         finally:
             self.process.kill()
         assert self.process.wait() == 0
+
+
+# Starts a driver. Keywords replace variables: `ADDR="..."` sets CLAVIGER_ADDR, and None removes one.
+Connect = Callable[..., Driver]

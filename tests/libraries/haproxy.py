@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from claviger_tests.cluster import WAIT_SECONDS, Node, free_address, is_listening, wait_until
+from claviger_tests import WAIT_SECONDS, Member, free_address, is_listening, port_of, wait_until
 
 # `.ci/setup` puts the program there, unless it is on the path.
 TOOLS = Path(sys.prefix).parent.parent
@@ -23,7 +23,7 @@ class HAProxy:
     def count_connections(self) -> int:
         return sum(int(row["stot"]) for row in self._statistics() if row["svname"] == "FRONTEND")
 
-    def is_down(self, node: Node) -> bool:
+    def is_down(self, node: Member) -> bool:
         return any(row["svname"] == f"node{node.number}" and row["status"] == "DOWN" for row in self._statistics())
 
     def _statistics(self) -> list[dict[str, str]]:
@@ -32,12 +32,8 @@ class HAProxy:
             return list(csv.DictReader(lines))
 
 
-def port_of(address: str) -> int:
-    return int(address.split(":")[1])
-
-
 @contextlib.contextmanager
-def run_haproxy(folder: Path, routes: dict[str, list[Node]], checks_health: bool = False) -> Iterator[HAProxy]:
+def run_haproxy(folder: Path, routes: dict[str, list[Member]], checks_health: bool = False) -> Iterator[HAProxy]:
     """Each address of `routes` leads to its nodes in turn. Open connections stay where they are, as with a Service of Kubernetes."""
     program, proxy = shutil.which("haproxy", path=f"{os.environ['PATH']}:{TOOLS}"), HAProxy()
     assert program, "haproxy is missing: run `make setup`"
@@ -49,7 +45,7 @@ def run_haproxy(folder: Path, routes: dict[str, list[Node]], checks_health: bool
         if checks_health:
             lines += ["option httpchk GET /metrics", "http-check expect rstring '\\nclaviger_serving 1'", "timeout check 3s"]
         for node in nodes:
-            check = f"check port {port_of(node.metrics_address)} inter 500ms fall 1 rise 1" if checks_health else ""
+            check = f"check port {node.metrics} inter 500ms fall 1 rise 1" if checks_health else ""
             lines.append(f"server node{node.number} {node.address} {check}")
     (folder / "haproxy.cfg").write_text("\n".join(lines) + "\n")
     with subprocess.Popen([program, "-db", "-f", folder / "haproxy.cfg"]) as process:

@@ -1,7 +1,7 @@
 """Batches outside the limits of one request. Go and Python split them, and Rust keeps the limits."""
 
 import pytest
-from claviger_tests.cluster import new_key_name
+from claviger_tests import new_key_name
 from drivers import Driver, kind_and_reason
 
 

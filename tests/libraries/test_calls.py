@@ -4,7 +4,7 @@ import json
 
 import jwt
 import pytest
-from claviger_tests.cluster import Cluster, new_key_name
+from claviger_tests import Cluster, new_key_name
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from drivers import Driver, kind_and_reason

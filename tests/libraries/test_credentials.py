@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from claviger_tests.cluster import APP, Cluster, wait_until, write_private
-from conftest import Connect
+from claviger_tests import APP, Cluster, wait_until, write_private
+from drivers import Connect
 from relay import Relay
 
 

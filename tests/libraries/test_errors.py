@@ -8,9 +8,8 @@ from pathlib import Path
 
 import grpc
 import pytest
-from claviger_tests.cluster import APP, Cluster, free_address, new_key_name, run, wait_until
-from conftest import Connect
-from drivers import Driver
+from claviger_tests import APP, Cluster, free_address, new_key_name, run, wait_until
+from drivers import Connect, Driver
 
 
 def test_refused(cluster: Cluster, client: Driver, key: str, signing_key: str) -> None:
@@ -123,7 +122,7 @@ def test_config_names_the_file(cluster: Cluster, connect: Connect, key: str, tmp
         ("CA", tmp_path / "text"),
         ("CERT", tmp_path / "text"),
         ("KEY_FILE", tmp_path / "open.key"),
-        ("KEY_FILE", cluster.folder / "root.key"),
+        ("KEY_FILE", cluster.folder / "me.key"),
     ]:
         error = connect(**{variable: path}).attempt("get_key", name=key).get("error")
         assert error and error["kind"] == "config" and str(path) in error["message"], (variable, path, error)

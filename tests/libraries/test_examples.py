@@ -6,7 +6,7 @@ import shlex
 from pathlib import Path
 
 import pytest
-from claviger_tests.cluster import TOP, Cluster, new_key_name, run
+from claviger_tests import TOP, Cluster, new_key_name, run
 
 pytestmark = pytest.mark.parametrize("language", ["java", "node"])
 

@@ -5,26 +5,18 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from claviger_tests.cluster import Cluster, Node, new_key_name, wait_until
-from conftest import Connect
-from drivers import Driver
+from claviger_tests import Cluster, Member, new_key_name, wait_until
+from drivers import Connect, Driver
+from encryptions import find_busiest_node
 from relay import Relay
 
 
-def find_busiest_node(nodes: list[Node], client: Driver, key: str) -> Node:
-    """The node that answers most of some calls. On a busy machine a second node may get one too."""
-    before = {node: node.count_encryptions() for node in nodes}
-    for _ in range(10):
-        client.call("encrypt", name=key, plaintext=b"text")
-    return max(nodes, key=lambda node: node.count_encryptions() - before[node])
-
-
-def near_and_far(near: Node, cluster: Cluster) -> str:
+def near_and_far(near: Member, cluster: Cluster) -> str:
     return near.address + ";" + ",".join(node.address for node in cluster.nodes if node is not near)
 
 
-@pytest.mark.parametrize("fault", [Node.seal, Node.kill, Node.pause])
-def test_calls_succeed_while_one_node_fails(cluster: Cluster, connect: Connect, key: str, fault: Callable[[Node], None]) -> None:
+@pytest.mark.parametrize("fault", [Member.seal, Member.kill, Member.pause])
+def test_calls_succeed_while_one_node_fails(cluster: Cluster, connect: Connect, key: str, fault: Callable[[Member], None]) -> None:
     client = connect()
     ciphertext = client.call("encrypt", name=key, plaintext=b"text")["ciphertext"]
     node = find_busiest_node(cluster.nodes, client, key)

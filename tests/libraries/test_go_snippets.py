@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from claviger_tests.cluster import TOP, WAIT_SECONDS, run
+from claviger_tests import TOP, WAIT_SECONDS, run
 from drivers import GO_ENVIRONMENT, HERE
 
 

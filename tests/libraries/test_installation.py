@@ -8,8 +8,9 @@ from pathlib import Path
 
 import jwt
 import pytest
-from claviger_tests.cluster import TOP, Cluster, run
+from claviger_tests import TOP, Cluster, run
 from drivers import GO_ENVIRONMENT
+from encryptions import count_encryptions
 
 # `setup` keeps them beside the virtual environment.
 WHEELS = Path(sys.prefix).parent / "wheels"
@@ -48,9 +49,9 @@ def read_first_program(language: str, lines_max: int) -> str:
 
 def check_program(cluster: Cluster, keys: jwt.PyJWKSet, folder: Path, *command: object) -> None:
     """It encrypts, and its last word is a JWT that the key set verifies."""
-    before = sum(node.count_encryptions() for node in cluster.nodes)
+    before = sum(count_encryptions(node) for node in cluster.nodes)
     token = run(*command, env=cluster.variables() | {"PYTHONPATH": ""}, cwd=folder).split()[-1]
-    assert sum(node.count_encryptions() for node in cluster.nodes) > before
+    assert sum(count_encryptions(node) for node in cluster.nodes) > before
     assert jwt.decode(token, keys[jwt.get_unverified_header(token)["kid"]], ["ES256"], options={"verify_aud": False})
 
 

@@ -1,21 +1,19 @@
 """All nodes behind one address: a TCP load balancer, or a DNS name."""
 
 import contextlib
-import os
 import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from claviger_tests.cluster import Cluster, Node, free_address, wait_until
-from conftest import Connect
-from drivers import Driver
-from haproxy import port_of, run_haproxy
-from test_failover import find_busiest_node
+from claviger_tests import Cluster, Member, free_address, port_of, skip, wait_until
+from drivers import Connect, Driver
+from encryptions import find_busiest_node
+from haproxy import run_haproxy
 
-Fault = Callable[[Node], None]
-each_fault = pytest.mark.parametrize("fault", [Node.seal, Node.kill, Node.pause])
+Fault = Callable[[Member], None]
+each_fault = pytest.mark.parametrize("fault", [Member.seal, Member.kill, Member.pause])
 
 
 @each_fault
@@ -53,7 +51,7 @@ def test_every_address_of_a_name_is_tried(
     (tmp_path / "hosts").write_text("".join(f"{ip} nodes.test\n" for ip in nodes))
     with_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(tmp_path / "hosts")]
     if subprocess.run([*with_hosts, "true"]).returncode:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("the driver needs a mount namespace for its own /etc/hosts")
+        skip("the driver needs a mount namespace for its own /etc/hosts")
     command, variables = with_hosts + driver_command(library), cluster.variables() | {"CLAVIGER_ADDR": f"nodes.test:{port}"}
     with (
         # HAProxy only gives each node the same port on an address of its own.

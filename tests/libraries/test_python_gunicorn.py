@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from claviger_tests.cluster import ENVIRONMENT, WAIT_SECONDS, Cluster, wait_until
+from claviger_tests import ENVIRONMENT, WAIT_SECONDS, Cluster, skip, wait_until
 from drivers import HERE
 from relay import Relay
 
@@ -52,7 +52,7 @@ def run_gunicorn(flags: str, variables: dict[str, str]) -> Iterator[Callable[[st
 )
 def test_workers_answer(cluster: Cluster, key: str, flags: str) -> None:
     if "--user" in flags and os.getuid() != 0:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("only root can change the user")
+        skip("only root can change the user")
     paths = [f"/{number}" for number in range(60)]
     with run_gunicorn(f"--workers 2 {flags}", cluster.variables() | {"KEY": key}) as get, ThreadPoolExecutor(12) as threads:
         assert list(threads.map(get, paths)) == paths

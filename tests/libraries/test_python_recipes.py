@@ -1,5 +1,6 @@
 """Runs the snippets of the Python README as they stand. test_installation.py runs its first program."""
 
+import os
 import re
 import sqlite3
 import sys
@@ -11,7 +12,7 @@ import jwt
 import pytest
 from claviger.testing import start_dev_node
 from claviger.v1 import keys_pb2
-from claviger_tests.cluster import TOP, is_listening, run, wait_until
+from claviger_tests import TOP, is_listening, run, wait_until
 
 
 def read_snippets(heading: str) -> str:
@@ -29,7 +30,7 @@ def test_options() -> None:
         assert jwt.decode_complete(names["token"], public_key, ["ES256"])["header"]["typ"] == "at+jwt"
         assert "typ" not in jwt.get_unverified_header(client.sign_jwt("sessions", {}, headers={"typ": None}))
         as_admin = {**node.app_env, "CLAVIGER_CERT": str(node.admin.cert), "CLAVIGER_KEY_FILE": str(node.admin.key_file)}
-        wait_until("the id is in the audit log", lambda: "order-17" in run("claviger", "audit", "tail", "--output", "json", env=as_admin))
+        wait_until("the id is in the audit log", lambda: "order-17" in run("claviger", "audit", "tail", "--output", "json", env=as_admin | {"CLAVIGER_CONFIG": os.devnull}))
     assert not is_listening(node.app.addr) and not Path(node.app.ca).exists()
 
 

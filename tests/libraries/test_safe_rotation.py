@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests.cluster import Cluster, run, wait_until
-from conftest import Connect
+from claviger_tests import Cluster, run, wait_until
+from drivers import Connect
 
 DEFAULT_DEADLINE_MS = 10_000
 
@@ -22,7 +22,7 @@ def test_a_rotation_outlasts_the_attempt_at_one_node(cluster: Cluster, connect: 
     search = "claviger", "audit", "search", "--operation", "RotateKey", "--key", key
 
     client.send("rotate_key", name=key)
-    wait_until("a node has stopped waiting", lambda: "bad_request" in run(*search, env=cluster.variables("root")))
+    wait_until("a node has stopped waiting", lambda: "bad_request" in run(*search, env=cluster.variables("me")))
     cluster.admin("operator", "snapshot", "save", "--out", tmp_path / "snapshot")
 
     assert client.receive().get("primary_version") == 2

@@ -3,8 +3,7 @@
 import os
 from pathlib import Path
 
-from claviger_tests.hsm import HsmCluster, Member, new_key_name, wait_until
-from claviger_tests.node import TOP, run
+from claviger_tests import SLOW_ELECTIONS, TOP, Cluster, Member, new_key_name, run, wait_until
 
 PACKAGES = Path(os.environ["CLAVIGER_TEST_CROSS"]).with_name("package-aarch64")
 ALGORITHMS = "aes_256_gcm", "ec_sign_ed25519", "ec_sign_p256_sha256", "hmac_sha256"
@@ -21,13 +20,12 @@ class ArmMember(Member):
         """qemu translates code when it first runs. So the start and the first handshake take longer than other nodes wait."""
         super().start(*flags, **options)
         wait_until("the node is up", lambda: "node is up" in self.log.read_text())
-        assert not self.is_serving("claviger.v1.Crypto")
+        assert not self.is_serving()
 
 
 def test_a_node_for_arm_joins_and_agrees_on_the_state(tmp_path: Path):
-    with HsmCluster(tmp_path) as cluster:
-        cluster.nodes = [Member(cluster, 1, None), Member(cluster, 2, None), ArmMember(cluster, 3, None)]
-        first, _, arm = cluster.start_and_initialize()
+    with Cluster(tmp_path, SLOW_ELECTIONS) as cluster:
+        first, _, arm = cluster.start([Member(cluster, 1), Member(cluster, 2), ArmMember(cluster, 3)])
 
         for writer, reader in (first, arm), (arm, first):
             name, *_ = [writer.manage_key("create", new_key_name(), "--algorithm", algorithm)["name"] for algorithm in ALGORITHMS]

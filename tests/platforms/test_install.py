@@ -5,7 +5,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from claviger_tests.node import TOP, run
+from claviger_tests import TOP, run
 
 
 def test_the_readmes_command_installs_the_command_line_without_rocksdb(tmp_path: Path):

@@ -2,14 +2,12 @@
 
 import json
 import os
-import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests.hsm import DOMAIN, KEYS, HsmCluster, Member, wait_until
-from claviger_tests.node import APP
+from claviger_tests import APP, DOMAIN, KEYS, SLOW_ELECTIONS, Cluster, Member
 from wine import Laptop, start_laptop
 
 CUSTODIAN = "--private-file", "ada.custodian"
@@ -25,12 +23,11 @@ def laptop() -> Iterator[Laptop]:
 @pytest.fixture(scope="module")
 def node(laptop: Laptop, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
     """Ada's private file never leaves her laptop, and the cluster cannot open without her."""
-    with HsmCluster(tmp_path_factory.mktemp("cluster")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("cluster"), SLOW_ELECTIONS) as cluster:
         laptop.run("custodian", "keygen", "--name", f"spiffe://{DOMAIN}/claviger/custodian/ada", "--out", "~")
         (cluster.folder / "ada.custodian").unlink()
         shutil.copy(laptop.home / "ada.custodian.pub", cluster.folder)
 
-        cluster.nodes = [Member(cluster, number, None) for number in (1, 2, 3)]
         cluster.initialize()
         for name in "ada.crt", "ada.key", "me.crt", "me.key", "app.crt", "app.key", "callers/ca.crt", "shares/ada.share":
             shutil.copy(cluster.folder / name, laptop.home)
@@ -43,10 +40,8 @@ def node(laptop: Laptop, tmp_path_factory: pytest.TempPathFactory) -> Iterator[M
         first = cluster.nodes[0]
         laptop.run("custodian", "offer", "ada.share", *CUSTODIAN)
         first.run_as_custodians("custodian", "offer", "shares/NAME.share", names=["ben"])
-        for one in cluster.nodes:
-            one.wait_until_serving()
+        cluster.wait_until_ready()
 
-        wait_until("the feature level rises", lambda: first.read_status()["feature_level"] >= 9)
         first.admin("role", "grant", APP, f"{KEYS}/*=encrypt,decrypt,manage")
         first.manage_key("create", "files")
         yield first
@@ -134,9 +129,7 @@ def test_a_custodian_signs_an_approval(laptop: Laptop, node: Member):
     node.admin("approval", "policy", "--approvals=2", "--operation=EnableKey")
     name = node.manage_key("create", "guarded")["name"]
     node.manage_key("disable", name)
-    with pytest.raises(AssertionError, match="approv") as waiting:
-        node.manage_key("enable", name)
-    request = re.search("[0-9a-f]{32}", str(waiting.value))[0]
+    request = node.request_approval("key", "enable", name)
 
     laptop.run("approval", "sign", request, "--yes", *CUSTODIAN)
     node.run_as_custodians("approval", "sign", request, "--yes", names=["ben"])

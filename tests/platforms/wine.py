@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from claviger_tests.node import run
+from claviger_tests import run
 
 ROOT = Path(os.environ["CLAVIGER_TEST_CROSS_TOOLS"]) / "wine"
 BUILT = Path(os.environ["CLAVIGER_TEST_CROSS"]) / "x86_64-pc-windows-gnu/demo"

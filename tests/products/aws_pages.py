@@ -2,17 +2,17 @@
 
 import boto3
 from botocore.client import BaseClient
-from claviger_tests.manual_node import Cluster
+from claviger_tests.manual_node import ManualNode
 
 
-def connect_product(cluster: Cluster, page: str) -> BaseClient:
+def connect_product(manual: ManualNode, page: str) -> BaseClient:
     """Turns the port on, and runs the page's section "Connect". Returns a client with the product's credentials."""
-    cluster.config += cluster.read_block("protocols/aws", "Turn it on", "toml")
-    cluster.restart()
-    cluster.shell(cluster.read_block(page, "Connect", "sh") + "export AWS_EC2_METADATA_DISABLED=true")
-    env = cluster.exported
+    manual.config += manual.read_block("protocols/aws", "Turn it on", "toml")
+    manual.restart()
+    manual.shell(manual.read_block(page, "Connect", "sh") + "export AWS_EC2_METADATA_DISABLED=true")
+    env = manual.exported
     session = boto3.Session(env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"], region_name=env["AWS_REGION"])
-    return session.client("kms", endpoint_url=env["AWS_ENDPOINT_URL_KMS"], verify=cluster.ca)
+    return session.client("kms", endpoint_url=env["AWS_ENDPOINT_URL_KMS"], verify=manual.ca)
 
 
 def describe_key(kms: BaseClient, key: str) -> dict:

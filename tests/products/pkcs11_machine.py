@@ -14,11 +14,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests.cluster import Cluster
-from claviger_tests.manual_node import PRODUCTS
-from claviger_tests.node import TOP, needs_isolation, run
+from claviger_tests import P256, TOP, Cluster, needs_isolation, new_tenant_name, run, skip
+from installed import PRODUCTS
 
-P256, P384, RSA, ED25519 = "ec_sign_p256_sha256", "ec_sign_p384_sha384", "rsa_sign_2048", "ec_sign_ed25519"
+P384, RSA, ED25519 = "ec_sign_p384_sha384", "rsa_sign_2048", "ec_sign_ed25519"
 SETTINGS = "/etc/claviger-pkcs11/config.toml"
 # The namespace's first process. When its standard input closes, it exits, and the kernel ends all the others.
 BOOT = """
@@ -47,7 +46,7 @@ class Machine:
 
     def __init__(self, nodes: Cluster, folder: Path, holder_pid: int):
         self.nodes, self.folder, self.holder_pid = nodes, folder, holder_pid
-        self.tenant = "t" + os.urandom(4).hex()
+        self.tenant = new_tenant_name()
         self.key = f"tenants/{self.tenant}/keys/web"
         self.token = "claviger"
         self.variables = dict(HOME=str(folder), PATH=f"/usr/sbin:/usr/bin:{Path(shutil.which('claviger')).parent}")
@@ -75,7 +74,7 @@ class Machine:
         return run(*self.enter("bash", "-euo", "pipefail", "-c", f"exec 2>&1\n{lines}"), env=self.variables | variables)
 
     def administer(self, lines: str) -> str:
-        return self.shell(lines, **self.nodes.variables("root"))
+        return self.shell(lines, **self.nodes.variables("me"))
 
     def install(self, package: Path) -> None:
         (self.folder / package.name).symlink_to(package)
@@ -119,7 +118,7 @@ class Machine:
 def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
     needs_isolation()
     if os.geteuid() != 0:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("these tests need root, to mount overlays and to change users")
+        skip("these tests need root, to mount overlays and to change users")
     folder, library = tmp_path_factory.mktemp("package"), "libclaviger_pkcs11_module.so"
     shutil.copy(Path(shutil.which("claviger")).with_name(library), folder)
     run(TOP / "deploy/package/pkcs11.sh", folder, folder, env=dict(FOR_THIS_MACHINE="1", QUICK="1", DPKG_DEB_COMPRESSOR_TYPE="none"))
@@ -128,9 +127,9 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def nodes(package: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("nodes")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("nodes"), opens_itself=True, domain="example.org") as cluster:
+        cluster.start()
         yield cluster
-    assert all("panicked" not in (node.folder / "log").read_text() for node in cluster.nodes)
 
 
 @pytest.fixture

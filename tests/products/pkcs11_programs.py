@@ -6,7 +6,7 @@ import socket
 import ssl
 import zipfile
 
-from claviger_tests.manual_node import wait_until
+from claviger_tests import wait_until
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
 from pkcs11_machine import Machine
@@ -25,7 +25,7 @@ class Nginx:
         machine.shell(machine.read_blocks("nginx")[0])
         machine.path(NGINX_CONFIG).write_text(machine.read_blocks("nginx", "nginx")[0])
         machine.shell("nginx")
-        wait_until(lambda: len(self.workers()) == 2)
+        wait_until("nginx has two workers", lambda: len(self.workers()) == 2)
 
     def install_certificate(self) -> None:
         self.machine.shell("cat web.crt intermediate.crt > /etc/nginx/web.crt")
@@ -37,7 +37,7 @@ class Nginx:
     def reload(self) -> None:
         old = self.workers()
         self.machine.shell("nginx -s reload")
-        wait_until(lambda: "[emerg]" in self.log() or (len(now := self.workers()) == 2 and not now & old))
+        wait_until("nginx has reloaded", lambda: "[emerg]" in self.log() or (len(now := self.workers()) == 2 and not now & old))
         assert "[emerg]" not in self.log(), self.log()
 
     def log(self) -> str:
@@ -76,7 +76,7 @@ def start_sshd(machine: Machine, config: str, host_key: str = "host.pub") -> Non
         cp alice.pub trusted.pub /etc/ssh/
         /usr/sbin/sshd -E /var/log/sshd.log
     """)
-    wait_until(lambda: "Server listening" in machine.path("/var/log/sshd.log").read_text())
+    wait_until("sshd listens", lambda: "Server listening" in machine.path("/var/log/sshd.log").read_text())
 
 
 def log_in_with_user_key(machine: Machine) -> None:

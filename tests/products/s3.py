@@ -4,15 +4,16 @@ import random
 import shlex
 import sys
 
-from claviger_tests.manual_node import PRODUCTS, Cluster
-from claviger_tests.node import run
+from claviger_tests import run
+from claviger_tests.manual_node import ManualNode
+from installed import PRODUCTS
 
 ACCESS_KEY = SECRET_KEY = "made-up"
 
 
 class S3Client:
-    def __init__(self, cluster: Cluster, port: int):
-        self.folder, self.url = cluster.folder, f"http://127.0.0.1:{port}"
+    def __init__(self, manual: ManualNode, port: int):
+        self.folder, self.url = manual.folder, f"http://127.0.0.1:{port}"
 
     def run(self, line: str, attempts: int = 1) -> str:
         """Runs a line as the pages have it."""

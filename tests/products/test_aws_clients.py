@@ -8,12 +8,15 @@ from pathlib import Path
 import boto3
 import pytest
 from botocore.client import BaseClient
-from claviger_tests.aws import isolated
-from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
-from claviger_tests.node import JwtIssuer, free_port, run, running
+from claviger_tests import b64, free_port, run, running
+from claviger_tests.jwt_issuer import JwtIssuer
+from claviger_tests.manual_node import ManualNode
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from installed import PRODUCTS
 from s3 import ACCESS_KEY, SECRET_KEY, S3Client
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 PAGE, SOURCES, BUILT = "protocols/aws", Path(__file__).parent / "aws", PRODUCTS / "aws"
 ORDERS = "tenants/acme/keys/orders"
@@ -27,17 +30,17 @@ def way() -> str:
 
 
 @pytest.fixture
-def env(cluster: Cluster, way: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+def env(manual: ManualNode, way: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     """What the page exports. This process has it too."""
-    cluster.config += cluster.read_block(PAGE, "Turn it on", "toml")
-    cluster.restart()
-    cluster.shell("".join(cluster.read_blocks(PAGE, "Turn it on", "sh")))
+    manual.config += manual.read_block(PAGE, "Turn it on", "toml")
+    manual.restart()
+    manual.shell("".join(manual.read_blocks(PAGE, "Turn it on", "sh")))
     if way == "With a JWT":
-        (cluster.folder / "token").write_text(JwtIssuer(cluster, "prod").sign(sub="system:serviceaccount:shop:app"))
-    cluster.shell(cluster.read_block(PAGE, way, "sh").replace("/var/run/secrets/claviger", str(cluster.folder)))
-    for name, value in cluster.exported.items():
+        (manual.folder / "token").write_text(JwtIssuer(manual, "prod").sign(sub="system:serviceaccount:shop:app"))
+    manual.shell(manual.read_block(PAGE, way, "sh").replace("/var/run/secrets/claviger", str(manual.folder)))
+    for name, value in manual.exported.items():
         monkeypatch.setenv(name, value)
-    return cluster.product_variables() | dict(AWS_EC2_METADATA_DISABLED="true")
+    return manual.product_variables() | dict(AWS_EC2_METADATA_DISABLED="true")
 
 
 @pytest.fixture
@@ -45,19 +48,19 @@ def kms(env: dict[str, str]) -> BaseClient:
     return boto3.Session().client("kms")
 
 
-def build_command(cluster: Cluster, language: str) -> list[object]:
+def build_command(manual: ManualNode, language: str) -> list[object]:
     if language == "Go":
         return [BUILT / "go-client"]
-    run("keytool", "-importcert", "-noprompt", "-file", cluster.ca, "-keystore", "trust.p12", "-storepass", "made-up", cwd=cluster.folder)
-    trust = f"-Djavax.net.ssl.trustStore={cluster.folder}/trust.p12", "-Djavax.net.ssl.trustStorePassword=made-up"
+    run("keytool", "-importcert", "-noprompt", "-file", manual.ca, "-keystore", "trust.p12", "-storepass", "made-up", cwd=manual.folder)
+    trust = f"-Djavax.net.ssl.trustStore={manual.folder}/trust.p12", "-Djavax.net.ssl.trustStorePassword=made-up"
     return ["java", *trust, "-cp", f"{BUILT}/java/*", SOURCES / "java/Main.java"]
 
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("language", ["Go", "Java"])
-def test_an_sdk_and_boto3_read_each_others_results(cluster: Cluster, env: dict[str, str], kms: BaseClient, language: str):
+def test_an_sdk_and_boto3_read_each_others_results(manual: ManualNode, env: dict[str, str], kms: BaseClient, language: str):
     blob = kms.encrypt(KeyId="orders", Plaintext=DATA, EncryptionContext=CONTEXT)["CiphertextBlob"]
-    made = json.loads(run(*build_command(cluster, language), base64.b64encode(blob).decode(), env=env))
+    made = json.loads(run(*build_command(manual, language), b64(blob), env=env))
     blob, data_key, wrapped, signature = (base64.b64decode(made[name]) for name in ("blob", "data_key", "wrapped", "signature"))
     assert kms.decrypt(CiphertextBlob=blob, EncryptionContext=CONTEXT)["Plaintext"] == DATA
     assert kms.decrypt(CiphertextBlob=wrapped)["Plaintext"] == data_key
@@ -68,22 +71,22 @@ def test_an_sdk_and_boto3_read_each_others_results(cluster: Cluster, env: dict[s
 
 @pytest.mark.parametrize("way", WAYS)
 def test_the_encryption_sdk_for_node_reads_what_that_for_python_wrote(
-    cluster: Cluster, env: dict[str, str], kms: BaseClient, monkeypatch: pytest.MonkeyPatch
+    manual: ManualNode, env: dict[str, str], kms: BaseClient, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.syspath_prepend(BUILT / "python")
     import aws_encryption_sdk
 
-    cluster.admin("key", "create", "tenants/acme/keys/spare")
+    manual.admin("key", "create", "tenants/acme/keys/spare")
     # The first key makes the data key, and the second one, under another region's name, encrypts it.
     first, second = (kms.describe_key(KeyId=name)["KeyMetadata"]["Arn"] for name in ("orders", "spare"))
     arns = [first, second.replace("eu-west-1", "us-east-2")]
     provider = aws_encryption_sdk.StrictAwsKmsMasterKeyProvider(key_ids=arns)
     message, _ = aws_encryption_sdk.EncryptionSDKClient().encrypt(source=DATA * 10_000, key_provider=provider, encryption_context=CONTEXT)
-    (cluster.folder / "message").write_bytes(message)
-    cluster.admin("key", "rotate", ORDERS)
-    env |= dict(NODE_PATH=f"{BUILT}/node/node_modules", NODE_EXTRA_CA_CERTS=cluster.ca)
+    (manual.folder / "message").write_bytes(message)
+    manual.admin("key", "rotate", ORDERS)
+    env |= dict(NODE_PATH=f"{BUILT}/node/node_modules", NODE_EXTRA_CA_CERTS=manual.ca)
     for arn in arns:
-        assert run("node", SOURCES / "node/decrypt.js", arn, cluster.folder / "message", env=env).encode() == DATA * 10_000
+        assert run("node", SOURCES / "node/decrypt.js", arn, manual.folder / "message", env=env).encode() == DATA * 10_000
 
 
 def test_tink_encrypts_with_an_envelope(kms: BaseClient):
@@ -102,42 +105,42 @@ def test_tink_encrypts_with_an_envelope(kms: BaseClient):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_the_aws_command_encrypts_and_decrypts(cluster: Cluster, env: dict[str, str]):
-    (cluster.folder / "note.txt").write_bytes(DATA)
-    script = f'aws() {{ {sys.executable} -S -m awscli "$@"; }}\n' + cluster.read_block(PAGE, "The aws command", "sh")
+def test_the_aws_command_encrypts_and_decrypts(manual: ManualNode, env: dict[str, str]):
+    (manual.folder / "note.txt").write_bytes(DATA)
+    script = f'aws() {{ {sys.executable} -S -m awscli "$@"; }}\n' + manual.read_block(PAGE, "The aws command", "sh")
     env["PYTHONPATH"] = str(PRODUCTS / "python")
-    assert run("bash", "-euo", "pipefail", "-c", script, env=env, cwd=cluster.folder).encode() == DATA
+    assert run("bash", "-euo", "pipefail", "-c", script, env=env, cwd=manual.folder).encode() == DATA
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_opentofu_encrypts_its_state_and_opens_it_after_a_rotation(cluster: Cluster, env: dict[str, str]):
-    tofu = lambda verb, *words: run("tofu", verb, "-no-color", *words, env=env | dict(CHECKPOINT_DISABLE="1"), cwd=cluster.folder)
-    config = cluster.read_block("protocols/opentofu", "With the AWS KMS API", "hcl")
-    (cluster.folder / "main.tf").write_text(config + 'output "word" { value = "first-secret" }\n')
+def test_opentofu_encrypts_its_state_and_opens_it_after_a_rotation(manual: ManualNode, env: dict[str, str]):
+    tofu = lambda verb, *words: run("tofu", verb, "-no-color", *words, env=env | dict(CHECKPOINT_DISABLE="1"), cwd=manual.folder)
+    config = manual.read_block("protocols/opentofu", "With the AWS KMS API", "hcl")
+    (manual.folder / "main.tf").write_text(config + 'output "word" { value = "first-secret" }\n')
     tofu("init")
     tofu("apply", "-auto-approve")
-    assert "first-secret" not in (cluster.folder / "terraform.tfstate").read_text()
-    cluster.admin("key", "rotate", ORDERS)
+    assert "first-secret" not in (manual.folder / "terraform.tfstate").read_text()
+    manual.admin("key", "rotate", ORDERS)
     assert tofu("output", "-raw", "word") == "first-secret"
-    cluster.admin("key", "disable", ORDERS)
+    manual.admin("key", "disable", ORDERS)
     with pytest.raises(AssertionError, match="DisabledException"):
         tofu("output", "-raw", "word")
 
 
-def test_seaweedfs_opens_objects_until_their_key_is_disabled(cluster: Cluster, env: dict[str, str]):
+def test_seaweedfs_opens_objects_until_their_key_is_disabled(manual: ManualNode, env: dict[str, str]):
     user = dict(name="user", credentials=[dict(accessKey=ACCESS_KEY, secretKey=SECRET_KEY)], actions=["Admin"])
-    config = cluster.read_block("protocols/seaweedfs", "With the AWS KMS API", "json")
-    (cluster.folder / "s3.json").write_text(json.dumps(json.loads(config) | dict(identities=[user])))
-    (cluster.folder / "volumes").mkdir()
+    config = manual.read_block("protocols/seaweedfs", "With the AWS KMS API", "json")
+    (manual.folder / "s3.json").write_text(json.dumps(json.loads(config) | dict(identities=[user])))
+    (manual.folder / "volumes").mkdir()
     port = free_port()
-    s3 = S3Client(cluster, port)
+    s3 = S3Client(manual, port)
     command = (
         "weed", "server", "-dir=volumes", "-ip=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=32",
         "-s3", "-s3.config=s3.json", f"-s3.port={port}", f"-s3.port.grpc={free_port()}",
     )
-    with running(cluster.folder / "weed.log", lambda: s3.run("aws s3 mb s3://photos"), *command, env=env):
+    with running(manual.folder / "weed.log", lambda: s3.run("aws s3 mb s3://photos"), *command, env=env):
         s3.upload_photo("aws s3 cp cat.jpg s3://photos/ --sse aws:kms --sse-kms-key-id orders")
         s3.check_photo()
-        cluster.admin("key", "disable", ORDERS)
+        manual.admin("key", "disable", ORDERS)
         with pytest.raises(AssertionError, match="GetObject operation|IncompleteRead"):
             s3.check_photo()

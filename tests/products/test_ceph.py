@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 import requests
-from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
-from claviger_tests.node import free_port, run, running
+from claviger_tests import free_port, run, running
+from claviger_tests.manual_node import ManualNode
+from installed import PRODUCTS
 from s3 import ACCESS_KEY, SECRET_KEY, S3Client
 
 PAGE, IDENTITY = "protocols/ceph", "spiffe://example.org/claviger/service/ceph"
@@ -76,18 +77,18 @@ def ceph_config(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def gateway(cluster: Cluster, ceph_config: Path, *headings: str) -> Iterator[S3Client]:
-    port, config = free_port(), cluster.folder / "ceph.conf"
-    settings = [cluster.read_block(PAGE, heading, "ini") for heading in headings]
+def gateway(manual: ManualNode, ceph_config: Path, *headings: str) -> Iterator[S3Client]:
+    port, config = free_port(), manual.folder / "ceph.conf"
+    settings = [manual.read_block(PAGE, heading, "ini") for heading in headings]
     config.write_text("".join([ceph_config.read_text(), f"rgw_frontends = beast endpoint=127.0.0.1:{port}\n", *settings]))
-    s3 = S3Client(cluster, port)
-    with running(cluster.folder / "gateway.out", lambda: requests.get(s3.url, timeout=20).ok, BIN / "radosgw", "-f", env=variables(config)):
+    s3 = S3Client(manual, port)
+    with running(manual.folder / "gateway.out", lambda: requests.get(s3.url, timeout=20).ok, BIN / "radosgw", "-f", env=variables(config)):
         s3.run("aws s3 mb s3://photos")
         yield s3
 
 
-def upload_and_check_photos(cluster: Cluster, s3: S3Client) -> None:
-    line = cluster.read_block(PAGE, "Ceph Object Gateway", "sh")
+def upload_and_check_photos(manual: ManualNode, s3: S3Client) -> None:
+    line = manual.read_block(PAGE, "Ceph Object Gateway", "sh")
     s3.upload_photo(line, 9 << 20)
     s3.check_photo()
     s3.upload_photo(line)
@@ -99,45 +100,45 @@ def assert_photo_is_locked(s3: S3Client) -> None:
         s3.check_photo()
 
 
-def test_transit_with_a_certificate_through_rotation_and_restart(cluster: Cluster, ceph_config: Path):
-    cluster.issue_certificate("ceph")
-    cluster.shell(cluster.read_block(PAGE, "With Transit", "sh"))
-    with gateway(cluster, ceph_config, "With Transit", "A certificate") as s3:
-        upload_and_check_photos(cluster, s3)
+def test_transit_with_a_certificate_through_rotation_and_restart(manual: ManualNode, ceph_config: Path):
+    manual.issue_certificate("ceph")
+    manual.shell(manual.read_block(PAGE, "With Transit", "sh"))
+    with gateway(manual, ceph_config, "With Transit", "A certificate") as s3:
+        upload_and_check_photos(manual, s3)
         put = "aws s3api put-object --bucket photos --body cat.jpg --server-side-encryption aws:kms --ssekms-key-id photos"
         s3.run(f"{put} --key 'ü ber/{'x' * 200}'")
         s3.run(f"{put} --key cat.jpg --ssekms-encryption-context eyJhIjoiYiJ9")
-        cluster.admin("key", "rotate", "tenants/ceph/keys/photos")
-        cluster.restart()
+        manual.admin("key", "rotate", "tenants/ceph/keys/photos")
+        manual.restart()
         s3.check_photo(attempts=5)
-        cluster.admin("key", "disable", "tenants/ceph/keys/photos", "--version", "1")
+        manual.admin("key", "disable", "tenants/ceph/keys/photos", "--version", "1")
         assert_photo_is_locked(s3)
 
 
-def test_transit_with_a_token_file_that_is_replaced(cluster: Cluster, ceph_config: Path):
-    cluster.turn_on_tokens()
-    cluster.shell(cluster.read_block(PAGE, "With Transit", "sh"))
-    create_token, token = cluster.read_block(PAGE, "A token", "sh"), cluster.folder / "ceph.token"
-    cluster.shell(create_token)
-    with gateway(cluster, ceph_config, "With Transit", "A token") as s3:
-        upload_and_check_photos(cluster, s3)
-        cluster.admin("credential", "delete", token.read_text().split("_")[1])
+def test_transit_with_a_token_file_that_is_replaced(manual: ManualNode, ceph_config: Path):
+    manual.turn_on_tokens()
+    manual.shell(manual.read_block(PAGE, "With Transit", "sh"))
+    create_token, token = manual.read_block(PAGE, "A token", "sh"), manual.folder / "ceph.token"
+    manual.shell(create_token)
+    with gateway(manual, ceph_config, "With Transit", "A token") as s3:
+        upload_and_check_photos(manual, s3)
+        manual.admin("credential", "delete", token.read_text().split("_")[1])
         assert_photo_is_locked(s3)
         token.unlink()
-        cluster.shell(create_token)
+        manual.shell(create_token)
         s3.check_photo()
 
 
-def test_kmip_goes_on_after_a_revocation_until_the_right_is_taken(cluster: Cluster, ceph_config: Path):
+def test_kmip_goes_on_after_a_revocation_until_the_right_is_taken(manual: ManualNode, ceph_config: Path):
     for name in ("ceph", "ceph-keys"):
-        cluster.issue_certificate(name)
-    cluster.shell(cluster.read_block(PAGE, "With KMIP", "sh"))
-    with gateway(cluster, ceph_config, "With KMIP") as s3:
-        upload_and_check_photos(cluster, s3)
-    cluster.restart()
-    with gateway(cluster, ceph_config, "With KMIP") as s3:
-        cluster.admin("role", "grant", f"{IDENTITY}-keys", "--objects", "ceph=destroy")
-        run("claviger", "object", "revoke", "photos", "--tenant", "ceph", "--yes", env=cluster.variables("ceph-keys"))
+        manual.issue_certificate(name)
+    manual.shell(manual.read_block(PAGE, "With KMIP", "sh"))
+    with gateway(manual, ceph_config, "With KMIP") as s3:
+        upload_and_check_photos(manual, s3)
+    manual.restart()
+    with gateway(manual, ceph_config, "With KMIP") as s3:
+        manual.admin("role", "grant", f"{IDENTITY}-keys", "--objects", "ceph=destroy")
+        run("claviger", "object", "revoke", "photos", "--tenant", "ceph", "--yes", env=manual.variables("ceph-keys"))
         s3.check_photo()
-        cluster.admin("role", "revoke", IDENTITY, "--objects", "ceph=export")
+        manual.admin("role", "revoke", IDENTITY, "--objects", "ceph=export")
         assert_photo_is_locked(s3)

@@ -1,27 +1,18 @@
 """Slow tests of keys in an HSM: a second region, restores, damaged objects, approvals and large RSA keys."""
 
 import re
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-from claviger_tests.hsm import HSM_AWAY, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
-from claviger_tests.node import run
-from claviger_tests.pkcs11.keys import P256
+from claviger_tests import P256, new_key_name, read_reason, refusal, run, wait_until
+from claviger_tests.hsm import HSM_AWAY, HsmCluster, HsmMember, get_object_id
 from claviger_tests.softhsm import Token
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[HsmCluster]:
-    with HsmCluster(tmp_path) as one:
-        yield one
-
-
 def test_a_second_region_signs_after_the_token_was_copied(cluster: HsmCluster):
-    near, *_ = cluster.start()
+    near, *_ = cluster.start_with_tokens()
     key = near.create_key()
-    far = Member(cluster, 4, Token(cluster.folder / "far", copy_of=cluster.token))
-    far.location = "far"
+    far = HsmMember(cluster, 4, Token(cluster.folder / "far", copy_of=cluster.token))
+    far.settings["node.location"] = "far"
     far.join(near)
     far.wait_for_missing_versions(0)
     assert far.check_signature(key["name"]) == 1
@@ -39,7 +30,7 @@ def test_a_second_region_signs_after_the_token_was_copied(cluster: HsmCluster):
 
 
 def test_a_restored_cluster_signs_and_attaches_a_newer_key(cluster: HsmCluster):
-    old, *_ = cluster.start()
+    old, *_ = cluster.start_with_tokens()
     key, snapshot, public_key = old.create_key(), cluster.folder / "saved.snapshot", cluster.folder / "newer.pem"
     stale_backup = Token(cluster.folder / "backup", copy_of=cluster.token)
     late = old.create_key()
@@ -52,7 +43,7 @@ def test_a_restored_cluster_signs_and_attaches_a_newer_key(cluster: HsmCluster):
     for node in cluster.nodes:
         node.kill()
 
-    survivor = Member(cluster, 4, stale_backup)
+    survivor = HsmMember(cluster, 4, stale_backup)
     survivor.restore(snapshot, [*cluster.nodes, survivor])
     survivor.check_signature(key["name"])
     survivor.wait_for_missing_versions(1)
@@ -74,10 +65,10 @@ def test_a_restored_cluster_signs_and_attaches_a_newer_key(cluster: HsmCluster):
 
 
 def test_a_rehearsal_signs_with_a_copy_of_the_token(cluster: HsmCluster):
-    real, *_ = cluster.start()
+    real, *_ = cluster.start_with_tokens()
     name, snapshot = real.create_key()["name"], cluster.folder / "saved.snapshot"
     real.admin("operator", "snapshot", "save", "--out", snapshot)
-    copy = Member(cluster, 9, Token(cluster.folder / "backup", copy_of=cluster.token))
+    copy = HsmMember(cluster, 9, Token(cluster.folder / "backup", copy_of=cluster.token))
     copy.peer_ca = "rehearsal"
     run("claviger", "cert", "create-ca", "--out", cluster.folder / copy.peer_ca)
     copy.restore(snapshot, [copy], "--rehearsal")
@@ -89,7 +80,7 @@ def test_a_rehearsal_signs_with_a_copy_of_the_token(cluster: HsmCluster):
 
 @pytest.mark.parametrize("damage, logged", [("doubled", "several keys"), ("replaced", "another key under this ID")])
 def test_a_damaged_object_is_reported_until_it_is_repaired(cluster: HsmCluster, damage: str, logged: str):
-    node, other, _ = cluster.start()
+    node, other, _ = cluster.start_with_tokens()
     key = node.create_key()
     name, id = key["name"], get_object_id(key)
     node.token = Token(cluster.folder / "own", copy_of=cluster.token)
@@ -113,7 +104,7 @@ def test_a_damaged_object_is_reported_until_it_is_repaired(cluster: HsmCluster, 
 
 
 def test_a_node_looks_for_its_keys_again_after_an_outage(cluster: HsmCluster):
-    (node,) = cluster.start([cluster.token])
+    (node,) = cluster.start_with_tokens([cluster.token])
     kept, aes = node.create_key()["name"], node.manage_key("create", new_key_name())["name"]
     backup = Token(cluster.folder / "backup", copy_of=cluster.token)
     node.create_key()
@@ -129,7 +120,7 @@ def test_a_node_looks_for_its_keys_again_after_an_outage(cluster: HsmCluster):
 
 
 def test_a_key_whose_object_is_lost_can_be_rotated(cluster: HsmCluster):
-    node, *_ = cluster.start()
+    node, *_ = cluster.start_with_tokens()
     key = node.create_key()
     node.check_signature(key["name"])
     cluster.token.delete_key(get_object_id(key))
@@ -141,7 +132,7 @@ def test_a_key_whose_object_is_lost_can_be_rotated(cluster: HsmCluster):
 
 
 def test_a_node_without_an_hsm_verifies_but_does_not_sign(cluster: HsmCluster):
-    node, _, without = cluster.start([cluster.token, cluster.token, None])
+    node, _, without = cluster.start_with_tokens([cluster.token, cluster.token, None])
     name = node.create_key()["name"]
     node.check_signature(name)
     without.app("verify", "--key", name, "--signature", cluster.folder / "signature", cluster.data_file)
@@ -151,7 +142,7 @@ def test_a_node_without_an_hsm_verifies_but_does_not_sign(cluster: HsmCluster):
 
 
 def test_a_rotation_is_refused_while_the_next_object_is_gone(cluster: HsmCluster):
-    node, *_ = cluster.start()
+    node, *_ = cluster.start_with_tokens()
     name = node.create_key()["name"]
     id = get_object_id(node.manage_key("prepare", name), 2)
     backup = Token(cluster.folder / "backup", copy_of=cluster.token)
@@ -165,7 +156,7 @@ def test_a_rotation_is_refused_while_the_next_object_is_gone(cluster: HsmCluster
 
 
 def test_a_sealed_node_counts_as_a_voter_that_signs(cluster: HsmCluster):
-    node, sealed, _ = cluster.start([cluster.token, cluster.token, None])
+    node, sealed, _ = cluster.start_with_tokens([cluster.token, cluster.token, None])
     sealed.admin("operator", "seal")
     name = node.create_key()["name"]
     assert sealed.try_sign(name) == "UNAVAILABLE sealed"
@@ -174,7 +165,7 @@ def test_a_sealed_node_counts_as_a_voter_that_signs(cluster: HsmCluster):
 
 
 def test_attach_needs_approval_if_an_import_does(cluster: HsmCluster):
-    node, *_ = cluster.start()
+    node, *_ = cluster.start_with_tokens()
     name = new_key_name()
     for id in "0a", "0b":
         cluster.token.add_key(id)
@@ -184,7 +175,7 @@ def test_attach_needs_approval_if_an_import_does(cluster: HsmCluster):
     assert error.startswith("unapproved")
     request = re.search("[0-9a-f]{32}", error)[0]
     assert "AttachKey" in node.inspect("approval", "show", request).stdout
-    node.run_as_custodians("approval", "sign", request, "--yes")
+    node.approve(request)
     # The approval names one object.
     assert refusal(attach, "0b").startswith("unapproved")
     attach("0a")
@@ -192,7 +183,7 @@ def test_attach_needs_approval_if_an_import_does(cluster: HsmCluster):
 
 
 def test_large_rsa_keys_sign(cluster: HsmCluster):
-    nodes = cluster.start()
+    nodes = cluster.start_with_tokens()
     for algorithm, options in [
         ("rsa_sign_pkcs1_3072_sha256", "-digest sha256"),
         ("rsa_sign_pss_4096_sha512", "-digest sha512 -pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:digest"),

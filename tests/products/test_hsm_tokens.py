@@ -9,13 +9,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+from claviger_tests import P256, needs_isolation, run, running
 from claviger_tests.hsm import HsmCluster
-from claviger_tests.manual_node import PRODUCTS
-from claviger_tests.node import needs_isolation, run, running
-from claviger_tests.pkcs11.keys import P256
+from claviger_tests.hsm_checks import check_node_opens_itself, check_same_bytes_as_software, read_findings
 from claviger_tests.softhsm import LABEL, PIN, Token
-from test_hsm_devices import check_node_opens_itself, read_findings
-from test_hsm_encryption import check_same_bytes_as_software
+from installed import PRODUCTS
 
 OFFICER_PIN = "87654321"
 BUS = """<busconfig><type>session</type><listen>{}</listen>
@@ -120,7 +118,7 @@ def test_the_token_opens_its_node_and_signs(tmp_path: Path, start_token, cipher:
     (folder := tmp_path / "other").mkdir()
 
     with start_token(folder) as token, HsmCluster(tmp_path) as cluster:
-        (node,) = cluster.start([token])
+        (node,) = cluster.start_with_tokens([token])
         names = [node.create_key(algorithm)["name"] for algorithm in algorithms]
         check_node_opens_itself(node)
         assert {node.check_signature(name) for name in names} == {1}
@@ -139,7 +137,7 @@ def test_opencryptoki_derives_the_same_bytes_as_software(tmp_path: Path):
     with start_opencryptoki(folder) as token, HsmCluster(tmp_path) as cluster:
         # openCryptoki sets CKA_DERIVE by default, and nodes refuse such a key.
         token.add_hmac_key("0a", secret := os.urandom(32), DERIVE=False)
-        (node,) = cluster.start([token])
+        (node,) = cluster.start_with_tokens([token])
         check_same_bytes_as_software(node, "0a", secret)
 
         name = node.create_aes_key()["name"]

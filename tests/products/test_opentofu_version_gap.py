@@ -3,11 +3,12 @@
 from pathlib import Path
 
 import pytest
-from claviger_tests.aws import isolated
-from claviger_tests.node import run
-from claviger_tests.recovered_cluster import Recovered, recovered
-from test_opentofu import PLUGINS
-from test_products import vault_variables
+from claviger_tests import run
+from claviger_tests.clients import vault_variables
+from claviger_tests.recovered_cluster import Recovered
+from opentofu import PLUGINS
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 MAIN = """
 terraform {{

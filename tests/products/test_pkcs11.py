@@ -4,9 +4,9 @@ import re
 import shutil
 
 import pytest
-from claviger_tests.manual_node import PRODUCTS
-from claviger_tests.node import TOP, run
-from pkcs11_machine import ED25519, P256, P384, RSA, SETTINGS, Machine, machine, nodes, package  # noqa: F401
+from claviger_tests import P256, TOP, run
+from installed import PRODUCTS
+from pkcs11_machine import ED25519, P384, RSA, SETTINGS, Machine
 
 NEW_REQUEST = "openssl req -new -newkey ed25519 -noenc -subj /CN=app -keyout app.key -out app.csr"
 

@@ -6,11 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests.cluster import Cluster
-from claviger_tests.node import Node, needs
-from claviger_tests.pkcs11.cryptoki import Module, format_settings, wait_until
+from claviger_tests import P256, Cluster, DevelopmentNode, Node, needs, wait_until
+from claviger_tests.pkcs11.cryptoki import Module, format_settings
 from claviger_tests.pkcs11.host import SCENARIOS, Host
-from claviger_tests.pkcs11.keys import P256, Tenant, check_signature
+from claviger_tests.pkcs11.keys import Tenant, check_signature
 from claviger_tests.relay import Relay
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
@@ -21,21 +20,10 @@ VALGRIND_SCENARIOS = [re.sub(r" \d\d$", " 4", scenario) for scenario in SCENARIO
 VALGRIND_SCENARIOS += "exit_while_signing finalize", *(f"random_calls {seed},10000" for seed in (3, 4, 5))
 
 
-@pytest.fixture(scope="module")
-def host(node: Node) -> Host:
-    return Host(node)
-
-
 @pytest.fixture
-def relay(node: Node) -> Iterator[Relay]:
-    with Relay(node.grpc) as one:
-        yield one
-
-
-@pytest.fixture
-def own_node(tmp_path: Path) -> Iterator[Node]:
+def own_node(tmp_path: Path) -> Iterator[DevelopmentNode]:
     """For tests that replace the rights of `app`, which `host` needs."""
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
     with node.started():
         yield node
 
@@ -54,7 +42,8 @@ def test_the_next_signature_works_after_the_node_has_closed_an_idle_connection(o
 @pytest.mark.parametrize("pause_seconds", [0, 3], ids=["busy", "mostly_idle"])
 def test_the_module_fails_over_and_returns_to_the_near_node(tmp_path: Path, pause_seconds: int):
     """The module runs only during calls. The pause is longer than the client's timeout for a new connection."""
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, opens_itself=True) as cluster:
+        cluster.start()
         name, near_node = cluster.create_key(P256), cluster.nodes[0]
         public_key = load_pem_public_key(cluster.admin("key", "public", name)["pem"].encode())
         near, far = (Relay(int(node.address.split(":")[1])) for node in cluster.nodes[:2])
@@ -69,11 +58,11 @@ def test_the_module_fails_over_and_returns_to_the_near_node(tmp_path: Path, paus
                 check_signature(session, key, public_key)
                 return far.count_request_bytes() == sent
 
-            wait_until(is_signed_near)
+            wait_until("the near node signs", is_signed_near, seconds=30, retry_on=())
             near_node.kill()
             assert not is_signed_near()
             cluster.heal()
-            wait_until(is_signed_near, 60)
+            wait_until("the near node signs again", is_signed_near, seconds=60, retry_on=())
             assert module.read_log() == ""
 
 

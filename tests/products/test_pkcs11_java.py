@@ -3,7 +3,8 @@
 import ssl
 
 import pytest
-from pkcs11_machine import P256, P384, RSA, Machine, machine, nodes, package  # noqa: F401
+from claviger_tests import P256
+from pkcs11_machine import P384, RSA, Machine
 from pkcs11_programs import Nginx, log_in_with_user_key, sign_jar
 
 

@@ -3,11 +3,11 @@
 import re
 import ssl
 import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from pkcs11_machine import P256, P384, RSA, Machine, machine, nodes, package  # noqa: F401
+from claviger_tests import P256
+from pkcs11_machine import P384, RSA, Machine
 from pkcs11_programs import NGINX_CONFIG, Nginx
 
 # The module reuses its list of keys for this long. No event marks the end.
@@ -18,11 +18,6 @@ def check_serving(nginx: Nginx, public_key: str) -> None:
     """Concurrent handshakes reach both workers, because a worker blocks while it signs."""
     with ThreadPoolExecutor(4) as pool:
         assert set(pool.map(nginx.handshake, [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3] * 10)) == {public_key}
-
-
-def is_leader(metrics_address: str) -> bool:
-    with urllib.request.urlopen(f"http://{metrics_address}/metrics", timeout=30) as page:
-        return bool(re.search(rb"^claviger_raft_is_leader\S* 1$", page.read(), re.M))
 
 
 @pytest.mark.parametrize("through_p11_kit", [True, False])
@@ -51,10 +46,10 @@ def test_workers_serve_after_the_leader_is_killed(machine: Machine):
     nginx = Nginx(machine)
     workers = nginx.workers()
     check_serving(nginx, machine.public_key)
-    (leader,) = (node for node in machine.nodes.nodes if is_leader(node.metrics_address))
+    (leader,) = (node for node in machine.nodes.nodes if node.read_metric("raft_is_leader") == 1)
     leader.kill()
     # An election can take longer than the page's deadline.
-    next(node for node in machine.nodes.nodes if node is not leader).wait_until_serving()
+    next(node for node in machine.nodes.nodes if node is not leader).wait_until_caught_up()
     check_serving(nginx, machine.public_key)
     assert nginx.workers() == workers
 

@@ -4,8 +4,9 @@ import socket
 import ssl
 
 import pytest
-from claviger_tests.manual_node import PRODUCTS, wait_until
-from pkcs11_machine import P256, RSA, Machine, machine, nodes, package  # noqa: F401
+from claviger_tests import P256, is_listening, showing_log, wait_until
+from installed import PRODUCTS
+from pkcs11_machine import RSA, Machine
 
 SECTION = "haproxy, stunnel and BIND"
 HAPROXY = """
@@ -62,13 +63,9 @@ def run_on_debian_13(machine: Machine, lines: str) -> str:
 def check_handshakes(machine: Machine) -> None:
     """The certificate is for the cluster's key, so a handshake proves that the server signs with it."""
     log = machine.folder / "server.log"
+    with showing_log(log):
+        wait_until("the server listens", lambda: is_listening("127.0.0.1:8443"))
 
-    def is_listening() -> bool:
-        with socket.socket() as probe:
-            assert probe.connect_ex(("127.0.0.1", 8443)) == 0, log.read_text()
-        return True
-
-    wait_until(is_listening)
     assert machine.read_public_key("web.crt") == machine.public_key
     context = ssl.create_default_context(cafile=machine.folder / "root.crt")
 

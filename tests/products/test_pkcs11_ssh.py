@@ -1,7 +1,8 @@
 """OpenSSH and git with their key behind the PKCS #11 module, with the lines of docs/pkcs11.md."""
 
 import pytest
-from pkcs11_machine import ED25519, P256, P384, RSA, SETTINGS, Machine, machine, nodes, package  # noqa: F401
+from claviger_tests import P256
+from pkcs11_machine import ED25519, P384, RSA, SETTINGS, Machine
 from pkcs11_programs import export_ssh_key, log_in_with_user_key, start_sshd
 
 LOG_IN_AS_ALICE = "ssh -i alice deploy@server.example.org id"

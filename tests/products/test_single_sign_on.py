@@ -1,24 +1,24 @@
 """step-ca and step between an OIDC provider and a node, with the lines of docs/single-sign-on.md."""
 
 import json
-import os
 import re
 import secrets
 import shlex
 import shutil
-import socket
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from claviger_tests.manual_node import ADMINISTRATOR, PRODUCTS, Cluster, wait_until
-from claviger_tests.node import ENVIRONMENT, run, running
+from claviger_tests import ENVIRONMENT, is_listening, run, running, wait_until
+from claviger_tests.manual_node import ManualNode, prepare_manual_node
 from cryptography import x509
+from installed import PRODUCTS
 from oidc_provider import CLIENT_ID, CLIENT_SECRET, OidcProvider
 
 PAGE = "single-sign-on"
 PATH = f"{PRODUCTS}/step:{ENVIRONMENT['PATH']}"
 OPERATORS = "spiffe://example.org/claviger/operator"
+ADMINISTRATOR = f"{OPERATORS}/me"
 ADA = f"{OPERATORS}/ada.king"
 ADA_CLAIMS = dict(email="ada.king@example.org", email_verified=True, groups=["staff", "claviger"])
 OTHER_IDENTITIES = ADMINISTRATOR, "spiffe://example.org/claviger/node/1", "spiffe://example.org/claviger/custodian/ben"
@@ -27,19 +27,19 @@ OTHER_IDENTITIES = ADMINISTRATOR, "spiffe://example.org/claviger/node/1", "spiff
 class Site:
     """The cluster, the provider, the CA's host and a person's laptop."""
 
-    def __init__(self, cluster: Cluster, provider: OidcProvider):
-        self.cluster = cluster
+    def __init__(self, manual: ManualNode, provider: OidcProvider):
+        self.manual = manual
         self.provider = provider
-        self.ca_home = cluster.folder / "ca-host"
-        self.laptop = cluster.folder / "laptop"
+        self.ca_home = manual.folder / "ca-host"
+        self.laptop = manual.folder / "laptop"
         self.root_ca = self.ca_home / ".step/certs/root_ca.crt"
 
         # Only the provider's certificate needs SSL_CERT_FILE.
-        self.ca_variables = dict(HOME=str(self.ca_home), PATH=PATH, SSL_CERT_FILE=cluster.ca)
-        self.laptop_variables = dict(HOME=str(self.laptop), PATH=f"{self.laptop}:{PATH}", SSL_CERT_FILE=cluster.ca)
+        self.ca_variables = dict(HOME=str(self.ca_home), PATH=PATH, SSL_CERT_FILE=manual.ca)
+        self.laptop_variables = dict(HOME=str(self.laptop), PATH=f"{self.laptop}:{PATH}", SSL_CERT_FILE=manual.ca)
 
     def read_commands(self, heading: str) -> list[str]:
-        blocks = self.cluster.read_blocks(PAGE, heading, "sh")
+        blocks = self.manual.read_blocks(PAGE, heading, "sh")
         return [block.replace("https://login.example.org", self.provider.url).replace("ca.example.org", "localhost") for block in blocks]
 
     def run_on_ca_host(self, lines: str) -> str:
@@ -52,22 +52,22 @@ class Site:
     def start_ca(self) -> None:
         self.ca_home.mkdir()
         (self.ca_home / "password.txt").write_text(secrets.token_hex())
-        (self.ca_home / "claviger.tpl").write_text(self.cluster.read_block(PAGE, "Set up the CA", "text"))
+        (self.ca_home / "claviger.tpl").write_text(self.manual.read_block(PAGE, "Set up the CA", "text"))
 
         create, start = self.read_commands("Set up the CA")
         self.run_on_ca_host(create)
 
-        is_listening = lambda: socket.create_connection(("127.0.0.1", 9000)).close() is None
-        self.cluster.process.enter_context(running(self.ca_home / "ca.log", is_listening, *shlex.split(start), env=self.ca_variables))
+        is_ready = lambda: is_listening("127.0.0.1:9000")
+        self.manual.cluster.cleanup.enter_context(running(self.ca_home / "ca.log", is_ready, *shlex.split(start), env=self.ca_variables))
 
     def set_up_laptop(self) -> None:
         config = self.laptop / ".config/claviger/config.toml"
         config.parent.mkdir(parents=True)
-        config.write_text(f'addr = "127.0.0.1:{self.cluster.grpc}"\nca = "{self.cluster.ca}"\n')
+        config.write_text(f'addr = "127.0.0.1:{self.manual.grpc}"\nca = "{self.manual.ca}"\n')
 
         # step opens the browser with this program.
         browser = self.laptop / "xdg-open"
-        browser.write_text(f'#!/bin/sh\nexec curl --silent --location --cacert {self.cluster.ca} "$1"\n')
+        browser.write_text(f'#!/bin/sh\nexec curl --silent --location --cacert {self.manual.ca} "$1"\n')
         browser.chmod(0o755)
 
         fingerprint = run("step", "certificate", "fingerprint", self.root_ca, env=self.ca_variables).strip()
@@ -78,9 +78,9 @@ class Site:
         with pytest.raises(AssertionError, match="does not accept your certificate"):
             self.claviger("whoami")
 
-        shutil.copy(self.root_ca, self.cluster.folder)
-        self.cluster.shell(self.read_commands("Trust the CA")[0])
-        wait_until(lambda: self.claviger("whoami"))
+        shutil.copy(self.root_ca, self.manual.folder)
+        self.manual.shell(self.read_commands("Trust the CA")[0])
+        wait_until("the node trusts the CA", lambda: self.claviger("whoami"), seconds=60)
 
     def log_in(self, flags: str = "", **claims: object) -> None:
         self.provider.person = ADA_CLAIMS | claims
@@ -101,30 +101,26 @@ class Site:
 
 @pytest.fixture(scope="module")
 def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    assert os.environ.get("CLAVIGER_TEST_ISOLATED"), "these tests need a network namespace of their own: see tests/protocols/isolate"
-    cluster = Cluster(tmp_path_factory.mktemp("sso"))
+    with prepare_manual_node(tmp_path_factory.mktemp("sso")) as manual:
+        # As on a plan's host, the node has its own copy of the callers' CA.
+        manual.shell("mkdir tls; cp ca.crt tls/callers-ca.pem")
+        manual.config = manual.config.replace(manual.ca, "tls/callers-ca.pem")
+        manual.shell("claviger cert issue --ca pki/callers --out provider --domain example.org --kind node --name 9 --dns localhost")
 
-    # As on a plan's host, the node has its own copy of the callers' CA.
-    cluster.shell("mkdir tls; cp ca.crt tls/callers-ca.pem")
-    cluster.config = cluster.config.replace('ca = "ca.crt"', 'ca = "tls/callers-ca.pem"')
-
-    cluster.shell("claviger cert issue --ca pki/callers --out provider --domain example.org --kind node --name 9 --dns localhost")
-    provider = OidcProvider(cluster.folder / "provider.crt", cluster.folder / "provider.key")
-
-    with provider.serving(), cluster.process:
-        cluster.start("operator", "init", "--static-slot", "--administrator", ADMINISTRATOR)
-        site = Site(cluster, provider)
-        site.start_ca()
-        site.set_up_laptop()
-        site.trust_ca()
-        yield site
-    assert "panicked" not in (cluster.folder / "node.log").read_text()
+        provider = OidcProvider(manual.folder / "provider.crt", manual.folder / "provider.key")
+        with provider.serving():
+            manual.initialize()
+            site = Site(manual, provider)
+            site.start_ca()
+            site.set_up_laptop()
+            site.trust_ca()
+            yield site
 
 
 @pytest.fixture
 def site(shared_site: Site) -> Site:
     """Ada is an administrator, and has just logged in."""
-    shared_site.cluster.shell(shared_site.read_commands("Trust the CA")[1])
+    shared_site.manual.shell(shared_site.read_commands("Trust the CA")[1])
     shared_site.log_in()
     return shared_site
 
@@ -133,7 +129,7 @@ def test_a_person_logs_in_and_creates_a_key(site: Site):
     output = site.run_on_laptop(site.read_commands("Log in")[1])
 
     assert ADA in output
-    assert "CreateKey" in site.cluster.audit("--caller", ADA)
+    assert "CreateKey" in site.manual.audit("--caller", ADA)
 
 
 def test_a_login_alone_gives_no_rights(site: Site):
@@ -149,7 +145,7 @@ def test_the_ca_refuses_a_person_outside_the_group(site: Site, groups: list[str]
     with pytest.raises(AssertionError, match="lacked necessary authorization"):
         site.log_in(groups=groups)
 
-    wait_until(lambda: "invalid group" in (site.ca_home / "ca.log").read_text())
+    wait_until("the CA refuses the group", lambda: "invalid group" in (site.ca_home / "ca.log").read_text(), seconds=60)
 
 
 @pytest.mark.parametrize("verified", [False, None])
@@ -192,7 +188,7 @@ def test_a_certificate_lasts_eight_hours_and_no_longer(site: Site):
 
     with pytest.raises(AssertionError, match="lacked necessary authorization"):
         site.run_on_laptop("step ca renew sso.crt sso.key --force")
-    wait_until(lambda: "renew is disabled" in (site.ca_home / "ca.log").read_text())
+    wait_until("the CA refuses the renewal", lambda: "renew is disabled" in (site.ca_home / "ca.log").read_text(), seconds=60)
 
 
 def test_an_expired_certificate_needs_a_new_login(site: Site):
@@ -207,25 +203,25 @@ def test_an_expired_certificate_needs_a_new_login(site: Site):
             return "it has expired" in str(error)
         return False
 
-    wait_until(is_refused)
+    wait_until("the certificate expires", is_refused, seconds=60)
 
     site.log_in()
     site.claviger("key list")
 
 
 def test_the_end_of_a_login_causes_no_warning(site: Site):
-    site.cluster.admin("role", "grant", f"{OPERATORS}/cleo", "administrator")
+    site.manual.admin("role", "grant", f"{OPERATORS}/cleo", "administrator")
     site.log_in("--not-before=-7h --not-after=8h", email="cleo@example.org")
     site.claviger("whoami")
-    wait_until(lambda: "cleo" in site.cluster.audit("--operation", "GetCaller"))
+    wait_until("the audit log has the call", lambda: "cleo" in site.manual.audit("--operation", "GetCaller"), seconds=60)
 
-    assert "cleo" not in site.cluster.shell("claviger doctor || [ $? = 4 ]")
-    assert "a certificate that connects expires soon" not in (site.cluster.folder / "node.log").read_text()
+    assert "cleo" not in site.manual.shell("claviger doctor || [ $? = 4 ]")
+    assert "a certificate that connects expires soon" not in site.manual.log.read_text()
 
 
 def test_deleting_the_role_ends_access_before_the_certificate_expires(site: Site):
     site.claviger("role list")
-    site.cluster.shell(site.read_commands("Remove a person")[0])
+    site.manual.shell(site.read_commands("Remove a person")[0])
 
     with pytest.raises(AssertionError, match="may not call"):
         site.claviger("role list")
@@ -239,10 +235,10 @@ def test_a_person_can_get_a_certificate_for_a_later_day(site: Site):
 
 def test_the_key_hash_from_the_audit_log_blocks_a_certificate(site: Site):
     site.claviger("key create letters")
-    find_key_hashes = lambda: re.findall(r'"key_hash": ?"(\w+)"', site.cluster.audit("--caller", ADA, "--key", "letters", "--output", "json"))
-    wait_until(find_key_hashes)
+    find_key_hashes = lambda: re.findall(r'"key_hash": ?"(\w+)"', site.manual.audit("--caller", ADA, "--key", "letters", "--output", "json"))
+    wait_until("the audit log has the key hash", find_key_hashes, seconds=60)
 
-    site.cluster.admin("role", "deny", find_key_hashes()[0])
+    site.manual.admin("role", "deny", find_key_hashes()[0])
 
     with pytest.raises(AssertionError, match="denied"):
         site.claviger("role list")

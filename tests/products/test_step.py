@@ -3,20 +3,23 @@
 import base64
 import json
 
+import pytest
 from aws_pages import connect_product, describe_key
-from claviger_tests.aws import isolated
-from claviger_tests.manual_node import PRODUCTS, Cluster, cluster
-from claviger_tests.node import run
+from claviger_tests import run
+from claviger_tests.manual_node import ManualNode
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_der_public_key
+from installed import PRODUCTS
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 PAGE = "protocols/step-ca"
 
 
-def test_the_library_creates_its_keys_and_signs_certificates(cluster: Cluster):
-    kms, config = connect_product(cluster, PAGE), cluster.read_block(PAGE, "Configure the CA", "json")
+def test_the_library_creates_its_keys_and_signs_certificates(manual: ManualNode):
+    kms, config = connect_product(manual, PAGE), manual.read_block(PAGE, "Configure the CA", "json")
     specs = []
-    for uri, der in json.loads(run(PRODUCTS / "signers/step", input=config, env=cluster.product_variables())).items():
+    for uri, der in json.loads(run(PRODUCTS / "signers/step", input=config, env=manual.product_variables())).items():
         key_id, certificate = uri.removeprefix("awskms:key-id="), x509.load_der_x509_certificate(base64.b64decode(der))
         certificate.verify_directly_issued_by(certificate)
         assert certificate.public_key() == load_der_public_key(kms.get_public_key(KeyId=key_id)["PublicKey"])

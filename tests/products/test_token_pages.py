@@ -1,13 +1,13 @@
 """Runs docs/tokens*.md as they stand, and the commands of the refreshers in deploy/: with OpenBao, kubectl and the real kube-apiserver."""
 
-import base64
 import json
 import re
 import time
 from pathlib import Path
 
 import requests
-from claviger_tests.node import TOP, free_port, needs, run, running
+from claviger_tests import TOP, base64url, free_port, needs, run, running
+from claviger_tests.kubernetes import ApiServer
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
@@ -55,20 +55,17 @@ def test_grpc_with_the_command_line_and_grpcio(tmp_path: Path) -> None:
 
 
 def test_ci_job_and_the_systemd_refresher(tmp_path: Path) -> None:
-    def encode(data: bytes) -> str:
-        return base64.urlsafe_b64encode(data).decode().rstrip("=")
-
     key, port, now = rsa.generate_private_key(65537, 2048), free_port(), int(time.time())
     iss = f"http://127.0.0.1:{port}"
     for name, kid in ("jwks", "first"), ("next", "second"):
-        jwk = dict(kty="RSA", kid=kid, e="AQAB", n=encode(key.public_key().public_numbers().n.to_bytes(256, "big")))
+        jwk = dict(kty="RSA", kid=kid, e="AQAB", n=base64url(key.public_key().public_numbers().n.to_bytes(256, "big")))
         (tmp_path / name).write_text(json.dumps(dict(keys=[jwk])))
     (tmp_path / ".well-known").mkdir()
     (tmp_path / ".well-known/openid-configuration").write_text(json.dumps(dict(jwks_uri=f"{iss}/jwks")))
     claims = dict(iss=iss, aud="claviger", iat=now, exp=now + 300, sub="repo:a/b", repository_id="123456789", environment="release")
     claims["ref"] = "refs/heads/main"
-    signed = ".".join(encode(json.dumps(part).encode()) for part in (dict(alg="RS256", kid="first"), claims))
-    jwt = f"{signed}.{encode(key.sign(signed.encode(), padding.PKCS1v15(), hashes.SHA256()))}"
+    signed = ".".join(base64url(json.dumps(part).encode()) for part in (dict(alg="RS256", kid="first"), claims))
+    jwt = f"{signed}.{base64url(key.sign(signed.encode(), padding.PKCS1v15(), hashes.SHA256()))}"
     # `jq -r` ends the job's token with a line break.
     (tmp_path / "start").write_text(f'cd() {{ builtin cd "$@"; echo {jwt} > job.jwt; }}\n')
     unit = re.search("^ExecStart=(.*)", (TOP / "deploy/claviger-issuer@.service").read_text(), re.M)
@@ -83,31 +80,13 @@ def test_ci_job_and_the_systemd_refresher(tmp_path: Path) -> None:
 
 
 def test_service_account_and_the_cronjob(tmp_path: Path) -> None:
-    needs("kube-apiserver")
     needs("kubectl")
-    port, (etcd, peers) = free_port(), (f"http://127.0.0.1:{free_port()}" for _ in range(2))
-    (tmp_path / "tokens").write_text("test,test,1,system:masters\n")
-    run("openssl", "genrsa", "-out", tmp_path / "accounts.key")
-    env = dict(KUBECONFIG=str(tmp_path / "kubeconfig"))
-    (tmp_path / "kubeconfig").write_text(json.dumps({
-        "apiVersion": "v1", "kind": "Config", "current-context": "test",
-        "clusters": [dict(name="test", cluster={"server": f"https://127.0.0.1:{port}", "certificate-authority": "apiserver.crt"})],
-        "users": [dict(name="test", user=dict(token="test"))], "contexts": [dict(name="test", context=dict(cluster="test", user="test"))],
-    }))
+    server = ApiServer(tmp_path)
+    env = dict(KUBECONFIG=str(server.kubeconfig))
     cronjob = TOP / "deploy/kubernetes/issuer-refresh.yml"
     fetch = re.search(r"\n( +\{ printf.*?/jwks\n)", cronjob.read_text(), re.S)[1]
-    fetch = fetch.replace("/keys/", "").replace("kubernetes.default.svc", f"127.0.0.1:{port}")
-    with running(
-        tmp_path / "etcd.log", lambda: requests.get(f"{etcd}/health").ok, "etcd",
-        f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}", f"--listen-peer-urls={peers}",
-    ), running(
-        tmp_path / "apiserver.log", lambda: run("kubectl", "get", "--raw", "/readyz", env=env, cwd=tmp_path),
-        "kube-apiserver", f"--etcd-servers={etcd}", "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
-        "--endpoint-reconciler-type=none", f"--secure-port={port}", f"--cert-dir={tmp_path}", "--authorization-mode=RBAC",
-        "--token-auth-file=tokens", "--service-account-issuer=https://kubernetes.default.svc.cluster.local",
-        "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
-        "--service-cluster-ip-range=10.0.0.0/24",
-    ):
+    fetch = fetch.replace("/keys/", "").replace("kubernetes.default.svc", f"127.0.0.1:{server.port}")
+    with server.run_etcd(), server.run_apiserver("--authorization-mode=RBAC"):
         for command in "create namespace shop", "create serviceaccount app --namespace shop":
             run("kubectl", *command.split(), env=env, cwd=tmp_path)
         install = re.findall(r"^\$ (.*)", (TOP / "docs/tokens-kubernetes.md").read_text(), re.M)

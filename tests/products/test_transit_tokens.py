@@ -5,8 +5,8 @@ from pathlib import Path
 
 import hvac
 import pytest
-import requests
-from claviger_tests.node import APP, TOP, Node, free_port, needs, run, running
+from claviger_tests import APP, TOP, Node, free_port, needs, run, running
+from claviger_tests.openbao import SealedServer
 
 
 def read_block(node: Node, page: str, heading: str, language: str) -> str:
@@ -54,28 +54,13 @@ def test_cosign(node: Node, key: dict, tmp_path: Path):
 
 
 def test_openbao_unseals_itself(node: Node, key: dict, tmp_path: Path):
-    address, peers = (f"127.0.0.1:{free_port()}" for _ in range(2))
-    (tmp_path / "bao.hcl").write_text(f"""{read_block(node, "openbao", "With a token", "hcl")}
-        api_addr = "http://{address}"
-        cluster_addr = "https://{peers}"
-        storage "raft" {{
-          path = "."
-          performance_multiplier = 1
-        }}
-        listener "tcp" {{
-          address = "{address}"
-          cluster_address = "{peers}"
-          tls_disable = true
-        }}
-    """)
-    health = lambda: requests.get(f"http://{address}/v1/sys/health").status_code
-    env = dict(HOME=str(tmp_path), VAULT_TOKEN=key["token"])
-    server = lambda status: running(tmp_path / "bao.log", lambda: health() == status, "bao", "server", "-config=bao.hcl", env=env)
-    with server(501):
-        made = requests.put(f"http://{address}/v1/sys/init", json=dict(recovery_shares=1, recovery_threshold=1))
-        assert made.ok, made.text
-    with server(200):
-        assert requests.get(f"http://{address}/v1/sys/mounts", headers={"X-Vault-Token": made.json()["root_token"]}).ok
+    bao = SealedServer(tmp_path, VAULT_TOKEN=key["token"])
+    seal = read_block(node, "openbao", "With a token", "hcl")
+
+    with bao.started(seal, health=501):
+        bao.initialize()
+    with bao.started(seal):
+        assert bao.call("GET", "sys/mounts").ok
 
 
 def test_openbaos_agent_logs_in_again_through_three_expiries(node: Node, key: dict, tmp_path: Path):

@@ -5,19 +5,17 @@ import sys
 import tempfile
 from pathlib import Path
 
-from claviger_tests.node import Node, run
-from claviger_tests.ttlv import exchange, message
-from test_kmip import Op, create, named, on
-from test_kmip_key_pairs import active, new_pair, oaep
-from test_kmip_rekey import rekey
+from claviger_tests import DevelopmentNode, run
+from kmip.core.enums import Operation as Op
+from kmip_requests import active, ask_over, create, named, new_pair, oaep, on, rekey
 
 with tempfile.TemporaryDirectory() as temporary:
     folder = Path(temporary)
-    node = Node(folder)
+    node = DevelopmentNode(folder)
 
     with node.started() as process, node.connect(node.kmip) as connection:
         node.allow_objects("default=create,use,export")
-        ask = lambda *operations, **header: exchange(connection, message(*operations, **header))
+        ask = ask_over(connection)
 
         private, public = new_pair(ask, named("job"), active())
         ciphertext = ask(on(public, Op.ENCRYPT, cryptographic_parameters=oaep(), data=b"data key"), minor=4).data

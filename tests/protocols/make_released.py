@@ -6,14 +6,15 @@ import tempfile
 from pathlib import Path
 
 import requests
-from claviger_tests.node import APP, Node, run
+from claviger_tests import APP, DevelopmentNode, run
+from claviger_tests.clients import connect_google
 from claviger_tests.ttlv import exchange, message
-from test_google import client_of
-from test_kmip import ACTIVATE, GET, Op, attribute, create, locate, named, on, register
+from kmip.core.enums import Operation as Op
+from kmip_requests import ACTIVATE, GET, attribute, create, locate, named, on, register
 
 with tempfile.TemporaryDirectory() as temporary:
     folder = Path(temporary)
-    node = Node(folder)
+    node = DevelopmentNode(folder)
     with node.started() as process, node.connect(node.kmip) as kmip:
         node.admin("role", "grant", APP, "*=manage", "--objects", "default=create,use,export,destroy")
         brought = register(bytes(range(32)), named("brought"), attribute("x-disk", 7))
@@ -28,7 +29,7 @@ with tempfile.TemporaryDirectory() as temporary:
         answer = requests.post(url, json=dict(bound, plaintext="dGV4dA=="), cert=(node.cert, node.key), verify=node.ca)
         (folder / "transit.json").write_text(json.dumps(dict(bound, ciphertext=answer.json()["data"]["ciphertext"])))
         name = "projects/default/locations/global/keyRings/default/cryptoKeys/kept"
-        encrypted = client_of(node).encrypt(dict(name=name, plaintext=b"text", additional_authenticated_data=b"row"))
+        encrypted = connect_google(node.open_channel()).encrypt(dict(name=name, plaintext=b"text", additional_authenticated_data=b"row"))
         (folder / "google.bin").write_bytes(encrypted.ciphertext)
         process.terminate()
         process.wait()

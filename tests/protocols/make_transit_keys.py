@@ -5,22 +5,22 @@ import sys
 import tempfile
 from pathlib import Path
 
-from claviger_tests.node import APP, Node, run
+from claviger_tests import APP, DevelopmentNode, run
 from claviger_tests.openbao import start_old_server
-from test_import_transit import CIPHERS, KEYS, MACS, list_versions, make_values
+from claviger_tests.transit_values import CIPHERS, KEY_OPTIONS, MACS, list_versions, make_values
 
 NAMES = *CIPHERS, *MACS, "ed25519", "ecdsa-p256", "sign-2048", "decrypt-2048"
 
 with tempfile.TemporaryDirectory() as temporary:
     folder = Path(temporary)
-    node = Node(folder)
+    node = DevelopmentNode(folder)
     values = {}
 
     with node.started() as process, start_old_server(folder) as old:
         source = old.enable("transit")
         for name in NAMES:
             versions = list_versions(name)
-            source.create(name, versions[-1], **KEYS[name])
+            source.create(name, versions[-1], **KEY_OPTIONS[name])
             source.post(f"keys/{name}/config", min_decryption_version=versions[0], min_encryption_version=versions[0])
             source.post(f"keys/{name}/trim", min_available_version=2)
             values[name] = [value for version in versions for value in make_values(source, name, version)]

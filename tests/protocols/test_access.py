@@ -6,18 +6,15 @@ import signal
 import subprocess
 from pathlib import Path
 
-import pytest
-from claviger_tests.manual_node import Cluster, wait_until
-from claviger_tests.node import ENVIRONMENT, JwtIssuer, Node, run
-from test_aws_approvals import cluster, run_as_custodians
+from claviger_tests import DOMAIN, ENVIRONMENT, Member, Node, try_run, wait_until
+from claviger_tests.jwt_issuer import JwtIssuer
 
 SERVICE = "spiffe://example.org/claviger/service"
-TINA = "spiffe://example.org/claviger/operator/tina"
+TINA = f"spiffe://{DOMAIN}/claviger/operator/tina"
 
 
 def access(node: Node, *words: object, who: str = "me") -> subprocess.CompletedProcess:
-    command = ["claviger", "access", *map(str, words)]
-    return subprocess.run(command, env=ENVIRONMENT | node.variables(who), cwd=node.folder, capture_output=True, text=True, timeout=180)
+    return try_run("claviger", "access", *words, env=node.variables(who), cwd=node.folder)
 
 
 def write(node: Node, tenant: str, lines: str) -> Path:
@@ -32,7 +29,7 @@ def list_states(done: subprocess.CompletedProcess) -> list[tuple[str, str]]:
 
 def test_an_export_shows_no_difference_and_rebuilds_the_tenant(node: Node, tenant: str):
     admin = lambda line: node.admin(*line.split(), "--tenant", tenant)
-    wait_until(lambda: admin("key policy --max-rotation-period 400 --allowed-algorithms aes_256_gcm,ec_sign_ed25519,hmac_sha256"))
+    wait_until("the node accepts a key policy", lambda: admin("key policy --max-rotation-period 400 --allowed-algorithms aes_256_gcm,ec_sign_ed25519,hmac_sha256"))
     (node.folder / "secret").write_bytes(bytes(range(32)))
     for line in (
         "tenant set --rotate-every 36h --destroy-after 7 --keys 500 --objects 5",
@@ -69,7 +66,7 @@ def test_an_interrupted_apply_is_finished_by_the_next_one_across_pages(node: Nod
     path = write(node, tenant, f"[keys]\n{keys}\n[grants]\n{grants}")
 
     with subprocess.Popen(["claviger", "access", "apply", path], env=ENVIRONMENT | node.variables("me"), stdout=subprocess.DEVNULL) as first:
-        wait_until(lambda: node.admin("key", "get", "k0", "--tenant", tenant))
+        wait_until("the first key exists", lambda: node.admin("key", "get", "k0", "--tenant", tenant))
         first.send_signal(signal.SIGINT)
 
     assert access(node, "apply", path).returncode == 0
@@ -106,45 +103,43 @@ def test_one_bad_file_stops_all_before_anything_changes(node: Node, tenant: str)
     assert "c.toml.txt is skipped" in done.stderr
 
 
-@pytest.mark.usefixtures("own_network")
-def test_a_hundred_service_accounts_need_one_command_from_each_custodian(cluster: Cluster):
-    JwtIssuer(cluster, "prod")
-    cluster.admin("role", "grant", f"{SERVICE}/old", "*=decrypt", "--tenant", "shop")
-    cluster.admin("key", "policy", "--tenant", "shop", "--max-rotation-period", 30)
-    cluster.admin("approval", "policy", "--approvals=2", "--operation=SetRole", "--operation=DeleteRole")
+def test_a_hundred_service_accounts_need_one_command_from_each_custodian(member: Member):
+    JwtIssuer(member, "prod")
+    member.admin("role", "grant", f"{SERVICE}/old", "*=decrypt", "--tenant", "shop")
+    member.admin("key", "policy", "--tenant", "shop", "--max-rotation-period", 30)
+    member.admin("approval", "policy", "--approvals=2", "--operation=SetRole", "--operation=DeleteRole")
     grants = "\n".join(f'"{SERVICE}/s{n}" = ["orders=encrypt"]' for n in range(100))
     subjects = "".join(f'[[subjects]]\nidentity = "{SERVICE}/s{n}"\nissuer = "prod"\nsubject = "sa:{n}"\n' for n in range(100))
-    path = write(cluster, "shop", f"[policy]\nmax_rotation_period = 90\n[keys]\norders = {{}}\n[grants]\n{grants}\n{subjects}")
+    path = write(member, "shop", f"[policy]\nmax_rotation_period = 90\n[keys]\norders = {{}}\n[grants]\n{grants}\n{subjects}")
 
-    first = access(cluster, "apply", path)
+    first = access(member, "apply", path)
     assert first.returncode == 1
     assert "Custodians must approve 201 requests" in first.stdout
-    assert cluster.admin("role", "list", "--tenant", "shop")["roles"] == [], "the revocation does not wait"
+    assert member.admin("role", "list", "--tenant", "shop")["roles"] == [], "the revocation does not wait"
 
     numbers = re.search("claviger approval sign --private-file FILE (.*)", first.stdout)[1]
-    run_as_custodians(cluster, f"approval sign {numbers} --yes")
-    assert access(cluster, "apply", path).returncode == 0
-    assert access(cluster, "diff", path).returncode == 0
-    assert len(cluster.admin("credential", "list")["credentials"]) == 100
+    member.approve(*numbers.split())
+    assert access(member, "apply", path).returncode == 0
+    assert access(member, "diff", path).returncode == 0
+    assert len(member.admin("credential", "list")["credentials"]) == 100
 
 
-@pytest.mark.usefixtures("own_network")
-def test_a_tenant_administrator_applies_keys_and_grants_and_an_auditor_only_compares(cluster: Cluster):
+def test_a_tenant_administrator_applies_keys_and_grants_and_an_auditor_only_compares(member: Member):
     for name in ("tina", "ines"):
-        run("claviger", "cert", "issue", "--ca", "pki/callers", "--out", name, "--uri", TINA.replace("tina", name), cwd=cluster.folder)
-    cluster.admin("role", "grant", TINA, "*=administer", "--tenant", "shop")
-    cluster.admin("role", "grant", TINA.replace("tina", "ines"), "auditor")
+        member.cluster.issue(member.tls / name, "operator", name)
+    member.admin("role", "grant", TINA, "*=administer", "--tenant", "shop")
+    member.admin("role", "grant", TINA.replace("tina", "ines"), "auditor")
     rest = f'[policy]\nmax_keys = 9\n[keys]\norders = {{}}\n[grants]\n"{SERVICE}/cart" = ["orders=encrypt"]'
 
-    path = write(cluster, "shop", f"administrators = []\n{rest}")
-    assert re.search("shop.toml:2: .* your own right", access(cluster, "apply", path, who="tina").stderr)
-    assert cluster.admin("key", "list", "--tenant", "shop")["keys"] == []
+    path = write(member, "shop", f"administrators = []\n{rest}")
+    assert re.search("shop.toml:2: .* your own right", access(member, "apply", path, who="tina").stderr)
+    assert member.admin("key", "list", "--tenant", "shop")["keys"] == []
 
-    write(cluster, "shop", f'administrators = ["{TINA}"]\n{rest}')
-    assert [access(cluster, verb, path, who="ines").returncode for verb in ("diff", "apply")] == [4, 1]
-    assert access(cluster, "diff", write(cluster, "bank", "[grants]"), who="tina").returncode == 1
+    write(member, "shop", f'administrators = ["{TINA}"]\n{rest}')
+    assert [access(member, verb, path, who="ines").returncode for verb in ("diff", "apply")] == [4, 1]
+    assert access(member, "diff", write(member, "bank", "[grants]"), who="tina").returncode == 1
 
-    done = access(cluster, "apply", path, "--output", "json", who="tina")
+    done = access(member, "apply", path, "--output", "json", who="tina")
     assert done.returncode == 1
     assert list_states(done) == [("set_policy", "needs_cluster_administrator"), ("create_key", "done"), ("grant", "done")]
-    assert "denied" not in cluster.audit("--refused")
+    assert "denied" not in member.audit("--refused")

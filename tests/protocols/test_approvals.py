@@ -4,47 +4,31 @@ import re
 import time
 from collections.abc import Callable
 
-import grpc
 import hvac
 import pytest
-from claviger_tests.manual_node import Cluster
+from claviger_tests import APP, Member
+from claviger_tests.clients import SYMMETRIC_KEY, connect_google, connect_hvac
 from google.api_core.exceptions import InvalidArgument
-from test_aws_approvals import cluster, run_as_custodians
-from test_google import SYMMETRIC, Client
 
-pytestmark = pytest.mark.usefixtures("own_network")
 KEY = "tenants/transit/keys/orders"
 
 
 @pytest.fixture
-def guarded(cluster: Cluster) -> Cluster:
-    cluster.issue_certificate("app")
-    cluster.admin("role", "grant", "spiffe://example.org/claviger/service/app", f"{KEY}=manage")
-    cluster.admin("approval", "policy", "--approvals=2", *(f"--operation={name}" for name in ("UpdateKey", "EnableKey", "DestroyKeyVersion")))
-    return cluster
+def guarded(member: Member) -> Member:
+    member.admin("role", "grant", APP, f"{KEY}=manage")
+    member.admin("approval", "policy", "--approvals=2", *(f"--operation={name}" for name in ("UpdateKey", "EnableKey", "DestroyKeyVersion")))
+    return member
 
 
-def connect_to_google(cluster: Cluster, who: str) -> Client:
-    tls = grpc.ssl_channel_credentials(*((cluster.folder / name).read_bytes() for name in ("ca.crt", f"{who}.key", f"{who}.crt")))
-    channel = grpc.secure_channel(f"localhost:{cluster.grpc}", tls)
-    return Client(transport=Client.get_transport_class("grpc")(channel=channel))
-
-
-def follow_refusal(cluster: Cluster, call: Callable[..., object], **fields: object) -> None:
+def follow_refusal(node: Member, call: Callable[..., object], **fields: object) -> None:
     with pytest.raises((hvac.exceptions.InvalidRequest, InvalidArgument), match="custodians must approve") as refused:
         call(**fields)
     command = re.search("`claviger (.*?)`", str(refused.value))[1].replace("DAYS", "7").split()
-
-    with pytest.raises(AssertionError, match="approv") as waiting:
-        cluster.admin(*command)
-    run_as_custodians(cluster, f"approval sign {re.search('[0-9a-f]{32}', str(waiting.value))[0]} --yes")
-
-    cluster.admin(*command)
+    node.run_with_approval(*command)
 
 
-def test_transit_names_the_commands_that_configure_and_delete_a_key(guarded: Cluster):
-    certificate = str(guarded.folder / "app.crt"), str(guarded.folder / "app.key")
-    transit = hvac.Client(f"https://localhost:{guarded.transit}", cert=certificate, verify=guarded.ca).secrets.transit
+def test_transit_names_the_commands_that_configure_and_delete_a_key(guarded: Member):
+    transit = connect_hvac(guarded).secrets.transit
     transit.create_key("orders", derived=True)
     transit.rotate_key("orders")
     transit.rotate_key("orders")
@@ -62,10 +46,10 @@ def test_transit_names_the_commands_that_configure_and_delete_a_key(guarded: Clu
         transit.read_key("orders")
 
 
-def test_google_names_the_commands_that_change_keys_and_versions(guarded: Cluster):
-    client = connect_to_google(guarded, "me")
+def test_google_names_the_commands_that_change_keys_and_versions(guarded: Member):
+    client = connect_google(guarded.open_channel("me"))
     ring = "projects/transit/locations/global/keyRings/default"
-    name = client.create_crypto_key(parent=ring, crypto_key_id="orders", crypto_key=SYMMETRIC).name
+    name = client.create_crypto_key(parent=ring, crypto_key_id="orders", crypto_key=SYMMETRIC_KEY).name
     second = client.create_crypto_key_version(parent=name, crypto_key_version={}).name
     first = f"{name}/cryptoKeyVersions/1"
 

@@ -4,7 +4,6 @@ import base64
 import hashlib
 import re
 import time
-from collections.abc import Callable
 from datetime import datetime, timezone
 from pathlib import Path
 
@@ -14,12 +13,14 @@ import requests
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from claviger_tests.aws import AwsCaller, create_manager, endpoint_variables, isolated, refusal
-from claviger_tests.node import APP, TOP, JwtIssuer, Node, needs, run
+from claviger_tests import APP, DATA, TOP, DevelopmentNode, Node, needs, run, wait_until
+from claviger_tests.aws import AwsCaller, aws_refusal, create_manager, endpoint_variables
+from claviger_tests.jwt_issuer import JwtIssuer
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding
 
-DATA = b"release 1.0"
+pytestmark = pytest.mark.usefixtures("isolated")
+
 CONTEXT = {"table": "größe <&>", "empty": ""}
 OAEP = padding.OAEP(padding.MGF1(hashes.SHA256()), hashes.SHA256(), None)
 RSA = "RSAES_OAEP_SHA_256"
@@ -50,13 +51,6 @@ def read_lines(page: str) -> str:
     return re.search(r"## With the AWS KMS API\n.*?```sh\n(.*?)```", (TOP / f"docs/protocols/{page}.md").read_text(), re.S)[1]
 
 
-def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 def test_every_name_of_a_key_encrypts_and_the_blob_names_it(app: AwsCaller):
     elsewhere = f"arn:aws-cn:kms:cn-north-1:{app.account}:key/orders"
     for name, arn in {
@@ -76,7 +70,7 @@ def test_the_command_line_and_this_api_open_each_others_ciphertexts(node: Node, 
     claviger("encrypt", "plain", "-o", "bare")
     bare = dict(CiphertextBlob=(tmp_path / "bare").read_bytes(), EncryptionContext=dict(a="b"))
     assert app.kms.decrypt(KeyId="orders", **bare)["Plaintext"] == DATA
-    assert refusal(app.kms.decrypt, **bare).startswith("InvalidCiphertextException: CiphertextBlob names no key: give KeyId")
+    assert aws_refusal(app.kms.decrypt, **bare).startswith("InvalidCiphertextException: CiphertextBlob names no key: give KeyId")
 
 
 def test_data_keys_and_random_bytes_have_the_length_asked_for(app: AwsCaller):
@@ -97,31 +91,31 @@ def test_blobs_follow_a_key_through_rotation_retirement_and_deletion(node: Node,
     node.admin("key", "rotate", key)
     new = kms.re_encrypt(CiphertextBlob=old, DestinationKeyId="life")["CiphertextBlob"]
     node.admin("key", "update", key, "--min-decrypt-version", 2)
-    assert refusal(kms.decrypt, CiphertextBlob=old).startswith("InvalidCiphertextException")
+    assert aws_refusal(kms.decrypt, CiphertextBlob=old).startswith("InvalidCiphertextException")
     assert kms.decrypt(CiphertextBlob=new)["Plaintext"] == DATA
     assert (state()["KeyState"], state()["Enabled"]) == ("Enabled", True)
 
     node.admin("key", "disable", key)
-    assert refusal(kms.decrypt, CiphertextBlob=new).startswith("DisabledException")
+    assert aws_refusal(kms.decrypt, CiphertextBlob=new).startswith("DisabledException")
     assert (state()["KeyState"], state()["Enabled"]) == ("Disabled", False)
     node.admin("key", "enable", key)
     node.admin("key", "destroy", key, "--all")
-    assert refusal(kms.encrypt, KeyId="life", Plaintext=DATA).startswith("KMSInvalidStateException: the key is pending deletion")
+    assert aws_refusal(kms.encrypt, KeyId="life", Plaintext=DATA).startswith("KMSInvalidStateException: the key is pending deletion")
     assert state()["KeyState"] == "PendingDeletion" and (state()["DeletionDate"] - state()["CreationDate"]).days == 30
 
 
 def test_a_destroyed_key_and_its_aliases_are_not_found(tmp_path: Path):
-    node = Node(tmp_path)
-    with node.started("dev", "--data", "node", "--listen", f"127.0.0.1:{node.grpc}", "--token-aws", f"127.0.0.1:{node.token_aws}", "--short-periods"):
+    node = DevelopmentNode(tmp_path)
+    with node.started("--short-periods"):
         app = AwsCaller(node)
         key = app.create_key("brief", "aes_256_gcm", "--destroy-after", "1s")
         for alias in ("first", "second", "third/name"):
             app.admin("key", "alias", "create", alias, "brief")
         node.admin("key", "destroy", key, "--all")
-        wait_for(lambda: not app.kms.list_keys()["Keys"])
+        wait_until("the key is destroyed", lambda: not app.kms.list_keys()["Keys"], seconds=60)
         for name in ("brief", "alias/first", "alias/third/name"):
-            assert refusal(app.kms.describe_key, KeyId=name).startswith("NotFoundException")
-            assert refusal(app.kms.encrypt, KeyId=name, Plaintext=DATA).startswith("NotFoundException")
+            assert aws_refusal(app.kms.describe_key, KeyId=name).startswith("NotFoundException")
+            assert aws_refusal(app.kms.encrypt, KeyId=name, Plaintext=DATA).startswith("NotFoundException")
         assert app.kms.list_aliases()["Aliases"] == []
         app.create_key("first")
         app.admin("key", "alias", "create", "second", "first")
@@ -132,15 +126,15 @@ def test_another_account_needs_a_grant_and_an_unambiguous_number(node: Node, app
     other = AwsCaller(node, "other", APP + "-other")
     other.create_key("shared")
     blob = other.kms.encrypt(KeyId="shared", Plaintext=DATA, EncryptionContext=CONTEXT)["CiphertextBlob"]
-    assert refusal(app.kms.encrypt, KeyId=other.arn("shared"), Plaintext=DATA).startswith("AccessDeniedException")
-    assert refusal(app.kms.decrypt, CiphertextBlob=blob, EncryptionContext=CONTEXT).startswith("AccessDeniedException")
+    assert aws_refusal(app.kms.encrypt, KeyId=other.arn("shared"), Plaintext=DATA).startswith("AccessDeniedException")
+    assert aws_refusal(app.kms.decrypt, CiphertextBlob=blob, EncryptionContext=CONTEXT).startswith("AccessDeniedException")
 
     node.admin("role", "grant", APP, "tenants/other/keys/shared=encrypt,decrypt")
     moved = app.kms.re_encrypt(CiphertextBlob=blob, SourceKeyId=other.arn("shared"), SourceEncryptionContext=CONTEXT, DestinationKeyId="orders")
     assert (moved["SourceKeyId"], moved["KeyId"]) == (other.arn("shared"), app.arn("orders"))
     assert app.kms.decrypt(CiphertextBlob=moved["CiphertextBlob"])["Plaintext"] == DATA
     node.admin("role", "grant", APP, f"tenants/{other.account}/keys/*=encrypt")
-    assert "several tenants" in refusal(app.kms.encrypt, KeyId=other.arn("shared"), Plaintext=DATA)
+    assert "several tenants" in aws_refusal(app.kms.encrypt, KeyId=other.arn("shared"), Plaintext=DATA)
 
 
 def test_pages_list_each_usable_key_once(node: Node):
@@ -150,7 +144,7 @@ def test_pages_list_each_usable_key_once(node: Node):
     pages = list(lister.kms.get_paginator("list_keys").paginate(Limit=1))
     listed = sorted((key["KeyId"], key["KeyArn"]) for page in pages for key in page["Keys"])
     assert listed == [(name, f"arn:aws:kms:eu-west-1:123456789012:key/{name}") for name in "abc"] and len(pages) > 3
-    assert refusal(lister.kms.describe_key, KeyId="kem").startswith("UnsupportedOperationException")
+    assert aws_refusal(lister.kms.describe_key, KeyId="kem").startswith("UnsupportedOperationException")
     described = lister.kms.describe_key(KeyId="alias/a")["KeyMetadata"]
     assert described | dict(CreationDate=None) == dict(
         AWSAccountId="123456789012", KeyId="a", Arn=lister.arn("a"), CreationDate=None, Enabled=True, Description="", KeyState="Enabled",
@@ -183,10 +177,10 @@ def test_signatures_verify_with_the_first_public_key_also_after_a_rotation(
         signature = kms.sign(**request, **message)["Signature"]
         serialization.load_der_public_key(published["PublicKey"]).verify(signature, DATA, *parameters)
         assert kms.verify(**request, **message, Signature=signature)["SignatureValid"]
-    assert refusal(kms.verify, **request, Message=b"other", Signature=signature).startswith("KMSInvalidSignatureException")
-    assert refusal(kms.sign, **request, Message=b"short", MessageType="DIGEST").startswith("ValidationException: a Message of the type DIGEST")
+    assert aws_refusal(kms.verify, **request, Message=b"other", Signature=signature).startswith("KMSInvalidSignatureException")
+    assert aws_refusal(kms.sign, **request, Message=b"short", MessageType="DIGEST").startswith("ValidationException: a Message of the type DIGEST")
     for other in {"ECDSA_SHA_384", "ECDSA_SHA_512", "RSASSA_PSS_SHA_256", "RSASSA_PSS_SHA_512"} - {algorithm}:
-        wrong = refusal(kms.sign, KeyId=ours, Message=DATA, SigningAlgorithm=other)
+        wrong = aws_refusal(kms.sign, KeyId=ours, Message=DATA, SigningAlgorithm=other)
         assert wrong.startswith("InvalidKeyUsageException") and wrong.endswith(algorithm)
 
 
@@ -196,12 +190,12 @@ def test_a_mac_verifies_after_a_rotation_and_is_no_signature(node: Node, app: Aw
     node.admin("key", "rotate", key)
     assert len(mac) == 48 and app.kms.generate_mac(**request, Message=DATA)["Mac"] == mac
     assert app.kms.verify_mac(**request, Message=DATA, Mac=mac)["MacValid"]
-    assert refusal(app.kms.verify_mac, **request, Message=b"other", Mac=mac).startswith("KMSInvalidMacException")
+    assert aws_refusal(app.kms.verify_mac, **request, Message=b"other", Mac=mac).startswith("KMSInvalidMacException")
     for algorithm, expected in dict(HMAC_SHA_384="ValidationException", ECDSA_SHA_384="InvalidKeyUsageException").items():
-        assert refusal(app.kms.sign, KeyId="mac", Message=DATA, SigningAlgorithm=algorithm).startswith(expected)
-    assert refusal(app.kms.get_public_key, KeyId="mac").startswith("InvalidKeyUsageException")
+        assert aws_refusal(app.kms.sign, KeyId="mac", Message=DATA, SigningAlgorithm=algorithm).startswith(expected)
+    assert aws_refusal(app.kms.get_public_key, KeyId="mac").startswith("InvalidKeyUsageException")
     node.admin("key", "update", key, "--min-decrypt-version", 2)
-    assert refusal(app.kms.generate_mac, **request, Message=DATA).startswith("KMSInvalidStateException")
+    assert aws_refusal(app.kms.generate_mac, **request, Message=DATA).startswith("KMSInvalidStateException")
 
 
 def test_an_rsa_key_opens_plain_oaep_and_stops_encrypting_after_a_rotation(node: Node, app: AwsCaller):
@@ -210,17 +204,17 @@ def test_an_rsa_key_opens_plain_oaep_and_stops_encrypting_after_a_rotation(node:
     ours = kms.encrypt(**request, Plaintext=DATA)["CiphertextBlob"]
     assert len(ours) == 256
     for call, fields in ((kms.encrypt, dict(Plaintext=DATA)), (kms.decrypt, dict(CiphertextBlob=ours)), (kms.generate_data_key, dict(NumberOfBytes=16))):
-        assert refusal(call, KeyId="rsa", **fields).startswith("InvalidKeyUsageException")
-    assert refusal(kms.encrypt, **request, Plaintext=bytes(191)) == "ValidationException: Plaintext can have up to 190 bytes for this key"
-    assert "EncryptionContext must be empty" in refusal(kms.encrypt, **request, Plaintext=DATA, EncryptionContext=CONTEXT)
+        assert aws_refusal(call, KeyId="rsa", **fields).startswith("InvalidKeyUsageException")
+    assert aws_refusal(kms.encrypt, **request, Plaintext=bytes(191)) == "ValidationException: Plaintext can have up to 190 bytes for this key"
+    assert "EncryptionContext must be empty" in aws_refusal(kms.encrypt, **request, Plaintext=DATA, EncryptionContext=CONTEXT)
 
     node.admin("key", "rotate", key)
     assert [kms.decrypt(**request, CiphertextBlob=blob)["Plaintext"] for blob in (theirs, ours)] == [DATA, DATA]
     moved = kms.re_encrypt(CiphertextBlob=ours, SourceKeyId="rsa", SourceEncryptionAlgorithm=RSA, DestinationKeyId="orders")["CiphertextBlob"]
     assert kms.decrypt(CiphertextBlob=moved)["Plaintext"] == DATA
     back = dict(CiphertextBlob=moved, DestinationKeyId="rsa")
-    assert refusal(kms.re_encrypt, **back).startswith("InvalidKeyUsageException")
-    for error in (refusal(kms.encrypt, **request, Plaintext=DATA), refusal(kms.re_encrypt, **back, DestinationEncryptionAlgorithm=RSA)):
+    assert aws_refusal(kms.re_encrypt, **back).startswith("InvalidKeyUsageException")
+    for error in (aws_refusal(kms.encrypt, **request, Plaintext=DATA), aws_refusal(kms.re_encrypt, **back, DestinationEncryptionAlgorithm=RSA)):
         assert error.startswith("KMSInvalidStateException") and "was rotated" in error
 
 
@@ -231,7 +225,7 @@ def test_both_sides_derive_the_same_secret(app: AwsCaller, ours: str, curve: ec.
     public = mine.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     expected = mine.exchange(ec.ECDH(), serialization.load_der_public_key(app.kms.get_public_key(KeyId=ours)["PublicKey"]))
     assert app.kms.derive_shared_secret(**request, PublicKey=public)["SharedSecret"] == expected
-    assert refusal(app.kms.derive_shared_secret, **request, PublicKey=public[:-1]).startswith("ValidationException: PublicKey must be")
+    assert aws_refusal(app.kms.derive_shared_secret, **request, PublicKey=public[:-1]).startswith("ValidationException: PublicKey must be")
 
 
 def test_a_deleted_denied_or_expired_credential_stops_working(node: Node, app: AwsCaller):
@@ -240,14 +234,14 @@ def test_a_deleted_denied_or_expired_credential_stops_working(node: Node, app: A
     identity = caller.connect("sts").get_caller_identity()
     assert [identity[field] for field in ("Account", "Arn", "UserId")] == [app.account, f"arn:aws:iam::{app.account}:user/app", caller.id]
     node.admin("role", "deny", caller.key_hash)
-    assert refusal(caller.kms.list_keys).startswith("AccessDeniedException")
+    assert aws_refusal(caller.kms.list_keys).startswith("AccessDeniedException")
     node.admin("role", "allow", caller.key_hash)
     caller.connect("kms").list_keys()
     node.admin("credential", "delete", caller.id)
-    assert refusal(caller.connect("kms").list_keys).startswith("InvalidSignatureException")
+    assert aws_refusal(caller.connect("kms").list_keys).startswith("InvalidSignatureException")
 
     expiring = app.connect("kms", aws_access_key_id=brief["id"], aws_secret_access_key=brief["secret"])
-    wait_for(lambda: refusal(expiring.describe_key, KeyId="absent").startswith("ExpiredTokenException"))
+    wait_until("the session expires", lambda: aws_refusal(expiring.describe_key, KeyId="absent").startswith("ExpiredTokenException"), seconds=60)
 
 
 def test_a_credential_without_a_tenant_uses_the_default_one(node: Node, app: AwsCaller):
@@ -276,16 +270,16 @@ def test_a_session_of_a_jwt_is_bounded_and_ends_with_its_subject(node: Node, app
     connect = lambda token: app.connect("kms", aws_access_key_id=keys["AccessKeyId"], aws_secret_access_key=keys["SecretAccessKey"], aws_session_token=token)
     assert connect(keys["SessionToken"]).describe_key(KeyId="orders")["KeyMetadata"]["Arn"] == app.arn("orders")
     for other_token in (None, str(int(keys["SessionToken"]) - 1)):
-        assert refusal(connect(other_token).list_keys).startswith("InvalidSignatureException")
+        assert aws_refusal(connect(other_token).list_keys).startswith("InvalidSignatureException")
 
-    assert refusal(assume, jwt=issuer.sign(sub="job", exp=int(time.time()) - 3600)).startswith("ExpiredTokenException")
+    assert aws_refusal(assume, jwt=issuer.sign(sub="job", exp=int(time.time()) - 3600)).startswith("ExpiredTokenException")
     for jwt in (issuer.sign(sub="job", aud="other"), issuer.sign(sub="stranger"), "not a JWT"):
-        assert refusal(assume, jwt=jwt).startswith("InvalidIdentityToken")
+        assert aws_refusal(assume, jwt=jwt).startswith("InvalidIdentityToken")
     for more in (dict(Policy="{}"), dict(PolicyArns=[dict(arn=ROLE)]), dict(DurationSeconds=899), dict(ProviderId="other")):
-        assert refusal(assume, **more).startswith("ValidationError")
-    assert refusal(sts.get_session_token).startswith("InvalidAction")
+        assert aws_refusal(assume, **more).startswith("ValidationError")
+    assert aws_refusal(sts.get_session_token).startswith("InvalidAction")
     node.admin("credential", "delete", subject)
-    assert refusal(connect(keys["SessionToken"]).list_keys).startswith("InvalidSignatureException")
+    assert aws_refusal(connect(keys["SessionToken"]).list_keys).startswith("InvalidSignatureException")
 
 
 @pytest.mark.parametrize("method, place", [("POST", "data"), ("POST", "params"), ("GET", "params")])

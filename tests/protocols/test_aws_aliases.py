@@ -4,9 +4,11 @@ import json
 
 import hvac
 import pytest
-from claviger_tests.aws import AwsCaller, create_manager, isolated, refusal
-from claviger_tests.node import APP, Node
+from claviger_tests import APP, Node
+from claviger_tests.aws import AwsCaller, aws_refusal, create_manager
 from hvac.api.secrets_engines import Transit
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 ALIAS = "alias/Shop/orders"
 SIGNER = dict(KeySpec="ECC_NIST_P256", KeyUsage="SIGN_VERIFY")
@@ -42,7 +44,7 @@ def test_an_alias_moves_and_old_ciphertexts_keep_their_key(app: AwsCaller, key: 
 
     kms.update_alias(AliasName=ALIAS, TargetKeyId=app.arn(new))
     assert kms.generate_data_key(KeyId=ALIAS, KeySpec="AES_256")["KeyId"] == app.arn(new)
-    assert refusal(kms.decrypt, KeyId=ALIAS, CiphertextBlob=blob).startswith("IncorrectKeyException")
+    assert aws_refusal(kms.decrypt, KeyId=ALIAS, CiphertextBlob=blob).startswith("IncorrectKeyException")
     assert kms.re_encrypt(CiphertextBlob=blob, SourceKeyId=key, DestinationKeyId=ALIAS)["KeyId"] == app.arn(new)
     assert (list_targets(app, KeyId=key), list_targets(app, KeyId=new)) == ([], [(ALIAS, new)])
 
@@ -50,7 +52,7 @@ def test_an_alias_moves_and_old_ciphertexts_keep_their_key(app: AwsCaller, key: 
     assert list_targets(app) == [(ALIAS, new)]
     kms.update_alias(AliasName=ALIAS, TargetKeyId=key)
     kms.delete_alias(AliasName=ALIAS)
-    assert refusal(kms.describe_key, KeyId=ALIAS).startswith("NotFoundException") and list_targets(app, KeyId=key) == []
+    assert aws_refusal(kms.describe_key, KeyId=ALIAS).startswith("NotFoundException") and list_targets(app, KeyId=key) == []
     assert kms.decrypt(KeyId=key, CiphertextBlob=blob)["Plaintext"] == b"text"
 
 
@@ -59,10 +61,10 @@ def test_an_alias_gives_no_right_and_does_not_reveal_its_key(app: AwsCaller, key
         app.kms.create_alias(AliasName=name, TargetKeyId=key)
     by_key, by_name = app.add_caller(f"{key}=encrypt"), app.add_caller("Shop*=encrypt")
     blob = by_key.kms.encrypt(KeyId=ALIAS, Plaintext=b"text")["CiphertextBlob"]
-    assert refusal(by_key.kms.decrypt, KeyId=ALIAS, CiphertextBlob=blob).startswith("AccessDeniedException")
+    assert aws_refusal(by_key.kms.decrypt, KeyId=ALIAS, CiphertextBlob=blob).startswith("AccessDeniedException")
     assert len(list_targets(by_key)) == 4 and list_targets(by_name) == []
 
-    encrypt = lambda name: refusal(by_name.kms.encrypt, KeyId=f"alias/{name}", Plaintext=b"text")
+    encrypt = lambda name: aws_refusal(by_name.kms.encrypt, KeyId=f"alias/{name}", Plaintext=b"text")
     for name in ("Shop", "Shop/orders", "other", "other/orders"):
         assert encrypt(name).startswith("AccessDeniedException") and key not in encrypt(name), name
     for suffix in ("", "/orders"):
@@ -75,9 +77,9 @@ def test_keys_and_aliases_share_their_names(app: AwsCaller, key: str):
     app.create_key("Named")
     kms.create_alias(AliasName="alias/taken", TargetKeyId=key)
     for name in ("Named", "taken", key):
-        assert refusal(kms.create_alias, AliasName=f"alias/{name}", TargetKeyId=key).startswith("AlreadyExistsException")
-    assert refusal(kms.update_alias, AliasName="alias/Named", TargetKeyId=key).startswith("ValidationException")
-    assert refusal(kms.delete_alias, AliasName="alias/Named").startswith("ValidationException")
+        assert aws_refusal(kms.create_alias, AliasName=f"alias/{name}", TargetKeyId=key).startswith("AlreadyExistsException")
+    assert aws_refusal(kms.update_alias, AliasName="alias/Named", TargetKeyId=key).startswith("ValidationException")
+    assert aws_refusal(kms.delete_alias, AliasName="alias/Named").startswith("ValidationException")
     assert list_targets(app) == [("alias/Named", "Named"), (ALIAS, key), ("alias/taken", key)]
 
     with pytest.raises(AssertionError, match="already"):
@@ -86,7 +88,7 @@ def test_keys_and_aliases_share_their_names(app: AwsCaller, key: str):
     for call, arguments, expected in ((transit.create_key, (), "alias"), (transit.encrypt_data, ("aGk=",), "no key")):
         with pytest.raises(hvac.exceptions.InvalidRequest, match=expected):
             call("taken", *arguments, mount_point=app.tenant)
-    assert refusal(kms.describe_key, KeyId="taken").startswith("NotFoundException") and app.describe("alias/taken")["KeyId"] == key
+    assert aws_refusal(kms.describe_key, KeyId="taken").startswith("NotFoundException") and app.describe("alias/taken")["KeyId"] == key
     kms.delete_alias(AliasName="alias/taken")
     app.create_key("taken")
     assert app.describe("alias/taken")["KeyId"] == "taken"
@@ -107,7 +109,7 @@ def test_the_longest_names_work(app: AwsCaller):
 def test_changes_need_manage_on_all_keys(app: AwsCaller, key: str):
     narrow, wide = app.add_caller("Shop*=manage 0000*=manage *=encrypt,decrypt"), app.add_caller("*=manage")
     for call, fields in dict(update_alias=dict(TargetKeyId=key), delete_alias={}, create_alias=dict(TargetKeyId=key)).items():
-        assert refusal(getattr(narrow.kms, call), AliasName=ALIAS, **fields).startswith("AccessDeniedException"), call
+        assert aws_refusal(getattr(narrow.kms, call), AliasName=ALIAS, **fields).startswith("AccessDeniedException"), call
         getattr(wide.kms, call)(AliasName=ALIAS, **fields)
 
 
@@ -116,7 +118,7 @@ def test_a_program_cannot_redirect_others_to_its_own_key(app: AwsCaller, right: 
     own, other = app.create_aws_key(**spec), app.create_aws_key(**spec)
     kms = app.add_caller(f"*=manage {own}={right} {other}=encrypt,verify").kms
     for call in (kms.create_alias, kms.update_alias):
-        assert refusal(call, AliasName=ALIAS, TargetKeyId=own).startswith("AccessDeniedException")
+        assert aws_refusal(call, AliasName=ALIAS, TargetKeyId=own).startswith("AccessDeniedException")
         call(AliasName=ALIAS, TargetKeyId=other)
     app.kms.update_alias(AliasName=ALIAS, TargetKeyId=own)
 
@@ -148,7 +150,7 @@ def test_uses_are_audited_under_the_key_and_changes_under_the_alias(node: Node, 
 
 
 def test_a_denied_use_is_audited_under_the_key(app: AwsCaller, key: str):
-    assert "a grant on its key" in refusal(app.add_caller("other=encrypt").kms.encrypt, KeyId=ALIAS, Plaintext=b"text")
+    assert "a grant on its key" in aws_refusal(app.add_caller("other=encrypt").kms.encrypt, KeyId=ALIAS, Plaintext=b"text")
     assert ",denied," in app.node.audit("--key", key, "--tenant", app.tenant, "--output", "csv")
 
 
@@ -165,8 +167,8 @@ def test_pages_list_each_alias_once_and_a_key_has_up_to_fifty(app: AwsCaller, ke
     fifty = [(f"alias/n/{n:02}", crowded) for n in range(50)]
     for name, _ in fifty:
         kms.create_alias(AliasName=name, TargetKeyId=crowded)
-    assert refusal(kms.create_alias, AliasName="alias/n/50", TargetKeyId=crowded).startswith("LimitExceededException")
-    assert refusal(kms.update_alias, AliasName=ALIAS, TargetKeyId=crowded).startswith("LimitExceededException")
+    assert aws_refusal(kms.create_alias, AliasName="alias/n/50", TargetKeyId=crowded).startswith("LimitExceededException")
+    assert aws_refusal(kms.update_alias, AliasName=ALIAS, TargetKeyId=crowded).startswith("LimitExceededException")
     kms.update_alias(AliasName="alias/n/00", TargetKeyId=crowded)
     for name in "xy":
         app.create_key(name)
@@ -183,16 +185,16 @@ def test_bad_input_changes_nothing(node: Node, app: AwsCaller, key: str):
     other.admin("role", "grant", f"{APP}-{app.tenant}", "*=manage")
     kms.schedule_key_deletion(KeyId=deleted)
     for name in ("orders", "alias/", "alias/a.b", "alias/a b", "alias/é", "alias/aws/s3", "alias/" + "a" * 251):
-        assert refusal(kms.create_alias, AliasName=name, TargetKeyId=key).startswith("InvalidAliasNameException"), name
+        assert aws_refusal(kms.create_alias, AliasName=name, TargetKeyId=key).startswith("InvalidAliasNameException"), name
     for target, expected in {
         ALIAS: "ValidationException: TargetKeyId", other.arn(other.create_aws_key()): "ValidationException: TargetKeyId",
         "absent": "NotFoundException", deleted: "KMSInvalidStateException: the key is pending deletion",
     }.items():
-        assert refusal(kms.create_alias, AliasName="alias/new", TargetKeyId=target).startswith(expected)
-        assert refusal(kms.update_alias, AliasName=ALIAS, TargetKeyId=target).startswith(expected)
-    assert refusal(kms.update_alias, AliasName=ALIAS, TargetKeyId=app.create_aws_key(**SIGNER)).startswith("ValidationException")
-    assert refusal(kms.update_alias, AliasName=ALIAS.lower(), TargetKeyId=key).startswith("NotFoundException")
-    assert refusal(other.kms.delete_alias, AliasName=ALIAS).startswith("NotFoundException")
+        assert aws_refusal(kms.create_alias, AliasName="alias/new", TargetKeyId=target).startswith(expected)
+        assert aws_refusal(kms.update_alias, AliasName=ALIAS, TargetKeyId=target).startswith(expected)
+    assert aws_refusal(kms.update_alias, AliasName=ALIAS, TargetKeyId=app.create_aws_key(**SIGNER)).startswith("ValidationException")
+    assert aws_refusal(kms.update_alias, AliasName=ALIAS.lower(), TargetKeyId=key).startswith("NotFoundException")
+    assert aws_refusal(other.kms.delete_alias, AliasName=ALIAS).startswith("NotFoundException")
     assert list_targets(app) == [(ALIAS, key)]
 
 

@@ -15,8 +15,10 @@ import requests
 from botocore import xform_name
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from claviger_tests.aws import AwsCaller, isolated, refusal
-from claviger_tests.node import APP, Node, run
+from claviger_tests import APP, DevelopmentNode, Node, b64, run
+from claviger_tests.aws import AwsCaller, aws_refusal
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 GOOD = dict(KeyId="orders", Plaintext="YQ==")
 SERVED = {
@@ -75,7 +77,7 @@ def nest(levels: int) -> object:
     ("Encrypt", GOOD | dict(EncryptionContext=dict(a="b" * 8192)), "ValidationException: EncryptionContext is too large"),
     ("Encrypt", b"", "ValidationException: KeyId is missing"),
     ("Encrypt", GOOD | dict(Plaintext=""), "ValidationException: Plaintext must have 1 to 4096"),
-    ("Encrypt", GOOD | dict(Plaintext=base64.b64encode(bytes(4097)).decode()), "ValidationException: Plaintext must have 1 to 4096"),
+    ("Encrypt", GOOD | dict(Plaintext=b64(bytes(4097))), "ValidationException: Plaintext must have 1 to 4096"),
     ("Encrypt", GOOD | dict(Plaintext="A" * 65_536), "ValidationException: the body has more than 64 KiB"),
     ("Encrypt", GOOD | dict(KeyId="Orders"), "NotFoundException"),
     ("Encrypt", GOOD | dict(KeyId="my orders"), "ValidationException: KeyId must be NAME"),
@@ -95,7 +97,7 @@ def nest(levels: int) -> object:
     ("GenerateRandom", dict(NumberOfBytes="8"), "SerializationException: NumberOfBytes"),
     ("Sign", dict(KeyId="orders", Message="YQ==", SigningAlgorithm="ECDSA_SHA_256", MessageType="EXTERNAL_MU"), "ValidationException: MessageType"),
     ("ListKeys", dict(Marker="next"), "InvalidMarkerException"),
-    ("ListKeys", dict(Marker=base64.b64encode(bytes(32)).decode()), "InvalidMarkerException"),
+    ("ListKeys", dict(Marker=b64(bytes(32))), "InvalidMarkerException"),
     ("ListAliases", dict(Marker="next"), "InvalidMarkerException"),
     ("ListAliases", dict(Limit=0), "ValidationException: Limit"),
     ("ListResourceTags", dict(KeyId="orders", Marker="next"), "InvalidMarkerException"),
@@ -139,7 +141,7 @@ def test_a_signature_holds_for_its_service_and_for_headers_with_spaces(app: AwsC
 
 def test_an_unknown_id_and_a_wrong_secret_get_the_same_answer(app: AwsCaller):
     others = dict(aws_access_key_id="CLAV" + "A" * 16), dict(aws_access_key_id="made-up"), dict(aws_secret_access_key="made-up")
-    (answer,) = {refusal(app.connect("kms", **other).list_keys) for other in others}
+    (answer,) = {aws_refusal(app.connect("kms", **other).list_keys) for other in others}
     assert answer.startswith("InvalidSignatureException")
 
 
@@ -150,7 +152,7 @@ def test_leftover_credentials_of_amazon_are_named(app: AwsCaller):
         (dict(aws_access_key_id="AKIA" + "A" * 16), "one of Amazon's"),
     ):
         for call in (app.connect("kms", **leftover).list_keys, app.connect("sts", **leftover).get_caller_identity):
-            error = refusal(call)
+            error = aws_refusal(call)
             assert error.startswith("InvalidSignatureException") and expected in error and "IQoJ" not in error
     assert send(app, after_signing=lambda request: request.headers.add_header("X-Amz-Security-Token", "")).ok
 
@@ -158,11 +160,11 @@ def test_leftover_credentials_of_amazon_are_named(app: AwsCaller):
 def test_a_value_that_is_still_in_base64_is_named(app: AwsCaller):
     text = base64.b64encode(app.kms.encrypt(KeyId="orders", Plaintext=b"text")["CiphertextBlob"])
     for fields in (dict(CiphertextBlob=text), dict(CiphertextBlob=b'"%s"\n' % text, KeyId="orders")):
-        assert refusal(app.kms.decrypt, **fields).startswith("InvalidCiphertextException: CiphertextBlob is still Base64")
+        assert aws_refusal(app.kms.decrypt, **fields).startswith("InvalidCiphertextException: CiphertextBlob is still Base64")
     app.create_key("mac", "hmac_sha256")
     signed = dict(KeyId="mac", Message=b"text", MacAlgorithm="HMAC_SHA_256")
     text = base64.b64encode(app.kms.generate_mac(**signed)["Mac"])
-    assert refusal(app.kms.verify_mac, Mac=text, **signed).startswith("KMSInvalidMacException: Mac is still Base64")
+    assert aws_refusal(app.kms.verify_mac, Mac=text, **signed).startswith("KMSInvalidMacException: Mac is still Base64")
 
 
 def test_each_answer_has_its_own_id_and_the_spelling_that_mongodb_needs(app: AwsCaller):
@@ -189,9 +191,9 @@ def test_a_blob_opens_only_unchanged_and_with_its_key_and_context(app: AwsCaller
         dict(CiphertextBlob=blob, EncryptionContext=dict(a="b")), dict(CiphertextBlob=blob[:-1]), dict(CiphertextBlob=blob[:12]),
         dict(CiphertextBlob=blob.replace(b"orders", b"others")), dict(CiphertextBlob=b"\x01\x02\x02\x00" * 40, KeyId="orders"),
     ):
-        assert refusal(app.kms.decrypt, **fields).startswith("InvalidCiphertextException")
-    assert refusal(app.kms.decrypt, CiphertextBlob=blob, KeyId="others").startswith("IncorrectKeyException")
-    assert refusal(app.kms.re_encrypt, CiphertextBlob=blob, SourceKeyId="others", DestinationKeyId="orders").startswith("IncorrectKeyException")
+        assert aws_refusal(app.kms.decrypt, **fields).startswith("InvalidCiphertextException")
+    assert aws_refusal(app.kms.decrypt, CiphertextBlob=blob, KeyId="others").startswith("IncorrectKeyException")
+    assert aws_refusal(app.kms.re_encrypt, CiphertextBlob=blob, SourceKeyId="others", DestinationKeyId="orders").startswith("IncorrectKeyException")
 
 
 def test_a_wrapped_data_key_comes_without_its_plaintext(app: AwsCaller):
@@ -202,14 +204,14 @@ def test_a_key_outside_of_the_grants_is_denied_whether_it_exists_or_not(node: No
     narrow = AwsCaller(node, "acme", APP + "-narrow")
     node.admin("role", "set", APP + "-narrow", "--grant", "tenants/acme/keys/mine=encrypt")
     for key in ("orders", "absent"):
-        assert refusal(narrow.kms.sign, KeyId=key, Message=b"a", SigningAlgorithm="ECDSA_SHA_256").startswith("AccessDeniedException")
-    assert refusal(narrow.kms.encrypt, KeyId="mine", Plaintext=b"a").startswith("NotFoundException")
+        assert aws_refusal(narrow.kms.sign, KeyId=key, Message=b"a", SigningAlgorithm="ECDSA_SHA_256").startswith("AccessDeniedException")
+    assert aws_refusal(narrow.kms.encrypt, KeyId="mine", Plaintext=b"a").startswith("NotFoundException")
 
 
 def test_every_other_call_of_aws_names_a_command_that_exists(app: AwsCaller):
     commands = set()
     for call in set(app.kms.meta.service_model.operation_names) - SERVED:
-        error = refusal(getattr(app.kms, xform_name(call)))
+        error = aws_refusal(getattr(app.kms, xform_name(call)))
         kind = "AccessDenied" if call == "CancelKeyDeletion" else "UnsupportedOperation"
         assert error.startswith(f"{kind}Exception: {call} is not supported: ")
         commands.update(re.findall("`(claviger .*?)`", error))
@@ -220,7 +222,7 @@ def test_every_other_call_of_aws_names_a_command_that_exists(app: AwsCaller):
 
 
 def test_each_refusal_has_one_audit_record(tmp_path: Path):
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
     with node.started():
         app = AwsCaller(node)
         send(app, "Sign", {}, headers={"X-Request-Id": "unreadable"})
@@ -235,7 +237,7 @@ def test_each_refusal_has_one_audit_record(tmp_path: Path):
 
 
 def test_a_sealed_node_sends_clients_elsewhere(tmp_path: Path):
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
     health = lambda: requests.get(f"{node.aws_url}/health", verify=node.ca, timeout=30).status_code
     with node.started():
         app = AwsCaller(node)
@@ -243,5 +245,5 @@ def test_a_sealed_node_sends_clients_elsewhere(tmp_path: Path):
         node.admin("operator", "seal", "--all")
         response = send(app)
         assert describe_error(response, 503).startswith("DependencyTimeoutException") and response.headers["Connection"] == "close"
-        assert refusal(app.connect("sts").get_caller_identity).startswith("DependencyTimeoutException")
+        assert aws_refusal(app.connect("sts").get_caller_identity).startswith("DependencyTimeoutException")
         assert health() == 503

@@ -7,8 +7,10 @@ import uuid
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from claviger_tests.aws import AwsCaller, create_manager, endpoint_variables, isolated, refusal
-from claviger_tests.node import TOP, Node, run
+from claviger_tests import TOP, Node, run
+from claviger_tests.aws import AwsCaller, aws_refusal, create_manager, endpoint_variables
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 
 def tags(*names: str, value: str = "") -> list[dict[str, str]]:
@@ -63,18 +65,18 @@ def test_a_new_key_has_a_uuid_and_the_spec_asked_for(app: AwsCaller):
 def test_changes_need_manage_and_a_new_key_gives_no_right(app: AwsCaller):
     creator, reader, stranger = map(app.add_caller, ("0000*=manage", "0000*=verify", "db*=manage"))
     key = creator.create_aws_key()
-    assert refusal(creator.kms.encrypt, KeyId=key, Plaintext=b"text").startswith("AccessDeniedException")
+    assert aws_refusal(creator.kms.encrypt, KeyId=key, Plaintext=b"text").startswith("AccessDeniedException")
     for caller in (reader, stranger):
         for fields in ({}, dict(Description="text")):
-            assert refusal(caller.kms.create_key, **fields).startswith("AccessDeniedException")
+            assert aws_refusal(caller.kms.create_key, **fields).startswith("AccessDeniedException")
     for call, fields in CHANGES.items():
-        assert refusal(getattr(reader.kms, call), KeyId=key, **fields).startswith("AccessDeniedException"), call
-        assert "not an alias" in refusal(getattr(creator.kms, call), KeyId=f"alias/{key}", **fields), call
+        assert aws_refusal(getattr(reader.kms, call), KeyId=key, **fields).startswith("AccessDeniedException"), call
+        assert "not an alias" in aws_refusal(getattr(creator.kms, call), KeyId=f"alias/{key}", **fields), call
         getattr(creator.kms, call)(KeyId=key, **fields)
     assert app.describe(key)["KeyState"] == "PendingDeletion"
     for call in READS:
         getattr(reader.kms, call)(KeyId=key)
-        assert refusal(getattr(stranger.kms, call), KeyId=key).startswith("AccessDeniedException"), call
+        assert aws_refusal(getattr(stranger.kms, call), KeyId=key).startswith("AccessDeniedException"), call
 
 
 def test_descriptions_and_tags_come_back_unchanged(app: AwsCaller):
@@ -121,29 +123,29 @@ def test_only_symmetric_keys_rotate(app: AwsCaller):
     assert not kms.get_key_rotation_status(KeyId=signer)["KeyRotationEnabled"]
     kms.disable_key(KeyId=key)
     for call in (kms.enable_key_rotation, kms.disable_key_rotation, kms.rotate_key_on_demand):
-        assert refusal(call, KeyId=signer).startswith("UnsupportedOperationException")
-        assert refusal(call, KeyId=key).startswith("DisabledException")
+        assert aws_refusal(call, KeyId=signer).startswith("UnsupportedOperationException")
+        assert aws_refusal(call, KeyId=key).startswith("DisabledException")
 
 
 def test_only_an_administrator_undoes_a_stop(app: AwsCaller):
     kms, key = app.kms, app.create_aws_key()
     kms.enable_key(KeyId=key)
     kms.disable_key(KeyId=key)
-    error = refusal(kms.enable_key, KeyId=key)
+    error = aws_refusal(kms.enable_key, KeyId=key)
     assert error.startswith("AccessDeniedException") and app.describe(key)["KeyState"] == "Disabled"
     run_hint(app, error, key)
     assert app.describe(key)["KeyState"] == "Enabled"
 
     kms.schedule_key_deletion(KeyId=key)
     for call, fields in (CHANGES | dict(enable_key={})).items():
-        assert re.match("KMSInvalidStateException: .*is pending deletion", refusal(getattr(kms, call), KeyId=key, **fields)), call
-    run_hint(app, refusal(kms.cancel_key_deletion, KeyId=key), key)
+        assert re.match("KMSInvalidStateException: .*is pending deletion", aws_refusal(getattr(kms, call), KeyId=key, **fields)), call
+    run_hint(app, aws_refusal(kms.cancel_key_deletion, KeyId=key), key)
     assert app.describe(key)["KeyState"] == "Enabled"
 
     kms.schedule_key_deletion(KeyId=key)
     app.admin("key", "restore", key, "--all")
     assert app.describe(key)["KeyState"] == "Disabled"
-    assert refusal(kms.enable_key, KeyId=key).startswith("AccessDeniedException")
+    assert aws_refusal(kms.enable_key, KeyId=key).startswith("AccessDeniedException")
     app.admin("key", "enable", key, "--version", 1)
     assert app.describe(key)["KeyState"] == "Enabled"
 
@@ -160,14 +162,14 @@ def test_a_disabled_key_that_is_pending_deletion_reports_the_deletion(app: AwsCa
         change(KeyId=key)
         change(KeyId=signer)
         for call, fields in uses:
-            assert re.match(expected, refusal(call, **fields)), call
+            assert re.match(expected, aws_refusal(call, **fields)), call
 
 
 def test_denied_changes_are_audited_under_their_key(app: AwsCaller):
     key = app.create_aws_key()
     app.kms.disable_key(KeyId=key)
-    refusal(app.kms.enable_key, KeyId=key)
-    refusal(app.add_caller("other=manage").kms.schedule_key_deletion, KeyId=key)
+    aws_refusal(app.kms.enable_key, KeyId=key)
+    aws_refusal(app.add_caller("other=manage").kms.schedule_key_deletion, KeyId=key)
     records = app.node.audit("--key", key, "--tenant", app.tenant, "--refused", "--output", "csv")
     assert "EnableKey" in records and "DestroyKeyVersion" in records, records
 
@@ -187,7 +189,7 @@ def test_deletion_takes_all_versions_after_the_longest_wait(app: AwsCaller):
 
 def test_a_protected_key_is_not_reported_as_deleted(app: AwsCaller):
     app.admin("key", "create", "kept", "--protected")
-    error = refusal(app.kms.schedule_key_deletion, KeyId="kept")
+    error = aws_refusal(app.kms.schedule_key_deletion, KeyId="kept")
     assert error.startswith("KMSInvalidStateException") and "is pending deletion" not in error
     run_hint(app, error, "kept")
     assert app.kms.schedule_key_deletion(KeyId="kept", PendingWindowInDays=7)["PendingWindowInDays"] == 30
@@ -202,7 +204,7 @@ def test_every_key_has_the_default_policy_and_no_grant(app: AwsCaller):
     for call, fields in ((kms.create_key, {}), (kms.put_key_policy, dict(KeyId=key))):
         call(Policy=json.dumps(json.loads(policy) | dict(Statement=statement | dict(Action=["kms:*"])), indent=2), **fields)
         for other in (policy.replace("Allow", "Deny"), policy.replace(app.account, "0" * 12), "{"):
-            assert re.match("UnsupportedOperationException: .*claviger role grant", refusal(call, Policy=other, **fields))
+            assert re.match("UnsupportedOperationException: .*claviger role grant", aws_refusal(call, Policy=other, **fields))
 
 
 def test_bad_input_changes_nothing(app: AwsCaller):
@@ -225,9 +227,9 @@ def test_bad_input_changes_nothing(app: AwsCaller):
         (kms.get_key_policy, dict(key, PolicyName="other"), "NotFoundException"),
         (kms.disable_key, dict(KeyId="absent"), "NotFoundException"),
     ]:
-        assert refusal(call, **fields).startswith(expected), fields
+        assert aws_refusal(call, **fields).startswith(expected), fields
     app.admin("tenant", "set", "--keys", 1)
-    assert refusal(kms.create_key).startswith("LimitExceededException")
+    assert aws_refusal(kms.create_key).startswith("LimitExceededException")
     assert len(kms.list_keys()["Keys"]) == 1 and kms.list_resource_tags(**key)["Tags"] == fifty
 
 

@@ -4,8 +4,10 @@ import json
 from pathlib import Path
 
 import pytest
-from claviger_tests.aws import AwsCaller, create_manager, isolated, refusal
-from claviger_tests.node import TOP, Node, run
+from claviger_tests import TOP, DevelopmentNode, Node, run
+from claviger_tests.aws import AwsCaller, aws_refusal, create_manager
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 
 @pytest.fixture
@@ -62,9 +64,9 @@ def test_a_policy_with_another_meaning_is_refused(app: AwsCaller):
     mixed = [policy(statement(app), other) for other in others]
 
     for text in (*map(policy, others), *mixed, policy(), policy(statement(app), Condition={}), "{}", ""):
-        assert "claviger role grant" in refusal(app.kms.create_key, Policy=text)
-        assert "claviger role grant" in refusal(app.kms.put_key_policy, KeyId=key, Policy=text)
-    assert "32,768" in refusal(app.kms.create_key, Policy=policy(statement(app), Id="i" * 32768))
+        assert "claviger role grant" in aws_refusal(app.kms.create_key, Policy=text)
+        assert "claviger role grant" in aws_refusal(app.kms.put_key_policy, KeyId=key, Policy=text)
+    assert "32,768" in aws_refusal(app.kms.create_key, Policy=policy(statement(app), Id="i" * 32768))
 
     assert len(app.kms.list_keys()["Keys"]) == 1
 
@@ -74,12 +76,12 @@ def test_only_a_new_wording_needs_the_right_to_manage(app: AwsCaller):
     user = app.add_caller("*=encrypt")
 
     user.kms.put_key_policy(KeyId=key, Policy=read_policy(user, key))
-    assert refusal(user.kms.put_key_policy, KeyId=key, Policy=policy(statement(app))).startswith("AccessDeniedException")
+    assert aws_refusal(user.kms.put_key_policy, KeyId=key, Policy=policy(statement(app))).startswith("AccessDeniedException")
 
 
 def test_a_stored_wording_still_opens(tmp_path: Path):
     run("tar", "-xzf", TOP / "tests/compat/format-5/aws-policy.tar.gz", cwd=tmp_path)
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
 
     with node.started():
         app = AwsCaller(node, "default")

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from claviger_tests.node import ENVIRONMENT, TOP, Node, free_port, run, running
+from claviger_tests import TOP, Node, free_port, run, running
 from claviger_tests.openbao import start_old_server
 
 
@@ -28,8 +28,7 @@ def test_try_a_move_from_openbao(tmp_path: Path) -> None:
 def test_the_program_of_the_tour(node: Node) -> None:
     (program,) = re.findall(r"```python\n(.*?)```", (TOP / "docs/tour.md").read_text(), re.S)
     node.admin("key", "create", "invoices")
-    path = f"{TOP / 'client/python/src'}:{ENVIRONMENT.get('PYTHONPATH', '')}"
-    assert run(sys.executable, "-c", program, env=node.variables() | dict(PYTHONPATH=path)) == "in confidence\n"
+    assert run(sys.executable, "-c", program, env=node.variables()) == "in confidence\n"
 
 
 def test_the_first_try_of_the_protocols(tmp_path: Path) -> None:

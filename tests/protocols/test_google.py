@@ -2,31 +2,22 @@
 
 import re
 import time
-from pathlib import Path
 
 import google_crc32c
-import grpc
 import pytest
 import tink
-from claviger_tests.node import Node, run
+from claviger_tests import Node, run
+from claviger_tests.clients import SYMMETRIC_KEY, connect_google
 from google.api_core import exceptions
 from google.cloud import kms
 from tink.integration import gcpkms
 
 Client = kms.KeyManagementServiceClient
-SYMMETRIC = dict(purpose="ENCRYPT_DECRYPT")
-
-
-def client_of(node: Node, who: str = "app") -> Client:
-    files = node.ca, node.tls / f"{who}.key", node.tls / f"{who}.pem"
-    tls = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
-    channel = grpc.secure_channel(f"127.0.0.1:{node.grpc}", tls)
-    return Client(transport=Client.get_transport_class("grpc")(channel=channel))
 
 
 @pytest.fixture
 def client(node: Node) -> Client:
-    return client_of(node)
+    return connect_google(node.open_channel())
 
 
 @pytest.fixture
@@ -36,7 +27,7 @@ def ring(client: Client, tenant: str) -> str:
 
 @pytest.fixture
 def name(client: Client, ring: str) -> str:
-    return client.create_crypto_key(parent=ring, crypto_key_id="k", crypto_key=SYMMETRIC).name
+    return client.create_crypto_key(parent=ring, crypto_key_id="k", crypto_key=SYMMETRIC_KEY).name
 
 
 def test_a_round_trip_with_checksums_and_a_rotation(client: Client, name: str):
@@ -82,7 +73,7 @@ def test_lists_in_pages_and_labels(node: Node, tenant: str, client: Client, ring
 def test_the_next_rotation_is_at_the_time_given(client: Client, ring: str):
     now, day = int(time.time()), 86400
     schedule = dict(rotation_period=dict(seconds=30 * day), next_rotation_time=dict(seconds=now + day))
-    name = client.create_crypto_key(parent=ring, crypto_key_id="k", crypto_key=SYMMETRIC | schedule).name
+    name = client.create_crypto_key(parent=ring, crypto_key_id="k", crypto_key=SYMMETRIC_KEY | schedule).name
     assert client.get_crypto_key(name=name).next_rotation_time.timestamp() == now + day
     update = lambda *paths, **key: client.update_crypto_key(crypto_key=dict(key, name=name), update_mask=dict(paths=paths))
     move = lambda to: update("next_rotation_time", next_rotation_time=dict(seconds=to)).next_rotation_time.timestamp()
@@ -97,7 +88,7 @@ def test_the_next_rotation_is_at_the_time_given(client: Client, ring: str):
 
 
 def test_a_manager_disables_and_destroys_and_an_administrator_takes_it_back(node: Node, tenant: str, client: Client, name: str):
-    admin, ours = client_of(node, "me"), f"tenants/{tenant}/keys/shop.k"
+    admin, ours = connect_google(node.open_channel("me")), f"tenants/{tenant}/keys/shop.k"
     made = client.encrypt(name=name, plaintext=b"text")
     first, second = made.name, client.create_crypto_key_version(parent=name, crypto_key_version={}).name
     turn = lambda who, state: who.update_crypto_key_version(
@@ -126,7 +117,7 @@ def test_a_manager_disables_and_destroys_and_an_administrator_takes_it_back(node
 def test_names_have_capitals_and_up_to_127_characters_together(node: Node, client: Client, tenant: str):
     ring_id, key_id = "Ring".ljust(63, "r"), "Key".ljust(64, "k")
     ring = f"projects/{tenant}/locations/global/keyRings/{ring_id}"
-    name = client.create_crypto_key(parent=ring, crypto_key_id=key_id, crypto_key=SYMMETRIC).name
+    name = client.create_crypto_key(parent=ring, crypto_key_id=key_id, crypto_key=SYMMETRIC_KEY).name
     assert [key.name for key in client.list_crypto_keys(parent=ring)] == [f"{ring}/cryptoKeys/{key_id}"]
     assert client.decrypt(name=name, ciphertext=client.encrypt(name=name, plaintext=b"text").ciphertext).plaintext == b"text"
     node.admin("key", "get", f"{ring_id}.{key_id}", "--tenant", tenant)
@@ -157,7 +148,7 @@ def test_every_other_call_names_a_command(client: Client):
 
 
 def test_refusals(client: Client, tenant: str, ring: str, name: str):
-    new = lambda key="new", **fields: dict(parent=ring, crypto_key_id=key, crypto_key=SYMMETRIC | fields)
+    new = lambda key="new", **fields: dict(parent=ring, crypto_key_id=key, crypto_key=SYMMETRIC_KEY | fields)
     for word, call, request in [
         ("plaintext_crc32c", client.encrypt, dict(name=name, plaintext=b"text", plaintext_crc32c=0)),
         ("data_crc32c", client.encrypt, dict(name=name, additional_authenticated_data_crc32c=1)),

@@ -1,77 +1,46 @@
 """Three nodes that share a SoftHSM token encrypt with AES keys whose secrets never leave it."""
 
-import base64
 import os
 import re
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
-import hvac
 import pytest
-from claviger_tests.aws import AwsCaller, isolated
-from claviger_tests.hsm import CUSTODIANS, KEYS, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal
-from claviger_tests.node import APP, TOP, run
+from claviger.v1 import crypto_pb2 as pb
+from claviger.v1.crypto_pb2_grpc import CryptoStub
+from claviger_tests import APP, DATA, KEYS, b64, new_key_name, read_reason, refusal
+from claviger_tests.aws import AwsCaller
+from claviger_tests.clients import connect_google, connect_hvac
+from claviger_tests.hsm import HsmCluster, HsmMember, get_object_id
+from claviger_tests.hsm_checks import check_same_bytes_as_software
 from claviger_tests.pkcs11.cryptoki import CKO
-from claviger_tests.pkcs11.keys import DATA
-from google.cloud import kms
-from test_hsm_keys import attach, new_id, try_to_read
+from hsm_objects import new_id, try_to_read
 
-sys.path.append(str(TOP / "client/python/src"))
-from claviger.v1 import crypto_pb2 as pb  # noqa: E402
-from claviger.v1.crypto_pb2_grpc import CryptoStub  # noqa: E402
+pytestmark = pytest.mark.usefixtures("isolated")
 
 UNDECRYPTABLE = "INVALID_ARGUMENT undecryptable"
-# Decrypts with the independent reader of docs/formats.md, as if the snapshot held the secret in software.
-READ_IN_SOFTWARE = """
-import sys, read
-secret, sys.argv[1:] = bytes.fromhex(sys.argv[1]), sys.argv[2:]
-material = read.Keys.material
-read.Keys.material = lambda *arguments: (secret, material(*arguments)[1])
-read.HSM_ORIGINS.clear()
-read.main()
-"""
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HsmCluster]:
-    with HsmCluster(tmp_path_factory.mktemp("hsm-aes")) as one:
-        one.start()
-        yield one
+def cluster(shared_hsm_cluster: HsmCluster) -> HsmCluster:
+    return shared_hsm_cluster
 
 
 @pytest.fixture(scope="module")
-def node(cluster: HsmCluster) -> Member:
+def node(cluster: HsmCluster) -> HsmMember:
     return cluster.nodes[0]
 
 
 @pytest.fixture(scope="module")
-def name(node: Member) -> str:
+def name(node: HsmMember) -> str:
     return node.create_aes_key(f"{KEYS}/shop.cards")["name"]
 
 
-def check_same_bytes_as_software(node: Member, id: str, secret: bytes) -> None:
-    """The token holds `secret` under `id`."""
-    folder = node.cluster.folder
-    name = attach(node, new_key_name(), id, algorithm="aes_256_gcm")["key"]["name"]
-    node.manage_key("confirm-backup", name, "--version", 1)
-    node.admin("operator", "snapshot", "save", "--out", snapshot := folder / f"{id}.snapshot")
-    shares = [word for one in CUSTODIANS[:2] for word in ("--share", f"{folder}/shares/{one}.share", f"{folder}/{one}.custodian")]
-
-    for kind, text in ("message", "short"), ("stream", "long" * 50_000):
-        (plain := folder / f"{id}.{kind}").write_text(text)
-        node.run_as_app("encrypt", "--key", name, "--context", "a=b", plain, "--out", f"{plain}.clav")
-
-        reader = sys.executable, "-Bc", READ_IN_SOFTWARE, secret.hex(), snapshot, *shares
-        assert run(*reader, "--context", "a=b", "--decrypt", f"{plain}.clav", cwd=TOP / "docs/vectors") == text
-
-
-def test_the_token_derives_the_same_bytes_as_software(node: Member):
+def test_the_token_derives_the_same_bytes_as_software(node: HsmMember):
     node.token.add_hmac_key(id := new_id(), secret := os.urandom(32))
     check_same_bytes_as_software(node, id, secret)
 
 
-def test_no_version_encrypts_before_an_administrator_confirms_the_backup(cluster: HsmCluster, node: Member):
+def test_no_version_encrypts_before_an_administrator_confirms_the_backup(cluster: HsmCluster, node: HsmMember):
     name = new_key_name()
     created = node.inspect("key", "create", name, "--protection", "hsm")
     (hint,) = re.findall("`claviger key (confirm-backup .*?)`", created.stderr)
@@ -102,7 +71,7 @@ def test_no_version_encrypts_before_an_administrator_confirms_the_backup(cluster
     assert {one.try_decrypt(name, ciphertext) for one in cluster.nodes for ciphertext in (old, moved.ciphertext)} == {"ok"}
 
 
-def test_a_damaged_ciphertext_is_undecryptable(node: Member, name: str):
+def test_a_damaged_ciphertext_is_undecryptable(node: HsmMember, name: str):
     ciphertext = node.encrypt(name)
     # In the key ID, the salt, the nonce, the commitment and the tag.
     for at in 8, 40, 70, 90, len(ciphertext) - 1:
@@ -110,7 +79,7 @@ def test_a_damaged_ciphertext_is_undecryptable(node: Member, name: str):
         assert node.try_decrypt(name, damaged) == UNDECRYPTABLE
 
 
-def test_a_disabled_key_stops_although_the_node_has_a_message_key(node: Member):
+def test_a_disabled_key_stops_although_the_node_has_a_message_key(node: HsmMember):
     name = node.create_aes_key()["name"]
     ciphertext = node.encrypt(name)
 
@@ -118,7 +87,7 @@ def test_a_disabled_key_stops_although_the_node_has_a_message_key(node: Member):
     assert read_reason(node.start_call("Encrypt", name)) == node.try_decrypt(name, ciphertext) == "FAILED_PRECONDITION disabled"
 
 
-def test_data_keys_and_files(cluster: HsmCluster, node: Member, name: str, tmp_path: Path):
+def test_data_keys_and_files(cluster: HsmCluster, node: HsmMember, name: str, tmp_path: Path):
     other = cluster.nodes[1]
     made = CryptoStub(node.channel).GenerateDataKey(pb.GenerateDataKeyRequest(name=name), timeout=60)
     assert CryptoStub(other.channel).Decrypt(pb.DecryptRequest(name=name, ciphertext=made.ciphertext), timeout=60).plaintext == made.plaintext
@@ -133,12 +102,12 @@ def test_data_keys_and_files(cluster: HsmCluster, node: Member, name: str, tmp_p
     assert refusal(other.app, "decrypt", "--key", name, "--context", "a=b", tmp_path / "1.clav").startswith("undecryptable")
 
 
-def test_transit_batches_and_data_keys(node: Member, name: str):
-    transit = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca).secrets.transit
+def test_transit_batches_and_data_keys(node: HsmMember, name: str):
+    transit = connect_hvac(node).secrets.transit
     where = dict(name=name.removeprefix(f"{KEYS}/"), mount_point="default")
     assert transit.read_key(**where)["data"]["protection_level"] == "hsm"
 
-    texts = [base64.b64encode(os.urandom(12)).decode() for _ in range(100)]
+    texts = [b64(os.urandom(12)) for _ in range(100)]
     made = transit.encrypt_data(batch_input=[dict(plaintext=text) for text in texts], **where)["data"]["batch_results"]
     moved = transit.rewrap_data(ciphertext="", batch_input=[dict(ciphertext=one["ciphertext"]) for one in made], **where)
     opened = transit.decrypt_data(batch_input=[dict(ciphertext=one["ciphertext"]) for one in moved["data"]["batch_results"]], **where)
@@ -148,7 +117,7 @@ def test_transit_batches_and_data_keys(node: Member, name: str):
     assert transit.decrypt_data(ciphertext=key["ciphertext"], **where)["data"]["plaintext"] == key["plaintext"]
 
 
-def test_the_aws_api(node: Member, name: str):
+def test_the_aws_api(node: HsmMember, name: str):
     aws = AwsCaller(node, "default", f"{APP}-aws").kms
     where = dict(KeyId=name.removeprefix(f"{KEYS}/"), EncryptionContext=dict(a="b"))
     blob = aws.encrypt(Plaintext=DATA, **where)["CiphertextBlob"]
@@ -158,14 +127,14 @@ def test_the_aws_api(node: Member, name: str):
     assert aws.decrypt(CiphertextBlob=key["CiphertextBlob"], **where)["Plaintext"] == key["Plaintext"]
 
 
-def test_the_google_api(node: Member, name: str):
-    google = kms.KeyManagementServiceClient(transport=kms.KeyManagementServiceClient.get_transport_class("grpc")(channel=node.channel))
+def test_the_google_api(node: HsmMember, name: str):
+    google = connect_google(node.channel)
     where = dict(name="projects/default/locations/global/keyRings/shop/cryptoKeys/cards", additional_authenticated_data=b"order")
     ciphertext = google.encrypt(dict(where, plaintext=DATA)).ciphertext
     assert google.decrypt(dict(where, ciphertext=ciphertext)).plaintext == DATA
 
 
-def test_a_batch_mixes_hsm_keys_with_slow_keys_and_bad_items(node: Member, name: str):
+def test_a_batch_mixes_hsm_keys_with_slow_keys_and_bad_items(node: HsmMember, name: str):
     rsa = node.manage_key("create", new_key_name(), "--algorithm", "rsa_decrypt_oaep_2048_sha256")["name"]
     stub = CryptoStub(node.channel)
     moves = [
@@ -182,12 +151,12 @@ def test_a_batch_mixes_hsm_keys_with_slow_keys_and_bad_items(node: Member, name:
     assert in_batch[2].HasField("error") and in_stream[2].HasField("error")
 
 
-def test_the_pin_does_not_reveal_the_secret(cluster: HsmCluster, node: Member, name: str):
+def test_the_pin_does_not_reveal_the_secret(cluster: HsmCluster, node: HsmMember, name: str):
     with cluster.token.log_in() as session:
         assert try_to_read(session, get_object_id(node.manage_key("get", name)), "VALUE", CKO.SECRET_KEY) == []
 
 
-def test_the_key_policy_gives_no_schedule(node: Member):
+def test_the_key_policy_gives_no_schedule(node: HsmMember):
     node.admin("tenant", "set", "cards", "--rotate-every", 30)
     node.admin("key", "policy", "--tenant", "cards", "--require-hsm", "--max-rotation-period", 90)
     assert "require_hsm" in refusal(node.admin, "key", "create", "tenants/cards/keys/pans")
@@ -197,15 +166,15 @@ def test_the_key_policy_gives_no_schedule(node: Member):
     assert "needs a backup first" in refusal(node.admin, "key", "update", key["name"], "--rotate-every", 30)
 
 
-def test_refuses_to_attach_a_short_or_used_object(node: Member, name: str):
+def test_refuses_to_attach_a_short_or_used_object(node: HsmMember, name: str):
     node.token.add_hmac_key(short := new_id(), os.urandom(16))
-    assert "the HSM refuses" in refusal(lambda: attach(node, new_key_name(), short, algorithm="aes_256_gcm"))
+    assert "the HSM refuses" in refusal(lambda: node.attach(new_key_name(), short, algorithm="aes_256_gcm"))
 
     node.token.add_hmac_key(derives := new_id(), os.urandom(32), DERIVE=True)
-    assert "the HSM refuses" in refusal(lambda: attach(node, new_key_name(), derives, algorithm="aes_256_gcm"))
+    assert "the HSM refuses" in refusal(lambda: node.attach(new_key_name(), derives, algorithm="aes_256_gcm"))
 
     used = get_object_id(node.manage_key("get", name))
     other = node.create_aes_key()["name"]
-    assert "a key version already uses" in refusal(lambda: attach(node, other, used, "--version", 2, algorithm="aes_256_gcm"))
+    assert "a key version already uses" in refusal(lambda: node.attach(other, used, "--version", 2, algorithm="aes_256_gcm"))
     for flags in (), ("--version", 1):
-        assert "a key version already uses" in refusal(lambda: attach(node, new_key_name(), used, *flags, algorithm="aes_256_gcm"))
+        assert "a key version already uses" in refusal(lambda: node.attach(new_key_name(), used, *flags, algorithm="aes_256_gcm"))

@@ -6,22 +6,20 @@ import time
 from pathlib import Path
 
 import grpc
-from claviger_tests.hsm import CUSTODIANS, HSM_AWAY, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
-from claviger_tests.pkcs11.keys import DATA
+from claviger.v1 import crypto_pb2 as pb
+from claviger.v1.crypto_pb2_grpc import CryptoStub
+from claviger_tests import CUSTODIANS, DATA, new_key_name, read_reason, refusal, wait_until
+from claviger_tests.hsm import HSM_AWAY, HsmCluster, HsmMember, get_object_id
 from claviger_tests.softhsm import Token
-from test_hsm_devices import count, set_habit
-from test_hsm_encryption import CryptoStub, pb
-from test_hsm_keys import attach
-from test_hsm_keys_faults import cluster
 
 
-def decrypt_batch(node: Member, *items: tuple[str, bytes]) -> grpc.Future:
+def decrypt_batch(node: HsmMember, *items: tuple[str, bytes]) -> grpc.Future:
     requests = [pb.DecryptRequest(name=name, ciphertext=ciphertext) for name, ciphertext in items]
     return CryptoStub(node.channel).BatchDecrypt.future(pb.BatchDecryptRequest(requests=requests), timeout=4)
 
 
 def test_a_missing_or_wrong_object_neither_encrypts_nor_blames_the_ciphertext(cluster: HsmCluster, tmp_path: Path):
-    node, other, _ = cluster.start()
+    node, other, _ = cluster.start_with_tokens()
     key = node.create_aes_key()
     name, id = key["name"], get_object_id(key)
     unconfirmed = node.manage_key("create", new_key_name(), "--protection", "hsm")
@@ -63,7 +61,7 @@ def test_a_missing_or_wrong_object_neither_encrypts_nor_blames_the_ciphertext(cl
 
 
 def test_only_the_token_brings_the_data_back(cluster: HsmCluster, tmp_path: Path):
-    (old,) = cluster.start([cluster.token])
+    (old,) = cluster.start_with_tokens([cluster.token])
     key = old.create_aes_key()
     name = key["name"]
     ciphertexts = [(name, old.encrypt(name))]
@@ -82,27 +80,27 @@ def test_only_the_token_brings_the_data_back(cluster: HsmCluster, tmp_path: Path
     assert old.app("inspect", file)["ciphertexts"][0]["material_id"] == get_object_id(key)
 
     old.kill()
-    restored = Member(cluster, 4, Token(tmp_path / "backup", copy_of=cluster.token))
+    restored = HsmMember(cluster, 4, Token(tmp_path / "backup", copy_of=cluster.token))
     restored.restore(snapshot, [old, restored])
     restored.wait_for_missing_versions(0)
     assert restored.try_decrypt(*ciphertexts[0]) == "ok"
 
-    attach(restored, newer["name"], get_object_id(newer), algorithm="aes_256_gcm")
+    restored.attach(newer["name"], get_object_id(newer), algorithm="aes_256_gcm")
     # The operator first forgets the version's number.
     for flags in (), ("--version", 2):
-        attach(restored, name, next_id, *flags, algorithm="aes_256_gcm")
+        restored.attach(name, next_id, *flags, algorithm="aes_256_gcm")
     assert [restored.try_decrypt(*one) for one in ciphertexts] == ["ok"] * 3
 
 
 def test_the_device_is_asked_as_rarely_as_the_manual_says(cluster: HsmCluster):
-    (node,) = cluster.start(devices=("shared",))
+    (node,) = cluster.start_with_tokens(devices=("shared",))
     name = node.create_aes_key()["name"]
     stub = CryptoStub(node.channel)
-    set_habit(cluster, "sign-ms", 50)
+    cluster.set_habit("sign-ms", 50)
 
     def count_hmacs(work) -> tuple:
-        before = count(cluster, "signatures")
-        return work(), count(cluster, "signatures") - before
+        before = cluster.count_device_events("signatures")
+        return work(), cluster.count_device_events("signatures") - before
 
     began = time.monotonic()
     answers, hmacs = count_hmacs(lambda: [call.result() for call in [node.start_call("Encrypt", name) for _ in range(200)]])
@@ -121,18 +119,18 @@ def test_the_device_is_asked_as_rarely_as_the_manual_says(cluster: HsmCluster):
     assert count_hmacs(lambda: b"".join(one.plaintext for one in stub.DecryptStream(iter(parts), timeout=60))) == (b"".join(pieces), 2)
 
     # Longer than a read index lasts.
-    set_habit(cluster, "sign-ms", 1500)
+    cluster.set_habit("sign-ms", 1500)
     assert count_hmacs(lambda: node.try_decrypt(name, ciphertext)) == ("ok", 2)
 
-    before = count(cluster, "signatures")
+    before = cluster.count_device_events("signatures")
     call = node.start_call("Decrypt", name, data=ciphertext)
-    wait_until("the device works", lambda: count(cluster, "signatures") > before)
+    wait_until("the device works", lambda: cluster.count_device_events("signatures") > before)
     node.manage_key("disable", name)
     assert read_reason(call) == "FAILED_PRECONDITION disabled"
 
 
 def test_other_items_overtake_those_that_wait_for_a_hung_hsm(cluster: HsmCluster):
-    (node,) = cluster.start(devices=("hangs",))
+    (node,) = cluster.start_with_tokens(devices=("hangs",))
     name = node.create_aes_key()["name"]
     software = node.manage_key("create", new_key_name())["name"]
     ciphertext = node.encrypt(name)

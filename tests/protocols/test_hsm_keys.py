@@ -3,23 +3,24 @@
 import base64
 import contextlib
 import json
-import os
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import hvac
 import pytest
-from claviger_tests.aws import AwsCaller, isolated
-from claviger_tests.hsm import KEYS, HsmCluster, Member, get_object_id, new_key_name, refusal, wait_until
-from claviger_tests.node import APP
-from claviger_tests.pkcs11.cryptoki import CKA, CKK, CKO, Module, Session, format_settings, mechanism
-from claviger_tests.pkcs11.keys import DATA, P256, verify_ecdsa
-from claviger_tests.softhsm import template
+from claviger_tests import APP, DATA, KEYS, P256, b64, new_key_name, refusal, wait_until
+from claviger_tests.aws import AwsCaller
+from claviger_tests.clients import connect_hvac
+from claviger_tests.hsm import HsmCluster, HsmMember, get_object_id
+from claviger_tests.pkcs11.cryptoki import CKO, Module, format_settings, mechanism
+from claviger_tests.pkcs11.keys import verify_ecdsa
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa, utils
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat, load_pem_public_key
+from hsm_objects import new_id, try_to_read
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 PSS = "-pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:"
 SECP256K1_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
@@ -37,14 +38,12 @@ ALGORITHMS = {
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HsmCluster]:
-    with HsmCluster(tmp_path_factory.mktemp("hsm")) as one:
-        one.start()
-        yield one
+def cluster(shared_hsm_cluster: HsmCluster) -> HsmCluster:
+    return shared_hsm_cluster
 
 
 @pytest.fixture(scope="module")
-def node(cluster: HsmCluster) -> Member:
+def node(cluster: HsmCluster) -> HsmMember:
     return cluster.nodes[0]
 
 
@@ -54,16 +53,8 @@ def keys(cluster: HsmCluster) -> dict[str, dict]:
     return {algorithm: cluster.nodes[turn % 3].create_key(algorithm) for turn, algorithm in enumerate(ALGORITHMS)}
 
 
-def new_id() -> str:
-    return os.urandom(5).hex()
-
-
 def format_public_key(key: PrivateKeyTypes) -> str:
     return key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
-
-
-def attach(node: Member, name: str, id: str, *flags: object, algorithm: str = P256) -> dict:
-    return node.admin("key", "attach", name, "--hsm-id", id, "--algorithm", algorithm, *flags)
 
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
@@ -78,7 +69,7 @@ def test_every_node_signs_and_openssl_verifies(cluster: HsmCluster, keys: dict, 
 
 
 @pytest.mark.parametrize("hash", ["sha256", "sha384", "sha512"])
-def test_the_caller_chooses_the_hash_and_the_padding(node: Member, keys: dict, hash: str):
+def test_the_caller_chooses_the_hash_and_the_padding(node: HsmMember, keys: dict, hash: str):
     node.check_signature(keys[P256]["name"], "--hash", hash, openssl=f"-digest {hash}")
     # OpenSSL's `max` would accept any length.
     longest_salt = 2048 // 8 - int(hash[3:]) // 8 - 2
@@ -86,7 +77,7 @@ def test_the_caller_chooses_the_hash_and_the_padding(node: Member, keys: dict, h
         node.check_signature(keys["rsa_sign_2048"]["name"], "--hash", hash, flag, openssl=f"-digest {hash} {options}")
 
 
-def test_the_commands_say_where_the_key_is_and_ask_for_a_backup(node: Member):
+def test_the_commands_say_where_the_key_is_and_ask_for_a_backup(node: HsmMember):
     name = new_key_name()
     for words in ("create", name, "--algorithm", P256, "--protection", "hsm"), ("prepare", name):
         done = node.inspect("key", *words)
@@ -95,7 +86,7 @@ def test_the_commands_say_where_the_key_is_and_ask_for_a_backup(node: Member):
     assert "(HSM)" in next(line for line in node.inspect("key", "list").stdout.splitlines() if name.removeprefix(f"{KEYS}/") in line)
 
 
-def test_rights_states_and_audit_records_are_those_of_any_key(node: Member):
+def test_rights_states_and_audit_records_are_those_of_any_key(node: HsmMember):
     def use(protection: str) -> list:
         name = f"tenants/{protection}/keys/release"
         node.manage_key("create", name, "--algorithm", P256, "--protection", protection)
@@ -113,25 +104,25 @@ def test_rights_states_and_audit_records_are_those_of_any_key(node: Member):
     assert use("hsm") == use("software")
 
 
-def test_transit_signs(cluster: HsmCluster, node: Member, keys: dict):
-    vault = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca)
+def test_transit_signs(cluster: HsmCluster, node: HsmMember, keys: dict):
+    vault = connect_hvac(node)
     for algorithm, kind in (P256, "ecdsa-p256"), ("ec_sign_ed25519", "ed25519"), ("rsa_sign_2048", "rsa-2048"):
         name, options = keys[algorithm]["name"], ALGORITHMS[algorithm].replace(f"{PSS}digest", f"{PSS}auto")
         where = dict(name=name.removeprefix(f"{KEYS}/"), mount_point="default")
         described = vault.secrets.transit.read_key(**where)["data"]
         assert (described["type"], described["protection_level"]) == (kind, "hsm")
-        signature = vault.secrets.transit.sign_data(hash_input=base64.b64encode(DATA).decode(), **where)["data"]["signature"]
+        signature = vault.secrets.transit.sign_data(hash_input=b64(DATA), **where)["data"]["signature"]
         cluster.verify(node.app("key", "public", name)["pem"], base64.b64decode(signature.removeprefix("vault:v1:")), options)
 
 
-def test_transit_makes_no_software_key_in_place_of_one_in_the_hsm(node: Member):
-    vault = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca)
+def test_transit_makes_no_software_key_in_place_of_one_in_the_hsm(node: HsmMember):
+    vault = connect_hvac(node)
     with pytest.raises(hvac.exceptions.InvalidRequest, match="--protection hsm"):
         vault.write("default/keys/wanted", type="ecdsa-p256", protection_level="hsm")
     assert refusal(node.admin, "key", "get", "wanted").startswith("not_found")
 
 
-def test_the_aws_api_signs(cluster: HsmCluster, node: Member, keys: dict):
+def test_the_aws_api_signs(cluster: HsmCluster, node: HsmMember, keys: dict):
     caller = AwsCaller(node, "default", f"{APP}-aws")
     for algorithm, scheme in (P256, "ECDSA_SHA_256"), ("rsa_sign_2048", "RSASSA_PSS_SHA_256"):
         name = keys[algorithm]["name"]
@@ -142,7 +133,7 @@ def test_the_aws_api_signs(cluster: HsmCluster, node: Member, keys: dict):
         assert caller.describe(request["KeyId"])["Origin"] == "AWS_KMS"
 
 
-def test_our_pkcs11_module_signs(cluster: HsmCluster, node: Member, keys: dict, tmp_path: Path):
+def test_our_pkcs11_module_signs(cluster: HsmCluster, node: HsmMember, keys: dict, tmp_path: Path):
     with Module(tmp_path, format_settings(node, tenant="default")) as module:
 
         def sign(algorithm: str, how: str) -> bytes:
@@ -156,13 +147,13 @@ def test_our_pkcs11_module_signs(cluster: HsmCluster, node: Member, keys: dict, 
 
 
 @pytest.mark.parametrize("protection", ["software", "hsm"])
-def test_every_api_signs_secp256k1_with_a_low_s_and_verifies_a_high_one(cluster: HsmCluster, node: Member, tmp_path: Path, protection: str):
+def test_every_api_signs_secp256k1_with_a_low_s_and_verifies_a_high_one(cluster: HsmCluster, node: HsmMember, tmp_path: Path, protection: str):
     name = f"wallet-{protection}"
     node.manage_key("create", name, "--algorithm", "ec_sign_secp256k1_sha256", "--protection", protection)
     public_key = load_pem_public_key(node.app("key", "public", name)["pem"].encode())
 
-    transit = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca).secrets.transit
-    for_transit = dict(name=name, mount_point="default", hash_input=base64.b64encode(DATA).decode())
+    transit = connect_hvac(node).secrets.transit
+    for_transit = dict(name=name, mount_point="default", hash_input=b64(DATA))
     kms = AwsCaller(node, "default", f"{APP}-aws").kms
     for_aws = dict(KeyId=name, Message=DATA, SigningAlgorithm="ECDSA_SHA_256")
 
@@ -184,22 +175,7 @@ def test_every_api_signs_secp256k1_with_a_low_s_and_verifies_a_high_one(cluster:
     (tmp_path / "high").write_bytes(high)
     node.app("verify", "--key", name, "--signature", tmp_path / "high", cluster.data_file)
     assert kms.verify(Signature=high, **for_aws)["SignatureValid"]
-    assert transit.verify_signed_data(signature="vault:v1:" + base64.b64encode(high).decode(), **for_transit)["data"]["valid"]
-
-
-def try_to_read(session: Session, id: str, secret: str, kind: int = CKO.PRIVATE_KEY) -> list[str]:
-    """Returns the ways in which the token gives out a key. `secret` names the attribute with its value."""
-    (key,) = session.find(CLASS=kind, ID=bytes.fromhex(id))
-    wrapping = template(CLASS=CKO.SECRET_KEY, KEY_TYPE=CKK.AES, VALUE=bytes(32), WRAP=True)
-    session.module.require(session.C_CreateObject(*wrapping, wrapper := [0]))
-    answers = {
-        "read": session.C_GetAttributeValue(key, [getattr(CKA, secret), bytearray(1024), 1024], 1),
-        "wrap": session.C_WrapKey(mechanism("AES_KEY_WRAP_PAD"), wrapper[0], key, bytearray(4096), [4096]),
-    }
-    for change in dict(SENSITIVE=False), dict(EXTRACTABLE=True):
-        answers[f"copy with {change}"] = session.C_CopyObject(key, *template(TOKEN=False, **change), [0])
-        answers[f"set {change}"] = session.C_SetAttributeValue(key, *template(**change))
-    return [way for way, answer in answers.items() if answer == "OK"]
+    assert transit.verify_signed_data(signature="vault:v1:" + b64(high), **for_transit)["data"]["valid"]
 
 
 def test_the_pin_does_not_reveal_a_key(cluster: HsmCluster, keys: dict):
@@ -213,9 +189,9 @@ def test_the_pin_does_not_reveal_a_key(cluster: HsmCluster, keys: dict):
             assert [flag for flag in flags if session.read(handle, flag) == b"\x01"] == list(flags[:4]), algorithm
 
 
-def test_no_disk_or_snapshot_holds_the_private_key(cluster: HsmCluster, node: Member):
+def test_no_disk_or_snapshot_holds_the_private_key(cluster: HsmCluster, node: HsmMember):
     name, secret = new_key_name(), cluster.token.add_key(id := new_id()).private_numbers().private_value.to_bytes(32)
-    attach(node, name, id)
+    node.attach(name, id)
     for member in cluster.nodes:
         member.check_signature(name)
     node.admin("operator", "snapshot", "save", "--out", node.folder / "saved.snapshot")
@@ -232,7 +208,7 @@ def test_no_disk_or_snapshot_holds_the_private_key(cluster: HsmCluster, node: Me
     assert "node1/saved.snapshot" in found and all(any(file.startswith(f"node{number}/data/") for file in found) for number in (1, 2, 3))
 
 
-def test_a_rotation_needs_a_prepared_version(cluster: HsmCluster, node: Member):
+def test_a_rotation_needs_a_prepared_version(cluster: HsmCluster, node: HsmMember):
     name = node.create_key()["name"]
     assert "run `claviger key prepare`" in refusal(node.admin, "key", "rotate", name)
     prepared = node.manage_key("prepare", name)
@@ -251,14 +227,14 @@ def test_a_rotation_needs_a_prepared_version(cluster: HsmCluster, node: Member):
     assert cluster.token.list_ids() == objects
 
 
-def test_a_destruction_leaves_the_object(cluster: HsmCluster, node: Member):
+def test_a_destruction_leaves_the_object(cluster: HsmCluster, node: HsmMember):
     name, objects = node.create_key()["name"], cluster.token.list_ids()
     assert "stays in the HSM until you delete it" in node.inspect("key", "destroy", name, "--all").stdout
     assert node.try_sign(name).startswith("FAILED_PRECONDITION")
     assert cluster.token.list_ids() == objects
 
 
-def test_requests_that_would_weaken_a_key_are_refused(cluster: HsmCluster, node: Member, keys: dict, tmp_path: Path):
+def test_requests_that_would_weaken_a_key_are_refused(cluster: HsmCluster, node: HsmMember, keys: dict, tmp_path: Path):
     name, objects = keys[P256]["name"], cluster.token.list_ids()
     before = node.manage_key("get", name)
     (tmp_path / "private.pem").write_bytes(ec.generate_private_key(ec.SECP256R1()).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
@@ -282,21 +258,21 @@ def test_requests_that_would_weaken_a_key_are_refused(cluster: HsmCluster, node:
     assert cluster.token.list_ids() == objects
 
 
-def test_an_attached_object_signs_and_becomes_a_next_version(cluster: HsmCluster, node: Member, tmp_path: Path):
+def test_an_attached_object_signs_and_becomes_a_next_version(cluster: HsmCluster, node: HsmMember, tmp_path: Path):
     name, first, second = new_key_name(), new_id(), new_id()
     public_key = format_public_key(cluster.token.add_key(first))
-    assert attach(node, name, first)["key"]["protection_level"] == "hsm"
+    assert node.attach(name, first)["key"]["protection_level"] == "hsm"
     assert node.app("key", "public", name)["pem"] == public_key
     (tmp_path / "second.pem").write_text(format_public_key(cluster.token.add_key(second, has_public_object=False)))
-    assert "pass the public key" in refusal(attach, node, name, second)
-    assert attach(node, name, second, "--public-key", tmp_path / "second.pem")["next_version"] == 2
+    assert "pass the public key" in refusal(node.attach, name, second)
+    assert node.attach(name, second, "--public-key", tmp_path / "second.pem")["next_version"] == 2
     assert [member.check_signature(name) for member in cluster.nodes] == [1, 1, 1]
     node.manage_key("rotate", name)
     assert [member.check_signature(name) for member in cluster.nodes] == [2, 2, 2]
     assert [(one["id"], one["attached"]) for one in node.manage_key("get", name)["hsm_objects"]] == [(first, True), (second, True)]
 
 
-def test_attach_refuses_a_wrong_object_and_deletes_none(cluster: HsmCluster, node: Member, keys: dict, tmp_path: Path):
+def test_attach_refuses_a_wrong_object_and_deletes_none(cluster: HsmCluster, node: HsmMember, keys: dict, tmp_path: Path):
     name, good, extractable, doubled = new_key_name(), new_id(), new_id(), new_id()
     cluster.token.add_key(good)
     (tmp_path / "other.pem").write_text(format_public_key(cluster.token.add_key(extractable, extractable=True)))
@@ -304,17 +280,17 @@ def test_attach_refuses_a_wrong_object_and_deletes_none(cluster: HsmCluster, nod
     cluster.token.add_key(doubled)
     software, objects = node.manage_key("create", new_key_name(), "--algorithm", P256)["name"], cluster.token.list_ids()
     for call, expected in [
-        (lambda: attach(node, name, new_id()), "no such key with this ID"),
-        (lambda: attach(node, name, extractable), "could leave the HSM"),
-        (lambda: attach(node, name, doubled), "several keys"),
-        *((lambda a=other: attach(node, name, good, algorithm=a), "check the algorithm") for other in ("ec_sign_p384_sha384", "rsa_sign_2048")),
-        (lambda: attach(node, name, good, algorithm="ec_sign_secp256k1_sha256"), "does not match the public key"),
-        (lambda: attach(node, name, good, algorithm="hmac_sha256"), "EC_SIGN or RSA_SIGN"),
-        (lambda: attach(node, name, good, algorithm="aes_256_gcm"), "no such key with this ID"),
-        (lambda: attach(node, name, good, "--public-key", tmp_path / "other.pem"), "does not match the public key"),
-        (lambda: attach(node, name, get_object_id(keys[P256])), "a key version already uses"),
-        (lambda: attach(node, software, good), "not in an HSM"),
-        (lambda: attach(node, keys["ec_sign_p384_sha384"]["name"], good), "differs from the algorithm"),
+        (lambda: node.attach(name, new_id()), "no such key with this ID"),
+        (lambda: node.attach(name, extractable), "could leave the HSM"),
+        (lambda: node.attach(name, doubled), "several keys"),
+        *((lambda a=other: node.attach(name, good, algorithm=a), "check the algorithm") for other in ("ec_sign_p384_sha384", "rsa_sign_2048")),
+        (lambda: node.attach(name, good, algorithm="ec_sign_secp256k1_sha256"), "does not match the public key"),
+        (lambda: node.attach(name, good, algorithm="hmac_sha256"), "EC_SIGN or RSA_SIGN"),
+        (lambda: node.attach(name, good, algorithm="aes_256_gcm"), "no such key with this ID"),
+        (lambda: node.attach(name, good, "--public-key", tmp_path / "other.pem"), "does not match the public key"),
+        (lambda: node.attach(name, get_object_id(keys[P256])), "a key version already uses"),
+        (lambda: node.attach(software, good), "not in an HSM"),
+        (lambda: node.attach(keys["ec_sign_p384_sha384"]["name"], good), "differs from the algorithm"),
     ]:
         error = refusal(call)
         assert error.startswith("bad_request: ") and expected in error, expected
@@ -327,26 +303,26 @@ def test_of_simultaneous_attachments_of_one_object_only_one_succeeds(cluster: Hs
     for _ in range(5):
         cluster.token.add_key(id := new_id())
         with ThreadPoolExecutor() as pool:
-            calls = [pool.submit(attach, member, new_key_name(), id) for member in cluster.nodes]
+            calls = [pool.submit(member.attach, new_key_name(), id) for member in cluster.nodes]
 
         errors = [str(call.exception()) for call in calls if call.exception()]
         assert len(errors) == 2 and all("a key version already uses" in error for error in errors), errors
 
 
-def test_a_key_that_is_exportable_under_wrap_needs_its_option_and_is_named(cluster: HsmCluster, node: Member, tmp_path: Path):
+def test_a_key_that_is_exportable_under_wrap_needs_its_option_and_is_named(cluster: HsmCluster, node: HsmMember, tmp_path: Path):
     name, wrappable, readable, option = new_key_name(), new_id(), new_id(), "--exportable-under-wrap"
     (tmp_path / "public.pem").write_text(format_public_key(cluster.token.add_key(wrappable, wrappable=True)))
     cluster.token.add_key(readable, extractable=True)
     node.admin("key", "policy", "--tenant", "strict", "--forbid-exportable")
 
-    assert option in refusal(attach, node, name, wrappable)
-    assert "must be sensitive" in refusal(attach, node, name, readable, option)
-    assert "forbid_exportable" in refusal(attach, node, "tenants/strict/keys/k", wrappable, option)
+    assert option in refusal(node.attach, name, wrappable)
+    assert "must be sensitive" in refusal(node.attach, name, readable, option)
+    assert "forbid_exportable" in refusal(node.attach, "tenants/strict/keys/k", wrappable, option)
 
-    attach(node, name, wrappable, option)
+    node.attach(name, wrappable, option)
     assert [member.check_signature(name) for member in cluster.nodes] == [1, 1, 1]
     # The nodes know the object by now.
-    assert option in refusal(attach, node, new_key_name(), wrappable, "--public-key", tmp_path / "public.pem")
+    assert option in refusal(node.attach, new_key_name(), wrappable, "--public-key", tmp_path / "public.pem")
 
     assert node.manage_key("get", name)["hsm_objects"][0]["exportable_under_wrap"]
     assert "can export the object of version 1 under wrap" in node.inspect("key", "get", name).stdout

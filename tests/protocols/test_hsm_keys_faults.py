@@ -1,31 +1,21 @@
 """Keys in an HSM when the nodes do not share a token, an object is lost, or the device refuses or hangs."""
 
 import re
-import subprocess
 from collections import Counter
-from collections.abc import Iterator
-from pathlib import Path
 
-import pytest
 import requests
-from claviger_tests.hsm import HSM_AWAY, KEYS, HsmCluster, Member, get_object_id, new_key_name, read_reason, refusal, wait_until
-from claviger_tests.node import ENVIRONMENT
-from claviger_tests.pkcs11.keys import P256
+from claviger_tests import KEYS, P256, new_key_name, read_reason, refusal, wait_until
+from claviger_tests.hsm import HSM_AWAY, HsmCluster, HsmMember, get_object_id
 from claviger_tests.softhsm import Token
+from hsm_objects import start_creation
 
 SIGNING_THREADS = 4
 # For one certificate.
 WAITING_CALLS_MAX = 48
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[HsmCluster]:
-    with HsmCluster(tmp_path) as one:
-        yield one
-
-
 def test_nodes_with_separate_tokens_refuse_the_creation(cluster: HsmCluster):
-    first, second, third = cluster.start([cluster.token, Token(cluster.folder / "other"), None])
+    first, second, third = cluster.start_with_tokens([cluster.token, Token(cluster.folder / "other"), None])
     error = refusal(first.create_key)
     assert error.startswith("bad_request: ") and "2, 3; the nodes must share one token" in error
     assert "no such key with this ID" in second.log.read_text()
@@ -35,7 +25,7 @@ def test_nodes_with_separate_tokens_refuse_the_creation(cluster: HsmCluster):
 
 
 def test_a_device_that_cannot_hold_the_key_says_why(cluster: HsmCluster):
-    basic, full, extractable = cluster.start(devices=("basic", "full", "extractable"))
+    basic, full, extractable = cluster.start_with_tokens(devices=("basic", "full", "extractable"))
     for node, algorithm, expected in [
         (basic, "ec_sign_ed25519", "the HSM refuses this algorithm"),
         (basic, "rsa_sign_pss_2048_sha256", "the HSM refuses this algorithm"),
@@ -50,7 +40,7 @@ def test_a_device_that_cannot_hold_the_key_says_why(cluster: HsmCluster):
 
 
 def test_a_lost_object_is_reported_until_it_is_copied_back(cluster: HsmCluster):
-    node, other, _ = cluster.start()
+    node, other, _ = cluster.start_with_tokens()
     key, intact = node.create_key(), node.create_key()
     name, id = key["name"], get_object_id(key)
     node.token = Token(cluster.folder / "own", copy_of=cluster.token)
@@ -79,7 +69,7 @@ def test_a_lost_object_is_reported_until_it_is_copied_back(cluster: HsmCluster):
     assert other.read_reports() == dict(members=[0, 0, 0], status=[], doctor=[], report="shown")
 
 
-def hang_all_signing_threads(node: Member, name: str) -> None:
+def hang_all_signing_threads(node: HsmMember, name: str) -> None:
     node.hang_file.touch()
     calls = [node.start_call("Sign", name, seconds=4) for _ in range(SIGNING_THREADS)]
     assert [read_reason(call) for call in calls] == [HSM_AWAY] * SIGNING_THREADS
@@ -88,7 +78,7 @@ def hang_all_signing_threads(node: Member, name: str) -> None:
 
 
 def test_a_hung_hsm_disturbs_only_its_own_keys(cluster: HsmCluster):
-    nodes = cluster.start(devices=("hangs",) * 3)
+    nodes = cluster.start_with_tokens(devices=("hangs",) * 3)
     node, other = sorted(nodes, key=lambda one: -one.read_metric("raft_is_leader"))[:2]
     name, aes = node.create_key()["name"], node.manage_key("create", new_key_name())["name"]
     node.check_signature(name)
@@ -116,7 +106,7 @@ def test_a_hung_hsm_disturbs_only_its_own_keys(cluster: HsmCluster):
 
 
 def test_a_full_queue_gives_overloaded(cluster: HsmCluster):
-    (node,) = cluster.start(devices=("hangs",))
+    (node,) = cluster.start_with_tokens(devices=("hangs",))
     name = node.create_key()["name"]
     node.check_signature(name)
 
@@ -132,19 +122,9 @@ def test_a_full_queue_gives_overloaded(cluster: HsmCluster):
     wait_until("the queue fills", fill_queue)
 
 
-def start_creation(node: Member) -> subprocess.Popen:
-    """Returns once the HSM generates the key."""
-    command = "claviger", "key", "create", new_key_name(), "--algorithm", P256, "--protection", "hsm"
-    caller = node.cluster.cleanup.enter_context(subprocess.Popen(command, env=ENVIRONMENT | node.variables("me")))
-    node.cluster.cleanup.callback(caller.kill)
-
-    wait_until("the generation begins", lambda: "generates a key" in node.log.read_text())
-    return caller
-
-
 def test_a_node_stops_cleanly_while_its_hsm_generates(cluster: HsmCluster):
-    (node,) = cluster.start(devices=("shared",))
-    (cluster.device_folder / "generate-ms").write_text("600000")
+    (node,) = cluster.start_with_tokens(devices=("shared",))
+    cluster.set_habit("generate-ms", 600_000)
 
     start_creation(node).kill()
     node.process.terminate()
@@ -152,7 +132,7 @@ def test_a_node_stops_cleanly_while_its_hsm_generates(cluster: HsmCluster):
 
 
 def test_a_restarted_node_notices_another_key_under_the_same_id(cluster: HsmCluster):
-    (node,) = cluster.start([cluster.token])
+    (node,) = cluster.start_with_tokens([cluster.token])
     id = get_object_id(node.create_key())
 
     node.kill()

@@ -3,78 +3,38 @@
 import json
 import re
 import runpy
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests.hsm import CUSTODIANS, HsmCluster, Member, wait_until
-from claviger_tests.node import APP, TOP, run
-from claviger_tests.openbao import OldServer, Refused, Transit, b64, connect_to_node, start_old_server
-
-CARD, CONTEXT, AAD = b64(b"4111111111111111"), b64(b"customer 7"), b64(b"orders.card")
-MODES = dict(plain={}, derived=dict(derived=True), convergent=dict(derived=True, convergent_encryption=True))
-CIPHERS = {f"{cipher}-{mode}": dict(type=cipher, **MODES[mode]) for cipher in ("aes128-gcm96", "aes256-gcm96", "chacha20-poly1305") for mode in MODES}
-MACS = {f"hmac-{size}": dict(type="hmac", key_size=size) for size in (32, 512)}
-RSA_SIGNERS, RSA_CIPHERS = ({f"{use}-{bits}": dict(type=f"rsa-{bits}") for bits in (2048, 3072, 4096)} for use in ("sign", "decrypt"))
-SIGNERS = {name: dict(type=name) for name in ("ed25519", "ecdsa-p256", "ecdsa-p384", "ecdsa-p521")} | RSA_SIGNERS
-KEYS = CIPHERS | MACS | RSA_CIPHERS | SIGNERS | dict(orders={})
-HASHES = "sha2-256", "sha2-384", "sha2-512"
-
-
-def list_versions(name: str) -> list[int]:
-    """Most keys also have a trimmed version 1 and a retired version 2. Long RSA keys are too slow for that."""
-    return [1] if re.search("3072|4096|orders", name) else [3, 4]
-
-
-def make_values(server: Transit, name: str, version: int) -> list[tuple[str, dict, dict]]:
-    """Everything that the key can make. Each value comes as the path and the request that check it, and the expected answer."""
-    values, context = [], dict(context=CONTEXT) if KEYS[name].get("derived") else {}
-    if name not in MACS and name not in SIGNERS:
-        has_aad = name in CIPHERS and "convergent" not in name
-        for fields in [context, context | dict(associated_data=AAD)][: 1 + has_aad]:
-            for plaintext in CARD, "":
-                ciphertext = server.post(f"encrypt/{name}", plaintext=plaintext, key_version=version, **fields)["ciphertext"]
-                assert ciphertext.startswith(f"vault:v{version}:")
-                values.append(("decrypt", fields | dict(ciphertext=ciphertext), dict(plaintext=plaintext)))
-        data_key = server.post(f"datakey/plaintext/{name}", **context)
-        values.append(("decrypt", context | dict(ciphertext=data_key["ciphertext"]), dict(plaintext=data_key["plaintext"])))
-
-    for fields in (dict(input=CARD, algorithm=hash) for hash in HASHES if name in CIPHERS | MACS):
-        mac = server.post(f"hmac/{name}", key_version=version, **fields)["hmac"]
-        values += [("verify", fields | dict(hmac=mac), dict(valid=True)), ("verify", fields | dict(hmac=mac, input=AAD), dict(valid=False))]
-
-    choices = [dict(signature_algorithm=padding) for padding in ("pss", "pkcs1v15")] if name in RSA_SIGNERS else [{}, dict(marshaling_algorithm="jws")]
-    for fields in (dict(input=CARD, hash_algorithm=hash, **choice) for hash in HASHES for choice in choices if name in SIGNERS):
-        signature = server.post(f"sign/{name}", key_version=version, **fields)["signature"]
-        values.append(("verify", fields | dict(signature=signature), dict(valid=True)))
-    return values
-
-
-def check_values(server: Transit, name: str, values: list[tuple[str, dict, dict]]) -> None:
-    assert values
-    for path, fields, expected in values:
-        assert expected.items() <= server.post(f"{path}/{name}", **fields).items(), (name, fields)
-
-
-def take_back_orders(node: Member, old: OldServer) -> None:
-    """Runs the manual's lines that restore the key `orders` on the old server. They leave `now.snapshot` in the cluster's folder."""
-    (lines,) = re.findall(r"```bash\n(.*?)```", (TOP / "docs/migrating.md").read_text(), re.S)
-    lines = lines.replace("python3 read.py", f"{sys.executable} -B {TOP}/docs/vectors/read.py").replace("--share ", "--share shares/")
-    run("bash", "-euo", "pipefail", "-c", f'vault() {{ bao "$@"; }}\n{lines}', env=node.variables("me") | old.variables, cwd=node.cluster.folder)
+from claviger_tests import APP, CUSTODIANS, SLOW_ELECTIONS, TOP, Cluster, Member
+from claviger_tests.openbao import OldServer, Refused, connect_to_node, start_old_server, take_back_orders
+from claviger_tests.transit_values import (
+    AAD,
+    CARD,
+    CIPHERS,
+    CONTEXT,
+    KEY_OPTIONS,
+    RSA_CIPHERS,
+    RSA_SIGNERS,
+    SIGNERS,
+    check_values,
+    list_versions,
+    make_values,
+)
 
 
 class Move:
     def __init__(self, old: OldServer, nodes: list[Member]):
         self.old, self.node, self.source = old, nodes[0], old.enable("transit")
         self.target = connect_to_node(nodes[1], "transit")
-        for name, options in KEYS.items():
+        for name, options in KEY_OPTIONS.items():
             self.source.create(name, list_versions(name)[-1], **options)
             if list_versions(name)[0] > 1:
                 self.source.post(f"keys/{name}/config", min_decryption_version=3, min_encryption_version=3)
                 self.source.post(f"keys/{name}/trim", min_available_version=2)
-        self.stored = {name: [value for version in list_versions(name) for value in make_values(self.source, name, version)] for name in KEYS}
-        self.metadata = {name: self.source.get(f"keys/{name}") for name in KEYS}
+        self.stored = {name: [value for version in list_versions(name) for value in make_values(self.source, name, version)] for name in KEY_OPTIONS}
+        self.metadata = {name: self.source.get(f"keys/{name}") for name in KEY_OPTIONS}
 
     def import_with_approvals(self) -> None:
         flags = f"--rsa-sign={','.join(RSA_SIGNERS)}", f"--rsa-decrypt={','.join(RSA_CIPHERS)}"
@@ -86,15 +46,14 @@ class Move:
             if all(key["state"] != "waiting" for key in keys.values()):
                 return
             self.rounds.append(len(requests))
-            self.node.run_as_custodians("approval", "sign", *requests, "--yes")
+            self.node.approve(*requests)
         pytest.fail(f"the import makes no progress: {self.rounds}")
 
 
 @pytest.fixture(scope="module")
 def move(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Move]:
-    with HsmCluster(tmp_path_factory.mktemp("nodes")) as cluster, start_old_server(tmp_path_factory.mktemp("old")) as old:
-        nodes = cluster.start([None] * 3)
-        wait_until("the feature level rises", lambda: nodes[0].read_status()["feature_level"] >= 9)
+    with Cluster(tmp_path_factory.mktemp("nodes"), SLOW_ELECTIONS) as cluster, start_old_server(tmp_path_factory.mktemp("old")) as old:
+        nodes = cluster.start()
         nodes[0].admin("role", "grant", APP, "tenants/transit/keys/*=encrypt,decrypt,sign,verify,manage")
         nodes[0].admin("approval", "policy", "--approvals=2", "--operation=ImportKey", "--operation=UpdateKey")
         one = Move(old, nodes)
@@ -103,12 +62,12 @@ def move(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Move]:
 
 
 def test_the_import_waits_for_approvals_and_can_be_repeated_without_any(move: Move):
-    assert move.rounds[0] >= len(KEYS), "all keys wait at once"
+    assert move.rounds[0] >= len(KEY_OPTIONS), "all keys wait at once"
     assert {key["state"] for key in move.old.import_keys(move.node, "transit", "--yes").values()} == {"unchanged"}
-    assert move.metadata == {name: move.source.get(f"keys/{name}") for name in KEYS}
+    assert move.metadata == {name: move.source.get(f"keys/{name}") for name in KEY_OPTIONS}
 
 
-@pytest.mark.parametrize("name", KEYS)
+@pytest.mark.parametrize("name", KEY_OPTIONS)
 def test_values_of_each_server_work_on_the_other(move: Move, name: str):
     check_values(move.target, name, move.stored[name])
     for version in list_versions(name):
@@ -127,7 +86,7 @@ def test_values_of_each_server_work_on_the_other(move: Move, name: str):
         assert public_keys(new) == public_keys(old)
 
     # As a program that creates its key at each start.
-    assert move.target.post(f"keys/{name}", exportable=True, **KEYS[name])["latest_version"] == old["latest_version"]
+    assert move.target.post(f"keys/{name}", exportable=True, **KEY_OPTIONS[name])["latest_version"] == old["latest_version"]
 
 
 @pytest.mark.parametrize("name", [name for name in CIPHERS if "convergent" in name])
@@ -156,7 +115,7 @@ def test_doctor_notes_imported_keys_until_they_rotate_and_custodians_take_them_b
     count_notes = lambda: sum("version from Vault" in finding["message"] for finding in findings())
     assert count_notes() == len(CIPHERS) + 1
     written = {}
-    for name in KEYS:
+    for name in KEY_OPTIONS:
         if not re.search("3072|4096", name):
             assert move.target.post(f"keys/{name}/rotate")["latest_version"] == list_versions(name)[-1] + 1
         written[name] = make_values(move.target, name, move.target.get(f"keys/{name}")["latest_version"])
@@ -170,7 +129,7 @@ def test_doctor_notes_imported_keys_until_they_rotate_and_custodians_take_them_b
     reader = runpy.run_path(str(TOP / "docs/vectors/read.py"))
     shares = [reader["read_share"](folder / f"shares/{name}.share", folder / f"{name}.custodian") for name in CUSTODIANS[:2]]
     keys = reader["Keys"](reader["Snapshot"](Path(folder / "now.snapshot")), *reader["locker_of_shares"](shares))
-    for name in KEYS:
+    for name in KEY_OPTIONS:
         if name != "orders":
             move.source.post(f"restore/{name}", backup=keys.transit_backup(f"tenants/transit/keys/{name}", "openbao"), force=True)
         check_values(move.source, name, move.stored[name] + written[name])

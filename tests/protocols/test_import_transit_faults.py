@@ -12,16 +12,17 @@ from pathlib import Path
 
 import pytest
 import requests
-from claviger_tests.aws import AwsCaller, isolated, refusal
-from claviger_tests.node import TOP, Node, run
-from claviger_tests.openbao import TOKEN, OldServer, Refused, Transit, b64, connect_to_node, old, source
+from claviger_tests import TOP, Node, b64, run
+from claviger_tests.aws import AwsCaller, aws_refusal
+from claviger_tests.clients import connect_google
+from claviger_tests.openbao import TOKEN, OldServer, Refused, Transit, connect_to_node
+from claviger_tests.transit_values import CARD, CONTEXT
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from google.api_core.exceptions import GoogleAPICallError
-from test_google import client_of
 
-CARD, CONTEXT = b64(b"4111111111111111"), b64(b"customer 7")
+pytestmark = pytest.mark.usefixtures("isolated")
 
 
 @pytest.fixture
@@ -312,11 +313,11 @@ def test_the_cloud_apis_refuse_an_imported_key(old: OldServer, node: Node, sourc
     bare = base64.b64decode(source.post("encrypt/orders", plaintext=CARD)["ciphertext"].removeprefix("vault:v1:"))
     old.import_keys(node, tenant, "--yes")
 
-    google, name = client_of(node), f"projects/{tenant}/locations/global/keyRings/default/cryptoKeys/orders"
+    google, name = connect_google(node.open_channel()), f"projects/{tenant}/locations/global/keyRings/default/cryptoKeys/orders"
     for call, fields in (google.encrypt, dict(plaintext=b"a")), (google.decrypt, dict(ciphertext=bare)):
         with pytest.raises(GoogleAPICallError, match="AES"):
             call(name=name, **fields)
 
     kms = AwsCaller(node, tenant).kms
     for call, fields in (kms.encrypt, dict(Plaintext=b"a")), (kms.decrypt, dict(CiphertextBlob=bare)), (kms.generate_data_key, dict(NumberOfBytes=16)):
-        assert refusal(call, KeyId="orders", **fields).startswith("Invalid")
+        assert aws_refusal(call, KeyId="orders", **fields).startswith("Invalid")

@@ -4,15 +4,13 @@ import json
 from pathlib import Path
 
 import pytest
-from claviger_tests.node import TOP, Node, free_port, run, running
+from claviger_tests import TOP, DevelopmentNode, free_port, run, running
 from claviger_tests.openbao import Refused, connect_to_node
 from claviger_tests.softhsm import SOFTHSM
-from claviger_tests.ttlv import exchange, message
+from claviger_tests.transit_values import check_values
 from kmip.core.enums import LinkType
-from test_import_transit import check_values
-from test_kmip import Op, attribute, locate, named, on
-from test_kmip_key_pairs import PRIVATE, PUBLIC, oaep
-from test_kmip_rekey import REPLACED, REPLACEMENT, read_links
+from kmip.core.enums import Operation as Op
+from kmip_requests import PRIVATE, PUBLIC, REPLACED, REPLACEMENT, ask_over, attribute, locate, named, oaep, on, read_links
 
 
 def unpack(name: str, folder: Path) -> None:
@@ -22,7 +20,7 @@ def unpack(name: str, folder: Path) -> None:
 def test_imported_transit_keys_accept_the_values_of_the_old_server(tmp_path: Path):
     unpack("transit-keys", tmp_path)
     kept = json.loads((tmp_path / "values.json").read_text())
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
 
     with node.started():
         transit = connect_to_node(node, "transit")
@@ -42,10 +40,10 @@ def test_a_kmip_key_pair_and_a_replaced_key_keep_their_links_and_material(tmp_pa
     unpack("kmip-links", tmp_path)
     kept = json.loads((tmp_path / "objects.json").read_text())
     private, public, old, new = (kept[name] for name in ("private", "public", "old", "new"))
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
 
     with node.started(), node.connect(node.kmip) as connection:
-        ask = lambda *operations, **header: exchange(connection, message(*operations, **header))
+        ask = ask_over(connection)
         for uid, material in kept["material"].items():
             assert ask(on(uid, Op.GET)).key_material.hex() == material
 

@@ -1,22 +1,20 @@
 """Tries to break each rule of the key policy through each protocol that can create, change or destroy a key."""
 
 import os
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 
-import hvac
 import pytest
-from claviger_tests.aws import AwsCaller, isolated
-from claviger_tests.hsm import wait_until
-from claviger_tests.node import APP, ENVIRONMENT, Node, run
+from claviger_tests import APP, Node, run, wait_until
+from claviger_tests.aws import AwsCaller
+from claviger_tests.clients import SYMMETRIC_KEY, connect_google, connect_hvac
 from claviger_tests.ttlv import exchange, message
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
-from test_google import SYMMETRIC, client_of
-from test_kmip import create, on, register
-from test_kmip_key_pairs import create_pair
+from kmip_requests import create, create_pair, on, register
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 DAY = 86400
 RULES = dict(
@@ -34,9 +32,9 @@ class Clients:
 
     def __init__(self, node: Node, tenant: str):
         self.node, self.tenant = node, tenant
-        self.transit = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca).secrets.transit
+        self.transit = connect_hvac(node).secrets.transit
         self.kms = AwsCaller(node, tenant, f"{APP}-{tenant}", grants="*=manage").kms
-        self.google = client_of(node)
+        self.google = connect_google(node.open_channel())
         self.ring = f"projects/{tenant}/locations/global/keyRings/shop"
         self.admin("key", "create", "shop.k", "--rotate-every", 30)
         (node.folder / "secret").write_bytes(os.urandom(32))
@@ -60,7 +58,7 @@ class Clients:
         self.transit.encrypt_data("new", plaintext="dGV4dA==", mount_point=self.tenant)
 
     def create_in_google(self, **fields: object) -> None:
-        self.google.create_crypto_key(parent=self.ring, crypto_key_id="new", crypto_key=SYMMETRIC | fields)
+        self.google.create_crypto_key(parent=self.ring, crypto_key_id="new", crypto_key=SYMMETRIC_KEY | fields)
 
     def update_in_google(self, *paths: str, **fields: object) -> None:
         self.google.update_crypto_key(crypto_key=dict(fields, name=f"{self.ring}/cryptoKeys/k"), update_mask=dict(paths=[*paths, *fields]))
@@ -207,7 +205,7 @@ def test_old_keys_keep_working_and_are_named_with_their_fix(clients: Clients):
         ("loose", "forbid_exportable"), ("imported", "forbid_import"),
         ("shop.k", "max_rotation_period"), (uid, "allowed_algorithms"),
     ])
-    doctor = subprocess.run(["claviger", "doctor"], env=ENVIRONMENT | clients.node.variables("me"), capture_output=True, text=True)
+    doctor = clients.node.inspect("doctor")
     assert all(row["fix"] in doctor.stdout for row in rows), doctor.stdout
 
     for row in rows:

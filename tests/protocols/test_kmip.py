@@ -4,60 +4,17 @@ import hashlib
 import hmac
 import os
 import time
-from collections.abc import Callable, Iterator
 
 import pytest
-from claviger_tests.node import Node
-from claviger_tests.ttlv import Response, exchange, item, message, raw
+from claviger_tests import Node
+from claviger_tests.ttlv import exchange, item, message, raw
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
 from kmip.pie import objects
 from kmip.pie.client import ProxyKmipClient
-
-Ask = Callable[..., Response]
-AES, SYMMETRIC = enums.CryptographicAlgorithm.AES, enums.ObjectType.SYMMETRIC_KEY
-GCM = dict(block_cipher_mode=enums.BlockCipherMode.GCM)
-CBC = dict(block_cipher_mode=enums.BlockCipherMode.CBC, padding_method=enums.PaddingMethod.PKCS5)
-SUPERSEDED = dict(revocation_reason_code=enums.RevocationReasonCode.SUPERSEDED)
-ACTIVATE, GET, ALL = (Op.ACTIVATE, {}), (Op.GET, {}), (Op.LOCATE, {})
-
-
-@pytest.fixture
-def ask(node: Node, tenant: str) -> Iterator[Ask]:
-    with node.connect(node.kmip) as connection:
-        yield lambda *operations, **header: exchange(connection, message(*operations, **header))
-
-
-def attribute(name: str, value: object) -> dict:
-    return dict(attribute_name=name, attribute_value=value)
-
-
-def named(name: str) -> dict:
-    return attribute("Name", dict(name_value=name, name_type=enums.NameType.UNINTERPRETED_TEXT_STRING))
-
-
-def create(*attributes: dict, bits: int = 256) -> tuple:
-    usual = [attribute("Cryptographic Algorithm", AES), attribute("Cryptographic Length", bits)]
-    return Op.CREATE, dict(object_type=SYMMETRIC, template_attribute=dict(attribute=[*usual, *attributes]))
-
-
-def register(key: bytes, *attributes: dict) -> tuple:
-    block = dict(
-        key_format_type=enums.KeyFormatType.RAW, key_value=dict(key_material=key),
-        cryptographic_algorithm=AES, cryptographic_length=8 * len(key),
-    )
-    template = dict(attribute=list(attributes))
-    return Op.REGISTER, dict(object_type=SYMMETRIC, template_attribute=template, symmetric_key=dict(key_block=block))
-
-
-def locate(*attributes: dict, **fields: object) -> tuple:
-    return Op.LOCATE, dict(**fields, attribute=list(attributes))
-
-
-def on(uid: str, operation: Op, **fields: object) -> tuple:
-    return operation, dict(unique_identifier=uid, **fields)
+from kmip_requests import ACTIVATE, AES, ALL, CBC, GCM, GET, SUPERSEDED, SYMMETRIC, Ask, attribute, create, locate, named, on, register
 
 
 def test_percona_pages_through_its_group_in_1_0(ask: Ask):

@@ -5,12 +5,11 @@ import os
 import time
 
 import pytest
-from claviger_tests.node import Node
+from claviger_tests import Node
 from claviger_tests.ttlv import item, message
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
-from test_kmip import ACTIVATE, CBC, Ask, ask, attribute, create, locate, on, register
-from test_kmip_key_pairs import DENIED, new_pair, read
+from kmip_requests import ACTIVATE, CBC, DENIED, Ask, attribute, create, locate, new_pair, on, read, register
 
 ON_REQUEST = ["Digest", "Original Creation Date", "Random Number Generator"]
 

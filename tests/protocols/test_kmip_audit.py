@@ -2,10 +2,10 @@
 
 import json
 
-from claviger_tests.node import Node
+from claviger_tests import Node
 from claviger_tests.ttlv import exchange, message
 from kmip.core.enums import Operation as Op
-from test_kmip import ACTIVATE, GCM, create, on
+from kmip_requests import ACTIVATE, GCM, create, on
 
 
 def test_searches_find_the_use_of_an_object_and_the_rights_to_it(node: Node, tenant: str):

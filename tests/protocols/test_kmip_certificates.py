@@ -7,13 +7,10 @@ import ssl
 from pathlib import Path
 
 import pytest
-from claviger_tests.manual_node import wait_until
-from claviger_tests.node import APP, Node, run
+from claviger_tests import APP, DevelopmentNode, Node, run, wait_until
 from claviger_tests.ttlv import exchange
 from cryptography import x509
-from test_listeners import CONFIG, LOCATE
-
-OWN_CERTIFICATE = 'tls.kmip = { cert = "tls/kmip.pem", key = "tls/kmip.key" }\n'
+from kmip_requests import LOCATE
 
 
 def issue_company_certificate(node: Node, name: str) -> None:
@@ -33,7 +30,7 @@ def connect_with_only_rsa(node: Node, client: str) -> ssl.SSLSocket:
 
 
 def test_the_port_shows_its_own_certificate_and_reads_it_again(tmp_path: Path):
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
     with node.started():
         node.allow_objects("array=create")
 
@@ -41,21 +38,20 @@ def test_the_port_shows_its_own_certificate_and_reads_it_again(tmp_path: Path):
     run("claviger", "cert", "create-ca", "--out", "rsa", "--algorithm", "rsa3072", cwd=node.tls)
     run("claviger", "cert", "issue", "--ca", "rsa", "--out", "array", "--uri", APP, cwd=node.tls)
     run("claviger", "cert", "renew", "array.crt", "--ca", "rsa", cwd=node.tls)
-    with open(node.ca, "a") as authorities:
-        authorities.write((node.tls / "rsa/ca.crt").read_text())
-    (tmp_path / "node/node.toml").write_text(CONFIG.format(node) + OWN_CERTIFICATE)
-    assert "# tls.kmip: the certificate expires at" in run("clavigerd", "check", "--config", tmp_path / "node/node.toml")
+    node.trust(node.tls / "rsa/ca.crt")
+    node.configure({"kmip.tls12": True, "tls.kmip.cert": "tls/kmip.pem", "tls.kmip.key": "tls/kmip.key"})
+    assert "# tls.kmip: the certificate expires at" in run("clavigerd", "check", "--config", node.config)
 
     def shown_name() -> str:
         with connect_with_only_rsa(node, "array") as connection:
             assert exchange(connection, LOCATE).result_status == 0
             return connection.getpeercert()["subject"][0][0][1]
 
-    with node.started("run", "--config", "node/node.toml") as process:
+    with node.started() as process:
         assert shown_name() == "first"
         issue_company_certificate(node, "second")
         os.kill(process.pid, signal.SIGHUP)
-        wait_until(lambda: shown_name() == "second")
+        wait_until("the port shows the new certificate", lambda: shown_name() == "second", seconds=60)
 
 
 @pytest.mark.parametrize("algorithm", ["rsa3072", "p256", "ed25519"])

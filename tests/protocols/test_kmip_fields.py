@@ -3,7 +3,7 @@
 import pytest
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
-from test_kmip import ACTIVATE, ALL, CBC, GCM, SYMMETRIC, Ask, ask, attribute, create, locate, named, on, register
+from kmip_requests import ACTIVATE, ALL, CBC, GCM, SYMMETRIC, Ask, attribute, create, locate, named, on, register
 
 UNSUPPORTED, INVALID = ["FEATURE_NOT_SUPPORTED"], ["INVALID_FIELD"]
 ABSENT = named("absent")["attribute_value"]

@@ -1,11 +1,10 @@
 """KMIP's RSA key pairs, checked against OpenSSL."""
 
 import os
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from claviger_tests.node import Node
+from claviger_tests import Node
 from claviger_tests.ttlv import exchange, message
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
@@ -16,37 +15,28 @@ from kmip.core.enums import HashingAlgorithm as Hash
 from kmip.core.enums import KeyFormatType as Format
 from kmip.core.enums import Operation as Op
 from kmip.pie.client import ProxyKmipClient
-from test_kmip import ALL, GET, SUPERSEDED, Ask, ask, attribute, create, locate, named, on
-
-RSA = enums.CryptographicAlgorithm.RSA
-PUBLIC, PRIVATE = enums.ObjectType.PUBLIC_KEY, enums.ObjectType.PRIVATE_KEY
-DENIED, INVALID, UNSUPPORTED = ["PERMISSION_DENIED"], ["INVALID_FIELD"], ["FEATURE_NOT_SUPPORTED"]
-
-
-def active() -> dict:
-    return attribute("Activation Date", time.time())
-
-
-def oaep(hash: Hash = Hash.SHA_256, **fields: object) -> dict:
-    return dict(padding_method=enums.PaddingMethod.OAEP, hashing_algorithm=hash) | fields
-
-
-def create_pair(*common: dict, private: tuple = (), public: tuple = (), bits: int = 2048, algorithm: object = RSA) -> tuple:
-    usual = [attribute("Cryptographic Algorithm", algorithm), attribute("Cryptographic Length", bits)]
-    return Op.CREATE_KEY_PAIR, dict(
-        common_template_attribute=dict(attribute=[*usual, *common]),
-        private_key_template_attribute=dict(attribute=list(private)),
-        public_key_template_attribute=dict(attribute=list(public)),
-    )
-
-
-def new_pair(ask: Ask, *common: dict, **options: object) -> tuple[str, str]:
-    made = ask(create_pair(*common, **options))
-    return made.private_key_unique_identifier, made.public_key_unique_identifier
-
-
-def read(ask: Ask, uid: str, name: str):
-    return ask(on(uid, Op.GET_ATTRIBUTES, attribute_name=name), minor=4)
+from kmip_requests import (
+    ALL,
+    DENIED,
+    GET,
+    INVALID,
+    PRIVATE,
+    PUBLIC,
+    RSA,
+    SUPERSEDED,
+    UNSUPPORTED,
+    Ask,
+    active,
+    attribute,
+    create,
+    create_pair,
+    locate,
+    named,
+    new_pair,
+    oaep,
+    on,
+    read,
+)
 
 
 def encode_private(key: rsa.RSAPrivateKey, format: PrivateFormat) -> bytes:

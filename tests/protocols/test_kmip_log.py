@@ -5,17 +5,14 @@ import ssl
 from pathlib import Path
 
 import pytest
-from claviger_tests.manual_node import wait_until
-from claviger_tests.node import APP, Node
+from claviger_tests import APP, DevelopmentNode, Node, wait_until
 from kmip.core.enums import Operation as Op
-from test_kmip import ALL, Ask, ask, attribute, create
-from test_listeners import CONFIG
+from kmip_requests import ALL, Ask, attribute, create
 
 
 def read_log_until(node: Node, text: str) -> str:
-    log = node.folder / "node.log"
-    wait_until(lambda: text in log.read_text())
-    return log.read_text()
+    wait_until(f"the log says {text}", lambda: text in node.log.read_text(), seconds=60)
+    return node.log.read_text()
 
 
 def test_each_kind_of_refusal_is_logged_once_and_without_values(node: Node, ask: Ask):
@@ -43,15 +40,15 @@ def test_each_kind_of_refusal_is_logged_once_and_without_values(node: Node, ask:
 
 @pytest.mark.parametrize("suite", ["AES256-GCM-SHA384", "ECDHE-ECDSA-AES128-SHA256", "ECDHE-RSA-AES256-GCM-SHA384"])
 def test_a_handshake_without_a_common_cipher_suite_is_explained(tmp_path: Path, suite: str):
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
     with node.started():
-        (tmp_path / "node/node.toml").write_text(CONFIG.format(node))
+        node.configure({"kmip.tls12": True})
 
     context = ssl.create_default_context(cafile=node.ca)
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(suite)
 
-    with node.started("run", "--config", "node/node.toml"):
+    with node.started():
         with pytest.raises(ssl.SSLError):
             context.wrap_socket(socket.create_connection(("127.0.0.1", node.kmip)), server_hostname="127.0.0.1")
 

@@ -3,24 +3,34 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from claviger_tests.node import Node
+from claviger_tests import Node
 from claviger_tests.ttlv import exchange, message, raw
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
 from kmip.pie.client import ProxyKmipClient
-from test_kmip import ACTIVATE, AES, ALL, GET, SUPERSEDED, Ask, ask, attribute, create, locate, named, on, register
-from test_kmip_key_pairs import DENIED, INVALID, UNSUPPORTED, new_pair, read
-
-REPLACEMENT, REPLACED = enums.LinkType.REPLACEMENT_OBJECT_LINK.value, enums.LinkType.REPLACED_OBJECT_LINK.value
-
-
-def rekey(ask: Ask, uid: str, **fields: object) -> str:
-    return ask(on(uid, Op.REKEY, **fields)).unique_identifier
-
-
-def read_links(ask: Ask, uid: str) -> dict[int, str]:
-    links = read(ask, uid, "Link")
-    return dict(zip(links.all("link_type"), links.all("linked_object_identifier"), strict=True))
+from kmip_requests import (
+    ACTIVATE,
+    AES,
+    ALL,
+    DENIED,
+    GET,
+    INVALID,
+    REPLACED,
+    REPLACEMENT,
+    SUPERSEDED,
+    UNSUPPORTED,
+    Ask,
+    attribute,
+    create,
+    locate,
+    named,
+    new_pair,
+    on,
+    read,
+    read_links,
+    register,
+    rekey,
+)
 
 
 def offset(seconds: int) -> bytearray:

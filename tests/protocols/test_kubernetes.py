@@ -1,11 +1,7 @@
 """The KMS plugin: with the real kube-apiserver and etcd as docs/protocols/kubernetes.md says, and alone."""
 
-# A parameter has the name of its imported fixture.
-# ruff: noqa: F811
-
 import base64
 import contextlib
-import json
 import re
 import signal
 import stat
@@ -14,8 +10,9 @@ from pathlib import Path
 import grpc
 import pytest
 import requests
-from claviger_tests.manual_node import Cluster, cluster
-from claviger_tests.node import TOP, Node, free_port, needs, run, running
+from claviger_tests import TOP, Node, b64, needs, run, running
+from claviger_tests.kubernetes import ApiServer
+from claviger_tests.manual_node import ManualNode
 from google.protobuf.wrappers_pb2 import BytesValue
 
 
@@ -37,53 +34,29 @@ def key(node: Node, tenant: str) -> str:
     return node.admin("key", "create", f"tenants/{tenant}/keys/etcd")["key"]["name"]
 
 
-@pytest.mark.usefixtures("own_network")
-def test_the_apiserver_stores_secrets_encrypted_and_reads_them_after_a_rotation(cluster: Cluster, tmp_path: Path):
-    needs("kube-apiserver")
+def test_the_apiserver_stores_secrets_encrypted_and_reads_them_after_a_rotation(manual: ManualNode, tmp_path: Path):
     needs("kubectl")
-    create_key, rewrite_secrets = cluster.read_blocks("protocols/kubernetes", "Encrypt Kubernetes secrets", "sh")
-    cluster.issue_certificate("kubernetes")
-    cluster.shell(create_key)
-    key, socket, port = "tenants/kubernetes/keys/etcd", tmp_path / "kms.sock", free_port()
-    (tmp_path / ".kube").mkdir()
-    (tmp_path / ".kube/config").write_text(json.dumps({
-        "apiVersion": "v1", "kind": "Config", "current-context": "test",
-        "clusters": [dict(name="test", cluster={"server": f"https://localhost:{port}", "certificate-authority": cluster.ca})],
-        "users": [dict(name="test", user=dict(token="test"))], "contexts": [dict(name="test", context=dict(cluster="test", user="test"))],
-    }))
-    etcd, peers = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    server = ApiServer(tmp_path)
+    create_key, rewrite_secrets = manual.read_blocks("protocols/kubernetes", "Encrypt Kubernetes secrets", "sh")
+    manual.issue_certificate("kubernetes")
+    manual.shell(f"{create_key}export KUBECONFIG={server.kubeconfig}")
+    key, socket = "tenants/kubernetes/keys/etcd", tmp_path / "kms.sock"
     config = (TOP / "deploy/kubernetes/kms/encryption.yml").read_text()
     (tmp_path / "encryption.yml").write_text(config.replace("/run/claviger-kms/kms.sock", str(socket)))
-    (tmp_path / "tokens").write_text("test,test,1,system:masters\n")
-    run("openssl", "genrsa", "-out", tmp_path / "accounts.key")
-    api = lambda method, path, **more: requests.request(
-        method, f"https://localhost:{port}/{path}", verify=cluster.ca, headers=dict(Authorization="Bearer test"), **more
-    )
-    apiserver = lambda: running(
-        tmp_path / "apiserver.log", lambda: api("GET", "readyz").ok and api("GET", "api/v1/namespaces/default").ok,
-        "kube-apiserver", f"--etcd-servers={etcd}", "--encryption-provider-config=encryption.yml",
-        "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
-        f"--secure-port={port}", "--tls-cert-file=pki/node1-server.crt", "--tls-private-key-file=pki/node1-server.key",
-        "--token-auth-file=tokens", "--service-account-issuer=test", "--service-account-key-file=accounts.key",
-        "--service-account-signing-key-file=accounts.key", "--service-cluster-ip-range=10.0.0.0/24",
-    )
-    secrets, key_id = "api/v1/namespaces/default/secrets", cluster.admin("key", "get", key)["key"]["id"]
-    with plugin(cluster, key, socket, who="kubernetes"), running(
-        tmp_path / "etcd.log", lambda: requests.get(f"{etcd}/health").ok, "etcd",
-        f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}", f"--listen-peer-urls={peers}",
-    ):
+    secrets, key_id = "api/v1/namespaces/default/secrets", manual.admin("key", "get", key)["key"]["id"]
+    with plugin(manual, key, socket, who="kubernetes"), server.run_etcd():
         for version in (1, 2):
-            with apiserver():
+            with server.run_apiserver("--encryption-provider-config=encryption.yml"):
                 secret = dict(metadata=dict(name=f"s{version}"), stringData=dict(password="two reams of paper"))
-                api("POST", secrets, json=secret).raise_for_status()
-                assert base64.b64decode(api("GET", f"{secrets}/s1").json()["data"]["password"]) == b"two reams of paper"
-                cluster.shell(rewrite_secrets)
+                server.api("POST", secrets, secret).raise_for_status()
+                assert base64.b64decode(server.api("GET", f"{secrets}/s1").json()["data"]["password"]) == b"two reams of paper"
+                manual.shell(rewrite_secrets)
             # Only the page's commands move the first secret to version 2.
-            place = base64.b64encode(b"/registry/secrets/default/s1").decode()
-            stored = base64.b64decode(requests.post(f"{etcd}/v3/kv/range", json=dict(key=place)).json()["kvs"][0]["value"])
+            place = b64(b"/registry/secrets/default/s1")
+            stored = base64.b64decode(requests.post(f"{server.etcd_url}/v3/kv/range", json=dict(key=place)).json()["kvs"][0]["value"])
             assert stored.startswith(b"k8s:enc:kms:v2:claviger:") and b"reams" not in stored
             assert f"{key_id}.{version}".encode() in stored
-            cluster.admin("key", "rotate", key)
+            manual.admin("key", "rotate", key)
 
 
 def test_the_socket_the_context_and_refusals(node: Node, key: str):

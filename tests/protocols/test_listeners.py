@@ -8,23 +8,11 @@ from pathlib import Path
 
 import pytest
 import requests
-from claviger_tests.node import TOP, Node, needs, run
-from claviger_tests.ttlv import exchange, message
+from claviger_tests import TOP, DevelopmentNode, Node, needs, run
+from claviger_tests.clients import connect_google
+from claviger_tests.ttlv import exchange
 from google.api_core.exceptions import MethodNotImplemented
-from kmip.core.enums import Operation
-from test_google import client_of
-
-LOCATE = message((Operation.LOCATE, {}))
-CONFIG = """
-node = {{ id = 1, data_dir = "data", cluster = "dev.claviger", region = "dev" }}
-listen = {{ clients = "127.0.0.1:{0.grpc}", peers = "127.0.0.1:0", metrics = "127.0.0.1:0" }}
-tls.clients = {{ ca = "tls/callers-ca.pem", cert = "tls/server.pem", key = "tls/server.key" }}
-tls.peers = {{ ca = "tls/peers-ca.pem", cert = "tls/peer.pem", key = "tls/peer.key" }}
-peers = {{ 1 = "127.0.0.1:1" }}
-founders = {{ administrators = ["spiffe://dev.claviger/claviger/operator/me"] }}
-unseal = {{ kind = "static", file = "slot.key" }}
-kmip = {{ listen = "127.0.0.1:{0.kmip}", tls12 = true }}
-"""
+from kmip_requests import LOCATE
 
 
 def test_a_client_needs_a_certificate_and_tls_1_3_except_for_kmip_in_development(node: Node, tenant: str):
@@ -37,16 +25,16 @@ def test_a_client_needs_a_certificate_and_tls_1_3_except_for_kmip_in_development
 
 
 def test_a_configured_node_refuses_tls_1_2_for_kmip_and_names_the_setting(tmp_path: Path):
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
     with node.started():
-        (tmp_path / "node/node.toml").write_text(CONFIG.format(node).replace(", tls12 = true", ""))
+        node.configure({})
 
-    with node.started("run", "--config", "node/node.toml"):
+    with node.started():
         for _ in range(2):
             with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
                 node.connect(node.kmip, newest=ssl.TLSVersion.TLSv1_2)
         node.admin("operator", "status")
-        assert (node.folder / "node.log").read_text().count("tls12 = true") == 1
+        assert node.log.read_text().count("tls12 = true") == 1
 
 
 def test_curl_fails_at_the_grpc_port(node: Node):
@@ -58,7 +46,7 @@ def test_curl_fails_at_the_grpc_port(node: Node):
 
 
 def test_an_appliance_with_its_own_rsa_key_and_tls_1_2(tmp_path: Path):
-    node, uri = Node(tmp_path), "spiffe://dev.claviger/claviger/service/vcenter"
+    node, uri = DevelopmentNode(tmp_path), "spiffe://dev.claviger/claviger/service/vcenter"
     with node.started():
         node.admin("role", "grant", uri, "--objects", "vms=create,export")
     run("claviger", "cert", "create-ca", "--out", "ca", "--algorithm", "p256", cwd=node.tls)
@@ -67,20 +55,19 @@ def test_an_appliance_with_its_own_rsa_key_and_tls_1_2(tmp_path: Path):
     run("claviger", "cert", "sign", "--ca", "ca", "--csr", "vc.csr", "--out", "vc", "--uri", uri, cwd=node.tls)
     shown = run("openssl", "x509", "-text", "-in", shutil.copy(node.tls / "vc.crt", node.tls / "vc.pem"))
     assert "CA:TRUE" not in shown and "DNS:node1" not in shown
-    with open(node.ca, "a") as authorities:
-        authorities.write((node.tls / "ca/ca.crt").read_text())
-    (tmp_path / "node/node.toml").write_text(CONFIG.format(node))
-    with node.started("run", "--config", "node/node.toml"):
+    node.trust(node.tls / "ca/ca.crt")
+    node.configure({"kmip.tls12": True})
+    with node.started():
         assert exchange(node.connect(node.kmip, "vc", ssl.TLSVersion.TLSv1_2), LOCATE).result_status == 0
         # The other protocols are not configured.
         with pytest.raises(ConnectionRefusedError):
             node.connect(node.transit)
         with pytest.raises(MethodNotImplemented):
-            client_of(node).get_key_ring(name="projects/a/locations/global/keyRings/b")
+            connect_google(node.open_channel()).get_key_ring(name="projects/a/locations/global/keyRings/b")
 
 
 def test_a_sealed_node_sends_clients_elsewhere(tmp_path: Path):
-    node = Node(tmp_path)
+    node = DevelopmentNode(tmp_path)
     health = lambda: requests.get(f"{node.url}/v1/sys/health", cert=(node.cert, node.key), verify=node.ca).status_code
     with node.started(), node.connect(node.kmip) as earlier:
         assert health() == 200
@@ -94,7 +81,7 @@ def test_a_sealed_node_sends_clients_elsewhere(tmp_path: Path):
 
 def test_what_was_stored_at_feature_level_5_opens(tmp_path: Path):
     shutil.unpack_archive(TOP / "tests/compat/format-2/objects.tar.gz", tmp_path)
-    node, kept = Node(tmp_path), lambda name: (tmp_path / name).read_bytes()
+    node, kept = DevelopmentNode(tmp_path), lambda name: (tmp_path / name).read_bytes()
     with node.started():
         again = exchange(node.connect(node.kmip), kept("kmip.request"))
         assert repr(again[3:]) == kept("kmip.response").decode() and again.reasons == []
@@ -105,7 +92,7 @@ def test_what_was_stored_at_feature_level_5_opens(tmp_path: Path):
         assert opened.json()["data"]["plaintext"] == "dGV4dA=="
         name = "projects/default/locations/global/keyRings/default/cryptoKeys/kept"
         request = dict(name=name, ciphertext=kept("google.bin"), additional_authenticated_data=b"row")
-        assert client_of(node).decrypt(request).plaintext == b"text"
+        assert connect_google(node.open_channel()).decrypt(request).plaintext == b"text"
         node.admin("operator", "snapshot", "save", "--out", tmp_path / "snapshot")
     reader = sys.executable, "-B", TOP / "docs/vectors/read.py", "snapshot", "--key-file", "node/slot.key", "--object"
     name = f"tenants/default/objects/{again.all('unique_identifier')[0]}"

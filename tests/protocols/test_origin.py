@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator
 import grpc
 import hvac
 import pytest
-from claviger_tests.node import APP, Node, run
+from claviger_tests import APP, DevelopmentNode, Node, run
+from claviger_tests.clients import SYMMETRIC_KEY, connect_google, connect_hvac
 from claviger_tests.ttlv import exchange, message
 from google.api_core import exceptions
 from kmip.core import enums
 from kmip.pie.client import ProxyKmipClient
 from kmip.pie.exceptions import KmipOperationFailure
-from test_google import SYMMETRIC, client_of
 
 Record = dict[str, object]
 NewRecords = Callable[[], list[Record]]
@@ -28,13 +28,12 @@ def stranger(node: Node) -> tuple[str, str]:
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevelopmentNode]:
     """A node that also trusts an authority whose key the tests have."""
-    one = Node(tmp_path_factory.mktemp("node"))
+    one = DevelopmentNode(tmp_path_factory.mktemp("node"))
     with one.started():
         run("claviger", "cert", "create-ca", "--out", "ca", "--algorithm", "p256", cwd=one.tls)
-    with open(one.ca, "a") as authorities:
-        authorities.write((one.tls / "ca/ca.crt").read_text())
+    one.trust(one.tls / "ca/ca.crt")
     with one.started():
         yield one
 
@@ -63,7 +62,7 @@ def summarize(records: list[Record]) -> list[str]:
 
 
 def test_origin_at_transit(node: Node, tenant: str, stranger: tuple[str, str], new_records: NewRecords):
-    vault = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca)
+    vault = connect_hvac(node)
     transit = vault.secrets.transit
     transit.create_key("k", mount_point=tenant)
     transit.rotate_key("k", mount_point=tenant)
@@ -117,8 +116,8 @@ def test_origin_at_kmip(node: Node, tenant: str, stranger: tuple[str, str], new_
 
 
 def test_origin_at_google(node: Node, tenant: str, stranger: tuple[str, str], new_records: NewRecords):
-    client, ring = client_of(node), f"projects/{tenant}/locations/global/keyRings/default"
-    name = client.create_crypto_key(parent=ring, crypto_key_id="k", crypto_key=SYMMETRIC).name
+    client, ring = connect_google(node.open_channel()), f"projects/{tenant}/locations/global/keyRings/default"
+    name = client.create_crypto_key(parent=ring, crypto_key_id="k", crypto_key=SYMMETRIC_KEY).name
     client.encrypt(name=name, plaintext=b"x", metadata=[("x-request-id", "order-17")])
     _, encrypted = records = new_records()
     assert summarize(records) == ["CreateKey ok", "Encrypt ok"]
@@ -129,7 +128,7 @@ def test_origin_at_google(node: Node, tenant: str, stranger: tuple[str, str], ne
         lambda: client.get_crypto_key(name="nonsense"),
         lambda: client.encrypt(name=name, plaintext=bytes(300_000)),
         lambda: client.mac_sign(name=name, data=b"x"),
-        lambda: client_of(node, "x").get_key_ring(name=ring),
+        lambda: connect_google(node.open_channel("x")).get_key_ring(name=ring),
     )
     for refused in refusals:
         with pytest.raises(exceptions.GoogleAPICallError):

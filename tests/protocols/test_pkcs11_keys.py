@@ -5,15 +5,15 @@ import datetime
 import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
 import pytest
-from claviger_tests.node import APP, Node
-from claviger_tests.pkcs11.cryptoki import CKO, Module, Session, format_settings, mechanism, wait_until
-from claviger_tests.pkcs11.keys import DATA, P256, Tenant, check_signature
+from claviger_tests import APP, DATA, P256, Node, wait_until
+from claviger_tests.pkcs11.cryptoki import CKO, Module, Session, format_settings, mechanism
+from claviger_tests.pkcs11.keys import Tenant, check_signature
 from claviger_tests.relay import Relay
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -38,6 +38,11 @@ def open_session(node: Node, keys: Tenant, tmp_path: Path) -> Iterator:
             return stack.enter_context(Module(folder, format_settings(node, **dict(tenant=keys.name) | changes))).open_session()
 
         yield start
+
+
+def wait_for_module(what: str, condition: Callable[[], object]) -> None:
+    """For changes that the module sees only when it renews its list. No call may fail meanwhile."""
+    wait_until(what, condition, seconds=30, retry_on=())
 
 
 def try_sign(session: Session, key: int) -> str:
@@ -91,7 +96,7 @@ def test_each_signature_and_each_denial_is_audited(node: Node, keys: Tenant, ope
         records = map(json.loads, node.audit("--key", name, "--caller", APP, "--output", "json").splitlines())
         return sum(one["count"] for one in records if one["operation"].startswith("Sign") and one["outcome"] == outcome)
 
-    wait_until(lambda: (count("ok"), count("denied")) == (3, 1))
+    wait_for_module("the audit log has all calls", lambda: (count("ok"), count("denied")) == (3, 1))
 
 
 def test_a_disabled_key_signs_again_once_it_is_enabled(keys: Tenant, open_session):
@@ -108,7 +113,7 @@ def test_a_disabled_key_signs_again_once_it_is_enabled(keys: Tenant, open_sessio
 
     keys.key("enable", "web")
     check_signature(session, key, public_key)
-    wait_until(lambda: later.find(CLASS=CKO.PUBLIC_KEY, LABEL="web"))
+    wait_for_module("the module lists the public key", lambda: later.find(CLASS=CKO.PUBLIC_KEY, LABEL="web"))
 
 
 def test_a_label_keeps_its_public_key_through_a_rotation(keys: Tenant, open_session):
@@ -116,7 +121,7 @@ def test_a_label_keeps_its_public_key_through_a_rotation(keys: Tenant, open_sess
     key = session.find_key("web")
     keys.key("rotate", "web")
     keys.key("prepare", "web")
-    wait_until(lambda: session.find(LABEL="web@2"))
+    wait_for_module("the module lists the new version", lambda: session.find(LABEL="web@2"))
     assert session.list_labels() == ["web", "web@2"] and session.find_key("web") == key
     check_signature(session, key, first)
     check_signature(session, session.find_key("web@2"), keys.get_public_key("web", "--version", 2))
@@ -146,14 +151,14 @@ def test_sessions_and_the_list_outlast_an_outage(node: Node, open_session):
         session = open_session(addr=relay.address, deadline_ms=500)
         module = session.module
         # On a busy machine, the short deadline may also end a call that should succeed.
-        wait_until(lambda: session.C_FindObjectsInit(None, 0) == "OK" == session.C_FindObjectsFinal())
+        wait_for_module("the module lists the keys", lambda: session.C_FindObjectsInit(None, 0) == "OK" == session.C_FindObjectsFinal())
         key = session.find_key("web")
         relay.is_refusing = True
         relay.reset()
         module.read_log()
         assert try_sign(session, key) == "DEVICE_ERROR"
         module.expect_log("cannot sign with web", "check `addr`")
-        wait_until(lambda: session.find(CLASS=CKO.PRIVATE_KEY) != [key] or "cannot list the keys" in module.read_log())
+        wait_for_module("the module tries to renew its list", lambda: session.find(CLASS=CKO.PRIVATE_KEY) != [key] or "cannot list the keys" in module.read_log())
         assert session.find(CLASS=CKO.PRIVATE_KEY) == [key]
 
         later = open_session(addr=relay.address, deadline_ms=100)
@@ -163,7 +168,7 @@ def test_sessions_and_the_list_outlast_an_outage(node: Node, open_session):
         assert later.C_FindObjectsFinal() == "OPERATION_NOT_INITIALIZED"
 
         relay.is_refusing = False
-        wait_until(lambda: try_sign(session, key) == "OK")
+        wait_for_module("the module signs again", lambda: try_sign(session, key) == "OK")
 
 
 def test_a_node_that_stops_responding_costs_only_the_deadline(node: Node, open_session):
@@ -239,7 +244,7 @@ def test_damaged_certificates_are_skipped_and_logged_once(keys: Tenant, open_ses
     assert sorted(skipped) == sorted([*damaged, "pipe", "link"])
 
     (folder / "windows.pem").write_bytes(b"\xef\xbb\xbf" + pem.replace(b"\n", b"\r\n"))
-    wait_until(lambda: read_certificates(session) == [good])
+    wait_for_module("the module lists the certificate", lambda: read_certificates(session) == [good])
     assert session.module.read_log() == ""
 
 

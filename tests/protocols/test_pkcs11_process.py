@@ -2,25 +2,13 @@
 
 import os
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests.node import Node, run
+from claviger_tests import run, skip
 from claviger_tests.pkcs11.cryptoki import find_library
 from claviger_tests.pkcs11.host import SCENARIOS, Host
 from claviger_tests.relay import Relay
-
-
-@pytest.fixture(scope="module")
-def host(node: Node) -> Host:
-    return Host(node)
-
-
-@pytest.fixture
-def relay(node: Node) -> Iterator[Relay]:
-    with Relay(node.grpc) as one:
-        yield one
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
@@ -48,7 +36,7 @@ def test_a_log_that_cannot_be_written_stops_nothing(host: Host, tmp_path: Path):
 
 def test_no_settings_file_means_no_slots_and_no_log_line(host: Host):
     if Path("/etc/claviger-pkcs11/config.toml").exists():
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("this machine has settings for the module")
+        skip("this machine has settings for the module")
 
     assert host.run("list_tokens 0", has_settings=False) == ""
 

@@ -7,9 +7,9 @@ import stat
 from pathlib import Path
 
 import pytest
-from claviger_tests.node import APP, Node
+from claviger_tests import APP, P256, Node
 from claviger_tests.pkcs11.cryptoki import Module, format_settings, mechanism
-from claviger_tests.pkcs11.keys import P256, Tenant, check_signature
+from claviger_tests.pkcs11.keys import Tenant, check_signature
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,7 @@ import itertools
 from collections.abc import Iterator
 
 import pytest
-from claviger_tests.node import Node
+from claviger_tests import DATA, P256, Node
 from claviger_tests.pkcs11.cryptoki import (
     CKA,
     CKF,
@@ -22,7 +22,7 @@ from claviger_tests.pkcs11.cryptoki import (
     mechanism,
     word,
 )
-from claviger_tests.pkcs11.keys import DATA, P256, Tenant, verify_ecdsa
+from claviger_tests.pkcs11.keys import Tenant, verify_ecdsa
 from claviger_tests.relay import Relay
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa

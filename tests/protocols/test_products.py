@@ -7,8 +7,9 @@ from pathlib import Path
 
 import bson
 import pytest
-import requests
-from claviger_tests.node import TOP, Node, free_port, needs, run, running
+from claviger_tests import TOP, Node, needs, run
+from claviger_tests.clients import vault_variables
+from claviger_tests.openbao import SealedServer
 from pymongocrypt.explicit_encrypter import ExplicitEncrypter
 from pymongocrypt.mongocrypt import MongoCryptOptions
 from pymongocrypt.state_machine import MongoCryptCallback
@@ -46,13 +47,6 @@ def test_mongodb_creates_uses_and_reads_back_a_data_key(node: Node, delegated: b
     key_id = library().create_data_key("kmip", {"delegated": delegated})
     ciphertext = library().encrypt(value, "AEAD_AES_256_CBC_HMAC_SHA_512-Random", key_id=bytes(key_id))
     assert b"4111 1111" not in ciphertext and library().decrypt(ciphertext) == value
-
-
-def vault_variables(node: Node) -> dict[str, str]:
-    return dict(
-        HOME=str(node.folder), VAULT_ADDR=node.url,
-        VAULT_CACERT=node.ca, VAULT_CLIENT_CERT=node.cert, VAULT_CLIENT_KEY=node.key,
-    )
 
 
 def test_sops_encrypts_edits_and_decrypts(node: Node, tenant: str, tmp_path: Path):
@@ -101,27 +95,10 @@ def test_openbao_unseals_itself(node: Node, tenant: str, tmp_path: Path, seal: s
         '"openbao/"': f'"{tenant}/"', "OBJECT_ID": node.app("object", "create", "unseal", "--tenant", tenant)["object"]["id"],
     }.items():
         config = config.replace(theirs, ours)
-    address, peers = (f"127.0.0.1:{free_port()}" for _ in range(2))
-    (tmp_path / "bao.hcl").write_text(f"""{config}
-        api_addr = "http://{address}"
-        cluster_addr = "https://{peers}"
-        storage "raft" {{
-          path = "."
-          performance_multiplier = 1
-        }}
-        listener "tcp" {{
-          address = "{address}"
-          cluster_address = "{peers}"
-          tls_disable = true
-        }}
-    """)
-    health = lambda: requests.get(f"http://{address}/v1/sys/health").status_code
-    server = lambda status: running(
-        tmp_path / "bao.log", lambda: health() == status, "bao", "server", "-config=bao.hcl", env=dict(HOME=str(tmp_path))
-    )
-    with server(501):
-        made = requests.put(f"http://{address}/v1/sys/init", json=dict(recovery_shares=1, recovery_threshold=1))
-        assert made.ok, made.text
+
+    bao = SealedServer(tmp_path)
+    with bao.started(config, health=501):
+        bao.initialize()
     node.admin("key", "rotate", f"tenants/{tenant}/keys/unseal")
-    with server(200):
-        assert requests.get(f"http://{address}/v1/sys/mounts", headers={"X-Vault-Token": made.json()["root_token"]}).ok
+    with bao.started(config):
+        assert bao.call("GET", "sys/mounts").ok

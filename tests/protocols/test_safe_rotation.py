@@ -5,19 +5,17 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import boto3
 import hvac
 import pytest
 from botocore.config import Config
-from claviger_tests.aws import create_manager, isolated
-from claviger_tests.hsm import refusal, wait_until
-from claviger_tests.node import APP, Node, run
+from claviger_tests import APP, Node, b64, refusal, run, wait_until
+from claviger_tests.aws import create_manager
+from claviger_tests.clients import connect_google, vault_variables
 from claviger_tests.pkcs11.cryptoki import Module, format_settings
 from google.api_core.exceptions import FailedPrecondition
 from hvac.exceptions import InvalidRequest
-from test_google import client_of
-from test_products import vault_variables
-from test_transit import b64, vault
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 TEXT = b64(b"text")
 REASON = "waits for a verified backup"
@@ -51,7 +49,7 @@ def google_name(tenant: str) -> str:
 def rotations(node: Node, tenant: str, vault: hvac.Client) -> dict[str, Callable[[], object]]:
     """For each client, a new key and the call that rotates it. All clients keep their default timeouts."""
     aws = create_manager(node)
-    google = client_of(node)
+    google = connect_google(node.open_channel())
     keys = f"tenants/{tenant}/keys"
     calls = {
         f"{keys}/hvac": lambda: vault.secrets.transit.rotate_key("hvac", mount_point=tenant),
@@ -93,10 +91,7 @@ def test_without_a_backup_a_call_says_why_and_its_repetition_adds_no_version(nod
 def test_the_retries_of_an_impatient_sdk_add_no_version(node: Node):
     aws = create_manager(node)
     name = aws.create_key("k")
-    kms = boto3.client(
-        "kms", "eu-west-1", endpoint_url=node.aws_url, verify=node.ca, aws_access_key_id=aws.id, aws_secret_access_key=aws.secret,
-        config=Config(read_timeout=1, retries=dict(total_max_attempts=10)),
-    )
+    kms = aws.connect("kms", config=Config(read_timeout=1, retries=dict(total_max_attempts=10)))
     attempts = []
     kms.meta.events.register("before-send", lambda request, **_: attempts.append(request))
 
@@ -143,7 +138,7 @@ def test_transit_does_not_sign_with_a_waiting_version(node: Node, tenant: str, v
 
 def test_google_cannot_choose_a_waiting_version(node: Node, tenant: str):
     create_waiting_key(node, f"tenants/{tenant}/keys/shop.k")
-    google = client_of(node)
+    google = connect_google(node.open_channel())
     name = google_name(tenant)
 
     assert google.encrypt(name=name, plaintext=b"text").name == f"{name}/cryptoKeyVersions/1"

@@ -5,15 +5,16 @@ import hashlib
 import itertools
 from pathlib import Path
 
-import hvac
 import pytest
-from claviger_tests.aws import RIGHTS, AwsCaller, isolated, refusal
-from claviger_tests.node import Node, base64url
+from claviger_tests import DATA, Node, b64, base64url
+from claviger_tests.aws import RIGHTS, AwsCaller, aws_refusal
+from claviger_tests.clients import connect_hvac
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
 from hvac.api.secrets_engines import Transit
 
-DATA = b"release 1.0"
+pytestmark = pytest.mark.usefixtures("isolated")
+
 HASHES = {256: hashes.SHA256(), 384: hashes.SHA384(), 512: hashes.SHA512()}
 CURVES = dict(
     ec_sign_p256_sha256=ec.SECP256R1(), ec_sign_p384_sha384=ec.SECP384R1(), ec_sign_p521_sha512=ec.SECP521R1(),
@@ -38,11 +39,7 @@ def app(node: Node) -> AwsCaller:
 
 @pytest.fixture
 def transit(node: Node, app: AwsCaller) -> Transit:
-    return hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca).secrets.transit
-
-
-def b64(data: bytes) -> str:
-    return base64.b64encode(data).decode()
+    return connect_hvac(node).secrets.transit
 
 
 def digest(bits: int) -> bytes:
@@ -132,10 +129,10 @@ def test_an_rsa_key_from_create_key_signs_with_six_algorithms(app: AwsCaller):
             public.verify(kms.sign(**request, **message)["Signature"], DATA, *parameters(kind, bits))
             assert kms.verify(KeyId=SIGNER, SigningAlgorithm=algorithm, Signature=theirs, **message)["SignatureValid"]
         for other in set(schemes) - {algorithm}:
-            assert refusal(kms.verify, KeyId=SIGNER, SigningAlgorithm=other, Signature=theirs, Message=DATA).startswith("KMSInvalidSignature")
+            assert aws_refusal(kms.verify, KeyId=SIGNER, SigningAlgorithm=other, Signature=theirs, Message=DATA).startswith("KMSInvalidSignature")
         for other_bits in set(HASHES) - {bits}:
-            assert refusal(kms.sign, **request, Message=digest(other_bits), MessageType="DIGEST").startswith("ValidationException")
-    assert refusal(kms.sign, KeyId=SIGNER, Message=DATA, SigningAlgorithm="RSASSA_PSS_SHA_1").startswith("ValidationException")
+            assert aws_refusal(kms.sign, **request, Message=digest(other_bits), MessageType="DIGEST").startswith("ValidationException")
+    assert aws_refusal(kms.sign, KeyId=SIGNER, Message=DATA, SigningAlgorithm="RSASSA_PSS_SHA_1").startswith("ValidationException")
 
 
 def test_oaep_uses_only_the_hash_that_the_caller_names(app: AwsCaller):
@@ -145,13 +142,13 @@ def test_oaep_uses_only_the_hash_that_the_caller_names(app: AwsCaller):
     for (algorithm, other), longest in zip(itertools.permutations(oaep), (bytes(214), bytes(190))):
         request, theirs = dict(KeyId=DECRYPTER, EncryptionAlgorithm=algorithm), private.public_key().encrypt(DATA, oaep[algorithm])
         assert private.decrypt(kms.encrypt(**request, Plaintext=longest)["CiphertextBlob"], oaep[algorithm]) == longest
-        assert refusal(kms.encrypt, **request, Plaintext=longest + b"!").startswith("ValidationException")
+        assert aws_refusal(kms.encrypt, **request, Plaintext=longest + b"!").startswith("ValidationException")
         assert kms.decrypt(**request, CiphertextBlob=theirs)["Plaintext"] == DATA
-        assert refusal(kms.decrypt, KeyId=DECRYPTER, EncryptionAlgorithm=other, CiphertextBlob=theirs).startswith("InvalidCiphertextException")
+        assert aws_refusal(kms.decrypt, KeyId=DECRYPTER, EncryptionAlgorithm=other, CiphertextBlob=theirs).startswith("InvalidCiphertextException")
         source = dict(CiphertextBlob=theirs, SourceKeyId=DECRYPTER, SourceEncryptionAlgorithm=algorithm)
         moved = kms.re_encrypt(**source, DestinationKeyId=DECRYPTER, DestinationEncryptionAlgorithm=other)["CiphertextBlob"]
         assert private.decrypt(moved, oaep[other]) == DATA
     app.create_key("sha256-only", "rsa_decrypt_oaep_2048_sha256")
     for name in ("sha256-only", SIGNER):
-        assert refusal(kms.decrypt, KeyId=name, EncryptionAlgorithm="RSAES_OAEP_SHA_1", CiphertextBlob=theirs).startswith("InvalidKeyUsageException")
-    assert refusal(kms.sign, KeyId=DECRYPTER, Message=DATA, SigningAlgorithm="RSASSA_PSS_SHA_256").startswith("InvalidKeyUsageException")
+        assert aws_refusal(kms.decrypt, KeyId=name, EncryptionAlgorithm="RSAES_OAEP_SHA_1", CiphertextBlob=theirs).startswith("InvalidKeyUsageException")
+    assert aws_refusal(kms.sign, KeyId=DECRYPTER, Message=DATA, SigningAlgorithm="RSASSA_PSS_SHA_256").startswith("InvalidKeyUsageException")

@@ -1,101 +1,30 @@
 """`[protocols] allow_stale_ms` and the module's `allow_stale_ms`, on nodes that are far from the leader or cut off from it."""
 
-import base64
 import contextlib
 import json
-import os
-import socket
-import ssl
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-import boto3
 import hvac
 import pytest
-import requests
-from botocore.client import BaseClient
+from all_clients import ENCODED, GRANTS, REFUSALS, Clients
 from botocore.exceptions import ClientError
-from claviger_tests.aws import CONFIG, isolated  # noqa: F401
-from claviger_tests.cluster import free_address
-from claviger_tests.hsm import KEYS, HsmCluster, Member, wait_until
-from claviger_tests.node import APP
+from claviger_tests import APP, DATA, KEYS, P256, Cluster, Member, wait_until
+from claviger_tests.aws import connect_aws
 from claviger_tests.pkcs11.cryptoki import Module, format_settings, mechanism
-from claviger_tests.pkcs11.keys import DATA, P256
-from claviger_tests.ttlv import Response, exchange, message
-from google.api_core.exceptions import GoogleAPICallError
-from google.cloud import kms
-from kmip.core import enums
 from kmip.core.enums import Operation as Op
+from kmip_requests import SUPERSEDED, on
 from slow_link import SlowLink
-from test_kmip import ACTIVATE, CBC, SUPERSEDED, attribute, create, on
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 ROUND_TRIP_SECONDS = 0.2
 STALE_SECONDS = 2
-ENCODED = base64.b64encode(DATA).decode()
-# A node that does not serve closes its KMIP connections.
-REFUSALS = hvac.exceptions.VaultError, ClientError, GoogleAPICallError, AssertionError, ConnectionError, ssl.SSLEOFError
-GRANTS = "--grant", f"{KEYS}/*=encrypt,decrypt,sign,verify,manage", "--objects", "default=create,use,export,destroy"
-
-
-def connect_aws(service: str, node: Member, access_key: dict) -> BaseClient:
-    return boto3.client(
-        service, endpoint_url=node.aws_url, verify=node.ca, config=CONFIG, region_name="eu-west-1",
-        aws_access_key_id=access_key["id"], aws_secret_access_key=access_key["secret"],
-    )
-
-
-class Clients:
-    """The program `app` at one node. No client retries."""
-
-    def __init__(self, node: Member, access_key: dict):
-        self.node = node
-        self.transit = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca).secrets.transit
-        self.aws = connect_aws("kms", node, access_key)
-
-    def connect_kmip(self) -> ssl.SSLSocket:
-        tls = ssl.create_default_context(cafile=self.node.ca)
-        tls.load_cert_chain(self.node.cert, self.node.key)
-        self.kmip_connection = tls.wrap_socket(socket.create_connection(("127.0.0.1", self.node.kmip), 20), server_hostname="127.0.0.1")
-        return self.kmip_connection
-
-    def kmip(self, *operations: tuple) -> Response:
-        """Sends a user name that is no tenant's, as many appliances must."""
-        credential = dict(credential_type=enums.CredentialType.USERNAME_AND_PASSWORD, credential_value=dict(username="appliance"))
-        response = exchange(self.kmip_connection, message(*operations, minor=4, authentication=dict(credential=credential)))
-        assert not response.reasons, response
-        return response
-
-    def create_object(self) -> str:
-        return self.kmip(create(attribute("Cryptographic Parameters", CBC)), ACTIVATE).all("unique_identifier")[0]
-
-    def encrypt(self, key: str, **fields: object) -> dict:
-        return self.transit.encrypt_data(key, ENCODED, mount_point="default", **fields)["data"]
-
-    def encrypt_with_google(self, key: str) -> kms.EncryptResponse:
-        transport = kms.KeyManagementServiceClient.get_transport_class("grpc")(channel=self.node.channel)
-        google = kms.KeyManagementServiceClient(transport=transport)
-        return google.encrypt(name=f"projects/default/locations/global/keyRings/default/cryptoKeys/{key}", plaintext=DATA, retry=None)
-
-    def list_uses(self, key: str, uid: str) -> dict[str, Callable[[], object]]:
-        """One call for each way to encrypt."""
-        return dict(
-            transit=lambda: self.encrypt(key),
-            batch=lambda: self.encrypt(key, batch_input=[dict(plaintext=ENCODED)] * 2),
-            aws=lambda: self.aws.encrypt(KeyId=key, Plaintext=DATA),
-            alias=lambda: self.aws.generate_data_key(KeyId=f"alias/to-{key}", KeySpec="AES_256"),
-            google=lambda: self.encrypt_with_google(key),
-            kmip=lambda: self.kmip(on(uid, Op.ENCRYPT, data=DATA)),
-        )
-
-    def create_key(self) -> str:
-        """The key also gets the alias `to-NAME`."""
-        key = "k" + os.urandom(4).hex()
-        self.node.manage_key("create", f"{KEYS}/{key}")
-        self.aws.create_alias(AliasName=f"alias/to-{key}", TargetKeyId=key)
-        return key
+# A single voter needs no long elections. They would make a call on a node that is cut off wait longer.
+SHORT_ELECTIONS = {"raft.election_min_ms": 600, "raft.election_max_ms": 750}
 
 
 class Regions(NamedTuple):
@@ -108,17 +37,13 @@ class Regions(NamedTuple):
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Regions]:
     """One voter, and two distant learners. Only node 2 allows stale reads."""
-    with contextlib.closing(SlowLink()) as link, HsmCluster(tmp_path_factory.mktemp("regions")) as cluster:
-        leader, *learners = nodes = [Member(cluster, number, None) for number in (1, 2, 3)]
+    with contextlib.closing(SlowLink()) as link, Cluster(tmp_path_factory.mktemp("regions"), SHORT_ELECTIONS) as cluster:
+        leader, *learners = nodes = [Member(cluster, number) for number in (1, 2, 3)]
         for node in nodes:
-            kmip = free_address()
-            node.overrides = dict(CLAVIGERD_LISTEN_PEERS=node.peer_address, CLAVIGERD_LISTEN_GOOGLE="true", CLAVIGERD_KMIP_LISTEN=kmip)
-            # A single voter needs no long elections. They would make a call on a node that is cut off wait longer.
-            node.overrides |= dict(CLAVIGERD_RAFT_ELECTION_MIN_MS="600", CLAVIGERD_RAFT_ELECTION_MAX_MS="750")
-            node.kmip, node.peer_address = int(kmip.split(":")[1]), link.add_relay(node.peer_address)
-        learners[0].overrides["CLAVIGERD_PROTOCOLS_ALLOW_STALE_MS"] = "2000"
-        cluster.nodes = [leader]
-        cluster.start_and_initialize()
+            node.peer_address = link.add_relay(node.peer_listener)
+        learners[0].settings["protocols.allow_stale_ms"] = 2000
+        cluster.start([leader])
+
         for node in learners:
             leader.admin("operator", "join", node.number, "--ticket", ticket := cluster.folder / f"node{node.number}.ticket")
             node.start("--join", ticket, peers=[node])
@@ -134,7 +59,7 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Regions]:
 def regions(started: Regions) -> Iterator[Regions]:
     started.leader.node.admin("role", "set", APP, *GRANTS)
     for far in (started.stale, started.linearizable):
-        wait_until("the node has caught up", lambda far=far: far.node.admin("role", "list"))
+        far.node.wait_until_caught_up()
     with started.leader.connect_kmip(), started.stale.connect_kmip(), started.linearizable.connect_kmip():
         yield started
 
@@ -263,16 +188,12 @@ def test_a_node_that_is_cut_off_ends_a_deleted_access_key_and_serves_no_login_or
 
 def test_a_refusal_that_newer_records_lift_is_not_counted(regions: Regions):
     leader, far, key = regions.leader, regions.stale, regions.leader.create_key()
-    count_failures = lambda: [line for line in read_metrics(far.node) if line.startswith("claviger_requests_total") and '"ok"' not in line]
+    count_failures = lambda: [one for one in far.node.read_metrics().items() if one[0].startswith("requests_total") and '"ok"' not in one[0]]
     far.encrypt(key)
     before = count_failures()
     leader.transit.rotate_key(key, mount_point="default")
     far.transit.decrypt_data(key, leader.encrypt(key)["ciphertext"], mount_point="default")
     assert sorted(count_failures()) == sorted(before)
-
-
-def read_metrics(node: Member) -> list[str]:
-    return requests.get(f"http://{node.metrics_address}/metrics", timeout=60).text.splitlines()
 
 
 def check_uses_end_in_time(uses: dict[str, Callable[[], object]], revoked_at: float) -> None:

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from claviger_tests.node import APP, ENVIRONMENT, Node, run
+from claviger_tests import APP, ENVIRONMENT, Node, run
 
 SOURCES = Path(os.environ["CLAVIGER_TEST_CLIENTS"]) / "sources"
 HVAC_FILES = ["tests/integration_tests/api/secrets_engines/test_transit.py"]

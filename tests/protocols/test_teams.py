@@ -1,37 +1,24 @@
 """A team's pod and its administrator at Transit, KMIP and Google's API: their own tenant works, and another is refused."""
 
-import base64
 import shutil
 from collections.abc import Callable, Iterator
 
 import hvac
 import pytest
-from claviger_tests.node import APP, Node, run
+from claviger_tests import APP, DevelopmentNode, Node, b64, run
+from claviger_tests.clients import SYMMETRIC_KEY, connect_google, connect_hvac
 from google.api_core.exceptions import PermissionDenied
 from kmip.core.enums import CryptographicAlgorithm, ResultReason
 from kmip.pie.client import ProxyKmipClient
 from kmip.pie.exceptions import KmipOperationFailure
-from test_google import SYMMETRIC, client_of
 
 TINA = "spiffe://dev.claviger/claviger/operator/tina"
 NAMESPACE = "spiffe://example.org/ns/shop/*"
 API = "spiffe://example.org/ns/shop/sa/api"
 REWRAP = "spiffe://example.org/ns/jobs/sa/rewrap"
-TEXT = base64.b64encode(b"an order").decode()
+TEXT = b64(b"an order")
 # Of the other tenant: a key that exists, and one that does not.
 FOREIGN_KEYS = ("orders-eu", "orders-absent")
-CONFIG = """
-node = {{ id = 1, data_dir = "data", cluster = "dev.claviger", region = "dev" }}
-listen = {{ clients = "127.0.0.1:{0.grpc}", peers = "127.0.0.1:0", metrics = "127.0.0.1:0", google = true }}
-tls.clients = {{ ca = "tls/callers-ca.pem", cert = "tls/server.pem", key = "tls/server.key" }}
-tls.peers = {{ ca = "tls/peers-ca.pem", cert = "tls/peer.pem", key = "tls/peer.key" }}
-tls.workloads = {{ "example.org" = "tls/mesh/ca.crt" }}
-peers = {{ 1 = "127.0.0.1:1" }}
-founders = {{ administrators = ["spiffe://dev.claviger/claviger/operator/me"] }}
-unseal = {{ kind = "static", file = "slot.key" }}
-kmip = {{ listen = "127.0.0.1:{0.kmip}" }}
-transit = {{ listen = "127.0.0.1:{0.transit}" }}
-"""
 
 
 def as_tina(node: Node, *words: str) -> str:
@@ -39,9 +26,9 @@ def as_tina(node: Node, *words: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevelopmentNode]:
     """Tina administers `shop`. The development node's program has all rights in `bank`, whose key has the name of hers."""
-    one = Node(tmp_path_factory.mktemp("teams"))
+    one = DevelopmentNode(tmp_path_factory.mktemp("teams"))
     with one.started():
         one.admin("key", "create", "tenants/bank/keys/orders-eu")
     for authority, callers in dict(people=dict(tina=TINA), mesh=dict(api=API, rewrap=REWRAP)).items():
@@ -49,10 +36,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         for who, uri in callers.items():
             run("claviger", "cert", "issue", "--ca", authority, "--out", who, "--uri", uri, cwd=one.tls)
             shutil.copy(one.tls / f"{who}.crt", one.tls / f"{who}.pem")
-    with open(one.ca, "a") as authorities:
-        authorities.write((one.tls / "people/ca.crt").read_text())
-    (one.folder / "node/node.toml").write_text(CONFIG.format(one))
-    with one.started("run", "--config", "node/node.toml"):
+    one.trust(one.tls / "people/ca.crt")
+    one.configure({"listen.google": True, "transit.listen": f"127.0.0.1:{one.transit}", 'tls.workloads."example.org"': "tls/mesh/ca.crt"})
+    with one.started():
         one.admin("role", "set", APP, "--grant", "tenants/bank/keys/*=encrypt,decrypt", "--objects", "bank=create,export")
         one.admin("role", "grant", TINA, "--tenant", "shop", "*=administer")
         as_tina(one, "key", "create", "orders-eu")
@@ -61,19 +47,10 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         as_tina(one, "role", "grant", API, "--objects", "shop=create,export,destroy")
         as_tina(one, "role", "grant", REWRAP, "orders-*=reencrypt")
         yield one
-    assert "panicked" not in (one.folder / "node.log").read_text()
-
-
-def files_of(node: Node, who: str) -> tuple[str, str]:
-    return str(node.tls / f"{who}.pem"), str(node.tls / f"{who}.key")
-
-
-def vault_of(node: Node, who: str) -> hvac.Client:
-    return hvac.Client(node.url, token="ignored", cert=files_of(node, who), verify=node.ca)
 
 
 def kmip_of(node: Node, who: str, **more: str) -> ProxyKmipClient:
-    cert, key = files_of(node, who)
+    cert, key = node.certificate(who)
     return ProxyKmipClient("127.0.0.1", node.kmip, cert=cert, key=key, ca=node.ca, **more)
 
 
@@ -94,7 +71,7 @@ def kmip_reason(call: Callable[[], object]) -> ResultReason:
 
 
 def test_transit_serves_a_team_its_own_tenant(node: Node):
-    api, rewrap, tina = (vault_of(node, who).secrets.transit for who in ("api", "rewrap", "tina"))
+    api, rewrap, tina = (connect_hvac(node, who).secrets.transit for who in ("api", "rewrap", "tina"))
     shop = dict(mount_point="shop")
     tina.create_key("orders-us", **shop)
     old = api.encrypt_data("orders-us", TEXT, **shop)["data"]["ciphertext"]
@@ -112,8 +89,8 @@ def test_transit_serves_a_team_its_own_tenant(node: Node):
 
 @pytest.mark.parametrize("who", ("api", "tina"))
 def test_transit_refuses_another_tenant(node: Node, who: str):
-    vault, bank = vault_of(node, who), dict(mount_point="bank")
-    theirs = vault_of(node, "app").secrets.transit.encrypt_data("orders-eu", TEXT, **bank)["data"]["ciphertext"]
+    vault, bank = connect_hvac(node, who), dict(mount_point="bank")
+    theirs = connect_hvac(node, "app").secrets.transit.encrypt_data("orders-eu", TEXT, **bank)["data"]["ciphertext"]
     transit = vault.secrets.transit
     for key in FOREIGN_KEYS:
         assert_all_raise(
@@ -133,8 +110,8 @@ def test_transit_refuses_another_tenant(node: Node, who: str):
 
 
 def test_google_serves_a_team_its_own_tenant(node: Node):
-    api, tina = client_of(node, "api"), client_of(node, "tina")
-    name = tina.create_crypto_key(parent=ring_of("shop"), crypto_key_id="orders-asia", crypto_key=SYMMETRIC).name
+    api, tina = connect_google(node.open_channel("api")), connect_google(node.open_channel("tina"))
+    name = tina.create_crypto_key(parent=ring_of("shop"), crypto_key_id="orders-asia", crypto_key=SYMMETRIC_KEY).name
     made = api.encrypt(name=name, plaintext=b"an order")
     set_state = lambda state: tina.update_crypto_key_version(
         crypto_key_version=dict(name=made.name, state=state), update_mask=dict(paths=["state"])
@@ -153,8 +130,8 @@ def test_google_serves_a_team_its_own_tenant(node: Node):
 
 @pytest.mark.parametrize("who", ("api", "tina"))
 def test_google_refuses_another_tenant(node: Node, who: str):
-    client, ring = client_of(node, who), ring_of("bank")
-    theirs = client_of(node).encrypt(name=f"{ring}/cryptoKeys/orders-eu", plaintext=b"an order").ciphertext
+    client, ring = connect_google(node.open_channel(who)), ring_of("bank")
+    theirs = connect_google(node.open_channel()).encrypt(name=f"{ring}/cryptoKeys/orders-eu", plaintext=b"an order").ciphertext
     for key in FOREIGN_KEYS:
         name = f"{ring}/cryptoKeys/{key}"
         assert_all_raise(
@@ -162,7 +139,7 @@ def test_google_refuses_another_tenant(node: Node, who: str):
             lambda: client.encrypt(name=name, plaintext=b"an order"),
             lambda: client.decrypt(name=name, ciphertext=theirs),
             lambda: client.get_crypto_key(name=name),
-            lambda: client.create_crypto_key(parent=ring, crypto_key_id=key, crypto_key=SYMMETRIC),
+            lambda: client.create_crypto_key(parent=ring, crypto_key_id=key, crypto_key=SYMMETRIC_KEY),
             lambda: client.create_crypto_key_version(parent=name, crypto_key_version={}),
             lambda: client.destroy_crypto_key_version(name=f"{name}/cryptoKeyVersions/1"),
             lambda: client.restore_crypto_key_version(name=f"{name}/cryptoKeyVersions/1"),
@@ -191,7 +168,7 @@ def test_kmip_serves_a_team_its_own_tenant_and_refuses_another(node: Node):
 
 def test_a_revoked_pattern_ends_on_the_open_connections_of_every_protocol(node: Node):
     pattern, rights = "spiffe://example.org/ns/jobs/*", ("payroll=encrypt", "--objects", "shop=create")
-    transit, google = vault_of(node, "rewrap").secrets.transit, client_of(node, "rewrap")
+    transit, google = connect_hvac(node, "rewrap").secrets.transit, connect_google(node.open_channel("rewrap"))
     with kmip_of(node, "rewrap") as kmip:
         calls = {
             hvac.exceptions.Forbidden: lambda: transit.encrypt_data("payroll", TEXT, mount_point="shop"),

@@ -11,7 +11,8 @@ from pathlib import Path
 import hvac
 import pytest
 import requests
-from claviger_tests.node import APP, TOP, JwtIssuer, Node, base64url, run
+from claviger_tests import APP, TOP, Node, base64url, run
+from claviger_tests.jwt_issuer import JwtIssuer
 
 POD = "system:serviceaccount:shop:app"
 TEXT = "dGV4dA=="
@@ -208,7 +209,7 @@ def test_each_request_of_a_connection_has_its_own_caller_in_the_audit_log(node: 
     assert [(records[name]["key_hash"], records[name]["outcome"]) for name in ("one", "two", "three")] == [
         (key["key_hash"], "ok"), (other["key_hash"], "denied"), ("", "unauthenticated"),
     ]
-    assert key["secret"] not in log + (node.folder / "node.log").read_text()
+    assert key["secret"] not in log + node.log.read_text()
 
 
 def test_a_denied_or_deleted_credential_ends_its_login_tokens(node: Node, key: dict):

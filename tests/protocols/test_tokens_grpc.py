@@ -4,40 +4,15 @@ import contextlib
 import queue
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import grpc
 import pytest
-from claviger_tests.node import APP, JwtIssuer, Node, needs_isolation
-from google.cloud.kms import KeyManagementServiceClient
+from claviger_tests import APP, Node, encode_field, needs_isolation
+from claviger_tests.clients import connect_google
+from claviger_tests.encoding import SERVING
+from claviger_tests.jwt_issuer import JwtIssuer
 from google.protobuf.wrappers_pb2 import BytesValue
-
-
-def encode_field(number: int, value: bytes) -> bytes:
-    return bytes([number << 3 | 2]) + BytesValue(value=value).SerializeToString()[1:]
-
-
-ENCRYPT = encode_field(1, b"tenants/default/keys/k") + encode_field(2, b"text")
-SERVING, NOT_SERVING = b"\x08\x01", b"\x08\x02"
-
-
-def open_channel(node: Node, *calls: grpc.CallCredentials) -> grpc.Channel:
-    """With a connection of its own."""
-    tls = grpc.ssl_channel_credentials(Path(node.ca).read_bytes())
-    credentials = grpc.composite_channel_credentials(tls, *calls) if calls else tls
-    return grpc.secure_channel(f"127.0.0.1:{node.token_grpc}", credentials, [("grpc.use_local_subchannel_pool", 1)])
-
-
-def bearer(token: str) -> list[tuple[str, str]]:
-    return [("authorization", f"Bearer {token}")] if token else []
-
-
-def call(channel: grpc.Channel, token: str, rpc: str = "Crypto/Encrypt", request: bytes = ENCRYPT) -> bytes:
-    return channel.unary_unary(f"/claviger.v1.{rpc}")(request, metadata=bearer(token), timeout=20)
-
-
-def check_health(channel: grpc.Channel) -> bytes:
-    return channel.unary_unary("/grpc.health.v1.Health/Check")(encode_field(1, b"claviger.v1.Crypto"), timeout=20)
+from token_port import ENCRYPT, bearer, call, check_health, open_channel
 
 
 class Pipeline:
@@ -113,6 +88,6 @@ def test_a_stream_stops_working_when_its_credential_is_deleted(node: Node, chann
 def test_googles_client_with_a_token(node: Node, token: str):
     needs_isolation()
     with open_channel(node, grpc.access_token_call_credentials(token)) as channel:
-        client = KeyManagementServiceClient(transport=KeyManagementServiceClient.get_transport_class("grpc")(channel=channel))
+        client = connect_google(channel)
         name = "projects/default/locations/global/keyRings/default/cryptoKeys/k"
         assert client.decrypt(name=name, ciphertext=client.encrypt(name=name, plaintext=b"text").ciphertext).plaintext == b"text"

@@ -3,50 +3,34 @@
 import contextlib
 import http.client
 import os
-import re
 import signal
 import socket
 import ssl
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
 import pytest
 import requests
-from claviger_tests.node import Node, free_port, run
-from test_listeners import CONFIG
-from test_tokens_grpc import NOT_SERVING, call, check_health, open_channel
+from claviger_tests import DevelopmentNode, run, wait_until
+from claviger_tests.encoding import NOT_SERVING
+from token_port import call, check_health, open_channel
 
 STRANGERS_MAX = 4
-TOKENS = """
-tokens = {{ transit = "127.0.0.1:{0.token_transit}", grpc = "127.0.0.1:{0.token_grpc}", aws = "127.0.0.1:{0.token_aws}" }}
-limits = {{ handshakes = {1}, connections = 4, requests_in_flight = 2 }}
-tls.tokens = {{ cert = "tls/public.pem", key = "tls/public.key" }}
-"""
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
 
 
-class LimitedNode(Node):
+class LimitedNode(DevelopmentNode):
     """Has low limits, and shows a certificate of another authority at the ports for tokens."""
 
     process: subprocess.Popen
-
-    def __init__(self, folder: Path):
-        super().__init__(folder)
-        self.metrics = free_port()
 
     def issue_public_certificate(self, days: int) -> None:
         run(*"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout public.key -out public.pem".split(),
             "-subj", f"/CN=public-{days}", "-days", days, "-addext", "basicConstraints=CA:FALSE",
             "-addext", "subjectAltName=IP:127.0.0.1", cwd=self.tls)
-        with open(self.ca, "a") as authorities:
-            authorities.write((self.tls / "public.pem").read_text())
-
-    def read_metric(self, series: str) -> float:
-        page = requests.get(f"http://127.0.0.1:{self.metrics}/metrics").text
-        return float(re.search(rf"^claviger_{re.escape(series)} (.*)", page, re.M)[1])
+        self.trust(self.tls / "public.pem")
 
     def connect_as_stranger(self, port: int) -> ssl.SSLSocket:
         context = ssl.create_default_context(cafile=self.ca)
@@ -71,18 +55,13 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LimitedNode]:
     one.ca = str((one.tls / "trusted.pem").resolve())
     Path(one.ca).write_text((one.tls / "callers-ca.pem").read_text())
     one.issue_public_certificate(30)
-    config = CONFIG.format(one).replace('metrics = "127.0.0.1:0"', f'metrics = "127.0.0.1:{one.metrics}"')
-    (one.folder / "node/node.toml").write_text(config + TOKENS.format(one, STRANGERS_MAX))
-    with one.started("run", "--config", "node/node.toml") as one.process:
+    one.configure({
+        "tokens.transit": f"127.0.0.1:{one.token_transit}", "tokens.grpc": one.token_address, "tokens.aws": f"127.0.0.1:{one.token_aws}",
+        "limits.handshakes": STRANGERS_MAX, "limits.connections": 4, "limits.requests_in_flight": 2,
+        "tls.tokens.cert": "tls/public.pem", "tls.tokens.key": "tls/public.key", "kmip.tls12": True,
+    })
+    with one.started() as one.process:
         yield one
-    assert "panicked" not in (one.folder / "node.log").read_text()
-
-
-def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def encrypt(connection: http.client.HTTPSConnection, token: str) -> int:
@@ -108,21 +87,21 @@ def test_the_ports_show_their_own_certificate_and_read_it_again(node: LimitedNod
         assert shown_name(port) == "public-30"
         with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
             node.connect(port, None, ssl.TLSVersion.TLSv1_2)
-    assert round(node.read_metric(days_left) / 86400) == 30
-    assert "# tls.tokens: the certificate expires at" in run("clavigerd", "check", "--config", node.folder / "node/node.toml")
+    assert round(node.read_metrics()[days_left] / 86400) == 30
+    assert "# tls.tokens: the certificate expires at" in run("clavigerd", "check", "--config", node.config)
     node.issue_public_certificate(60)
     os.kill(node.process.pid, signal.SIGHUP)
-    wait_for(lambda: round(node.read_metric(days_left) / 86400) == 60)
+    wait_until("the node has read the new certificate", lambda: round(node.read_metrics()[days_left] / 86400) == 60, seconds=30)
     assert {shown_name(port) for port in ports} == {"public-60"}
 
 
 def test_strangers_evict_each_other_and_take_nothing_from_callers(node: LimitedNode):
     token, http_caller = node.access_key()["token"], node.connect_http()
-    log_before = (node.folder / "node.log").read_text()
+    log_before = node.log.read_text()
     with open_channel(node) as grpc_caller, contextlib.closing(http_caller):
         assert encrypt(http_caller, token) == 200 and call(grpc_caller, token)
         for name, port in dict(transit=node.token_transit, grpc=node.token_grpc, aws=node.token_aws).items():
-            failed = lambda: node.read_metric(f'handshakes_failed_total{{listener="tokens_{name}"}}')
+            failed = lambda: node.read_metrics()[f'handshakes_failed_total{{listener="tokens_{name}"}}']
             before, strangers = failed(), []
             # An evicted stranger counts as a failed handshake.
             while failed() < before + STRANGERS_MAX:
@@ -132,15 +111,15 @@ def test_strangers_evict_each_other_and_take_nothing_from_callers(node: LimitedN
                     # A request whose body never comes.
                     strangers[-1].sendall(b"POST /v1/auth/jwt/login HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n")
             read_until_closed(strangers[0])
-            assert node.read_metric(f'connections_open{{listener="tokens_{name}"}}') == (name != "aws")
-            wait_for(lambda: node.read_metric(f'requests_in_flight{{listener="tokens_{name}"}}') == 0)
+            assert node.read_metrics()[f'connections_open{{listener="tokens_{name}"}}'] == (name != "aws")
+            wait_until("no request is in flight", lambda: node.read_metrics()[f'requests_in_flight{{listener="tokens_{name}"}}'] == 0, seconds=30)
             assert encrypt(http_caller, token) == 200 and call(grpc_caller, token)
             if name == "transit":
                 with contextlib.closing(node.connect_http()) as newcomer:
                     assert encrypt(newcomer, token) == 200
             for stranger in strangers:
                 stranger.close()
-    assert "WARN" not in (node.folder / "node.log").read_text().removeprefix(log_before)
+    assert "WARN" not in node.log.read_text().removeprefix(log_before)
 
 
 def test_a_token_is_checked_before_the_body_is_read(node: LimitedNode):
@@ -151,9 +130,9 @@ def test_a_token_is_checked_before_the_body_is_read(node: LimitedNode):
 
 
 def test_a_credential_gets_half_of_the_connections_and_loses_them_when_it_is_deleted(node: LimitedNode):
-    open_connections = lambda: node.read_metric('connections_open{listener="tokens_transit"}')
+    open_connections = lambda: node.read_metrics()['connections_open{listener="tokens_transit"}']
     one, other = node.access_key(), node.access_key()
-    wait_for(lambda: open_connections() == 0)
+    wait_until("no connection is open", lambda: open_connections() == 0, seconds=30)
     connections = []
     for made, status in ((one, 200), (one, 200), (one, 429), (other, 200)):
         connections.append(node.connect_http())
@@ -167,8 +146,8 @@ def test_a_credential_gets_half_of_the_connections_and_loses_them_when_it_is_del
             assert encrypt(connections[1], other["token"]) == 200
             return connections[1].sock is None
         return True
-    wait_for(is_closed)
-    wait_for(lambda: open_connections() == 1)
+    wait_until("the node closes the connection", is_closed, seconds=30, retry_on=())
+    wait_until("one connection is left", lambda: open_connections() == 1, seconds=30)
     connections[3].close()
 
 

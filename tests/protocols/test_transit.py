@@ -8,20 +8,11 @@ import hvac
 import pytest
 import requests
 import tink
-from claviger_tests.node import APP, Node
+from claviger_tests import APP, Node, b64
 from tink import aead
 from tink.integration import hcvault
 
 Send = Callable[..., requests.Response]
-
-
-def b64(data: bytes) -> str:
-    return base64.b64encode(data).decode()
-
-
-@pytest.fixture
-def vault(node: Node) -> hvac.Client:
-    return hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca)
 
 
 @pytest.fixture
@@ -193,7 +184,7 @@ def test_mounts_are_the_tenants_that_the_caller_may_see(node: Node, vault: hvac.
     node.admin("key", "create", "tenants/hidden/keys/k")
     node.admin("role", "grant", APP, "tenants/empty/keys/a=encrypt", "--objects", "hidden=create")
     assert set(vault.sys.list_mounted_secrets_engines()["data"]) == {"empty/", f"{tenant}/"}
-    admin = hvac.Client(node.url, cert=(f"{node.tls}/me.pem", f"{node.tls}/me.key"), verify=node.ca)
+    admin = hvac.Client(node.url, cert=node.certificate("me"), verify=node.ca)
     assert {"hidden/", f"{tenant}/"} <= set(admin.sys.list_mounted_secrets_engines()["data"])
     vault.sys.enable_secrets_engine("transit", "empty")
     with pytest.raises(hvac.exceptions.InvalidRequest, match="must be transit"):

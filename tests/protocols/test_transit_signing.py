@@ -7,20 +7,20 @@ from pathlib import Path
 
 import hvac
 import pytest
-from claviger_tests.node import APP, TOP, Node, needs, run
+from claviger_tests import APP, DATA, TOP, Node, b64, needs, run
+from claviger_tests.clients import connect_hvac
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, utils
 from hvac.api.secrets_engines import Transit
 
-DATA = b"release 1.0"
-INPUT = base64.b64encode(DATA).decode()
+INPUT = b64(DATA)
 PSS = padding.PSS(padding.MGF1(hashes.SHA256()), padding.PSS.DIGEST_LENGTH)
 
 
 @pytest.fixture
 def vault(node: Node) -> hvac.Client:
     node.admin("role", "set", APP, "--grant", "tenants/transit/keys/*=manage,sign,verify,encrypt,decrypt")
-    return hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca)
+    return connect_hvac(node)
 
 
 @pytest.fixture

@@ -4,15 +4,15 @@ import json
 from pathlib import Path
 
 import pytest
-from claviger_tests.aws import isolated
-from claviger_tests.node import needs, run
+from claviger_tests import DATA, b64, needs, run
+from claviger_tests.clients import connect_google, connect_hvac, vault_variables
 from claviger_tests.pkcs11.cryptoki import Module, format_settings
-from claviger_tests.pkcs11.keys import DATA, check_signature
-from claviger_tests.recovered_cluster import GOOGLE_KEY, Recovered, connect_google, connect_hvac, recovered
+from claviger_tests.pkcs11.keys import check_signature
+from claviger_tests.recovered_cluster import GOOGLE_KEY, Recovered
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from hvac.exceptions import InvalidRequest
-from test_products import vault_variables
-from test_transit import b64
+
+pytestmark = pytest.mark.usefixtures("isolated")
 
 
 def test_each_protocol_names_the_lost_version_and_the_runbook(recovered: Recovered, tmp_path: Path):
@@ -25,7 +25,7 @@ def test_each_protocol_names_the_lost_version_and_the_runbook(recovered: Recover
         lambda: transit.rewrap_data("shop.k", lost["transit"], mount_point="default"),
         lambda: recovered.aws.kms.decrypt(CiphertextBlob=lost["aws"]),
         lambda: recovered.aws.kms.re_encrypt(CiphertextBlob=lost["aws"], DestinationKeyId="shop.k"),
-        lambda: connect_google(node).decrypt(name=GOOGLE_KEY, ciphertext=lost["google"]),
+        lambda: connect_google(node.channel).decrypt(name=GOOGLE_KEY, ciphertext=lost["google"]),
         lambda: node.app("decrypt", "--key", "rsa", "--version", 2, lost["rsa"], "--out", tmp_path / "plain"),
     ]:
         with pytest.raises(Exception, match=r"version 2 of this key was lost.*runbooks/lost-version\.md"):
@@ -69,7 +69,7 @@ def test_cosign_signs_with_the_version_after_the_gap(recovered: Recovered, tmp_p
 
 
 def test_lists_skip_the_gap(recovered: Recovered):
-    versions = connect_google(recovered.node).list_crypto_key_versions(dict(parent=GOOGLE_KEY, page_size=1))
+    versions = connect_google(recovered.node.channel).list_crypto_key_versions(dict(parent=GOOGLE_KEY, page_size=1))
     assert [int(version.name.split("/")[-1]) for version in versions] == [1, recovered.latest]
     assert len(recovered.aws.kms.list_key_rotations(KeyId="shop.k")["Rotations"]) == 1
 

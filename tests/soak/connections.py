@@ -3,7 +3,6 @@
 The AWS and Google requests are written by hand, because cloud SDKs may run only where loopback is the only network.
 """
 
-import base64
 import contextlib
 import hashlib
 import hmac
@@ -19,6 +18,7 @@ from pathlib import Path
 
 import claviger
 import grpc
+from claviger_tests import b64
 from claviger_tests.ttlv import exchange, message
 from kmip.core import enums
 from kmip.core.enums import Operation
@@ -35,10 +35,6 @@ def name_host(node: int) -> str:
 
 def draw_plaintext() -> bytes:
     return os.urandom(random.choice([16, 32, 1000, 4000]))
-
-
-def encode(data: bytes) -> str:
-    return base64.b64encode(data).decode()
 
 
 def post(connection: http.client.HTTPSConnection, path: str, body: str, headers: dict[str, str]) -> dict:
@@ -151,7 +147,7 @@ class Connections:
 
     def _use_transit(self, connection: http.client.HTTPSConnection, headers: dict[str, str]) -> None:
         key = random.choice(KEYS)
-        plaintext = encode(draw_plaintext())
+        plaintext = b64(draw_plaintext())
 
         ciphertext = post(connection, f"/v1/default/encrypt/{key}", json.dumps(dict(plaintext=plaintext)), headers)["data"]["ciphertext"]
         decrypted = post(connection, f"/v1/default/decrypt/{key}", json.dumps(dict(ciphertext=ciphertext)), headers)
@@ -164,7 +160,7 @@ class Connections:
             return post(connection, "/", body, self._sign_aws(f"{name_host(node)}:{PORTS['aws']}", action, body))
 
         def round_trip() -> None:
-            plaintext = encode(draw_plaintext())
+            plaintext = b64(draw_plaintext())
             ciphertext = call("Encrypt", KeyId=random.choice(KEYS), Plaintext=plaintext)["CiphertextBlob"]
             assert call("Decrypt", CiphertextBlob=ciphertext)["Plaintext"] == plaintext
 

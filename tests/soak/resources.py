@@ -6,8 +6,8 @@ import statistics
 from dataclasses import dataclass
 from pathlib import Path
 
+from claviger_tests import run
 from claviger_tests.hosts.machines import Machine
-from claviger_tests.node import run
 
 MIB = 1 << 20
 # How much more the last third of the run may use than the second third. The first third fills the caches.

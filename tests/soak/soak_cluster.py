@@ -4,10 +4,10 @@ import json
 import shlex
 from pathlib import Path
 
+from claviger_tests import ip, run
 from claviger_tests.hosts.fixtures import Boot
 from claviger_tests.hosts.planned_cluster import PLAN, SERVICE, START_BACKUPS, PlannedCluster
-from claviger_tests.node import JwtIssuer, run
-from kubelet import ip
+from claviger_tests.jwt_issuer import JwtIssuer
 
 APP = f"{SERVICE}/app"
 JWT_SUBJECT = "soak"

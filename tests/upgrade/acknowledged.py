@@ -1,20 +1,16 @@
 """Keeps everything that a server has encrypted or signed, and checks that it still decrypts or verifies."""
 
 import contextlib
-import sys
 import threading
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from claviger_tests.hsm import KEYS, Member
-from claviger_tests.node import TOP
-from claviger_tests.openbao import Transit, b64, connect_to_node
-from claviger_tests.pkcs11.keys import DATA
-from test_import_transit import check_values, make_values
-
-sys.path.append(str(TOP / "client/python/src"))
-import claviger  # noqa: E402
+import claviger
+from claviger_tests import DATA, KEYS, b64
+from claviger_tests.hsm import HsmMember
+from claviger_tests.openbao import Transit, connect_to_node
+from claviger_tests.transit_values import check_values, make_values
 
 # Release 0.4.0 creates these two: an AES key in software, and a signing key in the HSM.
 INVOICES, FIRMWARE = f"{KEYS}/invoices", f"{KEYS}/firmware"
@@ -33,17 +29,17 @@ class Acknowledged:
         self.firmware_signatures: list[str] = []
         self.transit_values: dict[str, list] = defaultdict(list)
 
-    def encrypt(self, node: Member, name: str) -> None:
+    def encrypt(self, node: HsmMember, name: str) -> None:
         self.ciphertexts.append((name, node.encrypt(name)))
 
-    def sign_firmware(self, node: Member) -> None:
+    def sign_firmware(self, node: HsmMember) -> None:
         self.firmware_signatures.append(connect_to_node(node, "default").post("sign/firmware", input=b64(DATA))["signature"])
 
     def use_transit_keys(self, server: Transit) -> None:
         for name in TRANSIT_KEYS:
             self.transit_values[name] += make_values(server, name, server.get(f"keys/{name}")["latest_version"])
 
-    def use_all_keys(self, node: Member) -> None:
+    def use_all_keys(self, node: HsmMember) -> None:
         self.encrypt(node, INVOICES)
         self.encrypt(node, CARDS)
         self.sign_firmware(node)
@@ -53,7 +49,7 @@ class Acknowledged:
         for name, values in self.transit_values.items():
             check_values(server, name, values)
 
-    def check(self, node: Member) -> None:
+    def check(self, node: HsmMember) -> None:
         assert self.ciphertexts and self.firmware_signatures
         for name, ciphertext in list(self.ciphertexts):
             assert node.try_decrypt(name, ciphertext) == "ok", name

@@ -6,12 +6,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from acknowledged import CARDS, FIRMWARE, IMPORTED, INVOICES, TRANSIT_KEYS, Acknowledged
-from claviger_tests.hsm import KEYS, Member, get_object_id, refusal, wait_until
-from claviger_tests.node import APP
-from claviger_tests.openbao import OldServer, start_old_server
-from claviger_tests.pkcs11.keys import P256
-from test_import_transit import KEYS as TRANSIT_OPTIONS
-from test_import_transit import check_values, take_back_orders
+from claviger_tests import APP, KEYS, P256, refusal, wait_until
+from claviger_tests.hsm import HsmMember, get_object_id
+from claviger_tests.openbao import OldServer, start_old_server, take_back_orders
+from claviger_tests.transit_values import KEY_OPTIONS, check_values
 from two_regions import TwoRegions, use_old_programs
 
 OLD_LEVEL, NEW_LEVEL = 8, 9
@@ -73,7 +71,7 @@ def test_keys_and_their_policy_survive_an_upgrade_a_takeover_and_a_restore(tmp_p
 def set_up_with_old_release(cluster: TwoRegions, acknowledged: Acknowledged) -> str:
     """Returns the name of the backup."""
     with use_old_programs():
-        cluster.start_regions(OLD_LEVEL)
+        cluster.start_regions()
         cluster.node.manage_key("create", INVOICES)
         cluster.node.manage_key("create", FIRMWARE, "--algorithm", P256, "--protection", "hsm")
         cluster.back_up_hsm()
@@ -93,7 +91,7 @@ def fill_transit_mount(bao: OldServer) -> Acknowledged:
     mount = bao.enable("transit")
     values = Acknowledged()
     for name in TRANSIT_KEYS:
-        mount.create(name, **TRANSIT_OPTIONS[name])
+        mount.create(name, **KEY_OPTIONS[name])
     values.use_transit_keys(mount)
 
     for _ in range(2):
@@ -107,7 +105,7 @@ def upgrade_under_load(cluster: TwoRegions, bao: OldServer, acknowledged: Acknow
     leader = cluster.node.read_status()["leader"]
     *others, last = sorted(cluster.nodes, key=lambda node: node.number == leader)
 
-    def upgrade(node: Member) -> None:
+    def upgrade(node: HsmMember) -> None:
         cluster.upgrade(node)
         acknowledged.sign_firmware(node)
         calls = len(acknowledged.ciphertexts)
@@ -124,7 +122,7 @@ def upgrade_under_load(cluster: TwoRegions, bao: OldServer, acknowledged: Acknow
     cluster.check_doctor("no backup has reported its revision", notes=("Rotations do not wait for a backup",))
 
 
-def check_mixed_cluster(cluster: TwoRegions, bao: OldServer, new: Member, old: Member) -> None:
+def check_mixed_cluster(cluster: TwoRegions, bao: OldServer, new: HsmMember, old: HsmMember) -> None:
     assert new.read_status()["feature_level"] == OLD_LEVEL
     cluster.check_doctor(f"different versions: 0.4.0.* on node {old.number};")
 
@@ -188,7 +186,7 @@ def check_cluster(cluster: TwoRegions, acknowledged: Acknowledged) -> None:
     check_key_policy(last)
 
 
-def check_key_policy(node: Member) -> None:
+def check_key_policy(node: HsmMember) -> None:
     for rule, words in dict(
         max_rotation_period=("update", IMPORTED["orders"], "--rotate-every", 365),
         allowed_algorithms=("create", f"{KEYS}/new", "--algorithm", "ec_sign_p384_sha384", "--protection", "hsm"),
@@ -200,7 +198,7 @@ def check_key_policy(node: Member) -> None:
         assert f"the key policy's rule {rule} " in refusal(node.admin, "key", *words)
 
 
-def read_primary_versions(node: Member, names: tuple[str, ...] = IN_SOFTWARE + IN_HSM) -> dict[str, int]:
+def read_primary_versions(node: HsmMember, names: tuple[str, ...] = IN_SOFTWARE + IN_HSM) -> dict[str, int]:
     return {name: node.manage_key("get", name)["primary_version"] for name in names}
 
 
@@ -211,11 +209,11 @@ def prepare_in_hsm(cluster: TwoRegions) -> dict[str, int]:
     return versions
 
 
-def confirm_hsm_backup(node: Member, versions: dict[str, int]) -> None:
+def confirm_hsm_backup(node: HsmMember, versions: dict[str, int]) -> None:
     node.manage_key("confirm-backup", CARDS, "--version", versions[CARDS], "--yes")
 
 
-def request_rotation(node: Member, name: str) -> int:
+def request_rotation(node: HsmMember, name: str) -> int:
     """Needs stopped backups. Returns the version that waits."""
     wait_until("the rotation waits", lambda: WAITS_FOR_BACKUP in refusal(node.admin, "key", "rotate", name, "--deadline-ms", 1500))
     key = node.manage_key("get", name)
@@ -224,7 +222,7 @@ def request_rotation(node: Member, name: str) -> int:
     return waiting
 
 
-def finish_rotations(node: Member, waiting: dict[str, int]) -> None:
+def finish_rotations(node: HsmMember, waiting: dict[str, int]) -> None:
     """Needs a backup of the waiting versions. The nodes rotate the keys in software, and a person rotates those in the HSM."""
     in_software = {name: waiting[name] for name in IN_SOFTWARE}
     wait_until("the nodes finish the rotations", lambda: read_primary_versions(node, IN_SOFTWARE) == in_software)
@@ -255,7 +253,7 @@ def take_over_in_second_region(cluster: TwoRegions) -> None:
         node.kill()
 
     for node in far_nodes:
-        wait_until("the learner misses its leader", lambda: not node.is_serving("claviger.v1.Crypto"))
+        wait_until("the learner misses its leader", lambda: not node.is_serving())
     other, survivor = sorted(far_nodes, key=lambda node: node.read_metric("raft_last_log_index"))
     survivor.recover(cluster.nodes, "--with", other.number)
     survivor.open()
@@ -318,15 +316,11 @@ def restore_latest_backup(cluster: TwoRegions, acknowledged: Acknowledged, lost:
     cluster.check_doctor("only 1 voter", "cards/late breaks the rule forbid_import")
 
 
-def attach_despite_policy(node: Member, object_id: str) -> None:
+def attach_despite_policy(node: HsmMember, object_id: str) -> None:
     attach = "key", "attach", LATE, "--hsm-id", object_id, "--algorithm", "aes_256_gcm", "--version", 1
     assert "forbid_import" in refusal(node.admin, *attach)
 
-    loosen = "key", "policy", "--forbid-import=false"
-    request = re.search("[0-9a-f]{32}", refusal(node.admin, *loosen))[0]
-    node.run_as_custodians("approval", "sign", request, "--yes")
-    node.admin(*loosen)
-
+    node.run_with_approval("key", "policy", "--forbid-import=false")
     node.admin(*attach)
     node.admin("key", "policy", "--forbid-import")
 

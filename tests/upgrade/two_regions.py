@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
 
-from claviger_tests.hsm import DOMAIN, HsmCluster, Member, wait_until
-from claviger_tests.node import ENVIRONMENT, run, running
+from claviger_tests import DOMAIN, ENVIRONMENT, run, running
+from claviger_tests.hsm import HsmCluster, HsmMember
 from claviger_tests.softhsm import Token
 
 AUDITOR = f"spiffe://{DOMAIN}/claviger/operator/backup"
@@ -39,25 +39,24 @@ class TwoRegions(HsmCluster):
         self.backup_program = self.cleanup.enter_context(contextlib.ExitStack())
 
     @property
-    def live_nodes(self) -> list[Member]:
+    def live_nodes(self) -> list[HsmMember]:
         return [node for node in self.nodes if node.process.poll() is None]
 
     @property
-    def node(self) -> Member:
+    def node(self) -> HsmMember:
         """The node that people call."""
         return self.live_nodes[0]
 
-    def start_regions(self, feature_level: int) -> None:
+    def start_regions(self) -> None:
         """Nodes 1 to 3 vote, and share `token`. Nodes 4 and 5 are learners, and share `far_token`."""
-        self.nodes = [Member(self, number, self.token) for number in (1, 2, 3)]
-        self.start_and_initialize(feature_level)
+        self.start_with_tokens()
         self.node.admin("role", "set", AUDITOR, "--kind", "auditor")
 
         self.far_token = Token(self.folder / "far-token", copy_of=self.token)
         self.hsm_backup = Token(self.folder / "hsm-backup", copy_of=self.token)
         for number in 4, 5:
-            learner = Member(self, number, self.far_token)
-            learner.location = "far"
+            learner = HsmMember(self, number, self.far_token)
+            learner.settings["node.location"] = "far"
             learner.join(self.node)
 
     def back_up_hsm(self) -> None:
@@ -67,7 +66,7 @@ class TwoRegions(HsmCluster):
         for node in self.live_nodes:
             node.wait_for_missing_versions(0)
 
-    def upgrade(self, node: Member) -> None:
+    def upgrade(self, node: HsmMember) -> None:
         """The steps of docs/members.md."""
         if node.read_status()["leader"] == node.number:
             node.admin("operator", "transfer-leader")
@@ -75,16 +74,16 @@ class TwoRegions(HsmCluster):
         node.process.terminate()
         assert node.process.wait(60) == 0
         node.restart()
-        wait_until("the node has logged in to its token", lambda: node.is_serving("claviger.hsm"))
+        node.wait_for_token()
 
-    def restore_on_new_node(self, backup: str, *offer_flags: str) -> Member:
+    def restore_on_new_node(self, backup: str, *offer_flags: str) -> HsmMember:
         """The new node's HSM is restored from its backup too."""
         assert not self.live_nodes
         number = len(self.nodes) + 1
         snapshot = self.folder / f"for-node{number}.snapshot"
         run("claviger-backup", "fetch", backup, "--to", self.backups, "--out", snapshot)
 
-        node = Member(self, number, Token(self.folder / f"token{number}", copy_of=self.hsm_backup))
+        node = HsmMember(self, number, Token(self.folder / f"token{number}", copy_of=self.hsm_backup))
         self.nodes.append(node)
         node.restore(snapshot, self.nodes, offer_flags=offer_flags)
         node.wait_for_missing_versions(0)

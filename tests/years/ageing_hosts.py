@@ -3,9 +3,9 @@
 import struct
 from pathlib import Path
 
+from claviger_tests import TOP, run
 from claviger_tests.hosts.fixtures import Boot
 from claviger_tests.hosts.machines import Machine
-from claviger_tests.node import TOP, run
 
 DAY_SECONDS = 86_400
 # All clocks of a daemon move, so that its timers fire and it sees no leap. Commands need only the date.

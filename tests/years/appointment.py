@@ -5,9 +5,9 @@ import shlex
 from dataclasses import dataclass
 
 from ageing_cluster import DECRYPT, AgeingCluster
+from claviger_tests import wait_until
 from claviger_tests.hosts.planned_cluster import CUSTODIANS
 from claviger_tests.manual import read_blocks
-from control_plane import wait_until
 
 PAGE = "deploy/runbooks/yearly-appointment.md"
 THRESHOLD = 3

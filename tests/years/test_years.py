@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from ageing_cluster import AUDIT_MIB_MAX, AgeingCluster
 from ageing_hosts import AgeingHosts
 from appointment import PAGE, Effort, People
-from claviger_tests.node import TOP
+from claviger_tests import TOP
 
 SMALL_DISK_MIB = 64
 # 5,000 items of the load added 2.38 MiB to the audit log.

@@ -8,14 +8,16 @@ import pytest
 from botocore.client import BaseClient
 from botocore.config import Config
 from botocore.exceptions import ClientError
-from claviger_tests.node import APP, Node, needs_isolation
+from claviger_tests.names import APP, new_tenant_name
+from claviger_tests.node import Json, Node
+from claviger_tests.skips import needs_isolation
 
 RIGHTS = "encrypt,decrypt,sign,verify"
 # No retries, and no checks in the client: the node must refuse.
 CONFIG = Config(retries=dict(total_max_attempts=1), parameter_validation=False)
 
 
-@pytest.fixture(scope="module", autouse=True)
+@pytest.fixture(scope="module")
 def isolated() -> Iterator[None]:
     """A client that ignores its endpoint calls Amazon, so none runs where it could. Also hides the tester's own credentials."""
     needs_isolation()
@@ -35,6 +37,13 @@ def endpoint_variables(node: Node) -> dict[str, str]:
     )
 
 
+def connect_aws(service: str, node: Node, access_key: Json, **other: object) -> BaseClient:
+    """`other` replaces arguments of `boto3.client`."""
+    needs_isolation()
+    settings = dict(aws_access_key_id=access_key["id"], aws_secret_access_key=access_key["secret"], region_name="eu-west-1", config=CONFIG) | other
+    return boto3.client(service, endpoint_url=node.aws_url, verify=node.ca, **settings)
+
+
 class AwsCaller:
     """An access key for `tenant`, whose identity has `grants` there. By default, it may use all keys."""
 
@@ -45,9 +54,8 @@ class AwsCaller:
         self.key_hash: str = made["key_hash"]
         self.kms = self.connect("kms")
 
-    def connect(self, service: str, **other: str) -> BaseClient:
-        settings = dict(aws_access_key_id=self.id, aws_secret_access_key=self.secret, region_name="eu-west-1") | other
-        return boto3.client(service, endpoint_url=self.node.aws_url, verify=self.node.ca, config=CONFIG, **settings)
+    def connect(self, service: str, **other: object) -> BaseClient:
+        return connect_aws(service, self.node, dict(id=self.id, secret=self.secret), **other)
 
     def create_key(self, name: str, algorithm: str = "aes_256_gcm", *flags: str) -> str:
         """Returns our name of the key."""
@@ -80,11 +88,11 @@ class AwsCaller:
 
 def create_manager(node: Node) -> AwsCaller:
     """A program that may manage and use all keys of a new tenant."""
-    tenant = "t" + os.urandom(4).hex()
+    tenant = new_tenant_name()
     return AwsCaller(node, tenant, f"{APP}-{tenant}", grants=f"*=manage,{RIGHTS}")
 
 
-def refusal(call: Callable[..., object], **fields: object) -> str:
+def aws_refusal(call: Callable[..., object], **fields: object) -> str:
     """The error of a call that must fail, as `TYPE: MESSAGE`."""
     with pytest.raises(ClientError) as raised:
         call(**fields)

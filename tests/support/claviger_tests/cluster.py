@@ -1,196 +1,287 @@
-"""Three real nodes on loopback that open by themselves. `claviger` and `clavigerd` come from the path."""
+"""Builds clusters of real nodes on loopback. `claviger` and `clavigerd` come from the path."""
 
+import contextlib
 import json
 import os
-import random
 import re
+import shutil
 import signal
-import socket
 import subprocess
-import time
-import urllib.request
-from collections.abc import Callable
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
-TOP = Path(__file__).resolve().parents[3]
-ADMINISTRATOR = "spiffe://example.org/claviger/operator/root"
-APP = "spiffe://example.org/claviger/service/app"
-# Longest wait for anything. Only a failing test waits that long.
-WAIT_SECONDS = 120
-# No proxy or setting of the person who runs the tests.
-ENVIRONMENT = {name: os.environ[name] for name in ("PATH", "PYTHONPATH") if name in os.environ} | {
-    "CLAVIGER_CONFIG": os.devnull,
-    "PYTHONDONTWRITEBYTECODE": "1",
-}
-# Below the range of outgoing connections, which could take the port of a node while it restarts.
-_ports = iter(random.sample(range(10_000, 20_000), 1_000))
+import grpc
+import pytest
+from claviger_tests.encoding import SERVING, encode_field
+from claviger_tests.names import DATA, DOMAIN, KEYS, new_key_name
+from claviger_tests.network import free_address, is_listening
+from claviger_tests.node import Json, Node, Settings, format_config, read_reason
+from claviger_tests.programs import run, running, write_private
+from claviger_tests.wait import wait_until
+from google.protobuf.wrappers_pb2 import BytesValue
 
-
-def free_address() -> str:
-    for port in _ports:
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        return f"127.0.0.1:{port}"
-    raise AssertionError("no port is free")
+# The first two reach the threshold.
+CUSTODIANS = "ada", "ben", "cleo"
+# A new cluster refuses newer features until it has raised its level.
+FEATURE_LEVEL = 9
+# So that a busy machine causes no election.
+SLOW_ELECTIONS: Settings = {"raft.election_min_ms": 1500, "raft.election_max_ms": 2500}
 
 
-def run(*command: object, env: dict[str, str] | None = None, cwd: Path | None = None) -> str:
-    words = [str(word) for word in command]
-    done = subprocess.run(words, env=ENVIRONMENT | (env or {}), cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=900)
-    assert done.returncode == 0, f"{' '.join(words)}\n{done.stdout}{done.stderr}"
-    return done.stdout
+class Cluster:
+    """The certificates, people and nodes of one cluster. Leaving its `with` block ends all nodes, and fails if one has panicked."""
 
+    def __init__(self, folder: Path, settings: Settings | None = None, *, opens_itself: bool = False, domain: str = DOMAIN):
+        """`settings` apply to all nodes. With `opens_itself`, the cluster has a static slot instead of custodians."""
+        self.folder = folder
+        self.settings = dict(settings or {})
+        self.opens_itself = opens_itself
+        self.domain = domain
+        self.administrator = f"spiffe://{domain}/claviger/operator/me"
+        self.nodes: list[Member] = []
+        self.cleanup = contextlib.ExitStack()
 
-def wait_until(what: str, is_true: Callable[[], object]) -> None:
-    """A failed assertion in `is_true` counts as false."""
-    deadline = time.monotonic() + WAIT_SECONDS
-    while True:
-        try:
-            assert is_true(), f"timed out after {WAIT_SECONDS} s: {what}"
+        run("claviger", "cert", "create-ca", "--out", folder / "callers", "--algorithm", "p256")
+        run("claviger", "cert", "create-ca", "--out", folder / "peers")
+        self.issue(folder / "me", "operator", "me")
+        self.issue(folder / "app", "service", "app")
+
+        if opens_itself:
+            write_private(folder / "slot.key", os.urandom(32).hex().encode())
+            self.settings |= {"unseal.kind": "static", "unseal.file": folder / "slot.key"}
+        else:
+            for name in CUSTODIANS:
+                self.issue(folder / name, "custodian", name)
+                run("claviger", "custodian", "keygen", "--name", f"spiffe://{domain}/claviger/custodian/{name}", "--out", folder)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.cleanup.close()
+
+    def start(self, nodes: Sequence["Member"] = ()) -> list["Member"]:
+        """Founds the cluster with these voters, by default three. Afterwards, `app` may do everything with the keys of the tenant `default`."""
+        self.initialize(nodes)
+        if not self.opens_itself:
+            self.nodes[0].run_as_custodians("custodian", "offer", "shares/NAME.share")
+        self.wait_until_ready()
+
+        self.admin("role", "grant", f"spiffe://{self.domain}/claviger/service/app", f"{KEYS}/*=encrypt,decrypt,sign,verify,manage")
+        return self.nodes
+
+    def initialize(self, nodes: Sequence["Member"] = ()) -> None:
+        """The first step of `start`. The nodes then open themselves, or wait for shares."""
+        self.nodes = list(nodes) or [Member(self, number) for number in (1, 2, 3)]
+        for node in self.nodes:
+            node.start()
+
+        slot = ["--static-slot"]
+        if not self.opens_itself:
+            slot = ["--threshold=2", "--few-spares", "--unproven-shares", "--no-approvals", f"--out={self.folder}/shares"]
+            slot += [f"--custodian={self.folder}/{name}.custodian.pub" for name in CUSTODIANS]
+        self.admin("operator", "init", "--administrator", self.administrator, *slot)
+
+    def wait_until_ready(self) -> None:
+        """Waits until all nodes serve, with all features."""
+        for node in self.nodes:
+            node.wait_until_serving()
+        wait_until("the feature level rises", lambda: self.nodes[0].read_status()["feature_level"] >= FEATURE_LEVEL)
+
+    def heal(self) -> None:
+        """Restarts the nodes that were sealed, killed or paused. The cluster must open itself."""
+        harmed = [node for node in self.nodes if node.needs_restart]
+        if not harmed:
             return
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.05)
+
+        for node in harmed:
+            node.kill()
+            node.start()
+        for node in self.nodes:
+            node.wait_until_caught_up()
+
+    def issue(self, prefix: Path, kind: str, name: object, *flags: object, authority: str | Path = "callers") -> None:
+        """Writes PREFIX.crt and PREFIX.key. With the prefix `folder / who`, the nodes' methods know the caller as `who`."""
+        owner = "--domain", self.domain, "--kind", kind, "--name", name
+        run("claviger", "cert", "issue", "--ca", self.folder / authority, "--out", prefix, *owner, *flags)
+
+    def addresses(self) -> str:
+        return ",".join(node.address for node in self.nodes)
+
+    def variables(self, who: str = "app") -> dict[str, str]:
+        """With these, `claviger` and the libraries call any node. HOME is left to the caller."""
+        variables = self.nodes[0].variables(who) | dict(CLAVIGER_ADDR=self.addresses(), CLAVIGER_CONFIG=os.devnull)
+        del variables["HOME"]
+        return variables
+
+    def admin(self, *words: object) -> Json:
+        return json.loads(run("claviger", *words, "--output", "json", env=self.variables("me")))
+
+    def create_key(self, algorithm: str = "aes_256_gcm") -> str:
+        """Returns its name."""
+        name = new_key_name()
+        self.admin("key", "create", name, "--algorithm", algorithm)
+        return name
 
 
-class Node:
-    def __init__(self, cluster: "Cluster", number: int) -> None:
-        self.cluster, self.number, self.folder = cluster, number, cluster.folder / f"node{number}"
-        self.address, self.token_address, self.peer_address, self.metrics_address = (free_address() for _ in range(4))
-        self.process: subprocess.Popen[bytes] | None = None
+class Member(Node):
+    """A node of a cluster, with every protocol turned on. Changes to its attributes take effect at its next start."""
+
+    process: subprocess.Popen[bytes]
+    # As `app`. Each start opens a new one.
+    channel: grpc.Channel
+
+    def __init__(self, cluster: Cluster, number: int, settings: Settings | None = None):
+        """`settings` win over the cluster's."""
+        super().__init__(cluster.folder / f"node{number}", cluster.folder, cluster.folder / "callers/ca.crt")
+        self.cluster = cluster
+        self.number = number
+        self.settings = dict(settings or {})
+        self.config_file = self.folder / "clavigerd.toml"
         self.needs_restart = False
 
-    def configure(self) -> None:
-        self.cluster.issue(self.folder / "server", "node", self.number, "--ip", "127.0.0.1")
-        self.cluster.issue(self.folder / "peer", "node", self.number, authority="peers")
-        peers = "\n".join(f'{node.number} = "{node.peer_address}"' for node in self.cluster.nodes)
-        (self.folder / "clavigerd.toml").write_text(f"""
-            node = {{ id = {self.number}, data_dir = "data", cluster = "libraries", region = "here" }}
-            listen = {{ clients = "{self.address}", peers = "{self.peer_address}", metrics = "{self.metrics_address}" }}
-            tokens.grpc = "{self.token_address}"
-            tls.clients = {{ ca = "../callers/ca.crt", cert = "server.crt", key = "server.key" }}
-            tls.peers = {{ ca = "../peers/ca.crt", cert = "peer.crt", key = "peer.key" }}
-            founders.administrators = ["{ADMINISTRATOR}"]
-            unseal = {{ kind = "static", file = "../slot.key" }}
-            [peers]
-            {peers}
-        """)
+        # The node listens at the first address, and its peers call the second. A relay can stand between them.
+        self.peer_listener = self.peer_address = free_address()
+        # A folder of the cluster.
+        self.peer_ca = "peers"
 
-    def start(self) -> None:
-        with (self.folder / "log").open("a") as log:
-            command = ["clavigerd", "run", "--config", str(self.folder / "clavigerd.toml")]
-            self.process = subprocess.Popen(command, env=ENVIRONMENT, stdout=log, stderr=log)
+        cluster.cleanup.callback(self.check_no_panic)
+        self._running = cluster.cleanup.enter_context(contextlib.ExitStack())
+
+    def variables(self, who: str = "app") -> dict[str, str]:
+        return super().variables(who) | dict(CLAVIGER_DEADLINE_MS="60000")
+
+    def list_settings(self, peers: Sequence["Member"]) -> Settings:
+        usual: Settings = {
+            "node.id": self.number, "node.data_dir": "data", "node.cluster": "example", "node.region": "here", "node.location": "near",
+            "listen.clients": self.address, "listen.peers": self.peer_listener, "listen.metrics": f"127.0.0.1:{self.metrics}",
+            "listen.google": True, "kmip.listen": f"127.0.0.1:{self.kmip}", "transit.listen": f"127.0.0.1:{self.transit}",
+            "tokens.grpc": self.token_address, "tokens.aws": f"127.0.0.1:{self.token_aws}", "tokens.transit": f"127.0.0.1:{self.token_transit}",
+            "tls.clients.ca": self.ca, "tls.clients.cert": "server.crt", "tls.clients.key": "server.key",
+            "tls.peers.ca": self.cluster.folder / self.peer_ca / "ca.crt", "tls.peers.cert": "peer.crt", "tls.peers.key": "peer.key",
+            "founders.administrators": [self.cluster.administrator],
+        }
+        return usual | {f"peers.{node.number}": node.peer_address for node in peers} | self.cluster.settings | self.settings
+
+    def configure(self, peers: Sequence["Member"]) -> None:
+        """Runs before each start."""
+        self.config_file.write_text(format_config(self.list_settings(peers)))
+
+    def program(self) -> tuple[object, ...]:
+        """The words that run `clavigerd`."""
+        return (shutil.which("clavigerd"),)
+
+    def program_variables(self) -> dict[str, str]:
+        return {}
+
+    def start(self, *flags: object, peers: Sequence["Member"] = ()) -> None:
+        """Returns when the node listens. `peers` are the cluster's nodes by default."""
+        if not (self.folder / "peer.crt").exists():
+            self.cluster.issue(self.folder / "server", "node", self.number, "--ip", "127.0.0.1")
+            self.cluster.issue(self.folder / "peer", "node", self.number, authority=self.peer_ca)
+        self.configure(peers or self.cluster.nodes)
+
+        command = *self.program(), "run", "--config", self.config_file, *flags
+        self.process = self._running.enter_context(running(self.log, lambda: is_listening(self.address), *command, env=self.program_variables()))
+        self.channel = self._running.enter_context(self.open_channel())
         self.needs_restart = False
 
     def kill(self) -> None:
         self.needs_restart = True
-        if self.process:
-            self.process.kill()
-            self.process.wait()
+        self._running.close()
 
     def pause(self) -> None:
-        assert self.process
         self.needs_restart = True
         self.process.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
 
     def seal(self) -> None:
         self.needs_restart = True
-        self.cluster.admin("operator", "seal", "--addr", self.address)
+        self.admin("operator", "seal")
+
+    def open(self, *flags: str) -> None:
+        """Custodians open this node, and all other sealed nodes. `flags` go to `custodian offer`."""
+        if not self.cluster.opens_itself:
+            wait_until("a ceremony starts", lambda: self.admin("operator", "unseal"))
+            self.run_as_custodians("custodian", "offer", "shares/NAME.share", *flags)
+        self.wait_until_serving()
+
+    def restart(self) -> None:
+        self.kill()
+        self.start()
+        self.open()
+
+    def join(self, member: "Member") -> None:
+        """Starts this node as a learner of the cluster that `member` belongs to, and opens it."""
+        self.cluster.nodes.append(self)
+        ticket = self.cluster.folder / f"node{self.number}.ticket"
+        member.admin("operator", "join", self.number, "--ticket", ticket)
+        self.start("--join", ticket)
+
+        if not self.cluster.opens_itself:
+            read_states = lambda: [one["state"] for one in member.read_status()["nodes"] if one["node"] == self.number]
+            wait_until("the node has joined", lambda: read_states() == ["sealed"])
+        self.open()
+
+    def restore(self, snapshot: Path, peers: Sequence["Member"], *flags: str, offer_flags: Sequence[str] = ()) -> None:
+        """Starts this node from a snapshot, as the only voter. `flags` go to `operator recover`."""
+        self.start(peers=peers)
+        self.admin("operator", "snapshot", "restore", snapshot)
+        self.recover(peers, *flags)
+        self.open(*offer_flags)
+
+    def recover(self, peers: Sequence["Member"], *flags: object) -> None:
+        """Continues the cluster from this node's data, under a mandate. The node is sealed afterwards."""
+        mandate = self.admin("operator", "recover", *flags)["mandate"]["digest"]
+        self.run_as_custodians("custodian", "consent", "shares/NAME.share", "--mandate", mandate)
+        self.process.wait(60)
+        self.kill()
+        self.start(peers=peers)
+
+    def run_as_custodians(self, *words: str, names: Sequence[str] = CUSTODIANS[:2]) -> None:
+        """NAME in a word stands for the custodian's name."""
+        for name in names:
+            own_words = (word.replace("NAME", name) for word in (*words, "--private-file", "NAME.custodian"))
+            run("claviger", *own_words, env=self.variables(name), cwd=self.cluster.folder)
+
+    def run_with_approval(self, *words: object) -> Json:
+        """The command must wait for custodians. They approve it, and the administrator repeats it."""
+        self.approve(self.request_approval(*words))
+        return self.admin(*words)
+
+    def request_approval(self, *words: object) -> str:
+        """Runs a command that must wait for custodians, and returns the number of its request."""
+        with pytest.raises(AssertionError, match="approv") as waiting:
+            self.admin(*words)
+        return re.findall("[0-9a-f]{32}", str(waiting.value))[0]
+
+    def approve(self, *requests: str) -> None:
+        self.run_as_custodians("approval", "sign", *requests, "--yes")
+
+    def is_serving(self, service: str = "claviger.v1.Crypto") -> bool:
+        try:
+            return self.channel.unary_unary("/grpc.health.v1.Health/Check")(encode_field(1, service.encode()), timeout=60) == SERVING
+        except grpc.RpcError as error:
+            raise AssertionError(error) from None
 
     def wait_until_serving(self) -> None:
-        wait_until(f"node {self.number} serves", lambda: self.cluster.admin("role", "list", "--addr", self.address))
+        wait_until(f"node {self.number} serves", self.is_serving)
 
-    def count_encryptions(self) -> int:
-        """Successful calls of Encrypt since the node started."""
-        without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with without_proxy.open(f"http://{self.metrics_address}/metrics", timeout=WAIT_SECONDS) as page:
-            counters = re.findall(r"^claviger_requests_total{(.*)} (\d+)", page.read().decode(), re.MULTILINE)
-        return sum(int(count) for labels, count in counters if '"ok"' in labels and re.search(r'[/"]Encrypt"', labels))
+    def wait_until_caught_up(self) -> None:
+        """Stronger than `wait_until_serving`: the node has reached the current leader, and has applied all its changes."""
+        wait_until(f"node {self.number} has caught up", lambda: self.admin("role", "list"))
 
+    def start_call(self, rpc: str, name: str, seconds: float = 60, data: bytes = DATA) -> Any:
+        """Calls Sign, Encrypt or Decrypt once, without retries. Returns a grpc.Future that is also a grpc.Call."""
+        request = encode_field(1, name.encode()) + encode_field(2, data)
+        return self.channel.unary_unary(f"/claviger.v1.Crypto/{rpc}").future(request, timeout=seconds)
 
-class Cluster:
-    """The program `app` may do everything with the keys of the tenants `default` and `many`."""
+    def encrypt(self, name: str) -> bytes:
+        """Encrypts DATA."""
+        return BytesValue.FromString(self.start_call("Encrypt", name).result()).value
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.nodes = [Node(self, number) for number in (1, 2, 3)]
-
-    def __enter__(self) -> "Cluster":
-        try:
-            self._initialize()
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for node in self.nodes:
-            node.kill()
-
-    def _initialize(self) -> None:
-        run("claviger", "cert", "create-ca", "--out", self.folder / "callers", "--algorithm", "p256")
-        run("claviger", "cert", "create-ca", "--out", self.folder / "peers")
-        self.issue(self.folder / "root", "operator", "root")
-        self.issue(self.folder / "app", "service", "app")
-        write_private(self.folder / "slot.key", os.urandom(32).hex().encode())
-        for node in self.nodes:
-            node.configure()
-            node.start()
-        for node in self.nodes:
-            wait_until(f"node {node.number} listens; see {node.folder}/log", lambda n=node: is_listening(n.address))
-        self.admin("operator", "init", "--static-slot", "--administrator", ADMINISTRATOR)
-        self.admin("operator", "status", "--wait", WAIT_SECONDS)
-        for tenant in ("default", "many"):
-            self.admin("role", "grant", APP, f"tenants/{tenant}/keys/*=encrypt,decrypt,sign,verify,manage")
-
-    def heal(self) -> None:
-        """Restarts the nodes that were sealed, killed or paused."""
-        harmed = [node for node in self.nodes if node.needs_restart]
-        for node in harmed:
-            node.kill()
-            node.start()
-        for node in self.nodes if harmed else []:
-            node.wait_until_serving()
-
-    def issue(self, prefix: Path, kind: str, name: object, *flags: object, authority: str | Path = "callers") -> None:
-        owner = "--domain", "example.org", "--kind", kind, "--name", name
-        run("claviger", "cert", "issue", "--ca", self.folder / authority, "--out", prefix, *owner, *flags)
-
-    def variables(self, who: str = "app") -> dict[str, str]:
-        return {
-            "CLAVIGER_ADDR": ",".join(node.address for node in self.nodes),
-            "CLAVIGER_CA": f"{self.folder}/callers/ca.crt",
-            "CLAVIGER_CERT": f"{self.folder}/{who}.crt",
-            "CLAVIGER_KEY_FILE": f"{self.folder}/{who}.key",
-            "CLAVIGER_DEADLINE_MS": "60000",
-        }
-
-    def admin(self, *words: object) -> Any:
-        return json.loads(run("claviger", *words, "--output", "json", env=self.variables("root")))
-
-    def create_key(self, algorithm: str = "aes_256_gcm") -> str:
-        name = new_key_name()
-        self.admin("key", "create", name, "--algorithm", algorithm)
-        return name
-
-
-def new_key_name() -> str:
-    return f"tenants/default/keys/k{os.urandom(6).hex()}"
-
-
-def is_listening(address: str) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", int(address.split(":")[1]))) == 0
-
-
-def write_private(path: Path, content: bytes) -> None:
-    """Replaces the file in one step, as the kubelet does."""
-    new = path.with_name(path.name + ".new")
-    new.touch(0o600)
-    new.write_bytes(content)
-    new.replace(path)
+    def try_decrypt(self, name: str, ciphertext: bytes) -> str:
+        call = self.start_call("Decrypt", name, data=ciphertext)
+        assert call.exception() or BytesValue.FromString(call.result()).value == DATA
+        return read_reason(call)

@@ -3,7 +3,7 @@
 import re
 import textwrap
 
-from claviger_tests.node import TOP
+from claviger_tests.programs import TOP
 
 
 def read_blocks(page: str, language: str = "sh") -> list[tuple[str, str, str]]:

@@ -1,72 +1,62 @@
 """A node that is set up by the lines of docs/protocols.md, and the means to follow a product's page against it."""
 
 import contextlib
-import os
 import re
 import sys
 import textwrap
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import grpc
 import pytest
-from claviger_tests.node import TOP, Node, run, running
+from claviger_tests.cluster import Cluster, Member
+from claviger_tests.node import Node, format_config
+from claviger_tests.programs import TOP, run
+from claviger_tests.skips import needs_isolation
 
-PRODUCTS = Path(os.environ["CLAVIGER_TEST_PRODUCTS"])
-ADMINISTRATOR = "spiffe://example.org/claviger/operator/me"
-CONFIG = """
-node = {{ id = 1, data_dir = "data", cluster = "example", region = "here" }}
-tls.clients = {{ ca = "ca.crt", cert = "pki/node1-server.crt", key = "pki/node1-server.key" }}
-tls.peers = {{ ca = "pki/peers/ca.crt", cert = "pki/node1.crt", key = "pki/node1.key" }}
-peers = {{ 1 = "127.0.0.1:1" }}
-founders = {{ administrators = ["{administrator}"] }}
-unseal = {{ kind = "static", file = "slot.key" }}
-"""
-LISTEN = '[listen]\nclients = "127.0.0.1:{grpc}"\npeers = "127.0.0.1:0"\nmetrics = "127.0.0.1:0"'
+LISTEN = '[listen]\nclients = "127.0.0.1:7001"\npeers = "127.0.0.1:0"\nmetrics = "127.0.0.1:0"'
 
 
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with contextlib.suppress(AssertionError):
-            if condition():
-                return
-        time.sleep(0.2)
-    assert condition()
+class ManualNode(Member):
+    """The only node of its cluster, on the manual's ports. The administrator and the product both work in its folder.
 
+    A test may change the text `config`, and then restart the node.
+    """
 
-class Cluster(Node):
-    """One node on the manual's ports. The administrator and the product both work in its folder."""
-
-    def __init__(self, folder: Path):
-        super().__init__(folder)
+    def __init__(self, cluster: Cluster, folder: Path):
+        super().__init__(cluster, 1)
+        self.folder = self.tls = folder
+        self.log, self.config_file = folder / "node.log", folder / "clavigerd.toml"
         self.grpc, self.kmip, self.transit = 7001, 5696, 8200
         self.ca = str(folder / "ca.crt")
         self.exported: dict[str, str] = {}
-        self.process = contextlib.ExitStack()
-        self.shell(f"""
-            claviger cert create-ca --out pki/callers --algorithm p256
-            claviger cert create-ca --out pki/peers
-            claviger cert issue --ca pki/peers --out pki/node1 --domain example.org --kind node --name 1
-            claviger cert issue --ca pki/callers --out me --uri {ADMINISTRATOR}
-            cp pki/callers/ca.crt .
-            (umask 077; openssl rand -hex 32 > slot.key)
-        """)
+
+        self.shell(f"mkdir pki; cp -r {cluster.folder}/callers pki; cp pki/callers/ca.crt {cluster.folder}/me.* .")
         self.shell(self.read_blocks("protocols", "Set up a cluster", "sh")[0])
-        protocols = self.read_block("protocols", "Set up a cluster", "toml")
-        self.config = CONFIG.format(administrator=ADMINISTRATOR) + protocols.replace("[listen]", LISTEN.format(grpc=self.grpc))
+
+        # The page has its own lines for the listeners and for their certificate.
+        usual = self.list_settings([self]) | {"tls.clients.cert": "pki/node1-server.crt", "tls.clients.key": "pki/node1-server.key"}
+        kept = {name: value for name, value in usual.items() if not name.startswith(("listen.", "kmip.", "transit.", "tokens."))}
+        self.config = format_config(kept) + self.read_block("protocols", "Set up a cluster", "toml").replace("[listen]", LISTEN)
 
     def variables(self, who: str = "me") -> dict[str, str]:
-        return super().variables(who) | dict(CLAVIGER_CERT=f"{self.folder}/{who}.crt", CLAVIGER_KEY_FILE=f"{self.folder}/{who}.key")
+        return Node.variables(self, who)
 
-    def start(self, *first_call: str) -> None:
-        (self.folder / "clavigerd.toml").write_text(self.config)
-        command = "clavigerd", "run", "--config", "clavigerd.toml"
-        self.process.enter_context(running(self.folder / "node.log", lambda: self.admin(*first_call), *command))
+    def open_channel(self, who: str = "me") -> grpc.Channel:
+        return super().open_channel(who)
 
-    def restart(self) -> None:
-        self.process.close()
-        self.start("role", "list")
+    @property
+    def address(self) -> str:
+        """The node's certificate has no IP address."""
+        return f"localhost:{self.grpc}"
+
+    def configure(self, peers: Sequence[Member]) -> None:
+        self.config_file.write_text(self.config)
+
+    def initialize(self) -> None:
+        """Grants no rights, because each page must do that."""
+        self.cluster.initialize([self])
+        self.cluster.wait_until_ready()
 
     def read_blocks(self, page: str, heading: str, language: str) -> list[str]:
         """The code blocks between this heading and the next. The cluster's name becomes localhost, and each folder of settings ours."""
@@ -102,13 +92,17 @@ class Cluster(Node):
         return self.exported | dict(HOME=str(self.folder))
 
 
+@contextlib.contextmanager
+def prepare_manual_node(folder: Path) -> Iterator[ManualNode]:
+    """`initialize` starts it."""
+    needs_isolation()
+    (folder / "cluster").mkdir()
+    with Cluster(folder / "cluster", opens_itself=True, domain="example.org") as cluster:
+        yield ManualNode(cluster, folder)
+
+
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    assert os.environ.get("CLAVIGER_TEST_ISOLATED"), "these tests need a network namespace of their own: see tests/protocols/isolate"
-    one = Cluster(tmp_path)
-    with one.process:
-        one.start("operator", "init", "--static-slot", "--administrator", ADMINISTRATOR)
-        # A new cluster refuses newer rights until it has raised its feature level.
-        wait_until(lambda: one.admin("role", "grant", "spiffe://example.org/claviger/service/probe", "--objects", "probe=create"))
-        yield one
-    assert "panicked" not in (tmp_path / "node.log").read_text()
+def manual(tmp_path: Path) -> Iterator[ManualNode]:
+    with prepare_manual_node(tmp_path) as node:
+        node.initialize()
+        yield node

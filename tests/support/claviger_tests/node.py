@@ -1,205 +1,155 @@
-"""A real node with every protocol on loopback, for each file of tests. `make test-protocols` puts programs and clients on the paths."""
+"""What a test can do with any node: run `claviger` against it, connect to its ports, and read its metrics."""
 
-import base64
-import contextlib
 import json
-import os
-import random
-import shutil
+import re
 import socket
 import ssl
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+import urllib.request
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
+import grpc
 import pytest
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa, utils
+from claviger_tests.names import APP
+from claviger_tests.network import free_port
+from claviger_tests.programs import run, try_run
+from claviger_tests.wait import WAIT_SECONDS
+from google.rpc.error_details_pb2 import ErrorInfo
+from google.rpc.status_pb2 import Status
 
-APP = "spiffe://dev.claviger/claviger/service/app"
-TOP = Path(__file__).parents[3]
-# No proxy, token or cloud credential of the person who runs the tests.
-ENVIRONMENT = {name: os.environ[name] for name in ("PATH", "PYTHONPATH") if name in os.environ}
-os.environ["no_proxy"] = "*"
-_given_ports: set[int] = set()
-
-
-def free_port() -> int:
-    """Below the ephemeral range, so that no outgoing connection takes the port before its server starts."""
-    while True:
-        port = random.randrange(20_000, 32_000)
-        if port in _given_ports:
-            continue
-
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            _given_ports.add(port)
-            return port
+Json = dict[str, Any]
+# Settings of clavigerd by their dotted names, such as "kmip.tls12".
+Settings = dict[str, object]
 
 
-def run(*command: object, env: dict[str, str] | None = None, input: str = "", cwd: Path | None = None) -> str:
-    done = subprocess.run(
-        [str(word) for word in command],
-        env=ENVIRONMENT | (env or {}), input=input, cwd=cwd, capture_output=True, text=True, timeout=180,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+def format_config(settings: Settings) -> str:
+    """The text of a configuration file. None leaves a setting out."""
+    return "".join(f"{name} = {json.dumps(value, default=str)}\n" for name, value in settings.items() if value is not None)
 
 
-def needs(program: str) -> None:
-    """`make setup` takes some programs from conda-forge, and only if micromamba is installed."""
-    if not shutil.which(program):
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(f"{program} is not installed")
+def refusal(command: Callable[..., object], *words: object) -> str:
+    """The error of a command such as `node.admin` that must fail, as `reason: message`."""
+    with pytest.raises(AssertionError) as raised:
+        command(*words)
+
+    error = json.loads(re.findall(r'^\{"error".*', str(raised.value), re.M)[0])["error"]
+    return f"{error['reason']}: {error['message']}"
 
 
-def needs_isolation() -> None:
-    """Cloud clients may ignore their endpoint setting, so they run only where `isolate` has made a network namespace."""
-    if not os.environ.get("CLAVIGER_TEST_ISOLATED"):
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("this test runs only under tests/protocols/isolate")
+def read_reason(call: grpc.Call) -> str:
+    """Returns `ok`, or the code and the reason. The command line does not print every reason."""
+    if call.code() == grpc.StatusCode.OK:
+        return "ok"
 
-
-@pytest.fixture
-def own_network() -> None:
-    """For tests that listen on the manual's addresses."""
-    needs_isolation()
-
-
-@contextlib.contextmanager
-def running(
-    log: Path, ready: Callable[[], object], *command: object, env: dict[str, str] | None = None
-) -> Iterator[subprocess.Popen]:
-    """Starts a server, and waits until `ready` is true."""
-    with log.open("a") as out:
-        words = [str(word) for word in command]
-        process = subprocess.Popen(words, env=ENVIRONMENT | (env or {}), stdout=out, stderr=out, cwd=log.parent)
-    try:
-        deadline = time.monotonic() + 120
-        while True:
-            with contextlib.suppress(OSError, AssertionError):
-                if ready():
-                    break
-            assert process.poll() is None and time.monotonic() < deadline, log.read_text()[-4000:]
-            time.sleep(0.1)
-        yield process
-    finally:
-        process.kill()
-        process.wait()
+    trailers: Json = dict(call.trailing_metadata())  # type: ignore[arg-type]
+    status = Status.FromString(trailers.get("grpc-status-details-bin", b""))
+    info = ErrorInfo()
+    assert any(detail.Unpack(info) for detail in status.details), call
+    assert (status.code, status.message) == (call.code().value[0], call.details())
+    return f"{call.code().name} {info.reason.lower()}"
 
 
 class Node:
-    def __init__(self, folder: Path):
-        self.folder = folder
-        self.grpc, self.kmip, self.transit = free_port(), free_port(), free_port()
-        self.token_transit, self.token_grpc, self.token_aws = free_port(), free_port(), free_port()
-        self.token_url, self.aws_url = f"https://127.0.0.1:{self.token_transit}", f"https://127.0.0.1:{self.token_aws}"
-        self.tls = folder / "node/tls"
-        self.ca, self.cert, self.key = (str(self.tls / name) for name in ("callers-ca.pem", "app.pem", "app.key"))
-        self.url = f"https://127.0.0.1:{self.transit}"
+    """One node on loopback. A caller `who` is a certificate in the folder `tls`: `me` is the administrator, and `app` is the program APP."""
 
-    def started(self, *command: object) -> contextlib.AbstractContextManager[subprocess.Popen]:
-        usual = (
-            "dev", "--data", "node", "--listen", f"127.0.0.1:{self.grpc}",
-            "--kmip", f"127.0.0.1:{self.kmip}", "--transit", f"127.0.0.1:{self.transit}", "--google",
-            "--token-transit", f"127.0.0.1:{self.token_transit}", "--token-grpc", f"127.0.0.1:{self.token_grpc}",
-            "--token-aws", f"127.0.0.1:{self.token_aws}",
-        )
-        return running(self.folder / "node.log", lambda: self.admin("role", "list"), "clavigerd", *(command or usual))
+    certificate_suffix = "crt"
+
+    def __init__(self, folder: Path, tls: Path, ca: Path):
+        self.folder = folder
+        self.log = folder / "node.log"
+        self.tls = tls
+        self.ca = str(ca)
+        self.cert, self.key = self.certificate("app")
+
+        # The ports.
+        self.grpc, self.kmip, self.transit, self.metrics = (free_port() for _ in range(4))
+        self.token_grpc, self.token_transit, self.token_aws = (free_port() for _ in range(3))
+
+    @property
+    def address(self) -> str:
+        return f"127.0.0.1:{self.grpc}"
+
+    @property
+    def url(self) -> str:
+        """Of the Transit API for callers with a certificate."""
+        return f"https://127.0.0.1:{self.transit}"
+
+    @property
+    def token_address(self) -> str:
+        return f"127.0.0.1:{self.token_grpc}"
+
+    @property
+    def token_url(self) -> str:
+        return f"https://127.0.0.1:{self.token_transit}"
+
+    @property
+    def aws_url(self) -> str:
+        return f"https://127.0.0.1:{self.token_aws}"
+
+    def certificate(self, who: str) -> tuple[str, str]:
+        """The paths of the certificate and its key."""
+        return f"{self.tls}/{who}.{self.certificate_suffix}", f"{self.tls}/{who}.key"
 
     def variables(self, who: str = "app") -> dict[str, str]:
-        return {
-            "HOME": str(self.folder), "CLAVIGER_ADDR": f"127.0.0.1:{self.grpc}", "CLAVIGER_CA": self.ca,
-            "CLAVIGER_CERT": f"{self.tls}/{who}.pem", "CLAVIGER_KEY_FILE": f"{self.tls}/{who}.key",
-        }
+        """With these, `claviger` and the libraries call this node alone."""
+        cert, key = self.certificate(who)
+        return dict(HOME=str(self.folder), CLAVIGER_ADDR=self.address, CLAVIGER_CA=self.ca, CLAVIGER_CERT=cert, CLAVIGER_KEY_FILE=key)
 
-    def admin(self, *words: object) -> dict:
+    def admin(self, *words: object) -> Json:
         return json.loads(run("claviger", *words, "--output", "json", env=self.variables("me")))
 
-    def app(self, *words: object) -> dict:
-        return json.loads(run("claviger", *words, "--output", "json", env=self.variables()))
+    def app(self, *words: object) -> Json:
+        return json.loads(run("claviger", *words, "--output", "json", env=self.variables("app")))
+
+    def run_as_app(self, *words: object) -> None:
+        """For commands that print no JSON."""
+        run("claviger", *words, env=self.variables("app"))
+
+    def inspect(self, *words: object) -> subprocess.CompletedProcess[str]:
+        """For the administrator's commands whose exit status reports the cluster's state."""
+        return try_run("claviger", *words, env=self.variables("me"))
+
+    def read_status(self) -> Json:
+        status = json.loads(self.inspect("operator", "status", "--output", "json").stdout).get("cluster")
+        assert status, "the node knows no cluster"
+        return status
+
+    def manage_key(self, *words: object) -> Json:
+        """Runs `claviger key` as the administrator, and returns the key."""
+        return self.admin("key", *words)["key"]
 
     def audit(self, *words: object) -> str:
         return run("claviger", "audit", "search", *words, env=self.variables("me"))
 
-    def access_key(self, identity: str = APP, *flags: object) -> dict:
+    def access_key(self, identity: str = APP, *flags: object) -> Json:
         """With `id`, `secret`, `token`, `key_hash` and `aws_account`."""
         return self.admin("credential", "create", identity, *flags)
 
     def allow_objects(self, *rights: str) -> None:
         self.admin("role", "set", APP, *(word for right in rights for word in ("--objects", right)))
 
-    def connect(
-        self, port: int, who: str | None = "app", newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3
-    ) -> ssl.SSLSocket:
+    def connect(self, port: int, who: str | None = "app", newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> ssl.SSLSocket:
         context = ssl.create_default_context(cafile=self.ca)
         context.maximum_version = newest
         if who:
-            context.load_cert_chain(self.tls / f"{who}.pem", self.tls / f"{who}.key")
+            context.load_cert_chain(*self.certificate(who))
         return context.wrap_socket(socket.create_connection(("127.0.0.1", port), 20), server_hostname="127.0.0.1")
 
+    def open_channel(self, who: str = "app") -> grpc.Channel:
+        """With a connection of its own."""
+        ca, cert, key = (Path(file).read_bytes() for file in (self.ca, *self.certificate(who)))
+        options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+        return grpc.secure_channel(self.address, grpc.ssl_channel_credentials(ca, key, cert), options)
 
-def base64url(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+    def read_metrics(self) -> dict[str, float]:
+        """By series, such as `requests_in_flight{listener="clients"}`, without the prefix `claviger_`."""
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.metrics}/metrics", timeout=WAIT_SECONDS) as page:
+            return {series: float(value) for series, value in re.findall(r"^claviger_(.*) (\S+)$", page.read().decode(), re.M)}
 
+    def read_metric(self, series: str) -> float | None:
+        return self.read_metrics().get(series)
 
-class JwtIssuer:
-    """An issuer that the node knows, with one key and the audience `claviger`. `flags` go to `claviger issuer set`."""
-
-    def __init__(self, node: Node, name: str, *flags: object, algorithm: str = "ES256", iss: str | None = None):
-        """`iss`: by default a URL with the name; empty for none."""
-        self.node, self.name, self.algorithm = node, name, algorithm
-        self.iss = f"https://{name}.example.org" if iss is None else iss
-        self.keys_file = node.folder / f"{name}.jwks.json"
-        self.replace_key()
-        flags = *flags, *(("--iss", self.iss) if self.iss else ())
-        node.admin("issuer", "set", name, "--audience", "claviger", "--keys", self.keys_file, *flags)
-
-    def replace_key(self) -> None:
-        """Signs with a new key from now on, and writes it to `keys_file`. The node does not know it yet."""
-        if self.algorithm == "RS256":
-            self.key = rsa.generate_private_key(65537, 2048)
-            jwk = dict(kty="RSA", n=base64url(self.key.public_key().public_numbers().n.to_bytes(256)), e="AQAB")
-        elif self.algorithm == "ES256":
-            self.key = ec.generate_private_key(ec.SECP256R1())
-            point = self.key.public_key().public_numbers()
-            jwk = dict(kty="EC", crv="P-256", x=base64url(point.x.to_bytes(32)), y=base64url(point.y.to_bytes(32)))
-        else:
-            self.key = ed25519.Ed25519PrivateKey.generate()
-            jwk = dict(kty="OKP", crv="Ed25519", x=base64url(self.key.public_key().public_bytes_raw()))
-        self.jwk = jwk | dict(kid=os.urandom(8).hex(), use="sig")
-        self.keys_file.write_text(json.dumps(dict(keys=[self.jwk])))
-
-    def subject(self, value: str, identity: str = APP, *flags: object) -> dict:
-        return self.node.admin("credential", "create", identity, "--issuer", self.name, "--subject", value, *flags)
-
-    def sign(self, header: dict[str, object] | None = None, **claims: object) -> str:
-        """A JWT that lives for ten minutes. None leaves a member out."""
-        now = int(time.time())
-        header = dict(alg=self.algorithm, kid=self.jwk["kid"], typ="JWT") | (header or {})
-        claims = dict(iss=self.iss or None, aud="claviger", iat=now, exp=now + 600) | claims
-        parts = ({name: value for name, value in part.items() if value is not None} for part in (header, claims))
-        message = ".".join(base64url(json.dumps(part).encode()) for part in parts).encode()
-        if self.algorithm == "RS256":
-            signature = self.key.sign(message, padding.PKCS1v15(), hashes.SHA256())
-        elif self.algorithm == "ES256":
-            numbers = utils.decode_dss_signature(self.key.sign(message, ec.ECDSA(hashes.SHA256())))
-            signature = b"".join(number.to_bytes(32) for number in numbers)
-        else:
-            signature = self.key.sign(message)
-        return f"{message.decode()}.{base64url(signature)}"
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    one = Node(tmp_path_factory.mktemp("node"))
-    with one.started():
-        yield one
-    assert "panicked" not in (one.folder / "node.log").read_text()
-
-
-@pytest.fixture
-def tenant(node: Node) -> str:
-    """A new tenant, in which alone the program has rights: all of them."""
-    name = "t" + os.urandom(4).hex()
-    keys, objects = f"tenants/{name}/keys/*=encrypt,decrypt,manage", f"{name}=create,use,export,destroy"
-    node.admin("role", "set", APP, "--grant", keys, "--objects", objects)
-    return name
+    def check_no_panic(self) -> None:
+        assert not self.log.exists() or "panicked" not in self.log.read_text()

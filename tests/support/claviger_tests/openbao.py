@@ -1,17 +1,34 @@
-"""A real OpenBao as the server that keys move away from, and `claviger key import-transit` against it."""
+"""Real OpenBao servers: one that keys move away from, and one that a node unseals."""
 
-import base64
 import contextlib
 import json
+import re
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
-import pytest
 import requests
-from claviger_tests.node import APP, ENVIRONMENT, Node, free_port, run, running
+from claviger_tests.cluster import Member
+from claviger_tests.network import free_address, free_port
+from claviger_tests.node import Node
+from claviger_tests.programs import TOP, run, running, showing_log, try_run
 
 TOKEN = "old-token"
+STORAGE = """
+api_addr = "http://{clients}"
+cluster_addr = "https://{peers}"
+storage "raft" {{
+  path = "."
+  performance_multiplier = 1
+}}
+listener "tcp" {{
+  address = "{clients}"
+  cluster_address = "{peers}"
+  tls_disable = true
+}}
+"""
 TLS_LISTENER = """
 listener "tcp" {{
   address = "127.0.0.1:{port}"
@@ -21,10 +38,6 @@ listener "tcp" {{
   tls_client_ca_file = "bao.crt"
 }}
 """
-
-
-def b64(data: bytes) -> str:
-    return base64.b64encode(data).decode()
 
 
 class Refused(Exception):
@@ -73,8 +86,7 @@ class OldServer:
         return self.connect(mount, **headers)
 
     def run_import(self, node: Node, *words: str, **variables: str) -> subprocess.CompletedProcess:
-        env = ENVIRONMENT | node.variables("me") | self.variables | variables
-        return subprocess.run(["claviger", "key", "import-transit", *words], env=env, capture_output=True, text=True, timeout=300)
+        return try_run("claviger", "key", "import-transit", *words, env=node.variables("me") | self.variables | variables)
 
     def import_keys(self, node: Node, *words: str, **variables: str) -> dict[str, dict]:
         """The outcome of each key. Checks that the exit status fits."""
@@ -100,13 +112,38 @@ def start_old_server(folder: Path) -> Iterator[OldServer]:
         yield old
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OldServer]:
-    with start_old_server(tmp_path_factory.mktemp("old")) as one:
-        yield one
+class SealedServer:
+    """An OpenBao with storage, which a seal in its configuration opens."""
+
+    def __init__(self, folder: Path, **variables: str):
+        self.folder = folder
+        self.variables = dict(HOME=str(folder)) | variables
+        self.clients, self.peers = free_address(), free_address()
+        self.log = folder / "bao.log"
+        self.root_token = ""
+
+    def call(self, method: str, path: str, **options: Any) -> requests.Response:
+        return requests.request(method, f"http://{self.clients}/v1/{path}", headers={"X-Vault-Token": self.root_token}, **options)
+
+    @contextlib.contextmanager
+    def started(self, seals: str, health: int = 200) -> Iterator[None]:
+        """Waits for this status of sys/health: 200 is open, 501 is not initialized, and 503 is sealed."""
+        (self.folder / "bao.hcl").write_text(seals + STORAGE.format(clients=self.clients, peers=self.peers))
+        is_ready = lambda: self.call("GET", "sys/health").status_code == health
+        with running(self.log, is_ready, "bao", "server", "-config=bao.hcl", env=self.variables), showing_log(self.log):
+            yield
+
+    def initialize(self) -> str:
+        """Returns the recovery key."""
+        made = self.call("PUT", "sys/init", json=dict(recovery_shares=1, recovery_threshold=1))
+        assert made.ok, made.text
+
+        self.root_token = made.json()["root_token"]
+        return made.json()["recovery_keys"][0]
 
 
-@pytest.fixture
-def source(old: OldServer, node: Node, tenant: str) -> Transit:
-    node.admin("role", "grant", APP, f"tenants/{tenant}/keys/*=encrypt,decrypt,sign,verify,manage")
-    return old.enable(tenant)
+def take_back_orders(node: Member, old: OldServer) -> None:
+    """Runs the manual's lines that restore the key `orders` on the old server. They leave `now.snapshot` in the cluster's folder."""
+    (lines,) = re.findall(r"```bash\n(.*?)```", (TOP / "docs/migrating.md").read_text(), re.S)
+    lines = lines.replace("python3 read.py", f"{sys.executable} -B {TOP}/docs/vectors/read.py").replace("--share ", "--share shares/")
+    run("bash", "-euo", "pipefail", "-c", f'vault() {{ bao "$@"; }}\n{lines}', env=node.variables("me") | old.variables, cwd=node.cluster.folder)

@@ -3,14 +3,13 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-import hvac
 import pytest
 from claviger_tests.aws import AwsCaller
-from claviger_tests.hsm import KEYS, HsmCluster, Member
-from claviger_tests.node import APP, needs_isolation, run
-from claviger_tests.pkcs11.keys import DATA, P256
-from google.cloud.kms import KeyManagementServiceClient
-from test_transit import b64
+from claviger_tests.clients import connect_google, connect_hvac
+from claviger_tests.cluster import SLOW_ELECTIONS, Cluster, Member
+from claviger_tests.encoding import b64
+from claviger_tests.names import APP, DATA, KEYS, P256
+from claviger_tests.skips import needs_isolation
 
 ALGORITHMS = {
     "shop.k": "aes_256_gcm", "retired": "aes_256_gcm", "ranges": "aes_256_gcm", "signer": P256, "rsa": "rsa_decrypt_oaep_2048_sha256",
@@ -30,20 +29,6 @@ class Recovered:
     lost: dict[str, object]
 
 
-def connect_hvac(node: Member) -> hvac.Client:
-    return hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca)
-
-
-def connect_google(node: Member) -> KeyManagementServiceClient:
-    return KeyManagementServiceClient(transport=KeyManagementServiceClient.get_transport_class("grpc")(channel=node.channel))
-
-
-def create_member(cluster: HsmCluster, number: int) -> Member:
-    node = Member(cluster, number, None)
-    node.overrides["CLAVIGERD_LISTEN_GOOGLE"] = "true"
-    return node
-
-
 def rotate_all_keys(node: Member) -> int:
     """Returns the new version, which is the same for all keys."""
     (version,) = {node.manage_key("rotate", name)["primary_version"] for name in ALGORITHMS}
@@ -55,11 +40,12 @@ def encrypt_with_hvac(node: Member, name: str) -> str:
 
 
 def encrypt_with_each_client(node: Member) -> dict[str, object]:
-    run("claviger", "encrypt", "--key", "rsa", node.cluster.data_file, "--out", node.folder / "rsa.enc", env=node.variables())
+    (node.folder / "plain").write_bytes(DATA)
+    node.run_as_app("encrypt", "--key", "rsa", node.folder / "plain", "--out", node.folder / "rsa.enc")
     return dict(
         transit=encrypt_with_hvac(node, "shop.k"),
         aws=AwsCaller(node, "default").kms.encrypt(KeyId="shop.k", Plaintext=DATA)["CiphertextBlob"],
-        google=connect_google(node).encrypt(name=GOOGLE_KEY, plaintext=DATA).ciphertext,
+        google=connect_google(node.channel).encrypt(name=GOOGLE_KEY, plaintext=DATA).ciphertext,
         rsa=node.folder / "rsa.enc",
     )
 
@@ -67,9 +53,8 @@ def encrypt_with_each_client(node: Member) -> dict[str, object]:
 @pytest.fixture(scope="module")
 def recovered(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Recovered]:
     needs_isolation()
-    with HsmCluster(tmp_path_factory.mktemp("recovered")) as cluster:
-        cluster.nodes = [create_member(cluster, number) for number in (1, 2, 3)]
-        old, *_ = cluster.start_and_initialize()
+    with Cluster(tmp_path_factory.mktemp("recovered"), SLOW_ELECTIONS) as cluster:
+        old, *_ = cluster.start()
         old.admin("role", "grant", APP, f"{KEYS}/*=decrypt")
         for name, algorithm in ALGORITHMS.items():
             old.manage_key("create", name, "--algorithm", algorithm)
@@ -82,7 +67,7 @@ def recovered(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Recovered]:
         for node in cluster.nodes:
             node.kill()
 
-        survivor = create_member(cluster, 4)
+        survivor = Member(cluster, 4)
         survivor.restore(snapshot, [*cluster.nodes, survivor])
         latest = rotate_all_keys(survivor)
         assert latest > 3

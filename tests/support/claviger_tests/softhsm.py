@@ -7,8 +7,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from claviger_tests.node import ENVIRONMENT, TOP, run
 from claviger_tests.pkcs11.cryptoki import CKA, CKF, CKK, CKO, CKU, HERE, Module, Session, word
+from claviger_tests.programs import ENVIRONMENT, TOP, run
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 

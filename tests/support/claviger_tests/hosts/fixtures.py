@@ -1,4 +1,4 @@
-"""The package, the machines and the image, as fixtures. `make test-hosts` loads this file as a pytest plugin."""
+"""The package, the machines and the image, as fixtures."""
 
 import os
 import re
@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from claviger_tests.hosts.machines import ROOTS, USER, Machine, mount_copy
-from claviger_tests.node import TOP, run
-from kubelet import ip
+from claviger_tests.network import ip
+from claviger_tests.programs import TOP, run
 
 PROGRAMS = Path(os.environ["CLAVIGER_TEST_PROGRAMS"])
 # A container inside a test machine cannot raise its limits, and may have no cgroup controllers.

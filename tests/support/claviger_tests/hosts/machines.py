@@ -6,9 +6,9 @@ import subprocess
 import threading
 from pathlib import Path
 
-from claviger_tests.node import run
-from control_plane import wait_until
-from kubelet import ip
+from claviger_tests.network import ip
+from claviger_tests.programs import run
+from claviger_tests.wait import wait_until
 
 ROOTS = Path(os.environ["CLAVIGER_TEST_HOSTS"])
 CGROUPS = os.environ["CLAVIGER_TEST_CGROUPS"].split()

@@ -7,12 +7,11 @@ import select
 import shutil
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
-from claviger_tests.node import ENVIRONMENT, Node
+from claviger_tests.node import Node
+from claviger_tests.programs import ENVIRONMENT
 
 HERE = Path(__file__).parent
 INCLUDE = Path("/usr/include/p11-kit-1")
@@ -42,14 +41,6 @@ def format_settings(node: Node, **changes: object) -> str:
     """The settings of the program `app`. None leaves a setting out."""
     settings = dict(addr=f"127.0.0.1:{node.grpc}", ca=node.ca, cert=node.cert, key_file=node.key, deadline_ms=20_000) | changes
     return "".join(f"{name} = {json.dumps(value, default=str)}\n" for name, value in settings.items() if value is not None)
-
-
-def wait_until(is_true: Callable[[], object], seconds: float = WAIT_SECONDS) -> None:
-    """For changes that the module sees only when it renews its list."""
-    deadline = time.monotonic() + seconds
-    while not is_true():
-        assert time.monotonic() < deadline, f"timed out after {seconds} s"
-        time.sleep(0.05)
 
 
 def word(number: int) -> bytes:

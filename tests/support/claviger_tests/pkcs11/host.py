@@ -4,10 +4,13 @@ import os
 import signal
 import subprocess
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 
-from claviger_tests.node import ENVIRONMENT, Node, run
+import pytest
+from claviger_tests.node import Node
 from claviger_tests.pkcs11.cryptoki import HERE, INCLUDE, WAIT_SECONDS, Module, find_library, format_settings, mechanism
+from claviger_tests.programs import ENVIRONMENT, run
 from claviger_tests.relay import Relay
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
@@ -104,3 +107,14 @@ class Host:
         text = log.read_text(errors="replace")
         assert status == 0 and not failures and "panicked" not in text, f"{scenario}: the host {ending}\n{''.join(failures)}{text[-2000:]}"
         return text
+
+
+@pytest.fixture(scope="module")
+def host(node: Node) -> Host:
+    return Host(node)
+
+
+@pytest.fixture
+def relay(node: Node) -> Iterator[Relay]:
+    with Relay(node.grpc) as one:
+        yield one

@@ -1,16 +1,13 @@
 """Creates keys for the tests of the module, and verifies their signatures with OpenSSL."""
 
-import os
 
-from claviger_tests.node import APP, Node
+from claviger_tests.names import APP, DATA, new_tenant_name
+from claviger_tests.node import Node
 from claviger_tests.pkcs11.cryptoki import Session, mechanism
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, utils
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
-
-DATA = b"release 1.0"
-P256 = "ec_sign_p256_sha256"
 
 
 class Tenant:
@@ -18,7 +15,7 @@ class Tenant:
 
     def __init__(self, node: Node, **algorithms: str):
         """Creates a key for each name in `algorithms`."""
-        self.node, self.name = node, "t" + os.urandom(4).hex()
+        self.node, self.name = node, new_tenant_name()
         self.allow("*=sign")
         for name, algorithm in algorithms.items():
             self.key("create", name, "--algorithm", algorithm)

@@ -1,0 +1,3 @@
+"""The fixtures of this suite."""
+
+pytest_plugins = ["claviger_tests.hosts.fixtures"]
