@@ -11,13 +11,12 @@ import os
 import re
 import shlex
 import shutil
-import socket
 import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from claviger_tests import ip, run, wait_until
+from claviger_tests import Relay, ip, run, wait_until
 from claviger_tests.kubernetes import write_volume
 from control_plane import ControlPlane
 
@@ -194,29 +193,10 @@ class Kubelet:
             file.chmod(0o644)
         return file
 
-    @contextlib.contextmanager
-    def port_forward(self, namespace: str, name: str, port: int, local_port: int | None = None) -> Iterator[None]:
+    def port_forward(self, namespace: str, name: str, port: int, local_port: int | None = None) -> Relay:
         """Stands in for `kubectl port-forward`, which needs a real kubelet."""
-        def copy(source: socket.socket, target: socket.socket) -> None:
-            with contextlib.suppress(OSError), source:
-                while data := source.recv(65536):
-                    target.sendall(data)
-                target.shutdown(socket.SHUT_WR)
+        def find_address() -> str | None:
+            pod = self.pods.get((namespace, name))
+            return f"{pod.address}:{port}" if pod else None
 
-        def serve() -> None:
-            with contextlib.suppress(OSError):
-                while near := listener.accept()[0]:
-                    try:
-                        far = socket.create_connection((self.pods[namespace, name].address, port))
-                    except (KeyError, OSError):
-                        near.close()
-                        continue
-                    for pair in ((near, far), (far, near)):
-                        threading.Thread(target=copy, args=pair, daemon=True).start()
-
-        with socket.create_server(("127.0.0.1", local_port or port)) as listener:
-            threading.Thread(target=serve, daemon=True).start()
-            try:
-                yield
-            finally:
-                listener.shutdown(socket.SHUT_RDWR)
+        return Relay(find_address, local_port or port)

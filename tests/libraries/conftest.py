@@ -5,9 +5,8 @@ import functools
 from collections.abc import Callable, Iterator
 
 import pytest
-from claviger_tests import APP, Cluster
+from claviger_tests import APP, Cluster, Relay
 from drivers import LIBRARIES, Connect, Driver, prepare_driver
-from relay import Relay
 
 
 @pytest.fixture(scope="session")
@@ -66,5 +65,5 @@ def signing_key(cluster: Cluster) -> str:
 @pytest.fixture
 def relay(cluster: Cluster) -> Iterator[Relay]:
     """In front of the first node."""
-    with contextlib.closing(Relay(cluster.nodes[0].address)) as one:
+    with Relay(cluster.nodes[0].address) as one:
         yield one

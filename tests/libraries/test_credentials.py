@@ -2,9 +2,8 @@
 
 from pathlib import Path
 
-from claviger_tests import APP, Cluster, wait_until, write_private
+from claviger_tests import APP, Cluster, Relay, wait_until, write_private
 from drivers import Connect
-from relay import Relay
 
 
 def test_a_renewed_certificate_is_used_without_a_restart(cluster: Cluster, connect: Connect, relay: Relay, key: str, tmp_path: Path) -> None:
@@ -16,13 +15,13 @@ def test_a_renewed_certificate_is_used_without_a_restart(cluster: Cluster, conne
 
     # In the middle of the renewal the files do not match, and the old pair stays in use.
     (tmp_path / "renewed.crt").replace(tmp_path / "used.crt")
-    relay.cut_connections()
+    relay.break_connections()
     client.call("get_key", name=key)
 
     cluster.admin("role", "deny", "--file", tmp_path / "old.crt")
     assert client.fail("get_key", name=key)[0] == "denied"
     (tmp_path / "renewed.key").replace(tmp_path / "used.key")
-    relay.cut_connections()
+    relay.break_connections()
     wait_until("the new certificate is used", lambda: client.call("get_key", name=key))
 
 

@@ -5,10 +5,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from claviger_tests import Cluster, Member, new_key_name, wait_until
+from claviger_tests import Cluster, Member, Relay, new_key_name, wait_until
 from drivers import Connect, Driver
 from encryptions import find_busiest_node
-from relay import Relay
 
 
 def near_and_far(near: Member, cluster: Cluster) -> str:
@@ -61,7 +60,7 @@ def test_a_change_whose_answer_is_lost_happens_once(cluster: Cluster, connect: C
     client.send(op, name=name)
     wait_until("the change is made", lambda: witness.call("get_key", name=name)["primary_version"] >= version)
     if repeated_at == "same_node":
-        relay.cut_connections()
+        relay.break_connections()
     answer = client.receive()
     assert answer.get("primary_version") == version, answer
     assert witness.call("get_key", name=name)["primary_version"] == version

@@ -11,9 +11,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from claviger_tests import ENVIRONMENT, WAIT_SECONDS, Cluster, skip, wait_until
+from claviger_tests import ENVIRONMENT, WAIT_SECONDS, Cluster, Relay, skip, wait_until
 from drivers import HERE
-from relay import Relay
 
 
 @contextlib.contextmanager
@@ -66,5 +65,5 @@ def test_a_waiting_call_does_not_block_its_worker(cluster: Cluster, relay: Relay
         waiting = threads.submit(get, "/rotate")
         wait_until("the node has the call", lambda: cluster.admin("key", "get", key)["key"]["primary_version"] == 2)
         assert get("/ping") == "/ping" and not waiting.done()
-        relay.cut_connections()
+        relay.break_connections()
         assert waiting.result() == "/rotate"

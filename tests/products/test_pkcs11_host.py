@@ -6,11 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests import P256, Cluster, DevelopmentNode, Node, needs, wait_until
+from claviger_tests import P256, Cluster, DevelopmentNode, Node, Relay, needs, wait_until
 from claviger_tests.pkcs11.cryptoki import Module, format_settings
 from claviger_tests.pkcs11.host import SCENARIOS, Host
 from claviger_tests.pkcs11.keys import Tenant, check_signature
-from claviger_tests.relay import Relay
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 # The module leaks its state on purpose. valgrind runs one thread at a time, and without fair scheduling a busy one starves the others.
@@ -30,11 +29,11 @@ def own_node(tmp_path: Path) -> Iterator[DevelopmentNode]:
 
 def test_the_next_signature_works_after_the_node_has_closed_an_idle_connection(own_node: Node, tmp_path: Path):
     keys = Tenant(own_node, web=P256)
-    with Relay(own_node.grpc) as relay:
+    with Relay(own_node.address) as relay:
         with Module(tmp_path, format_settings(own_node, addr=relay.address, tenant=keys.name, deadline_ms=2000)) as module:
             session, public_key = module.open_session(), keys.get_public_key("web")
             check_signature(session, key := session.find_key("web"), public_key)
-            relay.await_close_by_node(90)
+            wait_until("the node closes the connection", lambda: relay.closed_by_target, seconds=90)
             check_signature(session, key, public_key)
             assert (relay.connections, module.read_log()) == (2, "")
 
@@ -46,7 +45,7 @@ def test_the_module_fails_over_and_returns_to_the_near_node(tmp_path: Path, paus
         cluster.start()
         name, near_node = cluster.create_key(P256), cluster.nodes[0]
         public_key = load_pem_public_key(cluster.admin("key", "public", name)["pem"].encode())
-        near, far = (Relay(int(node.address.split(":")[1])) for node in cluster.nodes[:2])
+        near, far = (Relay(node.address) for node in cluster.nodes[:2])
         settings = f'addr = "{near.address};{far.address}"\nca = "callers/ca.crt"\ncert = "app.crt"\nkey_file = "app.key"\n'
         with near, far, Module(tmp_path, settings) as module:
             session = module.open_session()

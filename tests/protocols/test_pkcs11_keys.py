@@ -11,10 +11,9 @@ from pathlib import Path
 
 import grpc
 import pytest
-from claviger_tests import APP, DATA, P256, Node, wait_until
+from claviger_tests import APP, DATA, P256, Node, Relay, wait_until
 from claviger_tests.pkcs11.cryptoki import CKO, Module, Session, format_settings, mechanism
 from claviger_tests.pkcs11.keys import Tenant, check_signature
-from claviger_tests.relay import Relay
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -147,14 +146,14 @@ def test_an_old_version_stops_signing(keys: Tenant, open_session, words: tuple, 
 
 
 def test_sessions_and_the_list_outlast_an_outage(node: Node, open_session):
-    with Relay(node.grpc) as relay:
+    with Relay(node.address) as relay:
         session = open_session(addr=relay.address, deadline_ms=500)
         module = session.module
         # On a busy machine, the short deadline may also end a call that should succeed.
         wait_for_module("the module lists the keys", lambda: session.C_FindObjectsInit(None, 0) == "OK" == session.C_FindObjectsFinal())
         key = session.find_key("web")
         relay.is_refusing = True
-        relay.reset()
+        relay.break_connections(fin=False, reset=True)
         module.read_log()
         assert try_sign(session, key) == "DEVICE_ERROR"
         module.expect_log("cannot sign with web", "check `addr`")
@@ -172,9 +171,9 @@ def test_sessions_and_the_list_outlast_an_outage(node: Node, open_session):
 
 
 def test_a_node_that_stops_responding_costs_only_the_deadline(node: Node, open_session):
-    with Relay(node.grpc) as relay:
+    with Relay(node.address) as relay:
         session = open_session(addr=relay.address, deadline_ms=200)
-        relay.hold()
+        relay.hold_answers()
         assert session.C_FindObjectsInit(None, 0) == "DEVICE_ERROR"
         session.module.expect_log("cannot list the keys", "check `addr`")
 

@@ -5,10 +5,9 @@ import re
 from pathlib import Path
 
 import pytest
-from claviger_tests import run, skip
+from claviger_tests import Relay, run, skip
 from claviger_tests.pkcs11.cryptoki import find_library
 from claviger_tests.pkcs11.host import SCENARIOS, Host
-from claviger_tests.relay import Relay
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)

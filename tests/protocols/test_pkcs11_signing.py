@@ -5,7 +5,7 @@ import itertools
 from collections.abc import Iterator
 
 import pytest
-from claviger_tests import DATA, P256, Node
+from claviger_tests import DATA, P256, Node, Relay
 from claviger_tests.pkcs11.cryptoki import (
     CKA,
     CKF,
@@ -23,7 +23,6 @@ from claviger_tests.pkcs11.cryptoki import (
     word,
 )
 from claviger_tests.pkcs11.keys import Tenant, verify_ecdsa
-from claviger_tests.relay import Relay
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
@@ -74,7 +73,7 @@ def keys(node: Node) -> Tenant:
 
 @pytest.fixture(scope="module")
 def relay(node: Node) -> Iterator[Relay]:
-    with Relay(node.grpc) as one:
+    with Relay(node.address) as one:
         yield one
 
 

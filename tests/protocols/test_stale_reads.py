@@ -12,12 +12,11 @@ import hvac
 import pytest
 from all_clients import ENCODED, GRANTS, REFUSALS, Clients
 from botocore.exceptions import ClientError
-from claviger_tests import APP, DATA, KEYS, P256, Cluster, Member, wait_until
+from claviger_tests import APP, DATA, KEYS, P256, Cluster, Member, Relay, cut, wait_until
 from claviger_tests.aws import connect_aws
 from claviger_tests.pkcs11.cryptoki import Module, format_settings, mechanism
 from kmip.core.enums import Operation as Op
 from kmip_requests import SUPERSEDED, on
-from slow_link import SlowLink
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -31,16 +30,15 @@ class Regions(NamedTuple):
     leader: Clients
     stale: Clients
     linearizable: Clients
-    link: SlowLink
+    link: list[Relay]
 
 
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Regions]:
     """One voter, and two distant learners. Only node 2 allows stale reads."""
-    with contextlib.closing(SlowLink()) as link, Cluster(tmp_path_factory.mktemp("regions"), SHORT_ELECTIONS) as cluster:
+    with Cluster(tmp_path_factory.mktemp("regions"), SHORT_ELECTIONS) as cluster:
         leader, *learners = nodes = [Member(cluster, number) for number in (1, 2, 3)]
-        for node in nodes:
-            node.peer_address = link.add_relay(node.peer_listener)
+        link = [node.put_behind_relay() for node in nodes]
         learners[0].settings["protocols.allow_stale_ms"] = 2000
         cluster.start([leader])
 
@@ -51,7 +49,8 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Regions]:
         learners[0].open()
         learners[1].wait_until_serving()
         access_key = leader.access_key()
-        link.round_trip_seconds = ROUND_TRIP_SECONDS
+        for relay in link:
+            relay.delay_seconds = ROUND_TRIP_SECONDS / 2
         yield Regions(*(Clients(node, access_key) for node in nodes), link)
 
 
@@ -179,7 +178,7 @@ def test_a_node_that_is_cut_off_ends_a_deleted_access_key_and_serves_no_login_or
     log_in = lambda: sts.assume_role_with_web_identity(RoleArn="unused", RoleSessionName="app", WebIdentityToken=access_key["token"])
     use = lambda: far.aws.encrypt(KeyId=key, Plaintext=DATA)
     assert log_in()["Credentials"] and use()
-    with regions.link.cut(), ThreadPoolExecutor(2) as threads:
+    with cut(*regions.link), ThreadPoolExecutor(2) as threads:
         refused = threads.map(succeeds, [log_in, lambda: far.aws.disable_key(KeyId=key)])
         leader.admin("credential", "delete", access_key["id"])
         check_uses_end_in_time(dict(aws=use), time.monotonic())
@@ -211,7 +210,7 @@ def test_a_revocation_takes_effect_within_two_seconds_on_a_node_that_is_cut_off(
     leader, key, uid = regions.leader, regions.leader.create_key(), regions.leader.create_object()
     uses = regions.stale.list_uses(key, uid)
     assert all(map(succeeds, uses.values()))
-    with regions.link.cut():
+    with cut(*regions.link):
         if revoked == "key":
             leader.aws.disable_key(KeyId=key)
             leader.kmip(on(uid, Op.REVOKE, revocation_reason=SUPERSEDED))
@@ -238,7 +237,7 @@ def test_the_module_signs_without_the_leader_only_if_its_user_allows_it(regions:
         wait_until("the node refuses the key", lambda: not succeeds(sign))
         leader.manage_key("enable", name)
         sign()
-        with regions.link.cut():
+        with cut(*regions.link):
             leader.manage_key("disable", name)
             check_uses_end_in_time(dict(module=sign), time.monotonic())
 

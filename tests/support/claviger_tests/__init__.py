@@ -7,11 +7,13 @@ from claviger_tests.names import APP, DATA, DOMAIN, KEYS, P256, new_key_name, ne
 from claviger_tests.network import free_address, free_port, ip, is_listening, port_of
 from claviger_tests.node import Node, read_reason, refusal
 from claviger_tests.programs import ENVIRONMENT, TOP, run, running, showing_log, try_run, write_private
+from claviger_tests.relay import Relay, cut
 from claviger_tests.skips import needs, needs_isolation, skip
 from claviger_tests.wait import WAIT_SECONDS, wait_until
 
 __all__ = [
-    "APP", "CUSTODIANS", "Cluster", "DATA", "DOMAIN", "DevelopmentNode", "ENVIRONMENT", "KEYS", "Member", "Node", "P256", "SLOW_ELECTIONS", "TOP",
-    "WAIT_SECONDS", "b64", "base64url", "encode_field", "free_address", "free_port", "ip", "is_listening", "needs", "needs_isolation", "new_key_name",
-    "new_tenant_name", "port_of", "read_reason", "refusal", "run", "running", "showing_log", "skip", "try_run", "wait_until", "write_private",
+    "APP", "CUSTODIANS", "Cluster", "DATA", "DOMAIN", "DevelopmentNode", "ENVIRONMENT", "KEYS", "Member", "Node", "P256", "Relay", "SLOW_ELECTIONS",
+    "TOP", "WAIT_SECONDS", "b64", "base64url", "cut", "encode_field", "free_address", "free_port", "ip", "is_listening", "needs", "needs_isolation",
+    "new_key_name", "new_tenant_name", "port_of", "read_reason", "refusal", "run", "running", "showing_log", "skip", "try_run", "wait_until",
+    "write_private",
 ]

@@ -18,6 +18,7 @@ from claviger_tests.names import DATA, DOMAIN, KEYS, new_key_name
 from claviger_tests.network import free_address, is_listening
 from claviger_tests.node import Json, Node, Settings, format_config, read_reason
 from claviger_tests.programs import run, running, write_private
+from claviger_tests.relay import Relay
 from claviger_tests.wait import wait_until
 from google.protobuf.wrappers_pb2 import BytesValue
 
@@ -141,7 +142,7 @@ class Member(Node):
         self.config_file = self.folder / "clavigerd.toml"
         self.needs_restart = False
 
-        # The node listens at the first address, and its peers call the second. A relay can stand between them.
+        # The node listens at the first address, and its peers call the second.
         self.peer_listener = self.peer_address = free_address()
         # A folder of the cluster.
         self.peer_ca = "peers"
@@ -151,6 +152,12 @@ class Member(Node):
 
     def variables(self, who: str = "app") -> dict[str, str]:
         return super().variables(who) | dict(CLAVIGER_DEADLINE_MS="60000")
+
+    def put_behind_relay(self) -> Relay:
+        """Call this before the cluster knows the node. All calls of its peers then pass the relay."""
+        relay = self.cluster.cleanup.enter_context(Relay(self.peer_listener))
+        self.peer_address = relay.address
+        return relay
 
     def list_settings(self, peers: Sequence["Member"]) -> Settings:
         usual: Settings = {

@@ -1,117 +1,225 @@
-"""A TCP relay on loopback between the module and a node. It counts connections, breaks them, and holds answers back."""
+"""A TCP relay on loopback. It counts, delays, holds and loses the bytes between callers and a node, and breaks their connections."""
 
 import contextlib
 import select
 import socket
 import struct
 import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Self
 
-WAIT_SECONDS = 20
-# A longer chunk holds an answer. A shorter one is an HTTP/2 ping, or the like.
-ANSWER_BYTES_MIN = 64
+from claviger_tests.network import port_of
+from claviger_tests.wait import WAIT_SECONDS
+
+CHUNK_BYTES_MAX = 65_536
+
+
+@dataclass(eq=False)
+class _Stream:
+    """One direction of a connection."""
+
+    source: socket.socket
+    sink: socket.socket
+    is_answer: bool
+    # Each with the time at which it was read. An empty chunk is the end.
+    chunks: deque[tuple[float, bytes]] = field(default_factory=deque)
+    has_ended: bool = False
+    is_lost: bool = False
 
 
 class Relay:
-    def __init__(self, node_port: int):
-        self.node_port, self.listener = node_port, socket.create_server(("127.0.0.1", 0))
-        self.port = self.listener.getsockname()[1]
-        self.address = f"127.0.0.1:{self.port}"
-        self.connections = self._request_bytes = self.closed_by_node = 0
+    """Callers connect to `address` inside the `with` block. When one side closes a connection, the relay closes the other side."""
+
+    def __init__(self, target: str | Callable[[], str | None], port: int = 0):
+        """`target` is an address, or a function that gives one for each connection. If it gives None, the caller is refused."""
+        self._find_target = target if callable(target) else lambda: target
+        self._listener = socket.create_server(("127.0.0.1", port))
+        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+
+        # A test may change these two at any time. The delay applies in each direction.
+        self.delay_seconds = 0.0
         self.is_refusing = False
-        self._peers: dict[socket.socket, socket.socket] = {}
-        self._callers: set[socket.socket] = set()
-        self._held: list[tuple[socket.socket, bytes]] | None = None
+        # All that callers have opened, and those of them that the target has closed.
+        self.connections = 0
+        self.closed_by_target = 0
+
+        self._request_bytes = 0
+        self._holds_answers = self._is_cut = False
+        self._streams: list[_Stream] = []
+        # Callers' sockets that the thread must close.
+        self._broken: set[socket.socket] = set()
+        # Guards all of the above. The thread releases it only while it waits for the sockets.
         self._changed = threading.Condition()
         self._wake, self._woken = socket.socketpair()
-        self._thread = threading.Thread(target=self._serve)
+        self._thread = threading.Thread(target=self._serve, daemon=True)
 
-    def __enter__(self) -> "Relay":
+    def __enter__(self) -> Self:
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._wake.close()
         self._thread.join()
-        for one in (self.listener, self._woken, *self._peers):
+        for one in self._listener, self._woken, *(stream.source for stream in self._streams):
             one.close()
 
     def count_request_bytes(self) -> int:
-        """Includes the bytes that the module has just sent."""
+        """Includes the bytes that a caller has just sent."""
         with self._changed:
-            assert self._changed.wait_for(lambda: not select.select(self._callers, [], [], 0)[0], WAIT_SECONDS)
+            self._wait_for(lambda: not select.select([one.source for one in self._requests() if not one.has_ended], [], [], 0)[0])
             return self._request_bytes
 
-    def hold(self) -> None:
+    def lose_answers(self) -> None:
+        """On the connections that are open now, requests still arrive, and nothing comes back."""
         with self._changed:
-            self._held = []
+            for stream in self._answers():
+                stream.is_lost = True
 
-    def await_held_answer(self) -> None:
+    def hold_answers(self) -> None:
+        """Until `release_answers` or `break_connections`."""
         with self._changed:
-            assert self._changed.wait_for(lambda: sum(len(chunk) for _, chunk in self._held) >= ANSWER_BYTES_MIN, WAIT_SECONDS)
+            self._holds_answers = True
 
-    def await_close_by_node(self, seconds: float) -> None:
-        with self._changed:
-            assert self._changed.wait_for(lambda: self.closed_by_node, seconds), "the node kept the connection"
+    def wait_for_held_answers(self, bytes_min: int) -> None:
+        self._wait_for(lambda: sum(len(chunk) for stream in self._answers() for _, chunk in stream.chunks) >= bytes_min)
 
-    def release(self) -> None:
-        with self._changed:
-            for caller, chunk in self._held:
+    def release_answers(self) -> None:
+        with self._changing():
+            self._holds_answers = False
+        self._wait_for(lambda: not any(stream.chunks for stream in self._answers()))
+
+    def set_cut(self, is_cut: bool) -> None:
+        """A cut relay is like a dead link: connections stay open, and their bytes arrive after the cut."""
+        with self._changing():
+            self._is_cut = is_cut
+
+    def break_connections(self, fin: bool = True, reset: bool = False) -> None:
+        """Sends FIN, RST or both to each caller, and drops the bytes on their way."""
+        with self._changing():
+            self._holds_answers = False
+            for caller in (stream.source for stream in self._requests()):
+                self._broken.add(caller)
+                caller.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
                 with contextlib.suppress(OSError):
-                    caller.sendall(chunk)
-            self._held = None
-
-    def close(self) -> None:
-        """Sends FIN. The module's first write then succeeds, and its second raises SIGPIPE."""
-        self._break(fin=True, reset=False)
-
-    def reset(self) -> None:
-        """Sends RST. The module's first read or write then fails, and the next write raises SIGPIPE."""
-        self._break(fin=False, reset=True)
-
-    def close_and_reset(self) -> None:
-        """Sends FIN and RST. The module's first write then raises SIGPIPE."""
-        self._break(fin=True, reset=True)
-
-    def _break(self, fin: bool, reset: bool) -> None:
-        with self._changed:
-            self._held = None
-            for caller in list(self._callers):
-                with contextlib.suppress(OSError):
-                    # The kernel closes a socket only after `select` lets go of it, and either shutdown wakes `select`.
-                    caller.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
                     caller.shutdown(socket.SHUT_RDWR if fin else socket.SHUT_RD)
-            assert self._changed.wait_for(lambda broken=set(self._callers): not broken & self._callers, WAIT_SECONDS)
+
+        # The kernel closes a socket only after `select` lets go of it.
+        self._wait_for(lambda: not self._broken)
+
+    def _requests(self) -> list[_Stream]:
+        return [stream for stream in self._streams if not stream.is_answer]
+
+    def _answers(self) -> list[_Stream]:
+        return [stream for stream in self._streams if stream.is_answer]
+
+    @contextlib.contextmanager
+    def _changing(self) -> Iterator[None]:
+        with self._changed:
+            yield
+            self._wake.send(b".")
+
+    def _wait_for(self, condition: Callable[[], bool]) -> None:
+        with self._changed:
+            assert self._changed.wait_for(condition, WAIT_SECONDS)
 
     def _serve(self) -> None:
-        while self._woken not in (ready := select.select([self._woken, self.listener, *self._peers], [], [])[0]):
+        while True:
             with self._changed:
-                for source in ready:
-                    if source is self.listener:
-                        self._accept()
-                    elif source in self._peers:
-                        self._forward(source)
+                sources = [stream.source for stream in self._streams if not stream.has_ended]
+                waits = {stream.sink: wait for stream in self._streams if (wait := self._seconds_until_due(stream)) is not None}
+            due = [sink for sink, wait in waits.items() if wait <= 0]
+            timeout = min((wait for wait in waits.values() if wait > 0), default=None)
+
+            readable, _, _ = select.select([self._woken, self._listener, *sources], due, [], timeout)
+            if self._woken in readable and not self._woken.recv(CHUNK_BYTES_MAX):
+                return
+
+            with self._changed:
+                if self._listener in readable:
+                    self._accept()
+                for caller in list(self._broken):
+                    self._close(caller)
+                for stream in list(self._streams):
+                    if stream in self._streams:
+                        self._forward(stream, is_readable=stream.source in readable)
                 self._changed.notify_all()
 
-    def _accept(self) -> None:
-        caller = self.listener.accept()[0]
-        self.connections += 1
-        node = socket.socket()
-        if self.is_refusing or node.connect_ex(("127.0.0.1", self.node_port)):
-            node.close()
-            return caller.close()
-        for one in (caller, node):
-            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._peers |= {caller: node, node: caller}
-        self._callers.add(caller)
+    def _seconds_until_due(self, stream: _Stream) -> float | None:
+        """None if the stream has no chunk that may pass."""
+        if not stream.chunks or self._is_cut or (stream.is_answer and self._holds_answers):
+            return None
+        read_at, _ = stream.chunks[0]
+        return read_at + self.delay_seconds - time.monotonic()
 
-    def _forward(self, source: socket.socket) -> None:
-        target, is_request = self._peers[source], source in self._callers
+    def _accept(self) -> None:
+        caller, _ = self._listener.accept()
+        self.connections += 1
+
+        address = None if self.is_refusing else self._find_target()
+        target = socket.socket()
+        if not address or target.connect_ex((address.split(":")[0], port_of(address))):
+            target.close()
+            caller.close()
+            return
+
+        for one in caller, target:
+            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            one.setblocking(False)
+        self._streams += _Stream(caller, target, is_answer=False), _Stream(target, caller, is_answer=True)
+
+    def _forward(self, stream: _Stream, is_readable: bool) -> None:
+        if is_readable:
+            self._read(stream)
+
+        while (wait := self._seconds_until_due(stream)) is not None and wait <= 0:
+            read_at, chunk = stream.chunks[0]
+            if not chunk:
+                return self._close(stream.source)
+
+            try:
+                sent = stream.sink.send(chunk)
+            except BlockingIOError:
+                return
+            except OSError:
+                # The other direction still delivers what the sink has sent, and then closes the connection.
+                sent = len(chunk)
+
+            stream.chunks.popleft()
+            if sent < len(chunk):
+                stream.chunks.appendleft((read_at, chunk[sent:]))
+
+    def _read(self, stream: _Stream) -> None:
+        chunk = b""
         with contextlib.suppress(OSError):
-            if chunk := source.recv(65536):
-                self._request_bytes += len(chunk) * is_request
-                return target.sendall(chunk) if is_request or self._held is None else self._held.append((target, chunk))
-        self.closed_by_node += not is_request
-        for one in (source, target):
-            del self._peers[one]
-            self._callers.discard(one)
-            one.close()
+            chunk = stream.source.recv(CHUNK_BYTES_MAX)
+
+        stream.has_ended = not chunk
+        if not stream.is_answer:
+            self._request_bytes += len(chunk)
+        elif stream.has_ended:
+            self.closed_by_target += 1
+
+        if stream.has_ended or not stream.is_lost:
+            stream.chunks.append((time.monotonic(), chunk))
+
+    def _close(self, end: socket.socket) -> None:
+        """Closes the connection that has this socket at either end."""
+        for stream in [stream for stream in self._streams if end in (stream.source, stream.sink)]:
+            self._streams.remove(stream)
+            self._broken.discard(stream.source)
+            stream.source.close()
+
+
+@contextlib.contextmanager
+def cut(*relays: Relay) -> Iterator[None]:
+    """Cuts the link that these relays carry, until the block ends."""
+    for relay in relays:
+        relay.set_cut(True)
+    try:
+        yield
+    finally:
+        for relay in relays:
+            relay.set_cut(False)

@@ -4,7 +4,7 @@ import os
 import signal
 import subprocess
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -56,6 +56,20 @@ SCENARIOS = {
     "many_initializations": None,
     "list_tokens 2": 0,
 }
+# A longer chunk holds an answer. A shorter one is an HTTP/2 ping, or the like.
+ANSWER_BYTES_MIN = 64
+# What the host may ask of its relay.
+RELAY_REQUESTS: dict[str, Callable[[Relay], None]] = {
+    "hold": Relay.hold_answers,
+    "await_held_answer": lambda relay: relay.wait_for_held_answers(ANSWER_BYTES_MIN),
+    "release": Relay.release_answers,
+    # The module's first write then succeeds, and its second raises SIGPIPE.
+    "close": Relay.break_connections,
+    # The module's first read or write then fails, and the next write raises SIGPIPE.
+    "reset": lambda relay: relay.break_connections(fin=False, reset=True),
+    # The module's first write then raises SIGPIPE.
+    "close_and_reset": lambda relay: relay.break_connections(fin=True, reset=True),
+}
 
 
 class Host:
@@ -95,7 +109,8 @@ class Host:
             try:
                 for line in process.stdout:
                     if line.startswith("relay "):
-                        getattr(relay, line.split()[1])()
+                        assert relay
+                        RELAY_REQUESTS[line.split()[1]](relay)
                         os.write(process.stdin.fileno(), b".")
                     else:
                         failures.append(line)
@@ -116,5 +131,5 @@ def host(node: Node) -> Host:
 
 @pytest.fixture
 def relay(node: Node) -> Iterator[Relay]:
-    with Relay(node.grpc) as one:
+    with Relay(node.address) as one:
         yield one
