@@ -7,11 +7,11 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from claviger_tests import needs_isolation
-from control_plane import ControlPlane, read_block
+from claviger_tests import needs_isolation, read_block
+from control_plane import ControlPlane
 from kubelet import Kubelet
 
-PAGE, OPERATIONS, CHART, NAMESPACE = "kubernetes.md", "kubernetes-operations.md", "deploy/helm/claviger", "claviger"
+PAGE, OPERATIONS, CHART, NAMESPACE = "docs/kubernetes.md", "docs/kubernetes-operations.md", "deploy/helm/claviger", "claviger"
 ROOT = "claviger --config pki/operator-root/config.toml"
 UPGRADE = f"helm upgrade claviger {CHART} -n {NAMESPACE} -f values.yaml"
 PORT_FORWARD = re.compile(r"kubectl -n (\S+) port-forward (\S+) (?:(\d+):)?7001 &")

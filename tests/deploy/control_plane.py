@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,12 +19,6 @@ ADMISSION = dict(apiVersion="apiserver.config.k8s.io/v1", kind="AdmissionConfigu
     name="PodSecurity",
     configuration=dict(apiVersion="pod-security.admission.config.k8s.io/v1", kind="PodSecurityConfiguration", defaults=dict(enforce="restricted")),
 )])
-
-
-def read_block(page: str, heading: str, language: str) -> str:
-    """The first block of that language after a heading of the manual."""
-    section = (TOP / "docs" / page).read_text().split(f"# {heading}\n", 1)[1]
-    return re.search(rf"^```{language}\n(.*?)^```", section, re.M | re.S)[1]
 
 
 class ControlPlane(ApiServer):

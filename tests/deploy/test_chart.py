@@ -26,8 +26,8 @@ from chart_pages import (
     save_backup,
     wait_for_ready_nodes,
 )
-from claviger_tests import TOP
-from control_plane import ControlPlane, read_block
+from claviger_tests import TOP, read_block
+from control_plane import ControlPlane
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519

@@ -7,8 +7,8 @@ import pytest
 import yaml
 from chart_pages import CHART, PAGE
 from chart_values import REQUIRED, render
-from claviger_tests import TOP, needs_isolation, run, wait_until
-from control_plane import ControlPlane, read_block
+from claviger_tests import TOP, needs_isolation, read_block, run, wait_until
+from control_plane import ControlPlane
 
 COMMIT_OF_0_4_0 = "a5b4375f"
 DEFAULTS = dict(keep_bytes="7168MiB", keep_days_min=3)

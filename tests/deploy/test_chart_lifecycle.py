@@ -21,11 +21,10 @@ from chart_pages import (
     save_backup,
     wait_for_ready_nodes,
 )
-from claviger_tests import TOP, run
-from control_plane import read_block
+from claviger_tests import TOP, read_block, run
 from kubelet import Kubelet
 
-RESTORE, COMMIT_OF_0_3_0 = "kubernetes-restore.md", "7fc7f659"
+RESTORE, COMMIT_OF_0_3_0 = "docs/kubernetes-restore.md", "7fc7f659"
 
 
 def restart_node(kubelet: Kubelet, number: int) -> None:

@@ -10,8 +10,7 @@ import pytest
 import yaml
 from chart_pages import CHART
 from chart_values import REQUIRED, render
-from claviger_tests import TOP
-from control_plane import read_block
+from claviger_tests import TOP, read_block
 
 ALL_VALUES = yaml.safe_load((TOP / "tests/deploy/all-values.yaml").read_text())
 
@@ -95,7 +94,7 @@ def test_a_parent_chart_enables_the_chart_for_openshift(tmp_path: Path):
     shutil.copytree(TOP / CHART, tmp_path / "charts/claviger")
     dependency = dict(name="claviger", version="*", condition="claviger.enabled")
     (tmp_path / "Chart.yaml").write_text(json.dumps(dict(apiVersion="v2", name="parent", version="1.0.0", dependencies=[dependency])))
-    values = ALL_VALUES | yaml.safe_load(read_block("kubernetes.md", "OpenShift", "yaml")) | dict(enabled=True)
+    values = ALL_VALUES | yaml.safe_load(read_block("docs/kubernetes.md", "OpenShift", "yaml")) | dict(enabled=True)
     (tmp_path / "values.yaml").write_text(json.dumps({"claviger": values, "global": dict(team="security")}))
     assert_no_fixed_user(render({}, chart=tmp_path))
     assert not render(dict(claviger=dict(enabled=False)), chart=tmp_path)
@@ -123,7 +122,7 @@ def test_labels_reach_every_pod_and_cannot_break_a_selector():
 
 
 def test_istio_gets_a_protocol_for_every_port_and_injects_no_sidecar():
-    resources = render(ALL_VALUES | yaml.safe_load(read_block("kubernetes.md", "Istio", "yaml")))
+    resources = render(ALL_VALUES | yaml.safe_load(read_block("docs/kubernetes.md", "Istio", "yaml")))
     assert {port["appProtocol"] for name in ("claviger", "claviger-nodes") for port in resources[f"Service/{name}"]["spec"]["ports"]} == {"tcp"}
     assert all(pod["metadata"]["labels"]["sidecar.istio.io/inject"] == "false" for pod in list_pods(resources))
 

@@ -8,10 +8,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests import APP, ENVIRONMENT, Node, free_port, is_listening, needs_isolation, run, running, wait_until
-from control_plane import read_block
+from claviger_tests import APP, ENVIRONMENT, Node, free_port, is_listening, needs_isolation, read_block, run, running, wait_until
 
-PAGE = "unwrap-program.md"
+PAGE = "docs/unwrap-program.md"
 CONFIG = """
 node = {{ id = 1, data_dir = "data", cluster = "acme", region = "here" }}
 listen = {{ clients = "127.0.0.1:{port}", peers = "127.0.0.1:0", metrics = "127.0.0.1:0" }}

@@ -2,9 +2,9 @@
 
 import json
 
+from claviger_tests import read_section
 from claviger_tests.hosts.fixtures import OPEN_FILES_MAX
 from claviger_tests.hosts.machines import Machine
-from claviger_tests.manual import read_section
 
 PAGE = "deploy/docker/README.md"
 # Takes away the limits that a container inside a test machine cannot have.

@@ -3,8 +3,8 @@
 import json
 import re
 
+from claviger_tests import read_section
 from claviger_tests.hosts.machines import Machine
-from claviger_tests.manual import read_section
 from pods import Release
 
 VALUES = read_section("docs/kubernetes.md", "Before you begin", "yaml")

@@ -4,10 +4,9 @@ import os
 import re
 from pathlib import Path
 
-from claviger_tests import wait_until
+from claviger_tests import read_section, read_tagged_blocks, wait_until
 from claviger_tests.hosts.fixtures import Boot
 from claviger_tests.hosts.planned_cluster import PAGE, PLAN, START_BACKUPS, PlannedCluster, address
-from claviger_tests.manual import read_blocks, read_section
 
 # Needs a file and a secret variable, as the client of a key store does.
 UNWRAP_PROGRAM = """
@@ -26,7 +25,7 @@ def renew_certificates(cluster: PlannedCluster) -> None:
 def restore(cluster: PlannedCluster, boot: Boot) -> None:
     host = boot("claviger-4")
     cluster.follow("Restore a backup")
-    for _, role, lines in read_blocks("deploy/runbooks/nothing-left.md"):
+    for role, lines in read_tagged_blocks("deploy/runbooks/nothing-left.md"):
         if role == "host survivor":
             host.wait_for("systemctl is-failed clavigerd")
             host.run("sudo systemctl start clavigerd")

@@ -5,10 +5,9 @@ import re
 import shlex
 from pathlib import Path
 
-from claviger_tests import TOP
+from claviger_tests import TOP, read_section
 from claviger_tests.hosts.fixtures import Boot
 from claviger_tests.hosts.planned_cluster import PLAN, SERVICE, PlannedCluster
-from claviger_tests.manual import read_section, read_unit_examples
 
 
 def test_node_without_the_package(boot: Boot, package: Path) -> None:
@@ -32,6 +31,11 @@ def test_node_without_the_package(boot: Boot, package: Path) -> None:
     assert "COMMAND=/usr/bin/systemd-run" in journal and token not in journal
     has_swap = len(host.run("cat /proc/swaps").splitlines()) > 1
     assert ("may be written to this host's swap" in journal) == (has_swap and "memory is locked" not in journal)
+
+
+def read_unit_examples(unit: str) -> list[str]:
+    """The indented blocks in the comment at the top of a systemd unit."""
+    return [re.sub(r"^#   ", "", block, flags=re.M) for block in re.findall(r"(?:^#   .*\n)+", (TOP / "deploy" / unit).read_text(), re.M)]
 
 
 def start_unit(cluster: PlannedCluster, service: str, env_file: str, variables: str, commands: str) -> None:

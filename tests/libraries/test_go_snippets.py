@@ -1,18 +1,17 @@
 """Runs the snippets of the Go README, and with them the package clavigertest. test_installation.py runs the first program."""
 
-import re
 import subprocess
 from pathlib import Path
 
 import pytest
-from claviger_tests import TOP, WAIT_SECONDS, run
+from claviger_tests import WAIT_SECONDS, read_blocks, run
 from drivers import GO_ENVIRONMENT, HERE
 
 
 @pytest.fixture(scope="module")
 def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("snippets")
-    _, *snippets = re.findall(r"^```go\n(.*?)^```", (TOP / "client/go/README.md").read_text(), re.MULTILINE | re.DOTALL)
+    _, *snippets = read_blocks("client/go/README.md", language="go")
     (folder / "readme_test.go").write_text("\n".join([(HERE / "go/testdata/readme_test.go").read_text(), *snippets]))
     run("go", "test", "-c", "-o", folder / "tests", folder / "readme_test.go", env=GO_ENVIRONMENT, cwd=HERE / "go")
     return folder / "tests"

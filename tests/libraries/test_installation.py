@@ -8,7 +8,7 @@ from pathlib import Path
 
 import jwt
 import pytest
-from claviger_tests import TOP, Cluster, run
+from claviger_tests import TOP, Cluster, read_blocks, run
 from drivers import GO_ENVIRONMENT
 from encryptions import count_encryptions
 
@@ -41,8 +41,7 @@ def sessions_keys(shared_cluster: Cluster) -> jwt.PyJWKSet:
 
 
 def read_first_program(language: str, lines_max: int) -> str:
-    readme = (TOP / "client" / language / "README.md").read_text()
-    program = re.findall(rf"^```{language}\n(.*?)^```", readme, re.MULTILINE | re.DOTALL)[0]
+    program = read_blocks(f"client/{language}/README.md", language=language)[0]
     assert sum(1 for line in program.splitlines() if line.strip()) <= lines_max
     return program
 

@@ -1,7 +1,6 @@
 """Runs the snippets of the Python README as they stand. test_installation.py runs its first program."""
 
 import os
-import re
 import sqlite3
 import sys
 from pathlib import Path
@@ -12,12 +11,11 @@ import jwt
 import pytest
 from claviger.testing import start_dev_node
 from claviger.v1 import keys_pb2
-from claviger_tests import TOP, is_listening, run, wait_until
+from claviger_tests import is_listening, read_section, run, wait_until
 
 
 def read_snippets(heading: str) -> str:
-    section = (TOP / "client/python/README.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return "\n".join(re.findall(r"^```python\n(.*?)^```", section, re.MULTILINE | re.DOTALL))
+    return read_section("client/python/README.md", heading, "python")
 
 
 def test_options() -> None:

@@ -6,15 +6,13 @@ So the page's paths work as written, and no daemon outlives its test.
 
 import contextlib
 import os
-import re
 import shutil
 import subprocess
-import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from claviger_tests import P256, TOP, Cluster, needs_isolation, new_tenant_name, run, skip
+from claviger_tests import P256, TOP, Cluster, needs_isolation, new_tenant_name, read_blocks, run, skip
 from installed import PRODUCTS
 
 P384, RSA, ED25519 = "ec_sign_p384_sha384", "rsa_sign_2048", "ec_sign_ed25519"
@@ -55,15 +53,15 @@ class Machine:
         return Path(f"/proc/{self.holder_pid}/root{absolute}")
 
     def read_blocks(self, heading: str, language: str = "sh") -> list[str]:
-        """The page's code blocks between this heading and the next, with our addresses, tenant and token."""
-        sections = re.split(r"^#+ (.*)\n", (TOP / "docs/pkcs11.md").read_text(), flags=re.M)
-        text = sections[sections.index(heading) + 1]
+        """With our addresses, tenant and token."""
+        return [self._adapt(block) for block in read_blocks("docs/pkcs11.md", heading, language)]
+
+    def _adapt(self, text: str) -> str:
         for number, node in enumerate(self.nodes.nodes, 1):
             host = f"node{number}.example.org"
             text = text.replace(f"{host}:7001", node.address).replace(f"{host}:7004", node.token_address)
         text = text.replace("tenants/acme/", f"tenants/{self.tenant}/").replace('"acme"', f'"{self.tenant}"')
-        text = text.replace("token=claviger", f"token={self.token}").replace("x86_64", os.uname().machine)
-        return [textwrap.dedent(block) for block in re.findall(rf"^ *```{language}\n(.*?)^ *```", text, re.S | re.M)]
+        return text.replace("token=claviger", f"token={self.token}").replace("x86_64", os.uname().machine)
 
     def enter(self, *command: object) -> list[object]:
         namespaces = f"/proc/{self.holder_pid}/ns"

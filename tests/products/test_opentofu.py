@@ -15,9 +15,9 @@ def follow_page(manual: ManualNode, page: str, title: str, way: str, name: str) 
         manual.issue_certificate(name)
     else:
         manual.turn_on_tokens()
-    for file, heading in (("main.tf", title), ("way.tf", way)):
+    for heading in title, way:
         manual.shell(manual.read_block(page, heading, "sh"))
-        (manual.folder / file).write_text("".join(manual.read_blocks(page, heading, "hcl")))
+    (manual.folder / "main.tf").write_text(manual.read_block(page, title, "hcl"))
 
 
 @pytest.mark.parametrize("way", ["With a certificate", "With a token"])
@@ -37,8 +37,13 @@ def test_state_and_plan_are_encrypted_and_open_after_a_rotation(manual: ManualNo
         tofu(manual, "output", "-raw", "word")
 
 
-def create_key(manual: ManualNode, way: str) -> None:
+def follow_terraform_page(manual: ManualNode, way: str) -> None:
     follow_page(manual, "protocols/terraform", "Terraform", way, "terraform")
+    (manual.folder / "way.tf").write_text(manual.read_block("protocols/terraform", way, "hcl"))
+
+
+def create_key(manual: ManualNode, way: str) -> None:
+    follow_terraform_page(manual, way)
     initialize_and_apply(manual)
 
 
@@ -127,14 +132,14 @@ def test_the_plan_is_empty_after_an_import_and_the_changes_of_the_migration_guid
         tofu(manual, "apply", "-auto-approve")
         assert old.run_import(manual, "acme", "--rsa-sign=releases", "--rsa-decrypt=sops", "--yes").returncode == 0
 
-    follow_page(manual, "protocols/terraform", "Terraform", "With a token", "terraform")
+    follow_terraform_page(manual, "With a token")
     main.write_text(re.sub("(exportable|allow_plaintext_backup) = true", "", keys).replace("vault_mount.acme.path", '"acme"'))
     tofu(manual, "state rm", "vault_mount.acme")
     assert "No changes" in tofu(manual, "plan", "-detailed-exitcode")
 
 
 def test_under_a_rotation_rule_the_provider_says_what_to_set_and_leaves_no_key(manual: ManualNode):
-    follow_page(manual, "protocols/terraform", "Terraform", "With a certificate", "terraform")
+    follow_terraform_page(manual, "With a certificate")
     manual.admin("key", "policy", "--max-rotation-period", 90)
     main = manual.folder / "main.tf"
     main.write_text(re.sub("auto_rotate_period.*", "", main.read_text()))
@@ -149,7 +154,7 @@ def test_under_a_rotation_rule_the_provider_says_what_to_set_and_leaves_no_key(m
 
 
 def test_the_plan_stays_empty_when_an_older_key_gets_a_schedule(manual: ManualNode):
-    follow_page(manual, "protocols/terraform", "Terraform", "With a certificate", "terraform")
+    follow_terraform_page(manual, "With a certificate")
     main = manual.folder / "main.tf"
     main.write_text(re.sub("auto_rotate_period.*", "", main.read_text()))
     initialize_and_apply(manual)

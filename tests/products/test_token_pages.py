@@ -8,6 +8,7 @@ from pathlib import Path
 import requests
 from claviger_tests import TOP, base64url, free_port, needs, run, running
 from claviger_tests.kubernetes import ApiServer
+from claviger_tests.manual import parse_blocks
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
@@ -23,8 +24,9 @@ def run_page(folder: Path, name: str, after: str, env: dict[str, str] | None = N
     for port in "8443", "7004":
         text = text.replace(f"127.0.0.1:{port}", f"127.0.0.1:{free_port()}")
     text = text.replace("clavigerd dev ", f"clavigerd dev --listen 127.0.0.1:{free_port()} ")
-    for language, code in re.findall(r"```(python|hcl)\n(.*?)```", text, re.S):
-        (folder / f"block.{language}").write_text(code)
+    for language in "python", "hcl":
+        for block in parse_blocks(text, language=language):
+            (folder / f"block.{language}").write_text(block.text)
     (folder / "page.md").write_text(text)
     return run(TOP / "docs/tour.sh", folder / "page.md", env={"BLOCKS": str(folder), "TOP": str(TOP)} | (env or {}))
 

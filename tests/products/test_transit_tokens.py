@@ -5,14 +5,12 @@ from pathlib import Path
 
 import hvac
 import pytest
-from claviger_tests import APP, TOP, Node, free_port, needs, run, running
+from claviger_tests import APP, Node, free_port, needs, read_block, read_blocks, run, running
 from claviger_tests.openbao import SealedServer
 
 
-def read_block(node: Node, page: str, heading: str, language: str) -> str:
-    text = (TOP / f"docs/protocols/{page}.md").read_text().split(f"## {heading}\n")[1]
-    block = re.search(rf"```{language}\n(.*?)```", text, re.S)[1]
-    block = re.sub(r"(/etc/openbao/)?ca\.crt", node.ca, block)
+def read_settings(node: Node, page: str, heading: str, language: str) -> str:
+    block = re.sub(r"(/etc/openbao/)?ca\.crt", node.ca, read_block(f"docs/protocols/{page}.md", heading, language))
     return block.replace("claviger.example.org:8443", f"127.0.0.1:{node.token_transit}")
 
 
@@ -29,7 +27,7 @@ def test_sops(node: Node, key: dict, tmp_path: Path):
     needs("sops")
     (tmp_path / "deploy.token").write_text(key["token"] + "\n")
     (tmp_path / "secrets.yaml").write_text("password: first try\n")
-    lines, env = read_block(node, "sops", "With a token", "sh"), dict(HOME=str(tmp_path))
+    lines, env = read_settings(node, "sops", "With a token", "sh"), dict(HOME=str(tmp_path))
     assert run("bash", "-euc", lines, env=env, cwd=tmp_path) == "password: first try\n"
     assert " try" not in (tmp_path / "secrets.yaml").read_text()
 
@@ -45,8 +43,7 @@ def test_sops(node: Node, key: dict, tmp_path: Path):
 def test_cosign(node: Node, key: dict, tmp_path: Path):
     needs("cosign")
     (tmp_path / "app.tar").write_text("release 1.0")
-    blocks = re.findall(r"```sh\n(.*?)```", (TOP / "docs/protocols/cosign.md").read_text(), re.S)
-    (commands,) = (block for block in blocks if block.startswith("cosign generate-key-pair --kms hashivault:"))
+    _, commands = read_blocks("docs/protocols/cosign.md", "cosign")
     # Nothing but the node may be asked: the proxy's port is closed.
     env = dict(HOME=str(tmp_path), VAULT_ADDR=node.token_url, VAULT_CACERT=node.ca, HTTPS_PROXY=f"http://127.0.0.1:{free_port()}")
     run("bash", "-euc", commands, env=env | dict(VAULT_TOKEN=key["token"]), cwd=tmp_path)
@@ -55,7 +52,7 @@ def test_cosign(node: Node, key: dict, tmp_path: Path):
 
 def test_openbao_unseals_itself(node: Node, key: dict, tmp_path: Path):
     bao = SealedServer(tmp_path, VAULT_TOKEN=key["token"])
-    seal = read_block(node, "openbao", "With a token", "hcl")
+    seal = read_settings(node, "openbao", "With a token", "hcl")
 
     with bao.started(seal, health=501):
         bao.initialize()
@@ -64,7 +61,7 @@ def test_openbao_unseals_itself(node: Node, key: dict, tmp_path: Path):
 
 
 def test_openbaos_agent_logs_in_again_through_three_expiries(node: Node, key: dict, tmp_path: Path):
-    (tmp_path / "agent.hcl").write_text(read_block(node, "openbao", "The agent", "hcl").replace("ttl-10m", "ttl-3s"))
+    (tmp_path / "agent.hcl").write_text(read_settings(node, "openbao", "The agent", "hcl").replace("ttl-10m", "ttl-3s"))
     (tmp_path / "role_id").write_text(key["id"] + "\n")
     (tmp_path / "secret_id").write_text(key["secret"] + "\n")
     is_valid = lambda token: hvac.Client(node.token_url, token=token, verify=node.ca).is_authenticated()

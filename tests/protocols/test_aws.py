@@ -2,7 +2,6 @@
 
 import base64
 import hashlib
-import re
 import time
 from datetime import datetime, timezone
 from pathlib import Path
@@ -13,7 +12,7 @@ import requests
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from claviger_tests import APP, DATA, TOP, DevelopmentNode, Node, needs, run, wait_until
+from claviger_tests import APP, DATA, DevelopmentNode, Node, needs, read_block, run, wait_until
 from claviger_tests.aws import AwsCaller, aws_refusal, create_manager, endpoint_variables
 from claviger_tests.jwt_issuer import JwtIssuer
 from cryptography.hazmat.primitives import hashes, serialization
@@ -45,10 +44,6 @@ def issuer(node: Node, app: AwsCaller) -> JwtIssuer:
 def jwt_variables(issuer: JwtIssuer, folder: Path) -> dict[str, str]:
     (folder / "jwt").write_text(issuer.sign(sub=POD) + "\n")
     return dict(AWS_WEB_IDENTITY_TOKEN_FILE=str(folder / "jwt"), AWS_ROLE_ARN=ROLE)
-
-
-def read_lines(page: str) -> str:
-    return re.search(r"## With the AWS KMS API\n.*?```sh\n(.*?)```", (TOP / f"docs/protocols/{page}.md").read_text(), re.S)[1]
 
 
 def test_every_name_of_a_key_encrypts_and_the_blob_names_it(app: AwsCaller):
@@ -305,7 +300,7 @@ def test_sops_encrypts_and_decrypts_as_the_page_says(node: Node, app: AwsCaller,
     env = jwt_variables(issuer, tmp_path) if way == "JWT" else dict(AWS_ACCESS_KEY_ID=app.id, AWS_SECRET_ACCESS_KEY=app.secret)
     env |= endpoint_variables(node) | dict(HOME=str(tmp_path))
     (tmp_path / "secrets.yaml").write_text("password: first try\n")
-    assert run("bash", "-euc", read_lines("sops"), env=env, cwd=tmp_path) == "password: first try\n"
+    assert run("bash", "-euc", read_block("docs/protocols/sops.md", "With the AWS KMS API"), env=env, cwd=tmp_path) == "password: first try\n"
     assert " try" not in (tmp_path / "secrets.yaml").read_text()
 
 
@@ -319,6 +314,6 @@ def test_cosign_signs_as_the_page_says_and_openssl_verifies(node: Node, app: Aws
         run("cosign", "generate-key-pair", "--kms", "awskms:///alias/release", env=env, cwd=tmp_path)
     else:
         app.create_key("release", "ec_sign_p256_sha256")
-    run("bash", "-euc", read_lines("cosign"), env=env, cwd=tmp_path)
+    run("bash", "-euc", read_block("docs/protocols/cosign.md", "With the AWS KMS API"), env=env, cwd=tmp_path)
     (tmp_path / "app.der").write_bytes(base64.b64decode((tmp_path / "app.sig").read_text()))
     assert run("openssl", "dgst", "-sha256", "-verify", "cosign.pub", "-signature", "app.der", "app.tar", cwd=tmp_path) == "Verified OK\n"

@@ -7,7 +7,7 @@ import uuid
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from claviger_tests import TOP, Node, run
+from claviger_tests import Node, read_block, run
 from claviger_tests.aws import AwsCaller, aws_refusal, create_manager, endpoint_variables
 
 pytestmark = pytest.mark.usefixtures("isolated")
@@ -38,7 +38,7 @@ def run_hint(app: AwsCaller, error: str, key: str) -> None:
 
 
 def test_the_pages_example(node: Node):
-    grant, program = re.findall(r"```\w+\n(.*?)```", (TOP / "docs/protocols/aws-manage.md").read_text(), re.S)
+    grant, program = (read_block("docs/protocols/aws-manage.md", "Create a key", language) for language in ("sh", "python"))
     app = AwsCaller(node, "acme", "spiffe://example.org/claviger/service/app")
     run("bash", "-euc", grant, env=node.variables("me"))
     env = endpoint_variables(node) | dict(AWS_ACCESS_KEY_ID=app.id, AWS_SECRET_ACCESS_KEY=app.secret, HOME=str(node.folder))

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from claviger_tests import TOP, Node, free_port, run, running
+from claviger_tests import TOP, Node, free_address, free_port, read_block, read_blocks, run, running
 from claviger_tests.openbao import start_old_server
 
 
@@ -26,16 +26,17 @@ def test_try_a_move_from_openbao(tmp_path: Path) -> None:
 
 
 def test_the_program_of_the_tour(node: Node) -> None:
-    (program,) = re.findall(r"```python\n(.*?)```", (TOP / "docs/tour.md").read_text(), re.S)
+    program = read_block("docs/tour.md", language="python")
     node.admin("key", "create", "invoices")
     assert run(sys.executable, "-c", program, env=node.variables()) == "in confidence\n"
 
 
 def test_the_first_try_of_the_protocols(tmp_path: Path) -> None:
-    page = (TOP / "docs/protocols.md").read_text()
-    for port in "5696", "8200":
-        page = page.replace(f"127.0.0.1:{port}", f"127.0.0.1:{free_port()}")
-    start, use, *_ = re.findall(r"```sh\n(.*?)```", page, re.S)
+    start, use, *_ = read_blocks("docs/protocols.md")
+    for address in "127.0.0.1:5696", "127.0.0.1:8200":
+        ours = free_address()
+        start, use = start.replace(address, ours), use.replace(address, ours)
+
     shell = lambda lines: run("bash", "-euc", lines, env=dict(HOME=str(tmp_path)), cwd=tmp_path)
     ready = lambda: shell(". claviger-dev/env; claviger role list")
     with running(tmp_path / "node.log", ready, *start.split(), "--listen", f"127.0.0.1:{free_port()}"):

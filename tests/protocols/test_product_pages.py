@@ -17,9 +17,7 @@ CBC = dict(cryptographic_algorithm=AES, block_cipher_mode=BlockCipherMode.CBC, p
 
 
 def run_section(manual: ManualNode, page: str, heading: str) -> str:
-    blocks = manual.read_blocks(f"protocols/{page}", heading, "sh")
-    assert blocks
-    return manual.shell("".join(blocks))
+    return manual.shell("".join(manual.read_blocks(f"protocols/{page}", heading, "sh")))
 
 
 def connect_kmip(manual: ManualNode, cert: str, key: str) -> ProxyKmipClient:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import bson
 import pytest
-from claviger_tests import TOP, Node, needs, run
+from claviger_tests import TOP, Node, needs, read_block, run
 from claviger_tests.clients import vault_variables
 from claviger_tests.openbao import SealedServer
 from pymongocrypt.explicit_encrypter import ExplicitEncrypter
@@ -71,8 +71,8 @@ def test_the_bao_command(node: Node, tenant: str):
     assert re.search(rf"{tenant}/ +transit", bao("secrets", "list"))
 
 
-def create_unseal_key_pair(node: Node, page: str) -> str:
-    program = re.search(r"^```python\n(.*?)^```", page, re.S | re.M)[1]
+def create_unseal_key_pair(node: Node) -> str:
+    program = read_block("docs/protocols/openbao.md", "With KMIP", "python")
     for theirs, ours in {
         '"claviger.example.org", 5696': f'"127.0.0.1", {node.kmip}', "openbao.crt": node.cert, "openbao.key": node.key, '"ca.crt"': f'"{node.ca}"',
     }.items():
@@ -87,7 +87,7 @@ def test_openbao_unseals_itself(node: Node, tenant: str, tmp_path: Path, seal: s
     config = re.search(rf'^seal "{seal}" {{.*?^}}', page, re.S | re.M)[0]
     if uses_rsa:
         node.allow_objects(f"{tenant}=create,use")
-        config = config.replace('"OBJECT_ID"', f'"{create_unseal_key_pair(node, page)}"\n' + re.search("`(encrypt_alg = .*?)`", page)[1])
+        config = config.replace('"OBJECT_ID"', f'"{create_unseal_key_pair(node)}"\n' + re.search("`(encrypt_alg = .*?)`", page)[1])
 
     for theirs, ours in {
         "claviger.example.org:8200": f"127.0.0.1:{node.transit}", "claviger.example.org:5696": f"127.0.0.1:{node.kmip}",

@@ -3,7 +3,6 @@
 import hashlib
 import hmac
 import json
-import re
 import sys
 import time
 from pathlib import Path
@@ -11,7 +10,7 @@ from pathlib import Path
 import hvac
 import pytest
 import requests
-from claviger_tests import APP, TOP, Node, base64url, run
+from claviger_tests import APP, Node, base64url, read_section, run
 from claviger_tests.jwt_issuer import JwtIssuer
 
 POD = "system:serviceaccount:shop:app"
@@ -225,7 +224,6 @@ def test_a_denied_or_deleted_credential_ends_its_login_tokens(node: Node, key: d
 
 
 def test_the_manual_moves_a_program_from_vault(node: Node, tmp_path: Path) -> None:
-    section = (TOP / "docs/protocols/transit.md").read_text().split("\n## Move a program from Vault\n")[1].split("\n## ")[0]
-    commands, program = ("".join(re.findall(rf"```{language}\n(.*?)```", section, re.S)) for language in ("sh", "python"))
+    commands, program = (read_section("docs/protocols/transit.md", "Move a program from Vault", language) for language in ("sh", "python"))
     script = commands.replace("https://127.0.0.1:8443", node.token_url) + f"{sys.executable} -"
     assert run("bash", "-euc", script, env=node.variables("me"), input=program, cwd=tmp_path).endswith("\nhello\n")

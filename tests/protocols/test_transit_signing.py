@@ -7,7 +7,7 @@ from pathlib import Path
 
 import hvac
 import pytest
-from claviger_tests import APP, DATA, TOP, Node, b64, needs, run
+from claviger_tests import APP, DATA, Node, b64, needs, read_blocks, run
 from claviger_tests.clients import connect_hvac
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, utils
@@ -164,8 +164,7 @@ def test_encrypt_creates_a_missing_key_only_with_the_right_to_manage(node: Node,
 def test_cosign_makes_a_key_signs_and_verifies_as_its_page_says(node: Node, vault: hvac.Client, tmp_path: Path):
     needs("cosign")
     (tmp_path / "app.tar").write_bytes(DATA)
-    blocks = re.findall(r"```sh\n(.*?)```", (TOP / "docs/protocols/cosign.md").read_text(), re.S)
-    (commands,) = (block for block in blocks if block.startswith("cosign generate-key-pair --kms hashivault:"))
+    _, commands = read_blocks("docs/protocols/cosign.md", "cosign")
     env = dict(HOME=str(tmp_path), VAULT_ADDR=node.url, VAULT_TOKEN="unused", VAULT_CACERT=node.ca)
     # Nothing but the node may be asked: the proxy's port is closed.
     env |= dict(VAULT_CLIENT_CERT=node.cert, VAULT_CLIENT_KEY=node.key, HTTPS_PROXY="http://127.0.0.1:9")

@@ -4,9 +4,8 @@ import re
 import time
 
 from ageing_hosts import DAY_SECONDS, AgeingHosts
-from claviger_tests import ip, wait_until
+from claviger_tests import ip, read_section, wait_until
 from claviger_tests.hosts.planned_cluster import PAGE, PLAN, SERVICE, START_BACKUPS, PlannedCluster, address
-from claviger_tests.manual import read_section
 from load import PORT, Load
 
 AUDIT_MIB_MAX = 4

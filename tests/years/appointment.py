@@ -5,9 +5,8 @@ import shlex
 from dataclasses import dataclass
 
 from ageing_cluster import DECRYPT, AgeingCluster
-from claviger_tests import wait_until
+from claviger_tests import read_tagged_blocks, wait_until
 from claviger_tests.hosts.planned_cluster import CUSTODIANS
-from claviger_tests.manual import read_blocks
 
 PAGE = "deploy/runbooks/yearly-appointment.md"
 THRESHOLD = 3
@@ -15,9 +14,7 @@ THRESHOLD = 3
 
 def read_commands(heading: str) -> list[tuple[str, str]]:
     """Each command line under a heading, with the tag that says who types it."""
-    blocks = [(who, lines) for found, who, lines in read_blocks(PAGE) if found.lstrip("0123456789. ") == heading]
-    assert blocks, f"{PAGE} has no commands under {heading}"
-    return [(who, line) for who, lines in blocks for line in lines.replace("\\\n", "").splitlines()]
+    return [(who, line) for who, lines in read_tagged_blocks(PAGE, heading) for line in lines.replace("\\\n", "").splitlines()]
 
 
 @dataclass

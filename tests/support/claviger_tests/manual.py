@@ -1,28 +1,49 @@
-"""Reads the commands of the manual's pages."""
+"""Reads the code blocks of the manual. A page is a path from the top of the repository, and a heading is given without its number."""
 
 import re
 import textwrap
+from typing import NamedTuple
 
 from claviger_tests.programs import TOP
 
+HEADING_OR_BLOCK = re.compile(r"^#+ (?P<heading>[^\n]*)|^ *```(?P<language>\w*) ?(?P<tag>[^\n]*)\n(?P<text>.*?)^ *```", re.M | re.S)
 
-def read_blocks(page: str, language: str = "sh") -> list[tuple[str, str, str]]:
-    """Each block of that language, in order: its heading, the words after the language (such as `custodian ada`), and its lines."""
-    blocks, heading = [], ""
-    for found in re.finditer(r"^#+ ([^\n]*)|^ *```(\w*) ?([^\n]*)\n(.*?)^ *```", (TOP / page).read_text(), re.M | re.S):
-        heading = found[1] or heading
-        if found[2] == language:
-            blocks.append((heading, found[3], textwrap.dedent(found[4])))
+
+class Block(NamedTuple):
+    # The words after the language, such as `custodian ada`.
+    tag: str
+    text: str
+
+
+def parse_blocks(markdown: str, heading: str | None = None, language: str = "sh") -> list[Block]:
+    """The blocks between the heading and the next one of any level. Without a heading, all blocks of that language."""
+    blocks = []
+    current = ""
+    for found in HEADING_OR_BLOCK.finditer(markdown):
+        if found["heading"]:
+            current = re.sub(r"^\d+\. ", "", found["heading"])
+        elif found["language"] == language and heading in (None, current):
+            blocks.append(Block(found["tag"], textwrap.dedent(found["text"])))
     return blocks
 
 
+def read_tagged_blocks(page: str, heading: str | None = None, language: str = "sh") -> list[Block]:
+    """Fails if there is none, so that a renamed heading cannot leave a test without work."""
+    blocks = parse_blocks((TOP / page).read_text(), heading, language)
+    assert blocks, f"{page} has no {language} block under {heading or 'any heading'}"
+    return blocks
+
+
+def read_blocks(page: str, heading: str | None = None, language: str = "sh") -> list[str]:
+    return [block.text for block in read_tagged_blocks(page, heading, language)]
+
+
+def read_block(page: str, heading: str | None = None, language: str = "sh") -> str:
+    """Fails unless there is exactly one."""
+    (block,) = read_blocks(page, heading, language)
+    return block
+
+
 def read_section(page: str, heading: str, language: str = "sh") -> str:
-    """All blocks under a heading, which is given without its number."""
-    lines = "".join(lines for found, _, lines in read_blocks(page, language) if found.lstrip("0123456789. ") == heading)
-    assert lines, f"{page} has no {language} block under {heading}"
-    return lines
-
-
-def read_unit_examples(unit: str) -> list[str]:
-    """The indented blocks in the comment at the top of a systemd unit."""
-    return [re.sub(r"^#   ", "", block, flags=re.M) for block in re.findall(r"(?:^#   .*\n)+", (TOP / "deploy" / unit).read_text(), re.M)]
+    """All blocks under the heading, as one text."""
+    return "".join(read_blocks(page, heading, language))

@@ -3,15 +3,15 @@
 import contextlib
 import re
 import sys
-import textwrap
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import grpc
 import pytest
 from claviger_tests.cluster import Cluster, Member
+from claviger_tests.manual import read_blocks
 from claviger_tests.node import Node, format_config
-from claviger_tests.programs import TOP, run
+from claviger_tests.programs import run
 from claviger_tests.skips import needs_isolation
 
 LISTEN = '[listen]\nclients = "127.0.0.1:7001"\npeers = "127.0.0.1:0"\nmetrics = "127.0.0.1:0"'
@@ -59,11 +59,9 @@ class ManualNode(Member):
         self.cluster.wait_until_ready()
 
     def read_blocks(self, page: str, heading: str, language: str) -> list[str]:
-        """The code blocks between this heading and the next. The cluster's name becomes localhost, and each folder of settings ours."""
-        sections = re.split(r"^#+ (.*)\n", (TOP / f"docs/{page}.md").read_text(), flags=re.M)
-        text = sections[sections.index(heading) + 1].replace("claviger.example.org", "localhost")
-        text = re.sub(r"/etc/\w+/", f"{self.folder}/", text)
-        return [textwrap.dedent(block) for block in re.findall(rf"^ *```{language}\n(.*?)^ *```", text, re.S | re.M)]
+        """`page` is a name in docs/. The cluster's name becomes localhost, and each folder of settings ours."""
+        blocks = [block.replace("claviger.example.org", "localhost") for block in read_blocks(f"docs/{page}.md", heading, language)]
+        return [re.sub(r"/etc/\w+/", f"{self.folder}/", block) for block in blocks]
 
     def read_block(self, page: str, heading: str, language: str) -> str:
         (block,) = self.read_blocks(page, heading, language)

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,6 +10,7 @@ from typing import Any
 
 import requests
 from claviger_tests.cluster import Member
+from claviger_tests.manual import read_block
 from claviger_tests.network import free_address, free_port
 from claviger_tests.node import Node
 from claviger_tests.programs import TOP, run, running, showing_log, try_run
@@ -144,6 +144,6 @@ class SealedServer:
 
 def take_back_orders(node: Member, old: OldServer) -> None:
     """Runs the manual's lines that restore the key `orders` on the old server. They leave `now.snapshot` in the cluster's folder."""
-    (lines,) = re.findall(r"```bash\n(.*?)```", (TOP / "docs/migrating.md").read_text(), re.S)
+    lines = read_block("docs/migrating.md", language="bash")
     lines = lines.replace("python3 read.py", f"{sys.executable} -B {TOP}/docs/vectors/read.py").replace("--share ", "--share shares/")
     run("bash", "-euo", "pipefail", "-c", f'vault() {{ bao "$@"; }}\n{lines}', env=node.variables("me") | old.variables, cwd=node.cluster.folder)

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from claviger_tests.hosts.fixtures import Boot
-from claviger_tests.manual import read_blocks, read_section
+from claviger_tests.manual import read_blocks, read_section, read_tagged_blocks
 
 PAGE = "deploy/three-hosts/README.md"
 PLAN = read_section(PAGE, "Write the plan", "toml")
@@ -50,13 +50,13 @@ class PlannedCluster:
         lineage = re.search(r"lineage\W+([0-9a-f]{64})", self.follow("Initialize the cluster"))[1]
         self.workstation.run(f"export LINEAGE={lineage}")
         self.run_as_custodians("mv ../acme/shares/$NAME.share .", *CUSTODIANS)
-        offer, rehearse = (lines for heading, _, lines in read_blocks(PAGE) if heading.endswith("Open the cluster"))
+        offer, rehearse = read_blocks(PAGE, "Open the cluster")
         self.run_as_custodians(offer, *CUSTODIANS[:3])
         self.run_as_custodians(rehearse, *CUSTODIANS[3:])
         self.workstation.run("mkdir -p ~/.config/claviger; cp acme/operator-olga/* ~/.config/claviger/")
 
     def open_by_runbook(self) -> None:
-        for _, role, lines in read_blocks("deploy/runbooks/restarted.md"):
+        for role, lines in read_tagged_blocks("deploy/runbooks/restarted.md"):
             self.run_block(role, lines)
 
     def run_with_approval(self, lines: str) -> None:
