@@ -12,7 +12,7 @@ from claviger_tests.hsm import HsmMember
 from claviger_tests.openbao import Transit, connect_to_node
 from claviger_tests.transit_values import check_values, make_values
 
-# Release 0.4.0 creates these two: an AES key in software, and a signing key in the HSM.
+# An AES key in software, and a signing key in the HSM.
 INVOICES, FIRMWARE = f"{KEYS}/invoices", f"{KEYS}/firmware"
 # An AES key in the HSM.
 CARDS = "tenants/cards/keys/numbers"

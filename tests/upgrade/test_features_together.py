@@ -1,4 +1,4 @@
-"""Imported Transit keys and HSM keys, under the key policy, through an upgrade from 0.4.0, a takeover and a restore."""
+"""Imported Transit keys and HSM keys, under the key policy, through an upgrade from the last release, a takeover and a restore."""
 
 import copy
 import re
@@ -10,18 +10,19 @@ from claviger_tests import APP, KEYS, P256, refusal, wait_until
 from claviger_tests.hsm import HsmMember, get_object_id
 from claviger_tests.openbao import OldServer, start_old_server, take_back_orders
 from claviger_tests.transit_values import KEY_OPTIONS, check_values
-from two_regions import TwoRegions, use_old_programs
+from two_regions import OLD_VERSION, TwoRegions, use_old_programs
 
-OLD_LEVEL, NEW_LEVEL = 8, 9
+OLD_LEVEL, NEW_LEVEL = 9, 9
 IN_HSM = FIRMWARE, CARDS
 IN_SOFTWARE = INVOICES, *IMPORTED.values()
 ALGORITHMS = "aes_256_gcm", P256, "ec_sign_ed25519", "transit_aes_256_gcm", "transit_aes_256_gcm_convergent", "transit_hmac"
 # An AES key in the HSM that is newer than the last backup.
 LATE = "tenants/cards/keys/late"
 
-NEEDS_LEVEL = "this needs a higher feature level: finish the upgrade"
 WAITS_FOR_BACKUP = "waits for a verified backup"
 NOT_IN_BACKUP = "The newest key material is in no backup"
+# They end with the first rotation.
+BREACHES = [f"transit/{name} breaks the rule forbid_import" for name in TRANSIT_KEYS]
 
 
 @dataclass
@@ -39,14 +40,10 @@ def test_keys_and_their_policy_survive_an_upgrade_a_takeover_and_a_restore(tmp_p
         cluster = TwoRegions(tmp_path)
 
     with cluster, start_old_server(tmp_path) as bao:
-        old_backup = set_up_with_old_release(cluster, acknowledged)
+        old_backup = set_up_with_old_release(cluster, bao, acknowledged)
         in_old_backup = copy.deepcopy(acknowledged)
-        in_bao = fill_transit_mount(bao)
 
-        upgrade_under_load(cluster, bao, acknowledged)
-        import_transit_mount(cluster, bao, acknowledged, in_bao)
-        create_aes_key_in_hsm(cluster)
-        turn_on_key_policy(cluster)
+        upgrade_under_load(cluster, acknowledged)
         check_cluster(cluster, acknowledged)
         acknowledged.check_transit_values(bao.connect("transit"))
 
@@ -68,18 +65,20 @@ def test_keys_and_their_policy_survive_an_upgrade_a_takeover_and_a_restore(tmp_p
         restore_backup_of_old_release(cluster, old_backup, in_old_backup)
 
 
-def set_up_with_old_release(cluster: TwoRegions, acknowledged: Acknowledged) -> str:
+def set_up_with_old_release(cluster: TwoRegions, bao: OldServer, acknowledged: Acknowledged) -> str:
     """Returns the name of the backup."""
     with use_old_programs():
-        cluster.start_regions()
+        cluster.start_regions(OLD_LEVEL)
         cluster.node.manage_key("create", INVOICES)
         cluster.node.manage_key("create", FIRMWARE, "--algorithm", P256, "--protection", "hsm")
         cluster.back_up_hsm()
         for tenant in "transit", "cards":
             cluster.node.admin("role", "grant", APP, f"tenants/{tenant}/keys/*=encrypt,decrypt,sign,verify,manage")
 
-        acknowledged.encrypt(cluster.node, INVOICES)
-        acknowledged.sign_firmware(cluster.node)
+        import_transit_mount(cluster, bao, acknowledged)
+        create_aes_key_in_hsm(cluster)
+        turn_on_key_policy(cluster)
+        check_cluster(cluster, acknowledged)
         cluster.back_up_once()
 
     (backup,) = cluster.backups.glob("*.snapshot")
@@ -101,7 +100,7 @@ def fill_transit_mount(bao: OldServer) -> Acknowledged:
     return values
 
 
-def upgrade_under_load(cluster: TwoRegions, bao: OldServer, acknowledged: Acknowledged) -> None:
+def upgrade_under_load(cluster: TwoRegions, acknowledged: Acknowledged) -> None:
     leader = cluster.node.read_status()["leader"]
     *others, last = sorted(cluster.nodes, key=lambda node: node.number == leader)
 
@@ -114,33 +113,29 @@ def upgrade_under_load(cluster: TwoRegions, bao: OldServer, acknowledged: Acknow
     with acknowledged.keep_calling(cluster.variables_for_all_nodes("app")):
         for node in others:
             upgrade(node)
-        check_mixed_cluster(cluster, bao, new=others[0], old=last)
+        check_mixed_cluster(cluster, acknowledged, new=others[0], old=last)
         upgrade(last)
         wait_until("the feature level rises", lambda: all(node.read_status()["feature_level"] == NEW_LEVEL for node in cluster.nodes))
 
     acknowledged.check(last)
-    cluster.check_doctor("no backup has reported its revision", notes=("Rotations do not wait for a backup",))
+    cluster.check_doctor(*BREACHES)
 
 
-def check_mixed_cluster(cluster: TwoRegions, bao: OldServer, new: HsmMember, old: HsmMember) -> None:
+def check_mixed_cluster(cluster: TwoRegions, acknowledged: Acknowledged, new: HsmMember, old: HsmMember) -> None:
     assert new.read_status()["feature_level"] == OLD_LEVEL
-    cluster.check_doctor(f"different versions: 0.4.0.* on node {old.number};")
+    cluster.check_doctor(f"different versions: {OLD_VERSION}.* on node {old.number};", *BREACHES)
+    objects = cluster.token.list_ids()
 
-    assert NEEDS_LEVEL in refusal(new.admin, "key", "policy", "--max-rotation-period", 90)
-    assert NEEDS_LEVEL in refusal(new.admin, "key", "create", CARDS, "--protection", "hsm")
+    for writer, reader in (new, old), (old, new):
+        acknowledged.use_all_keys(writer)
+        acknowledged.check(reader)
+        check_key_policy(writer)
 
-    assert "upgrade them" in refusal(old.admin, "key", "policy", "--max-rotation-period", 90)
-    assert "must be an EC_SIGN or RSA_SIGN algorithm" in refusal(old.admin, "key", "create", CARDS, "--protection", "hsm")
-
-    for node in new, old:
-        assert "finish the upgrade" in bao.run_import(node, "transit", "orders", "--yes").stderr
-
-    for name in CARDS, IMPORTED["orders"]:
-        assert refusal(old.admin, "key", "get", name).startswith("not_found")
-    assert len(cluster.token.list_ids()) == 2, "the HSM holds only the key pair of `firmware`"
+    assert cluster.token.list_ids() == objects, "a refused key leaves no object in the HSM"
 
 
-def import_transit_mount(cluster: TwoRegions, bao: OldServer, acknowledged: Acknowledged, in_bao: Acknowledged) -> None:
+def import_transit_mount(cluster: TwoRegions, bao: OldServer, acknowledged: Acknowledged) -> None:
+    in_bao = fill_transit_mount(bao)
     keys = bao.import_keys(cluster.node, "transit", "--yes")
     assert {name: key["state"] for name, key in keys.items()} == dict.fromkeys(TRANSIT_KEYS, "copied")
     acknowledged.transit_values = in_bao.transit_values
@@ -170,7 +165,7 @@ def turn_on_key_policy(cluster: TwoRegions) -> None:
     node.manage_key("update", INVOICES, "--rotate-every", 90)
 
     cluster.check_doctor(
-        "no backup has reported its revision", *(f"transit/{name} breaks the rule forbid_import" for name in TRANSIT_KEYS),
+        "no backup has reported its revision", *BREACHES,
         notes=("cards/numbers has no rotation schedule", "transit/orders has no rotation schedule"),
     )
     assert re.search("key rotate .*/hmac-32 .* must first send key_version", node.inspect("doctor").stdout)
@@ -335,6 +330,7 @@ def restore_backup_of_old_release(cluster: TwoRegions, backup: str, in_backup: A
     wait_until("the feature level rises", lambda: node.read_status()["feature_level"] == NEW_LEVEL)
     in_backup.sign_firmware(node)
     in_backup.check(node)
+    check_key_policy(node)
 
     (file := cluster.folder / "newer.clav").write_bytes(newer_ciphertext)
     assert "was lost when the cluster was recovered" in refusal(node.app, "decrypt", "--key", INVOICES, file)

@@ -12,6 +12,7 @@ from claviger_tests import DOMAIN, ENVIRONMENT, run, running
 from claviger_tests.hsm import HsmCluster, HsmMember
 from claviger_tests.softhsm import Token
 
+OLD_VERSION = "0.5.0"
 AUDITOR = f"spiffe://{DOMAIN}/claviger/operator/backup"
 # These checks judge the test's people, certificates and machine.
 SKIPPED_CHECKS = "shares,restarts,disks,certificates,clocks,approvals,administrators"
@@ -21,12 +22,12 @@ SKIPPED_CHECKS = "shares,restarts,disks,certificates,clocks,approvals,administra
 def use_old_programs() -> Iterator[None]:
     """Inside this block, each program that starts is from the last release."""
     folder = os.environ.get("CLAVIGER_TEST_OLD_PROGRAMS")
-    assert folder, "CLAVIGER_TEST_OLD_PROGRAMS must name the folder with the programs of 0.4.0; run `make test-upgrade`"
+    assert folder, f"CLAVIGER_TEST_OLD_PROGRAMS must name the folder with the programs of {OLD_VERSION}; run `make test-upgrade`"
 
     path = f"{folder}:{os.environ['PATH']}"
     with mock.patch.dict(os.environ, PATH=path), mock.patch.dict(ENVIRONMENT, PATH=path):
         for program in "claviger", "clavigerd", "claviger-backup":
-            assert " 0.4.0" in run(program, "--version")
+            assert f" {OLD_VERSION}" in run(program, "--version")
         yield
 
 
@@ -47,8 +48,9 @@ class TwoRegions(HsmCluster):
         """The node that people call."""
         return self.live_nodes[0]
 
-    def start_regions(self) -> None:
+    def start_regions(self, feature_level: int) -> None:
         """Nodes 1 to 3 vote, and share `token`. Nodes 4 and 5 are learners, and share `far_token`."""
+        self.feature_level = feature_level
         self.start_with_tokens()
         self.node.admin("role", "set", AUDITOR, "--kind", "auditor")
 

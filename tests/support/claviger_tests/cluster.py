@@ -40,6 +40,7 @@ class Cluster:
         self.opens_itself = opens_itself
         self.domain = domain
         self.administrator = f"spiffe://{domain}/claviger/operator/me"
+        self.feature_level = FEATURE_LEVEL
         self.nodes: list[Member] = []
         self.cleanup = contextlib.ExitStack()
 
@@ -88,7 +89,7 @@ class Cluster:
         """Waits until all nodes serve, with all features."""
         for node in self.nodes:
             node.wait_until_serving()
-        wait_until("the feature level rises", lambda: self.nodes[0].read_status()["feature_level"] >= FEATURE_LEVEL)
+        wait_until("the feature level rises", lambda: self.nodes[0].read_status()["feature_level"] >= self.feature_level)
 
     def heal(self) -> None:
         """Restarts the nodes that were sealed, killed or paused. The cluster must open itself."""
