@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import boto3
 import pytest
@@ -69,7 +70,7 @@ class AwsCaller:
     def describe(self, name: str) -> dict:
         return self.kms.describe_key(KeyId=name)["KeyMetadata"]
 
-    def list_all(self, call: str, field: str, **fields: object) -> list:
+    def list_all(self, call: str, field: str, **fields: Any) -> list:
         pages = [page[field] for page in self.kms.get_paginator(call).paginate(**fields)]
         assert all(len(page) <= fields.get("Limit", 256) for page in pages)
         return [entry for page in pages for entry in page]

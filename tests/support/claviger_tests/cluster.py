@@ -131,8 +131,8 @@ class Member(Node):
     """A node of a cluster, with every protocol turned on. Changes to its attributes take effect at its next start."""
 
     process: subprocess.Popen[bytes]
-    # As `app`. Each start opens a new one.
-    channel: grpc.Channel
+    # A grpc.Channel as `app`. Each start opens a new one.
+    channel: Any
 
     def __init__(self, cluster: Cluster, number: int, settings: Settings | None = None):
         """`settings` win over the cluster's."""

@@ -3,6 +3,7 @@
 import json
 import os
 import time
+from typing import Any
 
 from claviger_tests.encoding import base64url
 from claviger_tests.names import APP
@@ -18,6 +19,7 @@ class JwtIssuer:
         """`iss`: by default a URL with the name; empty for none."""
         self.node, self.name, self.algorithm = node, name, algorithm
         self.iss = f"https://{name}.example.org" if iss is None else iss
+        self.key: Any
         self.keys_file = node.folder / f"{name}.jwks.json"
         self.replace_key()
         flags = *flags, *(("--iss", self.iss) if self.iss else ())

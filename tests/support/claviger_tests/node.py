@@ -43,7 +43,7 @@ def read_reason(call: grpc.Call) -> str:
     if call.code() == grpc.StatusCode.OK:
         return "ok"
 
-    trailers: Json = dict(call.trailing_metadata())  # type: ignore[arg-type]
+    trailers: Json = dict(call.trailing_metadata())
     status = Status.FromString(trailers.get("grpc-status-details-bin", b""))
     info = ErrorInfo()
     assert any(detail.Unpack(info) for detail in status.details), call

@@ -57,7 +57,7 @@ class Transit:
             raise Refused(f"{answer.status_code} {answer.text}")
         return answer.json() if answer.content else {}
 
-    def post(self, path: str, **body: object) -> dict:
+    def post(self, path: str, **body: object) -> Any:
         return self.send("POST", path, body).get("data")
 
     def get(self, path: str) -> dict:

@@ -20,7 +20,7 @@ P256_PARAMETERS = bytes.fromhex("06082a8648ce3d030107")
 
 def template(**attributes: bool | int | bytes) -> tuple[list, int]:
     """The two arguments that pass attributes to a function."""
-    words = []
+    words: list = []
     for name, value in attributes.items():
         value = bytes([value]) if isinstance(value, bool) else word(value) if isinstance(value, int) else value
         words += getattr(CKA, name), value, len(value)
@@ -39,7 +39,7 @@ class SoftHsmModule(Module):
 class Token:
     module = SOFTHSM
     # The words before a program that uses the token.
-    launcher = ()
+    launcher: tuple = ()
 
     def __init__(self, folder: Path, copy_of: "Token | None" = None):
         """A copy stands for a backup, or for the HSM of another region."""
@@ -106,6 +106,6 @@ class Token:
         """Works while nodes use the token. They read its folder again only after a change through the module."""
         for file in source.objects.glob("*/*.object"):
             if not (target := self.objects / file.relative_to(source.objects)).exists():
-                shutil.copy(file, self.folder / "incoming").replace(target)
+                Path(shutil.copy(file, self.folder / "incoming")).replace(target)
         self.add_key("00")
         self.delete_key("00")

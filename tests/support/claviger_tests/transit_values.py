@@ -6,12 +6,12 @@ from claviger_tests.encoding import b64
 from claviger_tests.openbao import Transit
 
 CARD, CONTEXT, AAD = b64(b"4111111111111111"), b64(b"customer 7"), b64(b"orders.card")
-MODES = dict(plain={}, derived=dict(derived=True), convergent=dict(derived=True, convergent_encryption=True))
+MODES: dict[str, dict] = dict(plain={}, derived=dict(derived=True), convergent=dict(derived=True, convergent_encryption=True))
 CIPHERS = {f"{cipher}-{mode}": dict(type=cipher, **MODES[mode]) for cipher in ("aes128-gcm96", "aes256-gcm96", "chacha20-poly1305") for mode in MODES}
 MACS = {f"hmac-{size}": dict(type="hmac", key_size=size) for size in (32, 512)}
 RSA_SIGNERS, RSA_CIPHERS = ({f"{use}-{bits}": dict(type=f"rsa-{bits}") for bits in (2048, 3072, 4096)} for use in ("sign", "decrypt"))
 SIGNERS = {name: dict(type=name) for name in ("ed25519", "ecdsa-p256", "ecdsa-p384", "ecdsa-p521")} | RSA_SIGNERS
-KEY_OPTIONS = CIPHERS | MACS | RSA_CIPHERS | SIGNERS | dict(orders={})
+KEY_OPTIONS: dict[str, dict] = CIPHERS | MACS | RSA_CIPHERS | SIGNERS | dict(orders={})
 HASHES = "sha2-256", "sha2-384", "sha2-512"
 
 
@@ -22,7 +22,8 @@ def list_versions(name: str) -> list[int]:
 
 def make_values(server: Transit, name: str, version: int) -> list[tuple[str, dict, dict]]:
     """Everything that the key can make. Each value comes as the path and the request that check it, and the expected answer."""
-    values, context = [], dict(context=CONTEXT) if KEY_OPTIONS[name].get("derived") else {}
+    values: list[tuple[str, dict, dict]] = []
+    context = dict(context=CONTEXT) if KEY_OPTIONS[name].get("derived") else {}
     if name not in MACS and name not in SIGNERS:
         has_aad = name in CIPHERS and "convergent" not in name
         for fields in [context, context | dict(associated_data=AAD)][: 1 + has_aad]:

@@ -3,6 +3,7 @@
 import ssl
 import struct
 from enum import Enum
+from typing import Any
 
 from kmip.core.enums import ResultReason, Tags
 
@@ -49,7 +50,7 @@ class Response(list):
     def all(self, tag: str) -> list:
         return [value for name, value in self if name == tag]
 
-    def __getattr__(self, tag: str):
+    def __getattr__(self, tag: str) -> Any:
         assert len(self.all(tag)) == 1, self
         return self.all(tag)[0]
 

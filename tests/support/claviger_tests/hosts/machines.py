@@ -29,7 +29,7 @@ def mount_copy(root: Path, folder: Path) -> Path:
     return folder / "root"
 
 
-def find_nspawn() -> list[object]:
+def find_nspawn() -> list[str | Path]:
     """The cached root's own systemd-nspawn and libraries, so that this machine needs none."""
     (libraries,) = (ROOTS / "host/usr/lib").glob("*-linux-gnu")
     (loader,) = libraries.glob("ld-linux*")
@@ -84,15 +84,15 @@ class Machine:
         console = self.folder / "console"
         with console.open("w") as log:
             command = "sh", "-ec", join_cgroups + 'exec "$@"', "sh", *find_nspawn(), *options, *for_podman
-            self.process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        wait_until(f"{self.name} boots", lambda: self.process.poll() is not None or b"Reached target" in console.read_bytes())
+            self.process = process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        wait_until(f"{self.name} boots", lambda: process.poll() is not None or b"Reached target" in console.read_bytes())
         assert self.process.poll() is None, console.read_text()
         self.init = int(run("pgrep", "--parent", self.process.pid))
         self.wait_for("systemctl is-active multi-user.target")
 
     def reboot(self) -> None:
         self.attempt("sudo systemctl reboot")
-        assert self.process.wait(120) == REBOOT_STATUS
+        assert self.process and self.process.wait(120) == REBOOT_STATUS
         self.boot()
 
     def destroy(self) -> None:

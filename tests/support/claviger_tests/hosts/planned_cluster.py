@@ -47,7 +47,7 @@ class PlannedCluster:
 
     def initialize(self) -> None:
         """Also opens the cluster."""
-        lineage = re.search(r"lineage\W+([0-9a-f]{64})", self.follow("Initialize the cluster"))[1]
+        lineage = re.findall(r"lineage\W+([0-9a-f]{64})", self.follow("Initialize the cluster"))[0]
         self.workstation.run(f"export LINEAGE={lineage}")
         self.run_as_custodians("mv ../acme/shares/$NAME.share .", *CUSTODIANS)
         offer, rehearse = read_blocks(PAGE, "Open the cluster")

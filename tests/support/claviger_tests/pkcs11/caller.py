@@ -4,11 +4,12 @@ import ctypes
 import pickle
 import sys
 from collections.abc import Callable
+from typing import Any
 
 GUARD = b"\xa5" * 16
 
 
-def to_word(value: object, after_call: list[Callable[[], object]]) -> int:
+def to_word(value: Any, after_call: list[Callable[[], object]]) -> int:
     """Also adds the steps that copy the module's output back into `value`. They keep the memory alive until then."""
     if value is None or isinstance(value, int):
         return value or 0
@@ -33,7 +34,7 @@ def to_word(value: object, after_call: list[Callable[[], object]]) -> int:
 def main() -> None:
     functions = ctypes.POINTER(ctypes.c_ulong)()
     assert ctypes.CDLL(sys.argv[1]).C_GetFunctionList(ctypes.byref(functions)) == 0
-    while sys.stdin.buffer.peek(1):
+    while sys.stdin.buffer.peek(1):  # type: ignore[union-attr]
         index, arguments = pickle.load(sys.stdin.buffer)
         # The list begins with its version, which is padded to one word.
         function = ctypes.CFUNCTYPE(ctypes.c_ulong, *[ctypes.c_ulong] * len(arguments))(functions[1 + index])

@@ -7,8 +7,10 @@ import select
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 from claviger_tests.node import Node
 from claviger_tests.programs import ENVIRONMENT
@@ -34,7 +36,9 @@ ANSWERS = {number: name for name, number in vars(CKR).items()}
 
 
 def find_library() -> Path:
-    return Path(shutil.which("claviger")).with_name("libclaviger_pkcs11_module.so")
+    program = shutil.which("claviger")
+    assert program, "claviger is not on the path"
+    return Path(program).with_name("libclaviger_pkcs11_module.so")
 
 
 def format_settings(node: Node, **changes: object) -> str:
@@ -51,7 +55,7 @@ def mechanism(name: str, *parameters: int) -> list:
     return [getattr(CKM, name), b"".join(map(word, parameters)) or None, 8 * len(parameters)]
 
 
-def copy_output(target: object, source: object) -> object:
+def copy_output(target: object, source: Any) -> object:
     if isinstance(target, list):
         target[:] = map(copy_output, target, source)
     elif isinstance(target, bytearray):
@@ -75,7 +79,7 @@ class Module:
             variables["CLAVIGER_PKCS11_CONFIG"] = str(folder / "pkcs11.toml")
         with self.standard_error.open("w") as log:
             command = sys.executable, "-ISB", HERE / "caller.py", find_library()
-            self.process = subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
+            self.process: Any = subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
         self._log_bytes_read = 0
 
     def __enter__(self) -> "Module":
@@ -90,7 +94,7 @@ class Module:
         assert self.process.wait() == 0 or failure, log
         assert failure or all(line.startswith("claviger-pkcs11: ") and "panicked" not in line for line in log.splitlines()), log
 
-    def __getattr__(self, function: str):
+    def __getattr__(self, function: str) -> Callable[..., str]:
         def call(*arguments: object) -> str:
             pickle.dump((FUNCTIONS.index(function), list(arguments)), self.process.stdin)
             self.process.stdin.flush()
@@ -133,12 +137,12 @@ class Session:
     def __init__(self, module: Module, handle: int):
         self.module, self.handle = module, handle
 
-    def __getattr__(self, function: str):
+    def __getattr__(self, function: str) -> Callable[..., str]:
         call = getattr(self.module, function)
         return lambda *arguments: call(self.handle, *arguments)
 
     def find(self, **attributes: int | str | bytes) -> list[int]:
-        template = []
+        template: list = []
         for name, value in attributes.items():
             value = word(value) if isinstance(value, int) else value.encode() if isinstance(value, str) else value
             template += getattr(CKA, name), value, len(value)
@@ -157,7 +161,8 @@ class Session:
 
     def read(self, handle: int, attribute: str) -> bytes:
         """Asks for the length first, as most programs do."""
-        self.module.require(self.C_GetAttributeValue(handle, template := [getattr(CKA, attribute), None, 0], 1))
+        template: list = [getattr(CKA, attribute), None, 0]
+        self.module.require(self.C_GetAttributeValue(handle, template, 1))
         template[1] = value = bytearray(template[2])
         self.module.require(self.C_GetAttributeValue(handle, template, 1))
         assert template[2] == len(value), f"the length of {attribute} changed"

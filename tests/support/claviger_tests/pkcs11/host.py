@@ -12,6 +12,7 @@ from claviger_tests.node import Node
 from claviger_tests.pkcs11.cryptoki import HERE, INCLUDE, WAIT_SECONDS, Module, find_library, format_settings, mechanism
 from claviger_tests.programs import ENVIRONMENT, run
 from claviger_tests.relay import Relay
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 KEYS = dict(ed="ec_sign_ed25519", disabled="ec_sign_ed25519", p256="ec_sign_p256_sha256", rsa="rsa_sign_2048")
@@ -80,6 +81,7 @@ class Host:
             node.admin("key", "create", name, "--algorithm", algorithm)
         node.admin("key", "disable", "disabled")
         public_key = load_pem_public_key(node.admin("key", "public", "ed")["pem"].encode())
+        assert isinstance(public_key, Ed25519PublicKey)
         with Module(self.folder, format_settings(node)) as module, (self.folder / "signatures").open("wb") as file:
             session = module.open_session(1)
             for message in (bytes([number]) for number in range(MESSAGES)):
@@ -104,6 +106,7 @@ class Host:
         with log.open("w") as errors, subprocess.Popen(
             words, env=variables, cwd=self.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True
         ) as process:
+            assert process.stdin and process.stdout
             watchdog = threading.Timer(seconds, process.kill)
             watchdog.start()
             try:

@@ -32,6 +32,7 @@ class Tenant:
 
 def verify_ecdsa(public_key: PublicKeyTypes, signature: bytes, hash: hashes.HashAlgorithm) -> None:
     """PKCS #11 gives r and s side by side, each as long as the curve's order."""
+    assert isinstance(public_key, ec.EllipticCurvePublicKey)
     half = (public_key.key_size + 7) // 8
     assert len(signature) == 2 * half
     public_key.verify(utils.encode_dss_signature(int.from_bytes(signature[:half]), int.from_bytes(signature[half:])), DATA, ec.ECDSA(hash))
