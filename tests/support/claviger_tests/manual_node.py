@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import shutil
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -13,6 +14,7 @@ from claviger_tests.manual import read_blocks
 from claviger_tests.node import Node, format_config
 from claviger_tests.programs import run
 from claviger_tests.skips import needs_isolation
+from claviger_tests.wait import WAIT_SECONDS
 
 LISTEN = '[listen]\nclients = "127.0.0.1:7001"\npeers = "127.0.0.1:0"\nmetrics = "127.0.0.1:0"'
 
@@ -99,8 +101,27 @@ def prepare_manual_node(folder: Path) -> Iterator[ManualNode]:
         yield ManualNode(cluster, folder)
 
 
-@pytest.fixture
-def manual(tmp_path: Path) -> Iterator[ManualNode]:
-    with prepare_manual_node(tmp_path) as node:
+@pytest.fixture(scope="session")
+def stopped_manual_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ManualNode]:
+    """A new cluster needs five seconds to raise its feature level. So each test starts from a copy of this node's data."""
+    with prepare_manual_node(tmp_path_factory.mktemp("manual")) as node:
         node.initialize()
+        node.process.terminate()
+        assert node.process.wait(WAIT_SECONDS) == 0
+        node.kill()
         yield node
+
+
+@pytest.fixture
+def manual(stopped_manual_node: ManualNode, tmp_path: Path) -> Iterator[ManualNode]:
+    shutil.copytree(stopped_manual_node.folder / "data", tmp_path / "data")
+    for name in "peer.crt", "peer.key":
+        shutil.copy(stopped_manual_node.folder / name, tmp_path)
+
+    node = ManualNode(stopped_manual_node.cluster, tmp_path)
+    try:
+        node.restart()
+        yield node
+    finally:
+        node.kill()
+    node.check_no_panic()
