@@ -20,6 +20,7 @@ ALGORITHMS = "aes_256_gcm", P256, "ec_sign_ed25519", "transit_aes_256_gcm", "tra
 LATE = "tenants/cards/keys/late"
 
 WAITS_FOR_BACKUP = "waits for a verified backup"
+NO_BACKUP = "no verified backup in the last 7 days"
 NOT_IN_BACKUP = "The newest key material is in no backup"
 # They end with the first rotation.
 BREACHES = [f"transit/{name} breaks the rule forbid_import" for name in TRANSIT_KEYS]
@@ -146,7 +147,7 @@ def create_aes_key_in_hsm(cluster: TwoRegions) -> None:
     for node in cluster.nodes[3:]:
         node.wait_for_missing_versions(1)
     cluster.check_doctor(
-        "HSM of node 4 lacks 1 key version", "HSM of node 5 lacks 1 key version", "no backup has reported its revision",
+        "HSM of node 4 lacks 1 key version", "HSM of node 5 lacks 1 key version", NO_BACKUP,
         notes=("cards/numbers cannot encrypt until", "transit/orders still encrypts with a version from Vault"),
     )
 
@@ -165,7 +166,7 @@ def turn_on_key_policy(cluster: TwoRegions) -> None:
     node.manage_key("update", INVOICES, "--rotate-every", 90)
 
     cluster.check_doctor(
-        "no backup has reported its revision", *BREACHES,
+        NO_BACKUP, *BREACHES,
         notes=("cards/numbers has no rotation schedule", "transit/orders has no rotation schedule"),
     )
     assert re.search("key rotate .*/hmac-32 .* must first send key_version", node.inspect("doctor").stdout)
@@ -299,7 +300,7 @@ def restore_latest_backup(cluster: TwoRegions, acknowledged: Acknowledged, lost:
     for name, version in read_primary_versions(node).items():
         assert version < lost.primary_versions[name], name
     # The lost nodes had the audit record of the last backup.
-    cluster.check_doctor("only 1 voter", NOT_IN_BACKUP, "in the last 7 days", notes=("The rotation of transit/orders waits",))
+    cluster.check_doctor("only 1 voter", NOT_IN_BACKUP, NO_BACKUP, notes=("The rotation of transit/orders waits",))
 
     attach_despite_policy(node, lost.late_object_id)
     acknowledged.check(node)
