@@ -28,8 +28,8 @@ TEST = NEXTEST_TEST_THREADS=$(or $(NEXTEST_TEST_THREADS),$(shell echo $$(((3 * $
 # child cannot replace.
 MODULE = build --locked -p claviger-pkcs11-module
 
-# The last release, 0.4.0.
-OLD_COMMIT := a5b4375f
+# The last release, 0.5.0.
+OLD_COMMIT := c98cae2d
 OLD_BUILD := $(abspath $(TARGET))/release-$(OLD_COMMIT)
 
 $(OLD_BUILD)/clavigerd: | setup-demo

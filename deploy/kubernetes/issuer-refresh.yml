@@ -42,7 +42,7 @@ spec:
                 - { name: keys, mountPath: /keys }
           containers:
             - name: refresh
-              image: registry.example.org/claviger:0.5.0
+              image: registry.example.org/claviger:0.6.0
               command: [claviger, issuer, refresh, "$(ISSUER)", /keys/jwks.json]
               env:
                 - { name: ISSUER, valueFrom: { secretKeyRef: { name: claviger-refresher, key: issuer } } }

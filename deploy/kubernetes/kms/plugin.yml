@@ -10,7 +10,7 @@ spec:
   priorityClassName: system-node-critical
   containers:
     - name: plugin
-      image: registry.example.org/claviger:0.5.0
+      image: registry.example.org/claviger:0.6.0
       command:
         - /usr/bin/claviger-kms-plugin
         - --socket=/run/claviger-kms/kms.sock

@@ -174,8 +174,7 @@ impl<'a> LabCluster<'a> {
         let (node, programs) = (self.run.node(id)?, &self.run.programs);
         let (host, config) = (&node.host, self.home.join(format!("{}.toml", node.host.name)));
         let old_program = programs.old_clavigerd.as_ref().filter(|_| self.old_nodes.contains(&id));
-        fs::write(&config, format_config(self.run, node, old_program.is_some(), other_peers))
-            .context(config.display())?;
+        fs::write(&config, format_config(self.run, node, other_peers)).context(config.display())?;
         let libraries =
             self.clocks.iter().map(|clocks| clocks.library.as_str()).chain(self.hanging_sync_library.as_deref());
         let mut command = host.command("env");

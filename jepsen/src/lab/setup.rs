@@ -112,12 +112,11 @@ pub fn write_files(run: &Run, home: &Path) -> Result<Vec<String>> {
 
 /// Only names, addresses and stale reads are set: all other settings have their defaults. The node also knows the addresses of
 /// `other_peers`.
-pub fn format_config(run: &Run, node: &LabNode, is_old_release: bool, other_peers: &[NodeId]) -> String {
+pub fn format_config(run: &Run, node: &LabNode, other_peers: &[NodeId]) -> String {
     let Ports { grpc, peers, metrics, transit, kmip } = run.ports;
     let (id, name, data, founder) = (node.id, &node.host.name, &node.data, &run.administrator.uri);
     let location = if node.host.region == Region::North { "north" } else { "south" };
     let protocols = format!("[protocols]\nallow_stale_ms = {}", node.allow_stale_ms());
-    let protocols = if is_old_release { "" } else { &protocols };
     let founds_with = |other: &LabNode| node.initial_role == NodeRole::Voter && other.initial_role == NodeRole::Voter;
     let known =
         run.nodes.iter().filter(|other| other.id == id || founds_with(other) || other_peers.contains(&other.id));

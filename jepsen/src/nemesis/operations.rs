@@ -9,6 +9,7 @@ use crate::lab::interrupt::{self, retry};
 use crate::lab::operator::{ADMINISTRATOR, RETRY_TIME_MAX};
 use crate::lab::{ids_except, join_ids};
 use crate::run_folder::{FaultClass, Members, NodeId};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_harness::{ErrorContext, Result};
 use rand::RngExt;
 use std::time::Duration;
@@ -118,16 +119,18 @@ pub(super) fn restart_each_node(runner: &mut FaultRunner) -> Result<()> {
     runner.end_fault(true)
 }
 
-/// `docs/members.md`: the nodes of the last release restart with the new program. Then the feature level must rise.
+/// `docs/members.md`: the nodes of the last release restart with the new program. The cluster must then reach the newest
+/// feature level.
 pub(super) fn upgrade_each_node(runner: &mut FaultRunner) -> Result<()> {
     let (operator, members) = (runner.cluster.operator.clone(), runner.members());
-    let read_level = || Ok(operator.read_status(&members)?.cluster.context("no node knows the cluster")?.feature_level);
-    let old_level: u32 = retry(RETRY_TIME_MAX, read_level)?;
     restart_one_by_one(runner, "are upgraded")?;
     runner.cluster.wait_until_healthy()?;
-    let has_risen =
-        retry(RETRY_TIME_MAX, || (read_level()? > old_level).then_some(()).context("the level is the same"));
-    runner.end_fault(has_risen.is_ok())
+
+    let reached = retry(RETRY_TIME_MAX, || {
+        let level = operator.read_status(&members)?.cluster.context("no node knows the cluster")?.feature_level;
+        (level == FeatureLevel::SUPPORTED.0).then_some(()).context("the level is not the newest")
+    });
+    runner.end_fault(reached.is_ok())
 }
 
 /// The steps of `deploy/rolling-restart.sh`. Each node starts with the new program.

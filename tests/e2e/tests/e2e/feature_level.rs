@@ -17,7 +17,7 @@ pub fn set_hold(cluster: &mut ProcessCluster, id: u64, level: Option<u32>) {
 }
 
 /// Sends a change that needs the next level. The node tries to raise the level before it refuses the change.
-pub async fn assert_node_cannot_raise_level(cluster: &ProcessCluster, id: u64) {
+async fn assert_node_cannot_raise_level(cluster: &ProcessCluster, id: u64) {
     let all_answer = |nodes: &[NodeStatus]| nodes.iter().all(|node| node.reachable);
     cluster.wait_for_node_statuses("all answer", all_answer).await.unwrap();
 

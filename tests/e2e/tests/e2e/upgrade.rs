@@ -1,8 +1,8 @@
-//! A rolling upgrade from the real programs of 0.4.0, under load. `make test-upgrade` builds them, and runs this test.
+//! A rolling upgrade from the real programs of 0.5.0, under load. `make test-upgrade` builds them, and runs this test.
 
 mod mixed_raft;
 
-use crate::feature_level::{assert_node_cannot_raise_level, set_hold};
+use crate::feature_level::set_hold;
 use claviger_harness::approval::{approve_as_custodians, parse_approval_id};
 use claviger_harness::audit_log::{verify_audit_log_in_folder, verify_audit_log_of_node};
 use claviger_harness::cluster::ProcessCluster;
@@ -22,8 +22,8 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The feature level of 0.4.0.
-const OLD_LEVEL: u32 = 8;
+/// The feature level of 0.5.0.
+const OLD_LEVEL: u32 = 9;
 /// Longest that a node may take to drain its requests and stop.
 const STOP_WITHIN: Duration = Duration::from_secs(45);
 const POD: &str = "spiffe://example.org/ns/shop/sa/api";
@@ -35,7 +35,7 @@ enum Release {
     New,
 }
 
-/// A cluster that 0.4.0 has set up. Its people and custodians keep the old `claviger`, unless `new_cli_as` is asked.
+/// A cluster that 0.5.0 has set up. Its people and custodians keep the old `claviger`, unless `new_cli_as` is asked.
 struct Upgrade {
     cluster: ProcessCluster,
     old_clavigerd: String,
@@ -47,7 +47,7 @@ struct Upgrade {
 
 fn find_old_programs() -> PathBuf {
     let folder = std::env::var_os("CLAVIGER_TEST_OLD_PROGRAMS");
-    folder.expect("CLAVIGER_TEST_OLD_PROGRAMS must name the folder with the programs of 0.4.0").into()
+    folder.expect("CLAVIGER_TEST_OLD_PROGRAMS must name the folder with the programs of 0.5.0").into()
 }
 
 #[track_caller]
@@ -134,7 +134,7 @@ impl Upgrade {
         (status, serde_json::from_str(&answer).unwrap())
     }
 
-    /// Stores the default key policy under another `Sid`, which needs level 9.
+    /// Stores the default key policy under another `Sid`.
     async fn reword_key_policy(&self, id: u64) -> Result<(), String> {
         let (_, default) = self.call_aws(id, "GetKeyPolicy", json!({ "KeyId": "managed" })).await;
         let policy = default["Policy"].as_str().unwrap().replace("Enable IAM User Permissions", "Default");
@@ -150,8 +150,8 @@ impl Upgrade {
         approve_as_custodians(&self.cluster, &self.cluster.custodians[..2], &number).unwrap();
     }
 
-    /// The new commands that need no new format. `name` is the key that they create.
-    fn use_new_commands(&self, root: &Tool, name: &str) {
+    /// Takes a new key `name` through its life.
+    fn use_key_commands(&self, root: &Tool, name: &str) {
         let secret = self.cluster.folder.join("secret");
         std::fs::write(&secret, [200; 32]).unwrap();
         let import = format!("key import {name} {} --version 5 -a aes_256_gcm --wrapping-key wrapper", path(&secret));
@@ -176,12 +176,11 @@ impl Upgrade {
     async fn assert_new_node_writes_old_formats(&self, new: u64, old: u64) {
         let cluster = &self.cluster;
         assert_eq!(cluster.status_at(new).await.unwrap().feature_level, OLD_LEVEL);
-        let refusal = self.reword_key_policy(new).await.unwrap_err();
-        assert!(refusal.contains("feature level"), "{refusal}");
+        self.reword_key_policy(new).await.unwrap();
 
         let root = self.at_node(self.new_cli_as(&cluster.administrator), new);
         let old_root = self.at_node(cluster.cli_as(&cluster.administrator), old);
-        self.use_new_commands(&root, "early");
+        self.use_key_commands(&root, "early");
         must(&root, "key update managed --tag team=shop");
 
         let revoke = format!("role revoke {} auditor", identity_uri("operator", "leaver"));
@@ -207,10 +206,9 @@ impl Upgrade {
     }
 
     /// Add each new feature here, so that the old backup programs meet its records.
-    async fn use_every_new_feature(&self) {
-        self.reword_key_policy(1).await.unwrap();
+    fn use_every_new_feature(&self) {
         let root = self.new_cli_as(&self.cluster.administrator).in_folder(self.cluster.folder.path());
-        self.use_new_commands(&root, "late");
+        self.use_key_commands(&root, "late");
 
         must(&root, "key policy --rotate-after-backup");
         must(&root, "operator snapshot save --out confirmed");
@@ -224,27 +222,26 @@ impl Upgrade {
         assert!(refusal.contains("waits for a verified backup"), "{refusal}");
     }
 
-    /// The confirmations of 0.4.0 do not say which revision the backup holds.
-    fn assert_only_a_new_backup_releases_the_rotation(&self) {
-        self.assert_rotation_waits();
-
-        let root = self.new_cli_as(&self.cluster.administrator).in_folder(self.cluster.folder.path());
-        must(&root, "operator snapshot save --out releasing");
+    fn assert_rotation_completes(&self) {
         let rotated = must(&self.cluster.cli_as(&self.cluster.administrator), "key rotate managed --output json");
         assert_eq!(serde_json::from_str::<Value>(&rotated).unwrap()["key"]["primary_version"], 2);
     }
 
-    /// Node 2 is the last node with 0.4.0, before and afterwards.
+    async fn assert_level_is_old(&self) {
+        assert_eq!(self.cluster.status_at(1).await.unwrap().feature_level, OLD_LEVEL);
+    }
+
+    /// Node 2 is the last node with 0.5.0, before and afterwards.
     async fn try_new_release_on_all_nodes(&mut self) {
         self.restart_sealed(2, Release::New).await;
-        assert_node_cannot_raise_level(&self.cluster, 1).await;
+        self.assert_level_is_old().await;
         self.restart_with(2, Release::Old).await;
 
         set_hold(&mut self.cluster, 2, Some(OLD_LEVEL));
         self.restart_with(2, Release::New).await;
-        assert_node_cannot_raise_level(&self.cluster, 1).await;
+        self.assert_level_is_old().await;
         let root = self.new_cli_as(&self.cluster.administrator).in_folder(self.cluster.folder.path());
-        self.use_new_commands(&root, "held");
+        self.use_key_commands(&root, "held");
         must(&root, "key rotate held --force");
         must(&root, "operator snapshot save --out held");
 
@@ -275,12 +272,12 @@ impl Upgrade {
 }
 
 #[test]
-#[ignore = "needs the programs of 0.4.0: make test-upgrade"]
+#[ignore = "needs the programs of 0.5.0: make test-upgrade"]
 fn cluster_of_the_last_release_is_upgraded_node_by_node_and_loses_no_call_and_no_right() {
     let old_programs = find_old_programs();
     block_on_test_with_timeout(async {
         let mut upgrade = Upgrade::start(&old_programs).await;
-        let old_ciphertext = encrypt_as_service(&upgrade.cluster, 3, TEST_KEY, b"from 0.4.0").await.unwrap();
+        let old_ciphertext = encrypt_as_service(&upgrade.cluster, 3, TEST_KEY, b"from 0.5.0").await.unwrap();
         upgrade.restart_with(1, Release::New).await;
         upgrade.restart_with(2, Release::New).await;
         upgrade.assert_new_node_writes_old_formats(2, 3).await;
@@ -296,11 +293,11 @@ fn cluster_of_the_last_release_is_upgraded_node_by_node_and_loses_no_call_and_no
         let (cluster, auditor) = (&upgrade.cluster, upgrade.new_cli_as(&upgrade.cluster.auditor));
         for node in &cluster.nodes {
             let plaintext = decrypt_as(cluster, node.id(), &upgrade.pod, TEST_KEY, &old_ciphertext).await.unwrap();
-            assert_eq!(plaintext, b"from 0.4.0");
+            assert_eq!(plaintext, b"from 0.5.0");
         }
-        upgrade.use_every_new_feature().await;
+        upgrade.use_every_new_feature();
         upgrade.assert_old_programs_back_up(&old_programs);
-        upgrade.assert_only_a_new_backup_releases_the_rotation();
+        upgrade.assert_rotation_completes();
 
         let first_record = auditor.must(&["audit", "search", "--operation", "Initialize"]).unwrap().text();
         assert!(first_record.contains(&identity_uri("operator", "root")), "{first_record}");

@@ -1,4 +1,4 @@
-//! Transfers, elections and snapshots between this release and 0.4.0, whose Raft library is older.
+//! Transfers, elections and snapshots between this release and the last one.
 
 use super::find_old_programs;
 use claviger_harness::cluster::ProcessCluster;
@@ -55,7 +55,7 @@ async fn restart_behind_the_log(cluster: &mut ProcessCluster, stopped: u64) {
 }
 
 #[test]
-#[ignore = "needs the programs of 0.4.0: make test-upgrade"]
+#[ignore = "needs the programs of 0.5.0: make test-upgrade"]
 fn both_releases_elect_each_other_and_install_each_others_snapshots() {
     let old = find_old_programs().join("clavigerd").display().to_string();
 
