@@ -382,16 +382,19 @@ test-upgrade: setup-test setup-protocols $(if $(OLD),,$(OLD_BUILD)/clavigerd) ##
 UNPACKED = $(abspath $(TARGET))/unpacked
 PACKAGED = $(UNPACKED)/$(if $(FOR),launchers,usr/bin)
 
+# Not under qemu, which keeps the emulated registers in the memory that this test searches.
+WIPE_TEST = $(if $(filter aarch64,$(FOR)),,gone_when_it_is_sealed)
+
 .PHONY: test-kept-data
 ## FOR=x86_64|aarch64
-test-kept-data: setup-test ## Open every release's kept data with the programs of `make package`
+test-kept-data: setup-test ## With the programs of `make package`: open each release's data, and search a sealed node's memory
 	rm -rf "$(UNPACKED)"
 	dpkg-deb --extract $(PACKAGES)/claviger_*.deb "$(UNPACKED)"
 	$(if $(FOR),tools/cross-launchers $(FOR) "$(UNPACKED)/usr/bin" "$(PACKAGED)" --softhsm)
 	"$(PACKAGED)/clavigerd" --version
 	"$(PACKAGED)/claviger" --version
 	$(PROGRAMS) --tests
-	CLAVIGER_TEST_PROGRAMS="$(PACKAGED)" $(TEST) --test compat --test e2e -- stored::a_ keys::stored_ stored_in_format_2 still_open
+	CLAVIGER_TEST_PROGRAMS="$(PACKAGED)" $(TEST) --test compat --test e2e -- stored::a_ keys::stored_ stored_in_format_2 still_open $(WIPE_TEST)
 
 .PHONY: test-arm
 test-arm: setup-protocols setup-portable ## Let the node of `make package FOR=aarch64` join two x86 nodes, under qemu (root)

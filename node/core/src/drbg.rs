@@ -1,11 +1,13 @@
 //! Randomness as a value: the node's entropy source draws it, the caller passes it in, and its use consumes it.
 
+use crate::secret::{Secret, StackUse, with_wiped_stack};
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng, TryCryptoRng, TryRng};
 use std::convert::Infallible;
-use zeroize::{Zeroize, ZeroizeOnDrop, optimization_barrier};
+use zeroize::optimization_barrier;
 
-/// `N` random bytes for one use. Neither Copy nor Clone, so that a second use does not compile.
+/// `N` random bytes for one use. Neither Copy nor Clone, so that a second use does not compile. They may become a key, so they
+/// stay on the heap.
 ///
 /// ```compile_fail
 /// use claviger_core::drbg::Fresh;
@@ -13,17 +15,26 @@ use zeroize::{Zeroize, ZeroizeOnDrop, optimization_barrier};
 /// let first = nonce.into_bytes();
 /// let second = nonce.into_bytes(); // used up
 /// ```
-#[derive(Zeroize, ZeroizeOnDrop)]
 #[must_use]
-pub struct Fresh<const N: usize>([u8; N]);
+pub struct Fresh<const N: usize>(Secret<N>);
 
 impl<const N: usize> Fresh<N> {
     /// Takes bytes that an entropy source has just drawn. The name makes the callers easy to find.
     pub fn from_entropy(bytes: [u8; N]) -> Self {
-        Fresh(bytes)
+        Fresh::drawn_by(|own| *own = bytes)
     }
 
+    /// As [`Fresh::from_entropy`], without a copy on the stack.
+    pub fn drawn_by(draw: impl FnOnce(&mut [u8; N])) -> Self {
+        Fresh(Secret::filled_by(draw))
+    }
+
+    /// For a nonce, a salt or an ID. For a key, use [`Secret::from_fresh`].
     pub fn into_bytes(self) -> [u8; N] {
+        *self.0.expose()
+    }
+
+    pub(crate) fn into_secret(self) -> Secret<N> {
         self.0
     }
 }
@@ -36,13 +47,11 @@ pub struct Drbg(Box<ChaCha20Rng>);
 
 impl Drbg {
     pub fn from_seed(seed: Fresh<32>) -> Self {
-        Drbg(Box::new(ChaCha20Rng::from_seed(seed.into_bytes())))
+        with_wiped_stack(StackUse::Small, || Drbg(Box::new(ChaCha20Rng::from_seed(seed.into_bytes()))))
     }
 
     pub fn fresh<const N: usize>(&mut self) -> Fresh<N> {
-        let mut bytes = [0; N];
-        self.0.fill_bytes(&mut bytes);
-        Fresh(bytes)
+        with_wiped_stack(StackUse::Small, || Fresh::drawn_by(|bytes| self.0.fill_bytes(bytes)))
     }
 }
 

@@ -385,7 +385,7 @@ impl Keyring {
 
     /// Recognizes a secret without letting outsiders test guesses: the audit tag of its SHA-256.
     pub fn keyed_fingerprint_of_secret(&self, secret: &crate::secret::SecretBytes) -> [u8; 32] {
-        self.audit_tag(&crate::crypto::sha256(&[secret.expose()]).0).1
+        self.audit_tag(&crate::crypto::sha256_of_secret(&[secret.expose()]).0).1
     }
 
     /// Numbers of the audit keys that are kept.

@@ -1,20 +1,24 @@
 //! Secret bytes, which cannot be printed, copied, compared or sent, and are wiped when dropped.
 
+mod stack;
+
+pub use stack::{StackUse, with_wiped_stack};
+
 use crate::drbg::Fresh;
-use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing, optimization_barrier};
+use zeroize::{Zeroize, ZeroizeOnDrop, optimization_barrier};
 
 /// `N` secret bytes on the heap, wiped when dropped.
 ///
 /// ```compile_fail
-/// let s = claviger_core::secret::Secret::<32>::from_zeroizing([1; 32].into());
+/// let s = claviger_core::secret::Secret::<32>::filled_by(|bytes| bytes.fill(1));
 /// println!("{s:?}"); // a secret has no Debug
 /// ```
 /// ```compile_fail
-/// let s = claviger_core::secret::Secret::<32>::from_zeroizing([1; 32].into());
+/// let s = claviger_core::secret::Secret::<32>::filled_by(|bytes| bytes.fill(1));
 /// let t = s.clone(); // and no Clone
 /// ```
 /// ```compile_fail
-/// let s = claviger_core::secret::Secret::<32>::from_zeroizing([1; 32].into());
+/// let s = claviger_core::secret::Secret::<32>::filled_by(|bytes| bytes.fill(1));
 /// let same = s == s; // nor can it be compared
 /// ```
 #[derive(Zeroize, ZeroizeOnDrop)]
@@ -23,24 +27,21 @@ pub struct Secret<const N: usize>(Box<[u8; N]>);
 pub type Secret32 = Secret<32>;
 
 impl<const N: usize> Secret<N> {
-    /// Takes the bytes out of a container that is wiped.
-    pub fn from_zeroizing(bytes: Zeroizing<[u8; N]>) -> Self {
-        Secret(Box::new(*bytes))
+    /// Lets `fill` write the bytes where they will stay, so that no copy of them passes through the stack.
+    pub fn filled_by(fill: impl FnOnce(&mut [u8; N])) -> Self {
+        let mut secret = Secret(Box::new([0; N]));
+        fill(&mut secret.0);
+        secret
     }
 
     /// Makes a secret of freshly drawn bytes.
     pub fn from_fresh(draw: Fresh<N>) -> Self {
-        Secret(Box::new(draw.into_bytes()))
+        draw.into_secret()
     }
 
     /// Copies a secret from a slice of exactly `N` bytes. None for any other length. The slice's owner must still wipe it.
     pub fn copy_from(bytes: &[u8]) -> Option<Self> {
-        let mut secret = Secret(Box::new([0; N]));
-        if bytes.len() != N {
-            return None;
-        }
-        secret.0.copy_from_slice(bytes);
-        Some(secret)
+        (bytes.len() == N).then(|| Secret::filled_by(|own| own.copy_from_slice(bytes)))
     }
 
     /// The only access to the bytes.
@@ -78,7 +79,7 @@ impl Zeroize for SecretBytes {
     /// at once: `Vec`'s own `zeroize` goes byte by byte, which took longer for 64 KiB than encrypting them.
     fn zeroize(&mut self) {
         let room = self.0.capacity();
-        self.0.clear();
+        self.0.fill(0);
         self.0.resize(room, 0);
         optimization_barrier(&self.0[..]);
         self.0.clear();

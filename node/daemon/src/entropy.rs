@@ -6,6 +6,7 @@
 //! with a copy of the generator, but a fork without exec needs unsafe code, which our crates forbid. Checking the
 //! process id on each call would cost more than a nonce.
 
+use claviger_core::secret::{StackUse, with_wiped_stack};
 use claviger_env::entropy::Entropy;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
@@ -83,7 +84,7 @@ impl ThreadRng {
         let mut done = 0;
         while done < out.len() {
             if self.unused == BUFFER_BYTES {
-                self.replace_key_and_refill_buffer();
+                with_wiped_stack(StackUse::Small, || self.replace_key_and_refill_buffer());
             }
             let n = (out.len() - done).min(BUFFER_BYTES - self.unused);
             let source = &mut self.buffer[self.unused..self.unused + n];

@@ -8,7 +8,7 @@ mod tests;
 
 use crate::config::ProgramSection;
 use claviger_core::crypto::kdf::{self, KdfContext, label};
-use claviger_core::crypto::sha256;
+use claviger_core::crypto::sha256_of_secret;
 use claviger_core::secret::{Secret32, SecretBytes};
 use claviger_env::disk::BoxFuture;
 use claviger_env::entropy::{Entropy, draw_fresh};
@@ -180,5 +180,5 @@ impl Hsm for KeyProgram {
 }
 
 fn key_id(key: &Secret32) -> KeyId {
-    *sha256(&[KEY_ID_DOMAIN, key.expose()]).0.first_chunk().expect("a digest has 32 bytes")
+    *sha256_of_secret(&[KEY_ID_DOMAIN, key.expose()]).0.first_chunk().expect("a digest has 32 bytes")
 }

@@ -8,9 +8,7 @@ pub trait Entropy: Send + Sync + 'static {
 }
 
 pub fn draw_fresh<const N: usize>(entropy: &dyn Entropy) -> Fresh<N> {
-    let mut bytes = [0; N];
-    entropy.fill(&mut bytes);
-    Fresh::from_entropy(bytes)
+    Fresh::drawn_by(|bytes| entropy.fill(bytes))
 }
 
 /// A separate random generator for one decision.

@@ -4,7 +4,7 @@
 use crate::cluster::address::ADDRESS_BYTES_MAX;
 use crate::cluster::member_list::ACTIVE_MEMBERS_MAX;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::crypto::sha256;
+use crate::crypto::{sha256, sha256_of_secret};
 use crate::name::{Digest, Identity, KeyHash, Lineage, NodeId, Segment, VerifyingKey};
 use crate::secret::Secret32;
 use crate::time::UnixMs;
@@ -128,7 +128,7 @@ impl JoinTicket {
 
 /// SHA-256("claviger/v1/ticket" 00 secret).
 pub fn digest_of_ticket_secret(secret: &Secret32) -> Digest {
-    sha256(&[SECRET_DOMAIN, secret.expose()])
+    sha256_of_secret(&[SECRET_DOMAIN, secret.expose()])
 }
 
 /// A ticket that is not used yet: the value of its record.

@@ -6,7 +6,6 @@ use crate::crypto::{constant_time_eq, hmac_sha256_with_any_key as hmac};
 use crate::drbg::Fresh;
 use crate::secret::{Secret, SecretBytes};
 use data_encoding::BASE32_NOPAD;
-use zeroize::Zeroizing;
 
 pub const TOKEN_BYTES_MAX: usize = 8 << 10;
 /// How long a login token lives, at most.
@@ -54,13 +53,11 @@ pub struct CredentialSecret(pub(super) Secret<SECRET_CHARS>);
 
 impl CredentialSecret {
     pub fn from_fresh(draw: Fresh<SECRET_BYTES>) -> Self {
-        CredentialSecret::encode(&Zeroizing::new(draw.into_bytes())[..])
+        CredentialSecret::encode(Secret::from_fresh(draw).expose())
     }
 
     fn encode(bytes: &[u8]) -> Self {
-        let mut text = Zeroizing::new([0; SECRET_CHARS]);
-        BASE32_NOPAD.encode_mut(&bytes[..SECRET_BYTES], &mut text[..]);
-        CredentialSecret(Secret::from_zeroizing(text))
+        CredentialSecret(Secret::filled_by(|text| BASE32_NOPAD.encode_mut(&bytes[..SECRET_BYTES], text)))
     }
 
     pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -77,7 +74,7 @@ impl CredentialSecret {
     }
 
     fn derive(&self, domain: &[u8], end: u64) -> CredentialSecret {
-        CredentialSecret::encode(&hmac(self.0.expose(), &[domain, &end.to_be_bytes()])[..])
+        CredentialSecret::encode(&hmac(self.0.expose(), &[domain, &end.to_be_bytes()]).expose()[..])
     }
 
     /// A login token that ends at `end`, in seconds since 1970.
@@ -96,13 +93,12 @@ impl CredentialSecret {
     }
 
     pub fn verify_sigv4(&self, request: &SigV4Request<'_>) -> bool {
-        let mut first_key = Zeroizing::new([0; 4 + SECRET_CHARS]);
-        first_key[..4].copy_from_slice(b"AWS4");
-        first_key[4..].copy_from_slice(self.0.expose());
+        let first_key = SecretBytes::from_vec([b"AWS4".as_slice(), self.0.expose()].concat());
         let [date, region, service] = request.scope.map(str::as_bytes);
         let steps = [region, service, b"aws4_request", request.string_to_sign];
-        let signature = steps.into_iter().fold(hmac(&first_key[..], &[date]), |key, step| hmac(&key[..], &[step]));
-        constant_time_eq(&signature[..], request.signature)
+        let signature =
+            steps.into_iter().fold(hmac(first_key.expose(), &[date]), |key, step| hmac(key.expose(), &[step]));
+        constant_time_eq(signature.expose(), request.signature)
     }
 }
 

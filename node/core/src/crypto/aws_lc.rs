@@ -1,7 +1,7 @@
 //! The algorithms on aws-lc-rs, for callers' data, records and transactions.
 
 use super::{Algorithms, TAG_BYTES, signing::is_canonical_and_not_small_order};
-use crate::secret::{Secret32, SecretBytes};
+use crate::secret::{Secret32, SecretBytes, StackUse, with_wiped_stack};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use aws_lc_rs::{digest, hkdf, hmac};
@@ -13,12 +13,12 @@ pub static AWS_LC: Algorithms = Algorithms {
     ed25519_public: |seed| ed25519_public_key(&ed25519_key_pair(seed)),
     ed25519_sign: |seed, message| ed25519_sign(&ed25519_key_pair(seed), message),
     ed25519_verify: ed25519_verify_strictly,
-    hmac_sha256,
+    hmac_sha256: |key, parts| with_wiped_stack(StackUse::Small, || hmac_sha256(key, parts)),
     sha256,
-    hkdf_expand,
+    hkdf_expand: |key, info, out| with_wiped_stack(StackUse::Small, || hkdf_expand(key, info, out)),
 };
 
-/// An AES-256-GCM key with its key schedule, for more than one message.
+/// An AES-256-GCM key with its key schedule, for more than one message. The key schedule is on the heap.
 pub struct AeadKey(LessSafeKey);
 
 impl AeadKey {
@@ -27,7 +27,8 @@ impl AeadKey {
     }
 
     fn from_bytes(key: &[u8; 32]) -> Self {
-        AeadKey(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("an AES-256 key has 32 bytes")))
+        let key = with_wiped_stack(StackUse::Small, || UnboundKey::new(&AES_256_GCM, key));
+        AeadKey(LessSafeKey::new(key.expect("an AES-256 key has 32 bytes")))
     }
 
     /// Encrypts in place and returns the tag. A nonce must never be used twice with one key.
@@ -53,7 +54,8 @@ impl AeadKey {
 
 /// The key pair of a seed. Keep it to sign more than once.
 pub(super) fn ed25519_key_pair(seed: &[u8; 32]) -> Ed25519KeyPair {
-    Ed25519KeyPair::from_seed_unchecked(seed).expect("an Ed25519 seed is any 32 bytes")
+    with_wiped_stack(StackUse::Medium, || Ed25519KeyPair::from_seed_unchecked(seed))
+        .expect("an Ed25519 seed is any 32 bytes")
 }
 
 pub(super) fn ed25519_public_key(pair: &Ed25519KeyPair) -> [u8; 32] {
@@ -61,7 +63,9 @@ pub(super) fn ed25519_public_key(pair: &Ed25519KeyPair) -> [u8; 32] {
 }
 
 pub(super) fn ed25519_sign(pair: &Ed25519KeyPair, message: &[u8]) -> [u8; 64] {
-    pair.sign(message).as_ref().try_into().expect("an Ed25519 signature has 64 bytes")
+    with_wiped_stack(StackUse::Medium, || {
+        pair.sign(message).as_ref().try_into().expect("an Ed25519 signature has 64 bytes")
+    })
 }
 
 fn ed25519_verify_strictly(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
@@ -70,7 +74,7 @@ fn ed25519_verify_strictly(key: &[u8; 32], message: &[u8], signature: &[u8; 64])
     strict && UnparsedPublicKey::new(&ED25519, key).verify(message, signature).is_ok()
 }
 
-fn hmac_sha256(key: &[u8; 32], parts: &[&[u8]]) -> [u8; 32] {
+pub(super) fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
     parts.iter().for_each(|part| context.update(part));
     context.sign().as_ref().try_into().expect("an HMAC-SHA256 has 32 bytes")

@@ -149,9 +149,7 @@ impl Default for KdfContext {
 
 /// `KDF(K, label, ctx, N)`. `N` is at most 8,160 bytes.
 pub fn derive<const N: usize>(key: &Secret32, label: Label, ctx: &KdfContext) -> Secret<N> {
-    let mut out = Zeroizing::new([0; N]);
-    derive_into(key, label, ctx.as_slice(), out.as_mut());
-    Secret::from_zeroizing(out)
+    Secret::filled_by(|out| derive_into(key, label, ctx.as_slice(), out))
 }
 
 /// `KDF` into a buffer.
@@ -234,9 +232,8 @@ fn derive_single_use_key(
     let mut aad = Vec::with_capacity(ctx.0.len() + SALT_BYTES);
     aad.extend_from_slice(&ctx.0);
     aad.extend_from_slice(&salt);
-    let mut okm = Zeroizing::new([0; 32]);
-    derive_into(key, label, &aad, okm.as_mut());
-    (Secret::from_zeroizing(okm), aad, salt)
+    let derived = Secret::filled_by(|out| derive_into(key, label, &aad, out));
+    (derived, aad, salt)
 }
 
 #[cfg(test)]

@@ -6,10 +6,9 @@ use crate::crypto::kdf::{self, KdfContext, Label, SALT_BYTES, SU_BYTES};
 use crate::crypto::sha256;
 use crate::drbg::Fresh;
 use crate::name::Digest;
-use crate::secret::{Secret32, SecretBytes};
+use crate::secret::{Secret, Secret32, SecretBytes, StackUse, with_wiped_stack};
 use x_wing::kem::{Decapsulator, KeyExport};
 use x_wing::{Ciphertext, DecapsulationKeyRejectNonContrib, EncapsulationKey, SharedKey, TryDecapsulate};
-use zeroize::{Zeroize, Zeroizing};
 
 /// Width of a public key, in bytes: ML-KEM-768 1,184, X25519 32.
 pub const KEM_PUBLIC_BYTES: usize = 1_216;
@@ -63,7 +62,7 @@ impl KemSecret {
     }
 
     pub fn public_key(&self) -> KemPublic {
-        let bytes = self.decapsulation_key().encapsulation_key().to_bytes();
+        let bytes = with_wiped_stack(StackUse::Large, || self.decapsulation_key().encapsulation_key().to_bytes());
         KemPublic(bytes.as_slice().try_into().expect("an X-Wing public key has 1,216 bytes"))
     }
 
@@ -105,11 +104,14 @@ pub fn seal_to_public_key(
 ) -> Option<SealedBox> {
     assert!(plaintext.len() <= BOX_PLAINTEXT_BYTES_MAX, "a box holds keys and shares");
     let key = EncapsulationKey::try_from(public.0.as_slice()).ok()?;
-    let randomness = Zeroizing::new(randomness.into_bytes());
-    let (encapsulation, shared) = key.encapsulate_deterministic((&*randomness).into());
+    let (encapsulation, shared) = with_wiped_stack(StackUse::Large, || {
+        let (encapsulation, shared) = key.encapsulate_deterministic(Secret::from_fresh(randomness).expose().into());
+        (encapsulation, copy_shared_secret(&shared))
+    });
+
     let encapsulation = Box::new(encapsulation.as_slice().try_into().expect("an encapsulation has 1,120 bytes"));
     let ctx = context_with_key_and_encapsulation(ctx, public, &encapsulation);
-    let sealed = kdf::seal_with_single_use_key(&take_shared_secret(shared), label, &ctx, plaintext, salt);
+    let sealed = kdf::seal_with_single_use_key(&shared, label, &ctx, plaintext, salt);
     Some(SealedBox { encapsulation, sealed })
 }
 
@@ -117,9 +119,13 @@ pub fn seal_to_public_key(
 pub fn open_sealed_box(key: &KemSecret, label: Label, ctx: &KdfContext, sealed: &SealedBox) -> Option<SecretBytes> {
     let mut encapsulation = Ciphertext::default();
     encapsulation.copy_from_slice(sealed.encapsulation.as_slice());
-    let shared = key.decapsulation_key().try_decapsulate(&encapsulation).ok()?;
+    let shared = with_wiped_stack(StackUse::Large, || {
+        let shared = key.decapsulation_key().try_decapsulate(&encapsulation).ok()?;
+        Some(copy_shared_secret(&shared))
+    })?;
+
     let ctx = context_with_key_and_encapsulation(ctx, &key.public_key(), &sealed.encapsulation);
-    kdf::open_with_single_use_key(&take_shared_secret(shared), label, &ctx, &sealed.sealed)
+    kdf::open_with_single_use_key(&shared, label, &ctx, &sealed.sealed)
 }
 
 /// Binds the context, the recipient and the encapsulation, as one context of three fields.
@@ -132,10 +138,8 @@ fn context_with_key_and_encapsulation(
     KdfContext::new().len_prefixed(ctx.as_slice()).fixed_width(&public.fingerprint().0).fixed_width(&encapsulation.0)
 }
 
-fn take_shared_secret(mut shared: SharedKey) -> Secret32 {
-    let secret = Secret32::copy_from(shared.as_slice()).expect("an X-Wing shared secret has 32 bytes");
-    shared.as_mut_slice().zeroize();
-    secret
+fn copy_shared_secret(shared: &SharedKey) -> Secret32 {
+    Secret32::copy_from(shared.as_slice()).expect("an X-Wing shared secret has 32 bytes")
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::transit::TransitKey;
 use crate::algorithm::{Algorithm, Family, MlDsaSet};
-use crate::secret::{Secret32, SecretBytes};
+use crate::secret::{Secret32, SecretBytes, StackUse, with_wiped_stack};
 use aws_lc_rs::encoding::{AsBigEndian, AsDer, EcPrivateKeyBin, Pkcs8V1Der};
 use aws_lc_rs::rsa;
 use aws_lc_rs::signature::{EcdsaKeyPair, KeyPair};
@@ -14,7 +14,10 @@ const INVALID_KEY_MESSAGE: &str = "does not hold a valid private key of this alg
 
 /// The secret to store for an imported key. The error completes a sentence whose subject is the file or field.
 pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes, &'static str> {
-    let bytes = encoded.expose();
+    with_wiped_stack(StackUse::Medium, || decode_by_family(algorithm, encoded.expose()))
+}
+
+fn decode_by_family(algorithm: Algorithm, bytes: &[u8]) -> Result<SecretBytes, &'static str> {
     match algorithm.family() {
         Family::Aes if bytes.len() != 32 => Err("must hold exactly 32 raw bytes for an AES key"),
         Family::Hmac(_) if !(32..=128).contains(&bytes.len()) => Err("must hold 32 to 128 raw bytes for an HMAC key"),
@@ -72,6 +75,10 @@ fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes
 
 /// The reverse of [`decode`]. None if `secret` is not of that algorithm.
 pub fn encode(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes> {
+    with_wiped_stack(StackUse::Medium, || encode_by_family(algorithm, secret))
+}
+
+fn encode_by_family(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes> {
     match algorithm.family() {
         Family::Aes | Family::Hmac(_) | Family::Rsa(..) | Family::Transit(..) | Family::TransitHmac => {
             Some(copy_secret(secret.expose()))

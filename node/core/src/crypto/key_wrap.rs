@@ -6,7 +6,7 @@ use super::private::PrivateKey;
 use super::scheme::OaepHash;
 use crate::drbg::Fresh;
 use crate::error::InternalError;
-use crate::secret::{Secret32, SecretBytes};
+use crate::secret::{Secret32, SecretBytes, StackUse, with_wiped_stack};
 use aws_lc_rs::key_wrap::{AES_256, AesKek, KeyWrapPadded};
 use aws_lc_rs::rsa::{OAEP_SHA256_MGF1SHA256, OaepPublicEncryptingKey, PublicEncryptingKey};
 use pkcs8::SubjectPublicKeyInfoRef;
@@ -32,16 +32,18 @@ impl WrapRecipient {
     }
 
     pub fn wrap(&self, key: &SecretBytes, one_time: Fresh<32>) -> Result<Vec<u8>, InternalError> {
-        let failed = |_| InternalError("a key could not be wrapped");
-        let (one_time, public) =
-            (Secret32::from_fresh(one_time), OaepPublicEncryptingKey::new(self.0.clone()).map_err(failed)?);
-        let mut wrapped = vec![0; public.ciphertext_size() + key.size_bytes() + KWP_EXTRA_BYTES_MAX];
-        let (front, rest) = wrapped.split_at_mut(public.ciphertext_size());
-        public.encrypt(&OAEP_SHA256_MGF1SHA256, one_time.expose(), front, None).map_err(failed)?;
-        let kek = AesKek::new(&AES_256, one_time.expose()).map_err(failed)?;
-        let length = front.len() + kek.wrap_with_padding(key.expose(), rest).map_err(failed)?.len();
-        wrapped.truncate(length);
-        Ok(wrapped)
+        with_wiped_stack(StackUse::Medium, || {
+            let failed = |_| InternalError("a key could not be wrapped");
+            let (one_time, public) =
+                (Secret32::from_fresh(one_time), OaepPublicEncryptingKey::new(self.0.clone()).map_err(failed)?);
+            let mut wrapped = vec![0; public.ciphertext_size() + key.size_bytes() + KWP_EXTRA_BYTES_MAX];
+            let (front, rest) = wrapped.split_at_mut(public.ciphertext_size());
+            public.encrypt(&OAEP_SHA256_MGF1SHA256, one_time.expose(), front, None).map_err(failed)?;
+            let kek = AesKek::new(&AES_256, one_time.expose()).map_err(failed)?;
+            let length = front.len() + kek.wrap_with_padding(key.expose(), rest).map_err(failed)?.len();
+            wrapped.truncate(length);
+            Ok(wrapped)
+        })
     }
 }
 
@@ -52,7 +54,9 @@ pub fn unwrap(wrapping_key: &PrivateKey, wrapped: &[u8]) -> Option<SecretBytes> 
 }
 
 pub(super) fn unwrap_kwp(kek: &[u8], wrapped: &[u8]) -> Option<SecretBytes> {
-    let mut buffer = Zeroizing::new(vec![0; wrapped.len()]);
-    let key = AesKek::new(&AES_256, kek).ok()?.unwrap_with_padding(wrapped, &mut buffer).ok()?;
-    Some(SecretBytes::from_vec(key.to_vec()))
+    with_wiped_stack(StackUse::Small, || {
+        let mut buffer = Zeroizing::new(vec![0; wrapped.len()]);
+        let key = AesKek::new(&AES_256, kek).ok()?.unwrap_with_padding(wrapped, &mut buffer).ok()?;
+        Some(SecretBytes::from_vec(key.to_vec()))
+    })
 }

@@ -29,9 +29,8 @@ pub use rust_crypto::RUST_CRYPTO;
 pub use signing::{SigningKey, sign, sign_batch, verify, verify_batch, verify_p256};
 
 use crate::name::Digest;
-use crate::secret::{Secret32, SecretBytes};
+use crate::secret::{Secret32, SecretBytes, StackUse, with_wiped_stack};
 use subtle::ConstantTimeEq;
-use zeroize::Zeroizing;
 
 pub const NONCE_BYTES: usize = 12;
 pub const TAG_BYTES: usize = 16;
@@ -72,16 +71,19 @@ pub fn sha256(parts: &[&[u8]]) -> Digest {
     Digest((DEFAULT.sha256)(parts))
 }
 
+/// As [`sha256`], if a part is secret: the hash keeps its last block on the stack.
+pub fn sha256_of_secret(parts: &[&[u8]]) -> Digest {
+    with_wiped_stack(StackUse::Small, || sha256(parts))
+}
+
 /// HMAC-SHA256 over the concatenated parts.
 pub fn hmac_sha256(key: &Secret32, parts: &[&[u8]]) -> [u8; 32] {
     (DEFAULT.hmac_sha256)(key.expose(), parts)
 }
 
-/// As [`hmac_sha256`], for protocols whose keys are texts.
-pub(crate) fn hmac_sha256_with_any_key(key: &[u8], parts: &[&[u8]]) -> Zeroizing<[u8; 32]> {
-    let mut context = aws_lc_rs::hmac::Context::with_key(&aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, key));
-    parts.iter().for_each(|part| context.update(part));
-    Zeroizing::new(context.sign().as_ref().try_into().expect("a SHA-256 has 32 bytes"))
+/// As [`hmac_sha256`], for protocols whose keys are texts, and whose results are keys again.
+pub(crate) fn hmac_sha256_with_any_key(key: &[u8], parts: &[&[u8]]) -> Secret32 {
+    with_wiped_stack(StackUse::Small, || Secret32::filled_by(|mac| *mac = aws_lc::hmac_sha256(key, parts)))
 }
 
 /// HKDF-Expand-SHA256. The key must be 32 uniform bytes.

@@ -9,7 +9,7 @@ use super::transit::TransitKey;
 use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet, RsaScheme, TransitCipher};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
-use crate::secret::{Secret, SecretBytes};
+use crate::secret::{Secret, SecretBytes, StackUse, with_wiped_stack};
 use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rsa::{self, OaepAlgorithm, OaepPrivateDecryptingKey, OaepPublicEncryptingKey, PrivateDecryptingKey};
 use aws_lc_rs::signature::{self as sig, KeyPair, UnparsedPublicKey, VerificationAlgorithm};
@@ -17,7 +17,6 @@ use aws_lc_rs::{agreement, digest, hmac};
 use ml_kem::{Decapsulate, KeyExport, MlKem768, MlKem1024};
 use x_wing::TryDecapsulate;
 use x_wing::kem::Decapsulator;
-use zeroize::Zeroize;
 
 /// Longest data to sign, in bytes.
 pub const DATA_BYTES_MAX: usize = 65_536;
@@ -38,7 +37,7 @@ pub enum SignInput {
 /// A key that is parsed and ready for use. aws-lc wipes its memory when it is dropped.
 pub struct PrivateKey {
     algorithm: Algorithm,
-    parsed: ParsedPrivateKey,
+    parsed: Box<ParsedPrivateKey>,
     public: Vec<u8>,
 }
 
@@ -85,7 +84,7 @@ pub fn generate_non_rsa_secret(algorithm: Algorithm, drbg: &mut Drbg) -> Option<
                     SecretBytes::from_vec(bytes)
                 }
             };
-            if curve.parse_scalar(scalar.expose()).is_some() {
+            if with_wiped_stack(StackUse::Medium, || curve.parse_scalar(scalar.expose()).is_some()) {
                 break scalar;
             }
         },
@@ -101,15 +100,20 @@ pub fn generate_rsa(algorithm: Algorithm) -> Result<SecretBytes, InternalError> 
         Family::Rsa(_, 4096, _) => rsa::KeySize::Rsa4096,
         _ => return Err(ALGORITHM_UNCHECKED),
     };
-    let der: Pkcs8V1Der = rsa::KeyPair::generate(size).and_then(|key| key.as_der()).map_err(|_| LIBRARY_FAILED)?;
+    let der = with_wiped_stack(StackUse::Medium, || rsa::KeyPair::generate(size).and_then(|key| key.as_der()));
+    let der: Pkcs8V1Der = der.map_err(|_| LIBRARY_FAILED)?;
     Ok(SecretBytes::from_vec(der.as_ref().to_vec()))
 }
 
 impl PrivateKey {
     /// None if `secret` is not a stored secret of that algorithm, and for AES.
     pub fn parse(algorithm: Algorithm, secret: &SecretBytes) -> Option<PrivateKey> {
-        let parsed = ParsedPrivateKey::new(algorithm.family(), secret.expose())?;
-        let public = match &parsed {
+        with_wiped_stack(stack_use(algorithm), || PrivateKey::parse_unwiped(algorithm, secret))
+    }
+
+    fn parse_unwiped(algorithm: Algorithm, secret: &SecretBytes) -> Option<PrivateKey> {
+        let parsed = Box::new(ParsedPrivateKey::new(algorithm.family(), secret.expose())?);
+        let public = match &*parsed {
             ParsedPrivateKey::Hmac(_) | ParsedPrivateKey::Transit(_) => Vec::new(),
             ParsedPrivateKey::Ed25519(key) => to_x509_der(key.public_key())?,
             ParsedPrivateKey::Ecdsa(key) => to_x509_der(key.public_key())?,
@@ -139,13 +143,17 @@ impl PrivateKey {
 
     /// None for all other algorithms.
     pub fn as_transit_key(&self) -> Option<&TransitKey> {
-        if let ParsedPrivateKey::Transit(key) = &self.parsed { Some(key) } else { None }
+        if let ParsedPrivateKey::Transit(key) = &*self.parsed { Some(key) } else { None }
     }
 
     /// ECDSA signatures are in DER, with a low s on secp256k1. ML-DSA has an empty context.
     pub fn sign(&self, input: &SignInput, scheme: SignatureScheme) -> Result<Vec<u8>, Error> {
+        with_wiped_stack(stack_use(self.algorithm), || self.sign_unwiped(input, scheme))
+    }
+
+    fn sign_unwiped(&self, input: &SignInput, scheme: SignatureScheme) -> Result<Vec<u8>, Error> {
         let scheme = scheme.complete_for(self.algorithm)?;
-        let signed = match &self.parsed {
+        let signed = match &*self.parsed {
             ParsedPrivateKey::Hmac(key) => Ok(hmac::sign(key, input.require_unhashed_data()?).as_ref().to_vec()),
             ParsedPrivateKey::Transit(key) => {
                 Ok(hmac::sign(&key.hmac_key(scheme.hash), input.require_unhashed_data()?).as_ref().to_vec())
@@ -179,16 +187,18 @@ impl PrivateKey {
                 .map_err(|_| InvalidRequest::BadSignature)?)
         };
 
-        match &self.parsed {
-            ParsedPrivateKey::Hmac(key) => verify_hmac(key),
-            ParsedPrivateKey::Transit(key) => verify_hmac(&key.hmac_key(scheme.hash)),
+        match &*self.parsed {
+            ParsedPrivateKey::Hmac(key) => with_wiped_stack(StackUse::Small, || verify_hmac(key)),
+            ParsedPrivateKey::Transit(key) => {
+                with_wiped_stack(StackUse::Small, || verify_hmac(&key.hmac_key(scheme.hash)))
+            }
             _ => verify_with_public_key(self.algorithm, &self.public, (input, scheme), signature),
         }
     }
 
     /// RSA-OAEP with an empty label, and the same hash for MGF1.
     pub fn encrypt(&self, plaintext: &SecretBytes, hash: OaepHash) -> Result<Vec<u8>, Error> {
-        let ParsedPrivateKey::RsaOaep(_, key, default) = &self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
+        let ParsedPrivateKey::RsaOaep(_, key, default) = &*self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
         let padding = self.choose_oaep(default, hash)?;
         let plaintext_bytes_max = key.max_plaintext_size(padding);
         if plaintext.size_bytes() > plaintext_bytes_max {
@@ -202,12 +212,11 @@ impl PrivateKey {
     /// Returns the same error for every invalid ciphertext: distinct errors would let callers decrypt (Manger, CRYPTO
     /// 2001).
     pub fn decrypt(&self, ciphertext: &[u8], hash: OaepHash) -> Result<SecretBytes, Error> {
-        let ParsedPrivateKey::RsaOaep(key, _, default) = &self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
+        let ParsedPrivateKey::RsaOaep(key, _, default) = &*self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
         let padding = self.choose_oaep(default, hash)?;
         let mut buffer = zeroize::Zeroizing::new(vec![0; key.min_output_size()]);
-        let plaintext =
-            key.decrypt(padding, ciphertext, &mut buffer, None).map_err(|_| InvalidRequest::Undecryptable)?;
-        Ok(SecretBytes::from_vec(plaintext.to_vec()))
+        let plaintext = with_wiped_stack(StackUse::Medium, || key.decrypt(padding, ciphertext, &mut buffer, None));
+        Ok(SecretBytes::from_vec(plaintext.map_err(|_| InvalidRequest::Undecryptable)?.to_vec()))
     }
 
     fn choose_oaep(
@@ -224,7 +233,11 @@ impl PrivateKey {
 
     /// The raw shared secret. For ECDH, `ciphertext` is the other party's public key.
     pub fn decapsulate(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
-        let shared = match &self.parsed {
+        with_wiped_stack(stack_use(self.algorithm), || self.decapsulate_unwiped(ciphertext))
+    }
+
+    fn decapsulate_unwiped(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
+        let shared = match &*self.parsed {
             ParsedPrivateKey::Ecdh(key) => {
                 let theirs = agreement::UnparsedPublicKey::new(key.algorithm(), ciphertext);
                 let bad = InvalidRequest::BadField("ciphertext", "must be a valid public key on the curve of this key");
@@ -239,11 +252,17 @@ impl PrivateKey {
             }
             _ => return Err(ALGORITHM_UNCHECKED.into()),
         };
-        let mut shared =
+        let shared =
             shared.ok_or(InvalidRequest::BadField("ciphertext", "is not an encapsulation of this algorithm"))?;
-        let secret = SecretBytes::from_vec(shared.to_vec());
-        shared.as_mut_slice().zeroize();
-        Ok(secret)
+        Ok(SecretBytes::from_vec(shared.to_vec()))
+    }
+}
+
+fn stack_use(algorithm: Algorithm) -> StackUse {
+    match algorithm.family() {
+        Family::Aes | Family::Hmac(_) | Family::Transit(..) | Family::TransitHmac => StackUse::Small,
+        Family::Ed25519 | Family::X25519 | Family::Ecdsa(_) | Family::Ecdh(_) | Family::Rsa(..) => StackUse::Medium,
+        Family::MlDsa(_) | Family::MlKem768 | Family::MlKem1024 | Family::XWing => StackUse::Large,
     }
 }
 

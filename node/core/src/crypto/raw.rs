@@ -7,7 +7,7 @@ use crate::crypto::PLAINTEXT_BYTES_MAX;
 use crate::drbg::Fresh;
 use crate::error::InvalidRequest::{self, BadField, FieldTooLong, Undecryptable};
 use crate::object::{AES, ObjectRecord, ObjectUse};
-use crate::secret::SecretBytes;
+use crate::secret::{SecretBytes, StackUse, with_wiped_stack};
 use aws_lc_rs::cipher::{self, DecryptionContext, EncryptionContext, UnboundCipherKey};
 use aws_lc_rs::{aead, digest, hmac};
 
@@ -101,7 +101,14 @@ pub fn encrypt(
     object.check_use_is_allowed(ObjectUse::Encrypt)?;
     let iv =
         if input.iv.is_empty() { random_iv.into_bytes()[..input.mode.iv_length()].to_vec() } else { input.iv.clone() };
-    let cipher = RawCipher::new(object, key, input, &iv, PLAINTEXT_BYTES_MAX)?;
+
+    let ciphertext = with_wiped_stack(StackUse::Small, || {
+        encrypt_with_cipher(RawCipher::new(object, key, input, &iv, PLAINTEXT_BYTES_MAX)?, input)
+    })?;
+    Ok(RawCiphertext { ciphertext, iv })
+}
+
+fn encrypt_with_cipher(cipher: RawCipher, input: &CipherInput) -> Result<Vec<u8>, InvalidRequest> {
     // With room for the padding: a buffer that grows leaves a copy of the plaintext behind.
     let mut data = Vec::with_capacity(input.data.size_bytes() + BLOCK_BYTES);
     data.extend_from_slice(input.data.expose());
@@ -116,12 +123,18 @@ pub fn encrypt(
     };
     let data = SecretBytes::from_vec(data);
     done.map_err(|_| BadField("data", "must be a multiple of 16 bytes without padding"))?;
-    Ok(RawCiphertext { ciphertext: data.expose_owned(), iv })
+    Ok(data.expose_owned())
 }
 
 pub fn decrypt(object: &ObjectRecord, key: &SecretBytes, input: &CipherInput) -> Result<SecretBytes, InvalidRequest> {
     object.check_use_is_allowed(ObjectUse::Decrypt)?;
-    let cipher = RawCipher::new(object, key, input, &input.iv, PLAINTEXT_BYTES_MAX + TAG_BYTES)?;
+
+    with_wiped_stack(StackUse::Small, || {
+        decrypt_with_cipher(RawCipher::new(object, key, input, &input.iv, PLAINTEXT_BYTES_MAX + TAG_BYTES)?, input)
+    })
+}
+
+fn decrypt_with_cipher(cipher: RawCipher, input: &CipherInput) -> Result<SecretBytes, InvalidRequest> {
     let mut data = zeroize::Zeroizing::new(input.data.expose().to_vec());
     let plaintext = match cipher {
         RawCipher::Gcm(key, nonce) => key.open_in_place(nonce, aead::Aad::from(&input.associated_data), &mut data),
@@ -166,17 +179,22 @@ pub fn compute_or_verify_mac(
         return Err(FieldTooLong("data", PLAINTEXT_BYTES_MAX));
     }
     let hash = input.hash.or(hash_of_kmip_hmac_algorithm(object.spec.algorithm)).ok_or(NOT_HMAC)?;
-    let key = hmac::Key::new(hmac_algorithm(hash), key.expose());
-    match &input.expected {
-        Some(mac) => {
-            hmac::verify(&key, &input.data, mac).map(|()| mac.clone()).map_err(|_| InvalidRequest::BadSignature)
+
+    with_wiped_stack(StackUse::Small, || {
+        let key = hmac::Key::new(hmac_algorithm(hash), key.expose());
+        match &input.expected {
+            Some(mac) => {
+                hmac::verify(&key, &input.data, mac).map(|()| mac.clone()).map_err(|_| InvalidRequest::BadSignature)
+            }
+            None => Ok(hmac::sign(&key, &input.data).as_ref().to_vec()),
         }
-        None => Ok(hmac::sign(&key, &input.data).as_ref().to_vec()),
-    }
+    })
 }
 
 pub const NOT_HMAC: InvalidRequest = BadField("algorithm", "must be HMAC with SHA-256, SHA-384 or SHA-512");
 
 pub fn hash(hash: HashAlgorithm, data: &[u8]) -> Vec<u8> {
-    digest::digest(hmac_algorithm(hash).digest_algorithm(), data).as_ref().to_vec()
+    with_wiped_stack(StackUse::Small, || {
+        digest::digest(hmac_algorithm(hash).digest_algorithm(), data).as_ref().to_vec()
+    })
 }

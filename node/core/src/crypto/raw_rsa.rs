@@ -5,7 +5,7 @@
 use super::key_encoding::{decode_der_pair, to_der};
 use crate::error::InvalidRequest::{self, FailedPrecondition, FieldTooLong, Undecryptable};
 use crate::object::{ObjectKind, ObjectRecord, ObjectUse, RSA};
-use crate::secret::SecretBytes;
+use crate::secret::{SecretBytes, StackUse, with_wiped_stack};
 use aws_lc_rs::rsa::{
     self, OaepAlgorithm, OaepPrivateDecryptingKey, OaepPublicEncryptingKey, PrivateDecryptingKey, PublicEncryptingKey,
 };
@@ -140,7 +140,9 @@ pub fn decrypt(
     object.check_state_and_usage_mask(ObjectUse::Decrypt)?;
 
     let mut buffer = Zeroizing::new(vec![0; key.min_output_size()]);
-    let plaintext = key.decrypt(input.digest.algorithm(), input.data.expose(), &mut buffer, Some(&input.label));
+    let plaintext = with_wiped_stack(StackUse::Medium, || {
+        key.decrypt(input.digest.algorithm(), input.data.expose(), &mut buffer, Some(&input.label))
+    });
     Ok(SecretBytes::from_vec(plaintext.map_err(|_| Undecryptable)?.to_vec()))
 }
 

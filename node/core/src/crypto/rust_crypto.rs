@@ -1,7 +1,7 @@
 //! The algorithms on the RustCrypto crates and ed25519-dalek. Their AES-GCM and Ed25519 do the custody work.
 
 use super::{Algorithms, TAG_BYTES, signing::is_canonical_and_not_small_order};
-use crate::secret::SecretBytes;
+use crate::secret::{SecretBytes, StackUse, with_wiped_stack};
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use aes_gcm::{Aes256Gcm, Key, Nonce, Tag};
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
@@ -11,30 +11,19 @@ use sha2::{Digest, Sha256};
 
 pub static RUST_CRYPTO: Algorithms = Algorithms {
     name: "RustCrypto",
-    aead_seal: |key, nonce, aad, in_out| with_wiped_stack(|| aead_seal(key, nonce, aad, in_out)),
-    aead_open: |key, nonce, aad, sealed| with_wiped_stack(|| aead_open(key, nonce, aad, sealed)),
-    ed25519_public: |seed| with_wiped_stack(|| SigningKey::from_bytes(seed).verifying_key().to_bytes()),
-    ed25519_sign: |seed, message| with_wiped_stack(|| SigningKey::from_bytes(seed).sign(message).to_bytes()),
+    aead_seal: |key, nonce, aad, in_out| with_wiped_stack(StackUse::Medium, || aead_seal(key, nonce, aad, in_out)),
+    aead_open: |key, nonce, aad, sealed| with_wiped_stack(StackUse::Medium, || aead_open(key, nonce, aad, sealed)),
+    ed25519_public: |seed| {
+        with_wiped_stack(StackUse::Medium, || SigningKey::from_bytes(seed).verifying_key().to_bytes())
+    },
+    ed25519_sign: |seed, message| {
+        with_wiped_stack(StackUse::Medium, || SigningKey::from_bytes(seed).sign(message).to_bytes())
+    },
     ed25519_verify: ed25519_verify_strictly,
-    hmac_sha256,
+    hmac_sha256: |key, parts| with_wiped_stack(StackUse::Medium, || hmac_sha256(key, parts)),
     sha256,
-    hkdf_expand,
+    hkdf_expand: |key, info, out| with_wiped_stack(StackUse::Medium, || hkdf_expand(key, info, out)),
 };
-
-/// More than these algorithms use, also without optimization.
-const WIPED_STACK_BYTES: usize = if cfg!(debug_assertions) { 128 << 10 } else { 32 << 10 };
-
-/// These crates keep keys on the stack, and wipe only the last place to which a key was moved.
-fn with_wiped_stack<T>(work: impl FnOnce() -> T) -> T {
-    #[inline(never)]
-    fn run_in_own_frame<T>(work: impl FnOnce() -> T) -> T {
-        work()
-    }
-
-    let output = run_in_own_frame(work);
-    zeroize::zeroize_stack::<WIPED_STACK_BYTES>();
-    output
-}
 
 fn aead_seal(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], in_out: &mut [u8]) -> [u8; TAG_BYTES] {
     let cipher = Aes256Gcm::new(&Key::<Aes256Gcm>::from(*key));

@@ -6,7 +6,7 @@ use crate::algorithm::{Family, HashAlgorithm, TransitCipher, TransitMode};
 use crate::drbg::Fresh;
 use crate::error::InvalidRequest::{self, BadField};
 use crate::error::{Error, InternalError};
-use crate::secret::SecretBytes;
+use crate::secret::{SecretBytes, StackUse, with_wiped_stack};
 use aws_lc_rs::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::{hkdf, hmac};
 use data_encoding::BASE64;
@@ -55,7 +55,8 @@ impl TransitKey {
             Family::TransitHmac if HMAC_ONLY_KEY_BYTES.contains(&secret.len()) => (None, secret),
             Family::Transit(cipher, mode) if secret.len() == cipher.key_bytes() + HMAC_KEY_BYTES => {
                 let (cipher_key, hmac_key) = secret.split_at(cipher.key_bytes());
-                (Some(CipherKey::new(cipher, mode, cipher_key)?), hmac_key)
+                let cipher = with_wiped_stack(StackUse::Small, || CipherKey::new(cipher, mode, cipher_key))?;
+                (Some(cipher), hmac_key)
             }
             _ => return None,
         };
@@ -115,7 +116,9 @@ impl TransitKey {
         context: &TransitContext,
         work: impl FnOnce(&LessSafeKey, Option<&hmac::Key>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        match self.cipher.as_ref().ok_or(NO_CIPHER)? {
+        let key = self.cipher.as_ref().ok_or(NO_CIPHER)?;
+
+        with_wiped_stack(StackUse::Small, || match key {
             // Vault ignores the context of such a key, so stored ciphertexts do not depend on it.
             CipherKey::Plain(cipher) => work(cipher, None),
             CipherKey::Derived { .. } if context.derivation.is_empty() => {
@@ -125,7 +128,7 @@ impl TransitKey {
                 let derived = derive_key(*cipher, root, *is_convergent, &context.derivation).ok_or(LIBRARY_FAILED)?;
                 work(&derived.cipher, derived.nonce_key.as_ref())
             }
-        }
+        })
     }
 }
 

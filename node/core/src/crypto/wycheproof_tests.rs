@@ -130,7 +130,7 @@ fn aes_key_wrap_with_padding_matches_vectors() {
 fn x_wing_user_key_matches_the_kem_of_ceremonies() {
     let (key, public) = (
         parse_key(KemXwing, &[7; 32]).unwrap(),
-        crate::crypto::kem::KemSecret::from_seed(crate::secret::Secret::from_zeroizing([7; 32].into())).public_key(),
+        crate::crypto::kem::KemSecret::from_seed(crate::secret::Secret::filled_by(|seed| seed.fill(7))).public_key(),
     );
     assert!(key.public_key().ends_with(&public.0));
     let (ciphertext, shared) =

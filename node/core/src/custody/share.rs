@@ -11,11 +11,11 @@ pub use file::{SHARE_FILE_BYTES_MAX, ShareFile};
 use crate::cluster::member_list::{Custodians, HOLDERS_MAX, ShareHolder};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::kdf::{self, KdfContext, label};
-use crate::crypto::{self, SigningKey, constant_time_eq, sha256};
+use crate::crypto::{self, SigningKey, constant_time_eq, sha256_of_secret};
 use crate::drbg::Drbg;
 use crate::mutation;
 use crate::name::{Digest, Lineage, Segment, Signature, VerifyingKey};
-use crate::secret::{Secret32, SecretBytes};
+use crate::secret::{Secret32, SecretBytes, StackUse, with_wiped_stack};
 use std::fmt;
 use vsss_rs::Gf256;
 use zeroize::Zeroizing;
@@ -144,7 +144,7 @@ impl Share {
     pub fn digest(&self) -> Digest {
         let ctx = self.context.kdf_context(self.index);
         let (fields, rest) = ctx.as_slice().split_first().expect("a context starts with its field count");
-        sha256(&[label::SHARE.as_str().as_bytes(), &[0, fields + 1], rest, self.y.expose()])
+        sha256_of_secret(&[label::SHARE.as_str().as_bytes(), &[0, fields + 1], rest, self.y.expose()])
     }
 
     /// pk_i: a signature under it proves possession of the share.
@@ -212,14 +212,14 @@ fn proof_signed_bytes(challenge: &[u8]) -> Vec<u8> {
 /// For each byte of the secret, in order, the coefficients a_1 to a_(k-1) are the low bytes of the next k-1 u32 of `drbg`.
 pub fn deal(secret: &Secret32, context: &ShareContext, drbg: &mut Drbg) -> Vec<Share> {
     // The library leaves the last byte's polynomial behind in freed memory. So the last byte is an extra zero.
-    let mut padded = Zeroizing::new([0; 33]);
-    padded[..32].copy_from_slice(secret.expose());
+    let padded = SecretBytes::from_vec([secret.expose().as_slice(), &[0]].concat());
     let (mut k, n) = (usize::from(context.threshold), usize::from(context.count));
     if k > 2 && mutation!(LowDegree) {
         k -= 1;
     }
-    let dealt =
-        Gf256::split_bytes(k, n, padded.as_slice(), drbg).expect("the bounds were kept when the context was made");
+
+    let dealt = with_wiped_stack(StackUse::Medium, || Gf256::split_bytes(k, n, padded.expose(), drbg));
+    let dealt = dealt.expect("the bounds were kept when the context was made");
     Zeroizing::new(dealt).iter().map(|bytes| share_from_library_bytes(context, bytes)).collect()
 }
 
@@ -250,8 +250,8 @@ pub fn combine(shares: &[Share], context: &ShareContext, holders: &[ShareHolder]
 pub(crate) fn interpolate(shares: &[Share]) -> Secret32 {
     let points = shares.iter().map(|s| [&[s.index], s.y.expose().as_slice()].concat()).collect::<Vec<_>>();
     let points = Zeroizing::new(points);
-    let secret = Gf256::combine_bytes(points.as_slice()).expect("two or more distinct shares of one width");
-    let secret = Zeroizing::new(secret);
+    let secret = with_wiped_stack(StackUse::Medium, || Gf256::combine_bytes(points.as_slice()));
+    let secret = Zeroizing::new(secret.expect("two or more distinct shares of one width"));
     Secret32::copy_from(&secret).expect("a byte of the secret for every y")
 }
 

@@ -7,7 +7,7 @@ use super::version_numbers::next_version_number;
 use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key, read_key_version_material};
 use crate::algorithm::Algorithm;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::crypto::{constant_time_eq, sha256};
+use crate::crypto::{constant_time_eq, sha256, sha256_of_secret};
 use crate::drbg::Drbg;
 use crate::error::{BrokenRule, Error, InvalidRequest};
 use crate::keys::key::{KeyRecord, KeyVersion, Labels};
@@ -43,7 +43,7 @@ impl VersionId {
     /// Sets the check value for this secret, given in its stored form.
     pub fn with_check_value(self, algorithm: Algorithm, secret: &SecretBytes) -> VersionId {
         let id = VersionId { check: None, ..self }.to_bytes();
-        let digest = sha256(&[b"claviger/v1/version-check\0", &id, &algorithm.to_bytes(), secret.expose()]);
+        let digest = sha256_of_secret(&[b"claviger/v1/version-check\0", &id, &algorithm.to_bytes(), secret.expose()]);
         VersionId { check: digest.0.first_chunk().copied(), ..self }
     }
 }

@@ -1,6 +1,9 @@
 //! Known-answer tests of the algorithms of users' keys and managed objects, through the functions that serve callers. The head of
 //! `known_answers.txt` says where the answers come from.
 
+#[cfg(all(test, target_os = "linux"))]
+mod stack_tests;
+
 use crate::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme};
 use crate::crypto::key_wrap::{self, WrapRecipient};
 use crate::crypto::private::{PrivateKey, SignInput};

@@ -56,10 +56,10 @@ pub(super) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Ke
 /// Names the file, never its contents.
 pub fn read_static_slot_key(file: &Path) -> Result<Secret32, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
-    let mut key = Zeroizing::new([0; 32]);
-    hex::decode_to_slice(text.trim_ascii_end(), key.as_mut())
+    let mut key = Zeroizing::new(vec![0; 32]);
+    hex::decode_to_slice(text.trim_ascii_end(), &mut key)
         .map_err(|_| file_error(file, "must hold a slot key of 64 hexadecimal digits"))?;
-    Ok(Secret32::from_zeroizing(key))
+    Ok(Secret32::filled_by(|bytes| bytes.copy_from_slice(&key)))
 }
 
 /// The PIN of an HSM's user, in a file that other users must not be able to read. White space at its end is ignored.

@@ -9,23 +9,58 @@ use claviger_harness::memory::{find_values_in_process_memory, peak_resident_kib,
 use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::token_caller::{TokenAnswer, encrypt_at_all_token_ports};
 use claviger_harness::tokens::{create_access_key, start_open_with_token_ports};
-use claviger_proto::v1::{BatchEncryptRequest, EncryptRequest, SealState};
+use claviger_proto::v1::{BatchEncryptRequest, EncryptRequest, SealState, SignRequest};
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
+
+/// The name and the algorithm of each key that signs.
+const SIGNING_KEYS: [(&str, &str); 3] = [
+    ("tenants/default/keys/ed25519", "ec_sign_ed25519"),
+    ("tenants/default/keys/p256", "ec_sign_p256_sha256"),
+    ("tenants/default/keys/hmac", "hmac_sha256"),
+];
 
 fn node_pid(cluster: &ProcessCluster, node: u64) -> u32 {
     cluster.node(node).unwrap().pid().unwrap()
 }
 
 /// The canaries that occur in a node's memory, with their addresses.
-fn find_canaries_in_node_memory(
+fn find_canaries_in_node_memory<'a>(
     cluster: &ProcessCluster,
     node: u64,
-    canaries: &[&MemoryCanary],
-) -> Vec<(&'static str, Vec<u64>)> {
+    canaries: &[&'a MemoryCanary],
+) -> Vec<(&'a str, Vec<u64>)> {
     let wanted: Vec<_> = canaries.iter().map(|canary| canary.bytes).collect();
     let places = find_values_in_process_memory(node_pid(cluster, node), &wanted).unwrap();
-    canaries.iter().map(|canary| canary.name).zip(places).filter(|(_, places)| !places.is_empty()).collect()
+    canaries.iter().map(|canary| canary.name.as_str()).zip(places).filter(|(_, places)| !places.is_empty()).collect()
+}
+
+/// The forms in which algorithms compute with a secret: as a little-endian number, and in the two pads of HMAC (RFC 2104).
+fn working_forms(canary: &MemoryCanary) -> [MemoryCanary; 3] {
+    let mut reversed = canary.bytes;
+    reversed.reverse();
+
+    [
+        MemoryCanary::new(format!("{}, reversed", canary.name), reversed),
+        MemoryCanary::new(format!("{}, in HMAC's inner pad", canary.name), canary.bytes.map(|byte| byte ^ 0x36)),
+        MemoryCanary::new(format!("{}, in HMAC's outer pad", canary.name), canary.bytes.map(|byte| byte ^ 0x5c)),
+    ]
+}
+
+fn create_signing_keys(cluster: &ProcessCluster) {
+    let root = cluster.cli_as(&cluster.administrator);
+    for (key, algorithm) in SIGNING_KEYS {
+        root.must(&["key", "create", key, "--algorithm", algorithm]).unwrap();
+        root.must(&["role", "grant", &identity_uri("service", "billing"), &format!("{key}=sign")]).unwrap();
+    }
+}
+
+async fn sign_with_each_key(cluster: &ProcessCluster, node: u64) {
+    let connection = cluster.connect(node, &cluster.service).await.unwrap();
+    for (key, _) in SIGNING_KEYS {
+        let request = SignRequest { name: key.into(), data: Some(b"letter".to_vec().into()), ..Default::default() };
+        connection.crypto().sign(request).await.unwrap();
+    }
 }
 
 /// A node's command line, environment and log, concatenated.
@@ -88,24 +123,28 @@ fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
     block_on_test_with_timeout(async {
         let cluster = start_open_with_token_ports(3, "memory").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
+        create_signing_keys(&cluster);
+
         let snapshot = cluster.folder.join("state.snapshot");
         cluster.cli_as(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)]).unwrap();
-        let MemoryCanaries { unsealing, mut held } = derive_canaries(&cluster, &snapshot, TEST_KEY).unwrap();
+        let keys: Vec<&str> = SIGNING_KEYS.iter().map(|(key, _)| *key).chain([TEST_KEY]).collect();
+        let MemoryCanaries { unsealing, mut held } = derive_canaries(&cluster, &snapshot, &keys).unwrap();
         let access_key = create_access_key(&cluster, &identity_uri("service", "billing")).await.unwrap();
-        held.push(MemoryCanary {
-            name: "a credential's secret",
-            bytes: *access_key.secret.as_bytes().last_chunk().unwrap(),
-        });
+        held.push(MemoryCanary::new("a credential's secret", *access_key.secret.as_bytes().last_chunk().unwrap()));
+
         let all: Vec<&MemoryCanary> = held.iter().chain([&unsealing]).collect();
         for node in 1..=3 {
             encrypt_as_service(&cluster, node, TEST_KEY, b"so that its key is there").await.unwrap();
             let answers = encrypt_at_all_token_ports(&cluster, node, TEST_KEY, &access_key).await.unwrap();
             assert_eq!(answers, [const { TokenAnswer::Served }; 3]);
+            sign_with_each_key(&cluster, node).await;
+
             let open = find_canaries_in_node_memory(&cluster, node, &all);
             let names: Vec<_> = open.iter().map(|(name, _)| *name).collect();
-            let meant: Vec<_> = held.iter().map(|canary| canary.name).collect();
+            let meant: Vec<_> = held.iter().map(|canary| canary.name.as_str()).collect();
             assert_eq!(names, meant, "node {node}: an open node has its keys, but never the unsealing secret");
         }
+
         for node in 1..=3 {
             // The command returns after the keys are wiped.
             cluster.cli_at_node_as(node, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
@@ -114,13 +153,17 @@ fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
             .wait_for_node_statuses("sealed", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed))
             .await
             .unwrap();
+
         let share = |custodian| decrypt_share_file(custodian, &cluster.share_path(custodian)).unwrap().to_payload();
-        let last = |payload: &[u8]| MemoryCanary { name: "a share", bytes: *payload.last_chunk().unwrap() };
+        let last = |payload: &[u8]| MemoryCanary::new("a share", *payload.last_chunk().unwrap());
         let shares: Vec<MemoryCanary> = cluster.custodians.iter().map(|one| last(share(one).expose())).collect();
         let all: Vec<&MemoryCanary> = all.into_iter().chain(&shares).collect();
+        let forms: Vec<MemoryCanary> = all.iter().flat_map(|canary| working_forms(canary)).collect();
+        let in_any_form: Vec<&MemoryCanary> = all.iter().copied().chain(&forms).collect();
+
         for node in 1..=3 {
             assert_eq!(
-                find_canaries_in_node_memory(&cluster, node, &all),
+                find_canaries_in_node_memory(&cluster, node, &in_any_form),
                 [],
                 "left in the memory of node {node}, which is sealed"
             );

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 /// Bytes read at once.
 const PIECE_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4_096;
+static ZEROES: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
 
 /// Searches the writable memory of a process. Returns one list of addresses for each value in `wanted`.
 pub fn find_values_in_process_memory(pid: u32, wanted: &[[u8; 32]]) -> Result<Vec<Vec<u64>>> {
@@ -59,6 +60,11 @@ fn read_piece_zeroing_unreadable(memory: &File, at: u64, piece: &mut [u8]) -> us
 }
 
 fn search_piece(piece: &[u8], base: u64, wanted: &[[u8; 32]], found: &mut [Vec<u64>]) {
+    // Most of a node's address space was never used.
+    if piece == &ZEROES[..piece.len()] {
+        return;
+    }
+
     for (one, places) in wanted.iter().zip(found) {
         places.extend(memmem::find_iter(piece, one).map(|at| base + at as u64));
     }

@@ -7,7 +7,6 @@ use crate::crypto::constant_time_eq;
 use crate::drbg::Drbg;
 use crate::name::{Digest, Lineage};
 use crate::secret::Secret32;
-use zeroize::Zeroizing;
 
 /// One half of a root key: 32 uniform bytes that reveal nothing about R. R is the exclusive or of both halves.
 pub struct RootKeyHalf(pub(super) RootKey);
@@ -46,7 +45,8 @@ impl RootKeyHalves {
 }
 
 fn xor_secrets(one: &Secret32, other: &Secret32) -> Secret32 {
-    let mut both = Zeroizing::new(*one.expose());
-    both.iter_mut().zip(other.expose()).for_each(|(byte, other)| *byte ^= other);
-    Secret32::from_zeroizing(both)
+    Secret32::filled_by(|both| {
+        both.copy_from_slice(one.expose());
+        both.iter_mut().zip(other.expose()).for_each(|(byte, other)| *byte ^= other);
+    })
 }

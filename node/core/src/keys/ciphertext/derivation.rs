@@ -107,9 +107,8 @@ impl KeyDerivation {
     /// # Panics
     /// If the material is not an AES key in software.
     pub(super) fn run_in_software(&self, material: &Material) -> Result<DerivedKey, Undecryptable> {
-        let mut okm = Zeroizing::new([0; 64]);
-        kdf::derive_into(&material.aes_key(), self.label(), self.kdf_context().as_slice(), okm.as_mut());
-        self.accept_output(&okm)
+        let okm = kdf::derive(&material.aes_key(), self.label(), &self.kdf_context());
+        self.accept_output(okm.expose())
     }
 
     /// `hmac` computes HMAC-SHA256 with the object that should be `key`. It is called twice for a sound ciphertext, because the

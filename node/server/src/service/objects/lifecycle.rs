@@ -5,7 +5,7 @@ use crate::service::request::stale_reads::ReadAttempts;
 use crate::service::{OptionalIdempotencyKey, ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::raw::{self, CipherInput, MacInput, RawCiphertext};
-use claviger_core::crypto::sha256;
+use claviger_core::crypto::sha256_of_secret;
 use claviger_core::decide::{self, NewObject, ObjectList, ObjectQuery, RestorableObjectList, TxnContext, subject};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{Digest, ObjectId, Revision, Segment};
@@ -240,7 +240,7 @@ impl Service {
 
             let (object, material) = decide::read_object_with_material(txn_ctx, permit)?;
             let is_shown = may_export || object.is_digest_harmless(material.size_bytes());
-            Ok((object, is_shown.then(|| sha256(&[material.expose()]))))
+            Ok((object, is_shown.then(|| sha256_of_secret(&[material.expose()]))))
         })
     }
 
