@@ -245,6 +245,9 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    // Without the box, tokio's machinery for tasks is compiled again for each caller.
+    let future: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(future);
+
     match current_context() {
         Some(context) => context.spawn(future),
         None => tokio::spawn(future),

@@ -14,8 +14,8 @@ use crate::node_exit::NodeExit;
 use crate::peers::NodePeerHandler;
 use crate::seal::Seal;
 use crate::service::{
-    CallLimits, ClockWatch, ClusterProbe, FeatureLevelWatch, HsmDerivations, HsmSigning, Service, ValidityPeriod,
-    WorkerPool,
+    CallLimits, ClockWatch, ClusterProbe, FeatureLevelWatch, HsmDerivations, HsmSigning, Service, ServiceParts,
+    ValidityPeriod, WorkerPool,
 };
 use crate::unsealer::{InitOutcome, InitRequest, Unsealer};
 use claviger_core::audit::AuditRecord;
@@ -122,7 +122,7 @@ impl Node {
                     return Err(NodeStartFailed::AuditLog(why));
                 }
             };
-        let service = Arc::new(Service {
+        let service = Arc::new(Service::new(ServiceParts {
             authorizer: Authorizer::new(config.founders.clone()),
             seal: Seal::new(ledger.clone()),
             audit_log,
@@ -143,7 +143,7 @@ impl Node {
             config,
             env,
             ledger,
-        });
+        }));
         let audit = AuditManager::new(service.clone());
         let membership = Membership::new(service.clone(), audit.clone());
         let unsealer = Unsealer::new(service.clone(), audit.clone(), membership.clone());

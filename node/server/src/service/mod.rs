@@ -82,9 +82,23 @@ use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::policy::{AccessRule, NodeSealState, Operation};
 use claviger_env::watch;
 use claviger_ledger::{Ledger, LedgerEnv, LedgerUnavailable};
+use std::borrow::Borrow;
+use std::ops::Deref;
 use std::time::Duration;
 
-pub struct Service {
+/// The `dyn` hides the parts from the compiler. It would otherwise prove for each handler, several times, that thousands of nested types
+/// are `Send` and `Sync`. That took a quarter of this crate's build time, and two thirds of `claviger-google`'s.
+pub struct Service(Box<dyn Borrow<ServiceParts> + Send + Sync>);
+
+impl Deref for Service {
+    type Target = ServiceParts;
+
+    fn deref(&self) -> &ServiceParts {
+        (*self.0).borrow()
+    }
+}
+
+pub struct ServiceParts {
     pub(crate) config: NodeConfig,
     pub(crate) env: LedgerEnv,
     pub(crate) ledger: Ledger,
@@ -110,6 +124,10 @@ pub struct Service {
 }
 
 impl Service {
+    pub(crate) fn new(parts: ServiceParts) -> Service {
+        Service(Box::new(parts))
+    }
+
     /// Refuses an operation that this node cannot serve in its seal state, before it waits for a quorum that may not exist.
     pub(crate) fn check_seal_state_permits_operation(&self, operation: Operation) -> Result<(), Error> {
         check_seal_state_allows(operation, self.current_seal_state())
