@@ -1,5 +1,6 @@
 //! The client, and the path of every call: choose a node, send, check the outcome, then go on or stop.
 
+use crate::attempt::{AnyAnswer, SendAttempt, erase_types};
 use crate::channel::{NodeChannel, OpenChannel};
 use crate::config::{Config, Endpoint, Endpoints, TokenConfig};
 use crate::confirmation::{ConfirmationSigner, Unconfirmed};
@@ -197,9 +198,10 @@ impl Client {
         send: SendFn,
     ) -> Result<Resp, Error>
     where
-        Req: Clone,
-        SendFn: Fn(Channel, Request<Req>) -> Fut,
-        Fut: Future<Output = Result<Response<Resp>, Status>>,
+        Req: Clone + Send + Sync,
+        Resp: Send + 'static,
+        SendFn: Fn(Channel, Request<Req>) -> Fut + Send + Sync,
+        Fut: Future<Output = Result<Response<Resp>, Status>> + Send,
     {
         self.call_with_deadline(self.shared.deadline, retry_policy, request, send).await
     }
@@ -213,14 +215,24 @@ impl Client {
         send: SendFn,
     ) -> Result<Resp, Error>
     where
-        Req: Clone,
-        SendFn: Fn(Channel, Request<Req>) -> Fut,
-        Fut: Future<Output = Result<Response<Resp>, Status>>,
+        Req: Clone + Send + Sync,
+        Resp: Send + 'static,
+        SendFn: Fn(Channel, Request<Req>) -> Fut + Send + Sync,
+        Fut: Future<Output = Result<Response<Resp>, Status>> + Send,
     {
+        let send = erase_types(request, send);
+        self.call_nodes_in_order(deadline, retry_policy, &send).await.map(AnyAnswer::into_typed)
+    }
+
+    async fn call_nodes_in_order(
+        &self,
+        deadline: Duration,
+        retry_policy: RetryPolicy,
+        send: &SendAttempt<'_>,
+    ) -> Result<AnyAnswer, Error> {
         let choices = self.node_order();
         let first = choices[0];
-        match self.race_attempts(RetryState::new(choices, deadline, retry_policy), retry_policy, &request, &send).await
-        {
+        match self.race_attempts(RetryState::new(choices, deadline, retry_policy), retry_policy, send).await {
             Ok((index, answer)) => {
                 self.record_preferred_node(first, index);
                 Ok(answer)
@@ -244,29 +256,26 @@ impl Client {
         send: &SendFn,
     ) -> Result<Resp, AttemptFailure>
     where
-        Req: Clone,
-        SendFn: Fn(Channel, Request<Req>) -> Fut,
-        Fut: Future<Output = Result<Response<Resp>, Status>>,
+        Req: Clone + Send + Sync,
+        Resp: Send + 'static,
+        SendFn: Fn(Channel, Request<Req>) -> Fut + Send + Sync,
+        Fut: Future<Output = Result<Response<Resp>, Status>> + Send,
     {
         let connection = self.connection_for_attempt(index, limit, retry_policy).await?;
-        self.send_on_connection(index, &connection, limit, request, send).await
+        let send = erase_types(request.clone(), send);
+
+        self.send_on_connection(index, &connection, limit, &send).await.map(AnyAnswer::into_typed)
     }
 
-    pub(crate) async fn send_on_connection<Req, Resp, SendFn, Fut>(
+    pub(crate) async fn send_on_connection(
         &self,
         index: usize,
         connection: &OpenChannel,
         limit: Duration,
-        request: &Req,
-        send: &SendFn,
-    ) -> Result<Resp, AttemptFailure>
-    where
-        Req: Clone,
-        SendFn: Fn(Channel, Request<Req>) -> Fut,
-        Fut: Future<Output = Result<Response<Resp>, Status>>,
-    {
+        send: &SendAttempt<'_>,
+    ) -> Result<AnyAnswer, AttemptFailure> {
         let (node, sent) = (self.node_channel(index), Instant::now());
-        let mut request = Request::new(request.clone());
+        let mut request = Request::new(());
         let node_limit = self.signing_ends_at.map_or(limit, |end| limit.max(end.saturating_duration_since(sent)));
         request.set_timeout(node_limit + Duration::from_millis(GRACE_MS));
         let token = self.current_token();
@@ -286,9 +295,9 @@ impl Client {
         };
 
         let outcome = match answer {
-            Some(Ok(response)) => {
+            Some(Ok(answer)) => {
                 node.record_answer_latency(sent);
-                return Ok(response.into_inner());
+                return Ok(answer);
             }
             Some(Err(status)) => match self.shared.token_file.as_ref().zip(token) {
                 Some((file, sent)) => {

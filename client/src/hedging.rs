@@ -4,6 +4,7 @@
 //! them. A request is sent a second time (hedged) only if that is safe, and only while its node answers no other call of this client
 //! either: a busy node keeps answering some, so overload does not multiply the load.
 
+use crate::attempt::{AnyAnswer, SendAttempt};
 use crate::call::Client;
 use crate::channel::OpenChannel;
 use crate::error::Error;
@@ -11,10 +12,8 @@ use crate::retry_state::{RetryState, RetryStep};
 use claviger_proto::v1::RetryPolicy;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::VecDeque;
-use std::future::Future;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use tonic::{Request, Response, Status, transport::Channel};
 
 /// Time that the first node has to accept a connection before the next one is dialled too.
 const FIRST_DIAL_DELAY: Duration = Duration::from_millis(300);
@@ -25,18 +24,12 @@ const FAR_HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Returns the first answer, with the index of its node. Attempts that are still in flight then are cancelled.
-    pub(crate) async fn race_attempts<Req, Resp, SendFn, Fut>(
+    pub(crate) async fn race_attempts(
         &self,
         mut retry: RetryState,
         retry_policy: RetryPolicy,
-        request: &Req,
-        send: &SendFn,
-    ) -> Result<(usize, Resp), Error>
-    where
-        Req: Clone,
-        SendFn: Fn(Channel, Request<Req>) -> Fut,
-        Fut: Future<Output = Result<Response<Resp>, Status>>,
-    {
+        send: &SendAttempt<'_>,
+    ) -> Result<(usize, AnyAnswer), Error> {
         let (mut dials, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
         // Connections that wait for their turn, and the node and time of each request in flight.
         let (mut connected, mut sent) = (VecDeque::<(usize, OpenChannel)>::new(), Vec::<(usize, Instant)>::new());
@@ -59,7 +52,7 @@ impl Client {
                     let limit = retry.attempt_timeout(has_other_addresses);
                     sent.push((index, now));
                     requests.push(async move {
-                        (index, self.send_to_endpoint(index, connection, limit, retry_policy, request, send).await)
+                        (index, self.send_to_endpoint(index, connection, limit, retry_policy, send).await)
                     });
                     continue;
                 }

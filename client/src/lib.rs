@@ -30,6 +30,7 @@
 
 mod addresses;
 mod approvals;
+mod attempt;
 mod audit;
 mod audit_matches;
 mod batch;

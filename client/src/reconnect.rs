@@ -1,39 +1,33 @@
 //! Leaves a node that cannot answer. Behind a load balancer or a DNS name, a new connection may lead to another node.
 
+use crate::attempt::{AnyAnswer, SendAttempt};
 use crate::call::Client;
 use crate::channel::OpenChannel;
 use crate::error::{AttemptFailure, Why};
 use claviger_proto::v1::RetryPolicy;
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, transport::Channel};
 
 /// How often one attempt connects again to find another node. A balancer may choose at random.
 const RECONNECTS_MAX: usize = 6;
 
 impl Client {
     /// Sends a request to one endpoint. If its node is sealed, tries the other nodes behind the same endpoint.
-    pub(crate) async fn send_to_endpoint<Req, Resp, SendFn, Fut>(
+    pub(crate) async fn send_to_endpoint(
         &self,
         index: usize,
         mut connection: OpenChannel,
         limit: Duration,
         retry_policy: RetryPolicy,
-        request: &Req,
-        send: &SendFn,
-    ) -> Result<Resp, AttemptFailure>
-    where
-        Req: Clone,
-        SendFn: Fn(Channel, Request<Req>) -> Fut,
-        Fut: Future<Output = Result<Response<Resp>, Status>>,
-    {
+        send: &SendAttempt<'_>,
+    ) -> Result<AnyAnswer, AttemptFailure> {
         let (end, mut refusing) = (Instant::now() + limit, Vec::new());
         // With several endpoints, the next one is the better guess.
         let is_best_guess = self.node_indexes().len() == 1 || connection.has_other_addresses;
         let mut reconnects_left = if is_best_guess { RECONNECTS_MAX } else { 1 };
         loop {
             let limit = end.saturating_duration_since(Instant::now());
-            let outcome = self.send_on_connection(index, &connection, limit, request, send).await;
+            let outcome = self.send_on_connection(index, &connection, limit, send).await;
             let why = match &outcome {
                 Err(AttemptFailure::Retryable { why, broken: false, .. }) if !self.is_pinned_to_node() => *why,
                 _ => return outcome,
