@@ -4,6 +4,7 @@ use crate::failure::Failure;
 use crate::file_modes;
 use crate::output::warn;
 use clap::Args;
+use claviger_core::secret::SecretBytes;
 use claviger_host::private_file::is_accessible_to_other_users;
 use claviger_host::{os, utf16};
 use std::fs::{self, File};
@@ -181,10 +182,18 @@ pub fn read_file_up_to(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8
         .ok_or_else(|| file_error(path, format!("is longer than {bytes_max} bytes")))
 }
 
-/// Reads to the end; None if that is more than `bytes_max` bytes. The buffer never moves, so no copy of a secret is
-/// left in memory.
-pub fn read_bounded(mut from: impl Read, bytes_max: usize) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
-    let mut buffer = Zeroizing::new(vec![0; bytes_max + 1]);
+/// Reads to the end; None if that is more than `bytes_max` bytes. Leaves no other copy of a secret in memory.
+pub fn read_bounded(from: impl Read, bytes_max: usize) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
+    let mut buffer = vec![0; bytes_max + 1];
+    let filled = fill_buffer(from, &mut buffer);
+    // `Zeroizing` wipes byte by byte. For the whole buffer, that took longer than most commands.
+    let buffer = SecretBytes::from_vec(buffer);
+
+    let content = &buffer.expose()[..filled?];
+    Ok((content.len() <= bytes_max).then(|| Zeroizing::new(content.to_vec())))
+}
+
+fn fill_buffer(mut from: impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match from.read(&mut buffer[filled..]) {
@@ -194,8 +203,7 @@ pub fn read_bounded(mut from: impl Read, bytes_max: usize) -> std::io::Result<Op
             Err(e) => return Err(e),
         }
     }
-    buffer.truncate(filled);
-    Ok((filled <= bytes_max).then_some(buffer))
+    Ok(filled)
 }
 
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
