@@ -246,10 +246,15 @@ fn shares_are_wiped_when_ceremony_expires() {
         let cluster = TestCluster::start_initialized_and_sealed().await;
         host_ceremony_and_offer_share(&cluster, 2, 0).await;
         let unsealer = cluster.node(2).unsealer().clone();
-        // An hour of their heartbeats would take minutes to simulate.
         cluster.kill_node(1);
         cluster.kill_node(3);
-        runtime::sleep(Duration::from_millis(CEREMONY_MS) - TEST_TIMEOUT).await;
+
+        // In steps, because an hour of Raft's timers takes half a minute to simulate.
+        let end = runtime::now() + Duration::from_millis(CEREMONY_MS) - 2 * TEST_TIMEOUT;
+        while runtime::now() < end {
+            tokio::time::advance(end.remaining().min(Duration::from_secs(1))).await;
+        }
+        runtime::sleep(TEST_TIMEOUT).await;
         assert!(unsealer.ceremony.lock().is_some());
         runtime::sleep(2 * TEST_TIMEOUT).await;
         assert!(unsealer.ceremony.lock().is_none(), "not only out of sight");
