@@ -183,11 +183,11 @@ test-years: setup-hosts setup-demo ## Age a cluster by twelve years, and count t
 	$(if $(FROM),,$(PROGRAMS))
 	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(TARGET)/ci))" tools/pytest years -k "$(ONLY)"
 
-SOAK_MINUTES = $(or $(MINUTES),120)
+SOAK_MINUTES = $(or $(MINUTES),60)
 
 .PHONY: test-soak
-## FROM=folder of built programs; MINUTES=120
-test-soak: setup-hosts $(if $(FROM),,release) ## Check that memory and disk use level off under two hours of load (root)
+## FROM=folder of built programs; MINUTES=60
+test-soak: setup-hosts $(if $(FROM),,release) ## Check that memory and disk use level off under an hour of load (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
 	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(RELEASE_FOLDER)))" CLAVIGER_TEST_SECONDS_MAX=$$((60 * $(SOAK_MINUTES) + 1200)) \
 		CLAVIGER_TEST_SOAK_MINUTES=$(SOAK_MINUTES) CLAVIGER_TEST_SOAK_SAMPLES="$(abspath $(TARGET))/soak.csv" tools/pytest soak
@@ -418,6 +418,6 @@ test-fresh: ## Run `make demo` and `make test` as a user in a fresh Debian 13 (r
 	tests/fresh-machine $(TARGET)/fresh-machine
 
 .PHONY: release-check
-## ONLY=step,step; SHOW=1 lists the open steps
+## ONLY=step,step; SHOW=1 lists the open steps; LONG=1 repeats more, for 14 hours
 release-check: ## Run everything that a release must pass, or continue doing so (root)
-	@tools/release-check $(if $(SHOW),--show) $(subst $(COMMA), ,$(ONLY))
+	@tools/release-check $(if $(SHOW),--show) $(if $(LONG),--long) $(subst $(COMMA), ,$(ONLY))

@@ -1,94 +1,139 @@
 """The steps of `make release-check`, and the files that each of them tests."""
 
 import os
+import tomllib
 from dataclasses import dataclass
+from pathlib import Path
 
 RECORD = "tests/release-check.md"
 
 # Patterns for git, in which `*` also matches a slash. A pattern that begins with `!` leaves files out.
 Files = tuple[str, ...]
 
-WITHOUT_TESTS_AND_PAGES = "!*/tests/*", "!*tests.rs", "!*.md"
-NODE: Files = "Cargo.*", "proto", "host", "version", "node", *WITHOUT_TESTS_AND_PAGES
-PROGRAMS: Files = *NODE, "client", "!client/go", "!client/python"
+
+def source(*patterns: str) -> Files:
+    return *patterns, "!*/tests/*", "!*tests.rs", "!*.md"
+
+
+# The parts of the product. A step lists the parts that it tests, and not a part that merely sets its cluster up.
+SHARED = source("Cargo.*", "proto", "host", "node/core")
+# The part of a node that the simulator runs.
+ENGINE = source(*SHARED, "node/env", "node/ledger", "node/server", "!node/server/src/api")
+NODE = source(*SHARED, "node/env", "node/ledger", "node/server", "node/rocks", "node/daemon")
+HSM: Files = "node/pkcs11/src", "node/pkcs11/tests/device.c"
+TRANSIT = source("node/transit")
+KMIP = source("node/kmip")
+CLOUD_APIS = source("node/aws", "node/google")
+PROTOCOLS = TRANSIT, KMIP, CLOUD_APIS
+LIBRARY = source("client/Cargo.toml", "client/src")
+OTHER_LIBRARIES = source("client/go", "client/python")
+CLI = source(*LIBRARY, "client/cli")
+# The commands that change a cluster, without those that only report on it or plan it.
+OPERATOR_CLI = source(*CLI, *(f"!client/cli/src/commands/{name}*" for name in ("checks", "console", "doctor", "plan", "report")))
+BACKUP = source(*LIBRARY, "client/backup")
+MODULE = source(*LIBRARY, "client/pkcs11")
+PROGRAMS = source("Cargo.*", "proto", "host", "version", "node", "client", "!client/go", "!client/python")
 EVERYTHING: Files = (".",)
 
-# Several suites run the manual's commands, but none reads the pages that report results.
-MANUAL: Files = "docs", "deploy", "!docs/speed*", "!docs/testing.md", "!docs/platforms.md"
-HSM_DEVICE = "node/pkcs11/tests/device.c"
+# The suites, with the pages whose commands they run.
+HARNESS = source("tests/support/harness", "tests/support/nodes")
+PYTEST: Files = "tests/support/claviger_tests", "tools/pytest", "tests/protocols/setup", "tests/protocols/requirements.txt"
+UPGRADE: Files = "tests/upgrade", "tests/e2e/tests/e2e/upgrade*", "tools/build-old-release", "docs/members.md", "docs/migrating.md", "deploy/runbooks"
+LIBRARIES: Files = "tests/libraries", "client/README.md", "client/examples", "client/go", "client/python"
+PRODUCTS: Files = "tests/products", "docs/protocols*", "docs/pkcs11.md", "docs/single-sign-on.md", "docs/tokens*.md", "deploy/kubernetes"
+CHART: Files = "deploy/helm", "docs/kubernetes*.md"
+BOOTED_HOSTS: Files = "tests/support/*/hosts/*", "tests/hosts/setup", "deploy/*.service", "deploy/*.timer", "deploy/package", "docs/plan.md"
+HOSTS: Files = "tests/hosts", "deploy", "docs/tokens-ci.md"
+YEARS: Files = "tests/years", "jepsen/src/nemesis/clock.c", "deploy/runbooks/yearly-appointment.md", "docs/tokens.md"
 SIMULATOR: Files = "sim", "!sim/fuzz", "!*.md"
-JEPSEN: Files = "jepsen", "sim/checker", "tests/support/harness", "tests/support/nodes", "deploy/prometheus", "!*.md", "!*.svg"
-BENCH: Files = "tools/bench", "tests/support/harness", "tests/support/nodes", "tests/libraries", "client/go", "client/python", HSM_DEVICE, "!*.md"
-PYTEST: Files = "tests/protocols", "tests/libraries/cluster.py", HSM_DEVICE, "tools/pytest"
-HOSTS: Files = *PYTEST, "tests/hosts", "tests/deploy"
-SOAK: Files = "tests/soak", "tests/hosts", "!tests/hosts/test_*", "tests/protocols/conftest.py", "deploy/*.service", "client/python/src"
-UPGRADE: Files = "tests/upgrade", "tests/support/harness", "tests/e2e/tests/e2e/upgrade*", "client/python/src", "tools/build-old-release"
-SET_UP: Files = "Makefile", ".ci", "tools/cargo", "tools/rocksdb-*", "tools/test", "tests/fresh-machine", "tests/support/needs"
+JEPSEN: Files = "jepsen", "sim/checker", "deploy/prometheus", "!*.md", "!*.svg"
+BENCH = source("tools/bench")
+SET_UP: Files = "Cargo.*", "Makefile", ".ci", "tools/cargo", "tools/rocksdb-*", "tools/test", "tests/fresh-machine", "tests/support/needs"
+PACKAGING: Files = "deploy", "docs/tour.*", "tests/compat", "tests/e2e/tests/e2e/memory.rs", "tools/cross-*"
 
-# Two CPU hours of fresh seeds. The kept seeds run first, and need part of the time.
-SIM_MINUTES = -(-140 // len(os.sched_getaffinity(0)))
-MUTANT_PARTS = 4
-# Both builds meet each topology, each kind of recovery, and the upgrade. The seeds are random.
-JEPSEN_RUNS = [
-    "NODES=3 REGIONS=1 NEMESIS=all,recovery-acknowledged",
-    "NODES=3 REGIONS=1 NEMESIS=all,upgrade,recovery-backup",
-    "NODES=5 REGIONS=1 NEMESIS=all,upgrade,recovery-backup",
-    "NODES=5 REGIONS=1 NEMESIS=all,recovery",
-    "NODES=3 REGIONS=2 NEMESIS=all,recovery",
-    "NODES=3 REGIONS=2 NEMESIS=all,upgrade,recovery",
-    "NODES=5 REGIONS=1 NEMESIS=all,recovery",
-    "NODES=3 REGIONS=1 NEMESIS=all,recovery-acknowledged",
-]
-# The workload `all` leaves this one out.
-SAFE_ROTATION = "jepsen WORKLOAD=safe-rotation NODES=3"
 # The programs that we publish. The runner builds them before a step that names them.
 FROM_RELEASE = "FROM=target/cross/x86_64-unknown-linux-gnu/release"
+
+MUTANT_PARTS = 4
+# The planted bugs test the simulator rather than the product, so each release takes the next part.
+VERSION: str = tomllib.loads((Path(__file__).parent.parent / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+MUTANT_PART = int(VERSION.split(".")[1]) % MUTANT_PARTS + 1
+
+# The seeds are random. Assertions can turn a wrong state into a clean crash, so the runs with release programs have none.
+# The short check takes the first three, which meet each topology, each kind of recovery, the upgrade, and both builds.
+JEPSEN_RUNS = [
+    "NODES=3 REGIONS=1 NEMESIS=all,recovery-acknowledged",
+    f"NODES=5 REGIONS=1 NEMESIS=all,upgrade,recovery-backup {FROM_RELEASE}",
+    f"NODES=3 REGIONS=2 NEMESIS=all,recovery {FROM_RELEASE}",
+    "NODES=3 REGIONS=1 NEMESIS=all,upgrade,recovery-backup",
+    "NODES=5 REGIONS=1 NEMESIS=all,recovery",
+    "NODES=3 REGIONS=2 NEMESIS=all,upgrade,recovery",
+    f"NODES=5 REGIONS=1 NEMESIS=all,recovery {FROM_RELEASE}",
+    f"NODES=3 REGIONS=1 NEMESIS=all,recovery-acknowledged {FROM_RELEASE}",
+]
+SHORT_JEPSEN_RUNS = 3
+# The workload `all` leaves this one out.
+SAFE_ROTATION = "jepsen WORKLOAD=safe-rotation NODES=3"
+UNDER_JEPSEN = NODE, TRANSIT, KMIP, OPERATOR_CLI, BACKUP, HARNESS, JEPSEN
 
 
 @dataclass(frozen=True)
 class Step:
-    # For `make`.
-    arguments: str
+    # For `make`, in the short check. None if only the long check has this step.
+    short: str | None
+    long: str
     # The step's result is valid while these files are unchanged. Each group has its own exclusions.
     tests: tuple[Files, ...]
 
 
 def step(arguments: str, *tests: Files) -> Step:
-    return Step(arguments, tests)
+    return Step(arguments, arguments, tests)
 
 
-# In the order in which they run. The last steps depend on every file, so they follow all fixes.
+def simulate(cpu_minutes: int) -> str:
+    """The kept seeds run first, and need about 15 of the CPU minutes."""
+    return f"sim MINUTES={-(-cpu_minutes // len(os.sched_getaffinity(0)))}"
+
+
+def mutants_step(part: int) -> Step:
+    arguments = f"mutants PART={part}/{MUTANT_PARTS}"
+    return Step(arguments if part == MUTANT_PART else None, arguments, (SIMULATOR, ("node/core/src/mutants.rs",)))
+
+
+def jepsen_step(run: int) -> Step:
+    plan = JEPSEN_RUNS[run - 1]
+    return Step(f"jepsen TIME=15m {plan}" if run <= SHORT_JEPSEN_RUNS else None, f"jepsen TIME=25m {plan}", UNDER_JEPSEN)
+
+
+# In the order in which they run. The last steps depend on most files, so they follow all fixes.
 STEPS = {
-    "upgrade": step("test-upgrade", PROGRAMS, MANUAL, PYTEST, UPGRADE),
-    "libraries": step("test-libraries", PROGRAMS, ("client", "tests/libraries")),
-    "products": step("test-products", PROGRAMS, MANUAL, PYTEST, ("tests/products",)),
-    "deploy": step("test-deploy", PROGRAMS, MANUAL, PYTEST, ("tests/deploy",)),
-    "hosts": step(f"test-hosts {FROM_RELEASE}", PROGRAMS, MANUAL, HOSTS),
-    "years": step(f"test-years {FROM_RELEASE}", PROGRAMS, MANUAL, HOSTS, ("tests/years", "jepsen/src/nemesis/clock.c")),
-    "soak": step(f"test-soak {FROM_RELEASE}", PROGRAMS, SOAK),
-    "windows": step("test-windows", PROGRAMS, PYTEST, ("tests/platforms", "tools/cross-cargo")),
-    "install": step("test-install", PROGRAMS, ("tests/platforms/test_install.py", "README.md")),
-    "sim-slow": step("test-slow", NODE, SIMULATOR),
-    "sim": step(f"sim MINUTES={SIM_MINUTES}", NODE, SIMULATOR),
-    **{f"mutants-{part}": step(f"mutants PART={part}/{MUTANT_PARTS}", NODE, SIMULATOR) for part in range(1, MUTANT_PARTS + 1)},
-    "fuzz": step("fuzz MINUTES=5", NODE, ("client/pkcs11/src", "sim/fuzz")),
-    "powercut": step("powercut", PROGRAMS, JEPSEN),
-    "jepsen-planted": step("jepsen-planted", PROGRAMS, JEPSEN),
-    "jepsen-restore": step(f"{SAFE_ROTATION} REGIONS=1 NEMESIS=partition-leader,kill-leader,disk-power-cut,recovery-backup", PROGRAMS, JEPSEN),
-    "jepsen-takeover": step(f"{SAFE_ROTATION} REGIONS=2 NEMESIS=partition-regions,kill-leader,disk-power-cut,recovery", PROGRAMS, JEPSEN),
-    # Assertions can turn a wrong state into a clean crash, so every second run has none.
-    **{
-        f"jepsen-{run}": step(f"jepsen TIME=25m {plan} {FROM_RELEASE if run % 2 == 0 else ''}".strip(), PROGRAMS, JEPSEN)
-        for run, plan in enumerate(JEPSEN_RUNS, 1)
-    },
+    "upgrade": step("test-upgrade", NODE, HSM, TRANSIT, CLOUD_APIS, CLI, BACKUP, HARNESS, PYTEST, UPGRADE),
+    "libraries": step("test-libraries", NODE, LIBRARY, PYTEST, LIBRARIES),
+    "products": step("test-products", NODE, HSM, *PROTOCOLS, OPERATOR_CLI, MODULE, PYTEST, PRODUCTS),
+    "deploy": step("test-deploy", NODE, CLI, BACKUP, PYTEST, CHART, ("tests/deploy", "docs/unwrap-program.md")),
+    "hosts": step(f"test-hosts {FROM_RELEASE}", NODE, CLI, BACKUP, PYTEST, BOOTED_HOSTS, HOSTS, CHART),
+    "years": Step(f"test-years ONLY=twelve {FROM_RELEASE}", f"test-years {FROM_RELEASE}", (NODE, CLI, BACKUP, BOOTED_HOSTS, YEARS)),
+    "soak": Step(f"test-soak MINUTES=60 {FROM_RELEASE}", f"test-soak MINUTES=120 {FROM_RELEASE}", (NODE, *PROTOCOLS, BACKUP, ("tests/soak",))),
+    "windows": step("test-windows", SHARED, CLI, PYTEST, ("tests/platforms", "tools/cross-cargo")),
+    "install": step("test-install", SHARED, CLI, ("tests/platforms/test_install.py", "README.md")),
+    "sim-slow": step("test-slow", ENGINE, SIMULATOR),
+    "sim": Step(simulate(cpu_minutes=30), simulate(cpu_minutes=140), (ENGINE, SIMULATOR)),
+    **{f"mutants-{part}": mutants_step(part) for part in range(1, MUTANT_PARTS + 1)},
+    "fuzz": Step("fuzz MINUTES=1", "fuzz MINUTES=5", (NODE, *PROTOCOLS, ("client/pkcs11/src", "sim/fuzz"))),
+    "powercut": step("powercut", NODE, HARNESS, JEPSEN),
+    "jepsen-planted": step("jepsen-planted", HARNESS, JEPSEN),
+    "jepsen-restore": step(f"{SAFE_ROTATION} REGIONS=1 NEMESIS=partition-leader,kill-leader,disk-power-cut,recovery-backup", *UNDER_JEPSEN),
+    "jepsen-takeover": step(f"{SAFE_ROTATION} REGIONS=2 NEMESIS=partition-regions,kill-leader,disk-power-cut,recovery", *UNDER_JEPSEN),
+    **{f"jepsen-{run}": jepsen_step(run) for run in range(1, len(JEPSEN_RUNS) + 1)},
     # Both write bench.json, and `make bench-chart` needs the results of the whole run.
-    "bench-audit": step("bench ONLY=audit", PROGRAMS, BENCH),
-    "bench": step("bench", PROGRAMS, BENCH),
-    "bench-region": step("bench-region", PROGRAMS, BENCH),
-    "fresh": step("test-fresh", PROGRAMS, SET_UP),
-    "book": step("book", EVERYTHING),
+    "bench-audit": step("bench ONLY=audit", NODE, CLI, BENCH),
+    "bench": step("bench", NODE, HSM, *PROTOCOLS, OPERATOR_CLI, BACKUP, MODULE, OTHER_LIBRARIES, BENCH),
+    "bench-region": step("bench-region", NODE, BENCH),
+    "fresh": step("test-fresh", SET_UP),
+    "book": step("book", ("*.md", "docs", "tools/book")),
     "ci": step("ci", EVERYTHING),
-    "package": step("package package-check test-kept-data FROM=target/release", EVERYTHING),
+    "package": step("package package-check test-kept-data FROM=target/release", PROGRAMS, PACKAGING),
+    # We publish these files, and they hold the whole manual.
     "package-x86_64": step("package package-check test-kept-data FOR=x86_64", EVERYTHING),
     "package-aarch64": step("package package-check test-kept-data test-arm FOR=aarch64", EVERYTHING),
 }
