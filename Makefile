@@ -16,13 +16,17 @@ TOOLS := $(abspath $(TARGET))/tools
 COMMIT := $(shell git rev-parse HEAD 2>/dev/null || echo none)
 COMMA := ,
 
-PROFILE := --profile ci
-# The simulator and its tests have a build of their own.
-WORKSPACE := --workspace --exclude claviger-sim
+# The demo and the tests share one build. With other packages selected, the dependencies get other features, and are compiled again.
+PROFILE := --profile demo
+WORKSPACE := --workspace
+BUILT := $(TARGET)/demo
 # With the examples, because cargo then takes features as it does for tests: programs alone would all be compiled twice.
 PROGRAMS = $(CARGO) build $(WORKSPACE) --lib --bins --examples $(PROFILE)
 # Most tests with real processes wait, so two CPUs get three slots; .config/nextest.toml gives the others more room.
-TEST = NEXTEST_TEST_THREADS=$(or $(NEXTEST_TEST_THREADS),$(shell echo $$(((3 * $$(nproc) + 1) / 2)))) tools/test ci $(WORKSPACE)
+TEST = NEXTEST_TEST_THREADS=$(or $(NEXTEST_TEST_THREADS),$(shell echo $$(((3 * $$(nproc) + 1) / 2)))) tools/test demo $(WORKSPACE)
+
+# `make test-slow` runs these.
+SLOW_TESTS := interrupted::
 
 # The PKCS #11 module is built alone. Beside the programs it would get tokio's feature `signal`, which opens descriptors that a forked
 # child cannot replace.
@@ -41,35 +45,28 @@ setup-%:
 
 ##@ Start here
 
-# The demo takes the programs that were built for tests, if they are there.
-DEMO_PROFILE = $(if $(wildcard $(TARGET)/ci/clavigerd),ci,demo)
-
 .PHONY: demo
 ## KEEP=1 leaves the cluster running
 demo: setup-demo ## Start three nodes, use keys, and kill the leader
-	$(CARGO) build $(WORKSPACE) --bin clavigerd --bin claviger --bin claviger-demo --example encrypt --profile $(DEMO_PROFILE)
-	$(TARGET)/$(DEMO_PROFILE)/claviger-demo
+	$(CARGO) build $(WORKSPACE) --bin clavigerd --bin claviger --bin claviger-demo --example encrypt $(PROFILE)
+	$(BUILT)/claviger-demo
 
-# The simulator comes first, so that the list of skipped tests is the last output.
 .PHONY: test
-## ONLY=part of a test's name, outside of the simulator
-test: setup-test $(if $(ONLY),,test-sim) test-workspace ## Run the Rust tests
-
-.PHONY: test-workspace
-test-workspace: setup-test
+## ONLY=part of a test's name
+test: setup-test ## Run the Rust tests
 	$(PROGRAMS) --tests
 	$(if $(ONLY),,$(CARGO) test $(WORKSPACE) $(PROFILE) --doc)
-	$(TEST) --tests $(ONLY)
+	$(TEST) --tests -- $(ONLY) --skip $(SLOW_TESTS)
 
 .PHONY: drill-custody
 drill-custody: setup-drill-custody ## Rehearse everything that custodians do
 	$(PROGRAMS)
-	$(TARGET)/ci/claviger-drill custody
+	$(BUILT)/claviger-drill custody
 
 .PHONY: drill-region
 drill-region: setup-drill-region ## Rehearse a switch of regions, a disaster and a restore
 	$(PROGRAMS)
-	$(TARGET)/ci/claviger-drill region
+	$(BUILT)/claviger-drill region
 
 .PHONY: help
 help: ## Show this list
@@ -84,7 +81,7 @@ build: setup-demo ## Build the programs and the tests
 .PHONY: lint
 lint: setup-demo ## Check the formatting, and run clippy
 	cargo fmt --all --check
-	$(CARGO) clippy --workspace --all-targets $(PROFILE) -- -D warnings
+	$(CARGO) clippy $(WORKSPACE) --all-targets $(PROFILE) -- -D warnings
 
 .PHONY: generate
 generate: setup-generate ## Write the reference pages, the stubs and the copies of the version
@@ -174,14 +171,14 @@ test-deploy: setup-deploy ## The Helm chart, and nodes that a TPM or another KMS
 test-hosts: setup-hosts $(if $(FROM),,setup-demo) ## The package under systemd, the image, and the chart's pods (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
 	$(if $(FROM),,$(PROGRAMS))
-	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(TARGET)/ci))" tools/pytest hosts -k "$(ONLY)"
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/pytest hosts -k "$(ONLY)"
 
 .PHONY: test-years
 ## FROM=folder of built programs
 test-years: setup-hosts setup-demo ## Age a cluster by twelve years, and count the commands that people type (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
 	$(if $(FROM),,$(PROGRAMS))
-	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(TARGET)/ci))" tools/pytest years -k "$(ONLY)"
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/pytest years -k "$(ONLY)"
 
 SOAK_MINUTES = $(or $(MINUTES),60)
 
@@ -225,12 +222,12 @@ mutants: sim-build ## Check that the simulator finds every planted bug
 
 .PHONY: test-sim
 ## ONLY=part of a test's name
-test-sim: setup-test-sim ## The simulator's own tests; part of `make test`
-	tools/test sim $(SIM_BUILD) --tests -- $(or $(ONLY),--skip interrupted::)
+test-sim: setup-test-sim ## The simulator's tests of `make test`, optimized and with rare branches
+	tools/test sim $(SIM_BUILD) --tests -- $(or $(ONLY),--skip $(SLOW_TESTS))
 
 .PHONY: test-slow
 test-slow: setup-test-sim ## Interrupt six changes of root key, shares or slots at every step; 7 minutes
-	tools/test sim $(SIM_BUILD) --tests interrupted::
+	tools/test sim $(SIM_BUILD) --tests $(SLOW_TESTS)
 
 .PHONY: sim-build
 sim-build: setup-sim
@@ -265,9 +262,9 @@ UPGRADES = $(findstring upgrade,$(NEMESIS))
 jepsen: setup-jepsen $(if $(UPGRADES),$(if $(OLD),,$(OLD_BUILD)/clavigerd)) ## Break the network, processes, disks and clocks (root)
 	$(PROGRAMS)
 ifdef FOLDER
-	$(TARGET)/ci/jepsen check "$(FOLDER)"
+	$(BUILT)/jepsen check "$(FOLDER)"
 else
-	$(TARGET)/ci/jepsen run --store $(TARGET)/jepsen $(if $(WORKLOAD),--workload "$(WORKLOAD)") $(if $(NEMESIS),--nemesis "$(NEMESIS)") \
+	$(BUILT)/jepsen run --store $(TARGET)/jepsen $(if $(WORKLOAD),--workload "$(WORKLOAD)") $(if $(NEMESIS),--nemesis "$(NEMESIS)") \
 		$(if $(TIME),--time "$(TIME)") $(if $(SEED),--seed "$(SEED)") $(if $(NODES),--nodes "$(NODES)") $(if $(REGIONS),--regions "$(REGIONS)") \
 		$(if $(FROM),--clavigerd "$(FROM)/clavigerd") $(if $(UPGRADES),--old-clavigerd "$(or $(OLD),$(OLD_BUILD))/clavigerd")
 endif
@@ -287,7 +284,7 @@ jepsen-planted: setup-jepsen ## Check that jepsen finds five planted bugs; 5 min
 ## N=20 SEED=n ONLY=cuts|liars|damage
 powercut: setup-powercut ## Cut the power under three nodes, again and again (root)
 	$(PROGRAMS)
-	$(TARGET)/ci/powercut --cuts $(or $(N),20) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY))
+	$(BUILT)/powercut --cuts $(or $(N),20) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY))
 
 .PHONY: test-root
 test-root: setup-demo ## Search a sealed node's memory for keys; part of `make test` (root)
@@ -335,7 +332,7 @@ sim-bench: sim-build ## Simulated seconds per second of CPU time
 ## TUNE=1 tries other limits, for 7 minutes
 unusual-table: setup-demo ## What `claviger audit unusual` finds in invented usage; 2 minutes
 	$(PROGRAMS)
-	$(TARGET)/ci/examples/evaluate $(if $(TUNE),--tune)
+	$(BUILT)/examples/evaluate $(if $(TUNE),--tune)
 
 ##@ Release
 
@@ -367,7 +364,7 @@ ifdef FOR
 	deploy/package/check-portable.sh $(FOR) $(PACKAGES)
 else
 	$(if $(FROM),,$(PROGRAMS))
-	deploy/package/check.sh $(or $(FROM),$(TARGET)/ci)
+	deploy/package/check.sh $(or $(FROM),$(BUILT))
 endif
 
 OLD_PROGRAMS = CLAVIGER_TEST_OLD_PROGRAMS="$(abspath $(or $(OLD),$(OLD_BUILD)))"

@@ -71,7 +71,7 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      - run: make test-workspace
+      - run: make test
 
   advisories:
     runs-on: ubuntu-24.04

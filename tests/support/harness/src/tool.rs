@@ -173,7 +173,7 @@ impl Tool {
 pub fn example_path(name: &str) -> Result<PathBuf> {
     let beside = binary("clavigerd")?.with_file_name("examples").join(name);
     let built = beside.is_file().then_some(beside);
-    built.context(format!("{name} is not built; run `cargo build -p claviger-client --examples --profile ci` first"))
+    built.context(format!("{name} is not built; run `make build` first"))
 }
 
 /// The path of one of our binaries: beside the running executable, or one folder up for tests. If `CLAVIGER_TEST_PROGRAMS` names a folder,
@@ -184,5 +184,5 @@ pub fn binary(name: &str) -> Result<PathBuf> {
     }
     let here = std::env::current_exe()?;
     let found = here.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|path| path.is_file());
-    found.context(format!("{name} is not built; run `cargo build --workspace --bins --profile ci` first"))
+    found.context(format!("{name} is not built; run `make build` first"))
 }

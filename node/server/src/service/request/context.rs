@@ -125,7 +125,7 @@ impl<T> PendingResponse<T> {
 
     /// The answer to send, or the error that the final check found.
     pub(crate) fn into_audited(self, final_check: FinalCheck) -> Audited<Result<T, Error>> {
-        debug_assert!(self.ctx.audited, "no answer without its audit record");
+        assert!(self.ctx.audited, "no answer without its audit record");
 
         let recorded_outcome = OutcomeCode::from_result(&self.answer);
         let answer = match final_check.stale_reason {
