@@ -291,6 +291,10 @@ test-root: setup-demo ## Search a sealed node's memory for keys; part of `make t
 	$(PROGRAMS)
 	$(CARGO) test $(WORKSPACE) $(PROFILE) --test e2e memory:: -- --nocapture
 
+.PHONY: test-wiping
+test-wiping: setup-sim ## Check that optimized cryptography leaves no key on the stack
+	$(CARGO) test -p claviger-core --release --lib stack_tests::
+
 .PHONY: files
 ## GIB=16
 files: setup-test ## Encrypt many gigabytes in constant memory

@@ -33,9 +33,11 @@ impl<const N: usize> Fresh<N> {
     pub fn into_bytes(self) -> [u8; N] {
         *self.0.expose()
     }
+}
 
-    pub(crate) fn into_secret(self) -> Secret<N> {
-        self.0
+impl<const N: usize> Secret<N> {
+    pub fn from_fresh(draw: Fresh<N>) -> Self {
+        draw.0
     }
 }
 

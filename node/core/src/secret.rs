@@ -4,7 +4,6 @@ mod stack;
 
 pub use stack::{StackUse, with_wiped_stack};
 
-use crate::drbg::Fresh;
 use zeroize::{Zeroize, ZeroizeOnDrop, optimization_barrier};
 
 /// `N` secret bytes on the heap, wiped when dropped.
@@ -32,11 +31,6 @@ impl<const N: usize> Secret<N> {
         let mut secret = Secret(Box::new([0; N]));
         fill(&mut secret.0);
         secret
-    }
-
-    /// Makes a secret of freshly drawn bytes.
-    pub fn from_fresh(draw: Fresh<N>) -> Self {
-        draw.into_secret()
     }
 
     /// Copies a secret from a slice of exactly `N` bytes. None for any other length. The slice's owner must still wipe it.

@@ -10,7 +10,7 @@
 use crate::rsa_key::OaepHash;
 use crate::token::{SessionFailed, SessionResult, join_distinct};
 use claviger_core::crypto::{constant_time_eq, sha256};
-use claviger_core::secret::SecretBytes;
+use claviger_core::secret::{SecretBytes, StackUse, with_wiped_stack};
 use claviger_env::entropy::{Entropy, draw_fresh};
 use cryptoki::mechanism::aead::GcmParams;
 use cryptoki::mechanism::vendor_defined::{CKM_VENDOR_DEFINED, VendorDefinedMechanism};
@@ -123,14 +123,18 @@ impl TokenKey {
         context: &[u8],
         entropy: &dyn Entropy,
     ) -> SessionResult<Vec<u8>> {
-        match self.cipher {
+        with_wiped_stack(StackUse::Large, || match self.cipher {
             Cipher::Gcm(nonce) => self.encrypt_with_gcm(session, nonce, secret, context, entropy),
             Cipher::KeyWrap(mechanism) => self.encrypt_with_key_wrap(session, mechanism, secret, context),
             Cipher::RsaOaep(hash) => hash.encrypt(session, self.handle, secret, context),
-        }
+        })
     }
 
     pub fn decrypt_or_unwrap_secret(&self, session: &Raw, locked: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
+        with_wiped_stack(StackUse::Large, || self.decrypt_unwiped(session, locked, context))
+    }
+
+    fn decrypt_unwiped(&self, session: &Raw, locked: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
         let (how, rest) = locked.split_first().ok_or_else(other_mechanism_error)?;
         if let Some(hash) = OaepHash::ALL.into_iter().find(|hash| *hash as u8 == *how) {
             return hash.decrypt(session, self.handle, rest, context)?.ok_or_else(other_mechanism_error);

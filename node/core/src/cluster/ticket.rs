@@ -4,7 +4,7 @@
 use crate::cluster::address::ADDRESS_BYTES_MAX;
 use crate::cluster::member_list::ACTIVE_MEMBERS_MAX;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::crypto::{sha256, sha256_of_secret};
+use crate::crypto::sha256_of_secret;
 use crate::name::{Digest, Identity, KeyHash, Lineage, NodeId, Segment, VerifyingKey};
 use crate::secret::Secret32;
 use crate::time::UnixMs;
@@ -70,7 +70,7 @@ impl JoinTicket {
     /// The text form: a prefix, then hexadecimal of the canonical bytes and of the first eight bytes of their SHA-256.
     pub fn to_text(&self) -> String {
         let bytes = self.to_bytes();
-        let sum = sha256(&[&bytes]);
+        let sum = sha256_of_secret(&[&bytes]);
         [PREFIX, &hex::encode(&bytes), &hex::encode(&sum.0[..SUM_BYTES])].concat()
     }
 
@@ -88,7 +88,7 @@ impl JoinTicket {
                     _ => Malformed::Invalid("a join ticket is not hexadecimal"),
                 })?;
         let (bytes, sum) = all.split_at(all.len().checked_sub(SUM_BYTES).ok_or(Malformed::Short)?);
-        if sha256(&[bytes]).0[..SUM_BYTES] != *sum {
+        if sha256_of_secret(&[bytes]).0[..SUM_BYTES] != *sum {
             return Err(Malformed::Invalid("a join ticket does not match its checksum"));
         }
         JoinTicket::from_bytes(bytes)

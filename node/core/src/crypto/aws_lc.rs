@@ -8,8 +8,12 @@ use aws_lc_rs::{digest, hkdf, hmac};
 
 pub static AWS_LC: Algorithms = Algorithms {
     name: "aws-lc-rs",
-    aead_seal: |key, nonce, aad, in_out| AeadKey::from_bytes(key).seal_in_place(nonce, aad, in_out),
-    aead_open: |key, nonce, aad, sealed| AeadKey::from_bytes(key).open(nonce, aad, sealed),
+    aead_seal: |key, nonce, aad, in_out| {
+        with_wiped_stack(StackUse::Small, || AeadKey::from_bytes(key).seal_in_place(nonce, aad, in_out))
+    },
+    aead_open: |key, nonce, aad, sealed| {
+        with_wiped_stack(StackUse::Small, || AeadKey::from_bytes(key).open(nonce, aad, sealed))
+    },
     ed25519_public: |seed| ed25519_public_key(&ed25519_key_pair(seed)),
     ed25519_sign: |seed, message| ed25519_sign(&ed25519_key_pair(seed), message),
     ed25519_verify: ed25519_verify_strictly,
@@ -23,12 +27,11 @@ pub struct AeadKey(LessSafeKey);
 
 impl AeadKey {
     pub fn new(key: &Secret32) -> Self {
-        AeadKey::from_bytes(key.expose())
+        with_wiped_stack(StackUse::Small, || AeadKey::from_bytes(key.expose()))
     }
 
     fn from_bytes(key: &[u8; 32]) -> Self {
-        let key = with_wiped_stack(StackUse::Small, || UnboundKey::new(&AES_256_GCM, key));
-        AeadKey(LessSafeKey::new(key.expect("an AES-256 key has 32 bytes")))
+        AeadKey(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("an AES-256 key has 32 bytes")))
     }
 
     /// Encrypts in place and returns the tag. A nonce must never be used twice with one key.

@@ -205,7 +205,9 @@ impl PrivateKey {
             return Err(InvalidRequest::FieldTooLong("plaintext", plaintext_bytes_max).into());
         }
         let mut ciphertext = vec![0; key.ciphertext_size()];
-        key.encrypt(padding, plaintext.expose(), &mut ciphertext, None).map_err(|_| LIBRARY_FAILED)?;
+        let encrypted =
+            with_wiped_stack(StackUse::Medium, || key.encrypt(padding, plaintext.expose(), &mut ciphertext, None));
+        encrypted.map_err(|_| LIBRARY_FAILED)?;
         Ok(ciphertext)
     }
 

@@ -125,7 +125,10 @@ pub fn encrypt(object: &ObjectRecord, material: &SecretBytes, input: &OaepInput)
     }
 
     let mut ciphertext = vec![0; key.ciphertext_size()];
-    key.encrypt(padding, input.data.expose(), &mut ciphertext, Some(&input.label)).map_err(|_| NOT_PUBLIC_KEY)?;
+    let encrypted = with_wiped_stack(StackUse::Medium, || {
+        key.encrypt(padding, input.data.expose(), &mut ciphertext, Some(&input.label))
+    });
+    encrypted.map_err(|_| NOT_PUBLIC_KEY)?;
     Ok(ciphertext)
 }
 
@@ -135,14 +138,20 @@ pub fn decrypt(
     material: &SecretBytes,
     input: &OaepInput,
 ) -> Result<SecretBytes, InvalidRequest> {
+    with_wiped_stack(StackUse::Medium, || decrypt_unwiped(object, material, input))
+}
+
+fn decrypt_unwiped(
+    object: &ObjectRecord,
+    material: &SecretBytes,
+    input: &OaepInput,
+) -> Result<SecretBytes, InvalidRequest> {
     let key = is_usable_as(object, ObjectKind::PrivateKey).then(|| load_private_key(material)).flatten();
     let key = key.ok_or(NOT_PRIVATE_KEY)?;
     object.check_state_and_usage_mask(ObjectUse::Decrypt)?;
 
     let mut buffer = Zeroizing::new(vec![0; key.min_output_size()]);
-    let plaintext = with_wiped_stack(StackUse::Medium, || {
-        key.decrypt(input.digest.algorithm(), input.data.expose(), &mut buffer, Some(&input.label))
-    });
+    let plaintext = key.decrypt(input.digest.algorithm(), input.data.expose(), &mut buffer, Some(&input.label));
     Ok(SecretBytes::from_vec(plaintext.map_err(|_| Undecryptable)?.to_vec()))
 }
 

@@ -49,14 +49,13 @@ struct DerivedKey {
 }
 
 impl TransitKey {
-    /// None unless `secret` is a stored secret of this family.
-    pub fn parse(family: Family, secret: &[u8]) -> Option<TransitKey> {
+    /// None unless `secret` is a stored secret of this family. The caller wipes the stack.
+    pub(super) fn parse(family: Family, secret: &[u8]) -> Option<TransitKey> {
         let (cipher, hmac_key) = match family {
             Family::TransitHmac if HMAC_ONLY_KEY_BYTES.contains(&secret.len()) => (None, secret),
             Family::Transit(cipher, mode) if secret.len() == cipher.key_bytes() + HMAC_KEY_BYTES => {
                 let (cipher_key, hmac_key) = secret.split_at(cipher.key_bytes());
-                let cipher = with_wiped_stack(StackUse::Small, || CipherKey::new(cipher, mode, cipher_key))?;
-                (Some(cipher), hmac_key)
+                (Some(CipherKey::new(cipher, mode, cipher_key)?), hmac_key)
             }
             _ => return None,
         };

@@ -1,21 +1,25 @@
 //! Wipes the copies of a secret that a computation leaves on its thread's stack.
 //!
 //! Every move of a value may copy it, and a type that wipes itself wipes only the last copy. The compiler decides how many other
-//! copies remain. So secrets live on the heap, and all code that hands one to a library runs in [`with_wiped_stack`].
+//! copies remain. So secrets live on the heap, and code that hands one to a library runs in [`with_wiped_stack`]. The exception is
+//! the encryption of single messages under a derived key, which is too frequent.
 
 use zeroize::zeroize_stack;
 
 /// Unoptimized code has larger frames.
-const KIB: usize = if cfg!(debug_assertions) { 4 << 10 } else { 1 << 10 };
+const fn choose_bytes(release_kib: usize, debug_kib: usize) -> usize {
+    (if cfg!(debug_assertions) { debug_kib } else { release_kib }) << 10
+}
 
-/// How much stack a computation uses. Wiping more than that would slow the fast algorithms down. `stack_tests.rs` checks the sizes.
+/// How much stack a computation uses. Wiping more than that would slow the fast algorithms down. `make test` checks the sizes
+/// of debug builds, and `make test-wiping` checks them for release builds.
 #[derive(Clone, Copy)]
 pub enum StackUse {
     /// AES, ChaCha20, SHA-2, HMAC and HKDF in aws-lc, and the random generators.
     Small,
     /// Elliptic curves, RSA, and the algorithms of RustCrypto.
     Medium,
-    /// ML-KEM and ML-DSA.
+    /// ML-KEM, ML-DSA, and rare calls into code that we have not measured, such as the library of an HSM.
     Large,
 }
 
@@ -24,9 +28,9 @@ pub fn with_wiped_stack<T>(stack_use: StackUse, work: impl FnOnce() -> T) -> T {
     let output = run_in_own_frame(work);
 
     match stack_use {
-        StackUse::Small => zeroize_stack::<{ 8 * KIB }>(),
-        StackUse::Medium => zeroize_stack::<{ 32 * KIB }>(),
-        StackUse::Large => zeroize_stack::<{ 128 * KIB }>(),
+        StackUse::Small => zeroize_stack::<{ choose_bytes(16, 32) }>(),
+        StackUse::Medium => zeroize_stack::<{ choose_bytes(32, 128) }>(),
+        StackUse::Large => zeroize_stack::<{ choose_bytes(192, 384) }>(),
     }
     output
 }

@@ -18,6 +18,7 @@ use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReas
 use claviger_core::keyring::Keyring;
 use claviger_core::name::{DiskId, Identity, Lineage, NodeId, Revision, Signature, TxnId, VerifyingKey};
 use claviger_core::policy::GrantRecord;
+use claviger_core::secret::{StackUse, with_wiped_stack};
 use claviger_core::txn::{SignedBatch, TxnBatch, TxnOutcome};
 use claviger_env::network::{FrameKind, PeerCallFailed, PeerCertificate};
 use claviger_env::{entropy, runtime};
@@ -434,7 +435,7 @@ pub(crate) fn encrypt_share_file(dealt: &DealtShare) -> Result<(Identity, String
     let holder = &dealt.holder;
     let recipient = parse_age_recipient(holder)?;
     let payload = dealt.share.to_payload();
-    let armor = age::encrypt_and_armor(&recipient, payload.expose())
+    let armor = with_wiped_stack(StackUse::Large, || age::encrypt_and_armor(&recipient, payload.expose()))
         .map_err(|_| InternalError("a share could not be encrypted with age"))?;
 
     let file = ShareFile {

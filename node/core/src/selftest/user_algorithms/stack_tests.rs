@@ -6,10 +6,13 @@ use crate::algorithm::Purpose;
 use crate::credential::CredentialSecret;
 use crate::crypto::kdf::{self, KdfContext, label};
 use crate::crypto::kem::{self, KemSecret};
+use crate::crypto::raw_rsa::{self, OaepDigest, OaepInput};
 use crate::crypto::{self, AWS_LC, RUST_CRYPTO, SigningKey, key_encoding, private};
 use crate::custody::share::{self, ShareContext};
 use crate::drbg::Drbg;
+use crate::error::InvalidRequest;
 use crate::name::Lineage;
+use crate::object::RSA;
 use crate::secret::Secret32;
 use std::fs::File;
 use std::hint::black_box;
@@ -17,7 +20,7 @@ use std::os::unix::fs::FileExt;
 
 const SEARCHED_BYTES: usize = 1 << 20;
 /// The frames between the test and the wiping, which may hold public values.
-const TOP_BYTES: usize = 24 << 10;
+const TOP_BYTES: usize = if cfg!(debug_assertions) { 24 << 10 } else { 8 << 10 };
 /// The wiping itself calls a function, which leaves a few addresses behind.
 const STRAY_BYTES_MAX: usize = 256;
 const PIECE_BYTES: usize = 16;
@@ -159,6 +162,19 @@ fn every_algorithm_of_users_wipes_the_stack() {
             KnownAnswerCase::RawAes(bits, mode) => check_object(bits, mode, &answer),
         }
     }
+}
+
+#[test]
+fn decrypting_with_an_rsa_object_wipes_the_stack() {
+    let key = private::generate_rsa(Algorithm::RsaSignPss3072Sha256).unwrap();
+    let spec = ObjectSpec::for_raw_bytes(ObjectKind::PrivateKey, RSA, 3_072, 0);
+    let object = ObjectRecord { spec, ..active_aes_object(256).unwrap() };
+    let input = OaepInput { digest: OaepDigest::Sha256, label: Vec::new(), data: SecretBytes::from_vec(vec![1; 384]) };
+    let private_half = &key.expose()[key.size_bytes() / 2..];
+
+    let refusal = run_expecting_wipe("decrypting", private_half, || raw_rsa::decrypt(&object, &key, &input).err());
+
+    assert_eq!(refusal, Some(InvalidRequest::Undecryptable));
 }
 
 fn check_key(algorithm: Algorithm, answer: &KnownAnswer) {
