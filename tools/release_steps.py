@@ -20,13 +20,13 @@ SHARED = source("Cargo.*", "proto", "host", "node/core")
 # The part of a node that the simulator runs.
 ENGINE = source(*SHARED, "node/env", "node/ledger", "node/server", "!node/server/src/api")
 NODE = source(*SHARED, "node/env", "node/ledger", "node/server", "node/rocks", "node/daemon")
-HSM: Files = "node/pkcs11/src", "node/pkcs11/tests/device.c"
+HSM: Files = "node/pkcs11/Cargo.toml", "node/pkcs11/src", "node/pkcs11/tests/device.c"
 TRANSIT = source("node/transit")
 KMIP = source("node/kmip")
 CLOUD_APIS = source("node/aws", "node/google")
 PROTOCOLS = TRANSIT, KMIP, CLOUD_APIS
 LIBRARY = source("client/Cargo.toml", "client/src")
-OTHER_LIBRARIES = source("client/go", "client/python")
+OTHER_LIBRARIES = source("client/go", "client/python", "tests/libraries")
 CLI = source(*LIBRARY, "client/cli")
 # The commands that change a cluster, without those that only report on it or plan it.
 OPERATOR_CLI = source(*CLI, *(f"!client/cli/src/commands/{name}*" for name in ("checks", "console", "doctor", "plan", "report")))
@@ -39,15 +39,17 @@ EVERYTHING: Files = (".",)
 HARNESS = source("tests/support/harness", "tests/support/nodes")
 PYTEST: Files = "tests/support/claviger_tests", "tools/pytest", "tests/protocols/setup", "tests/protocols/requirements.txt"
 UPGRADE: Files = "tests/upgrade", "tests/e2e/tests/e2e/upgrade*", "tools/build-old-release", "docs/members.md", "docs/migrating.md", "deploy/runbooks"
-LIBRARIES: Files = "tests/libraries", "client/README.md", "client/examples", "client/go", "client/python"
-PRODUCTS: Files = "tests/products", "docs/protocols*", "docs/pkcs11.md", "docs/single-sign-on.md", "docs/tokens*.md", "deploy/kubernetes"
-CHART: Files = "deploy/helm", "docs/kubernetes*.md"
-BOOTED_HOSTS: Files = "tests/support/*/hosts/*", "tests/hosts/setup", "deploy/*.service", "deploy/*.timer", "deploy/package", "docs/plan.md"
+LIBRARIES: Files = "tests/libraries", "client/README.md", "client/examples", "client/go", "client/python", "docs/vectors", "tests/*/library_driver.rs"
+PRODUCTS: Files = "tests/products", "docs/protocols*", "docs/pkcs11.md", "docs/single-sign-on.md", "docs/tokens*.md", "docs/tour.sh"
+PRODUCTS_DEPLOYED: Files = "deploy/kubernetes", "deploy/claviger-issuer*", "deploy/package/pkcs11.sh"
+CHART: Files = "deploy/helm", "deploy/prometheus", "deploy/grafana", "deploy/clavigerd.example.toml", "docs/kubernetes*.md"
+BOOTED_HOSTS: Files = *PYTEST, "tests/hosts/setup", "deploy/*.service", "deploy/*.timer", "deploy/package", "docs/plan.md"
 HOSTS: Files = "tests/hosts", "deploy", "docs/tokens-ci.md"
 YEARS: Files = "tests/years", "jepsen/src/nemesis/clock.c", "deploy/runbooks/yearly-appointment.md", "docs/tokens.md"
+SOAK: Files = "tests/soak", "client/python/src"
 SIMULATOR: Files = "sim", "!sim/fuzz", "!*.md"
 JEPSEN: Files = "jepsen", "sim/checker", "deploy/prometheus", "!*.md", "!*.svg"
-BENCH = source("tools/bench")
+BENCH = source("tools/bench", *HARNESS)
 SET_UP: Files = "Cargo.*", "Makefile", ".ci", "tools/cargo", "tools/rocksdb-*", "tools/test", "tests/fresh-machine", "tests/support/needs"
 PACKAGING: Files = "deploy", "docs/tour.*", "tests/compat", "tests/e2e/tests/e2e/memory.rs", "tools/cross-*"
 
@@ -109,14 +111,15 @@ def jepsen_step(run: int) -> Step:
 STEPS = {
     "upgrade": step("test-upgrade", NODE, HSM, TRANSIT, CLOUD_APIS, CLI, BACKUP, HARNESS, PYTEST, UPGRADE),
     "libraries": step("test-libraries", NODE, LIBRARY, PYTEST, LIBRARIES),
-    "products": step("test-products", NODE, HSM, *PROTOCOLS, OPERATOR_CLI, MODULE, PYTEST, PRODUCTS),
+    "products": step("test-products", NODE, HSM, *PROTOCOLS, CLI, MODULE, PYTEST, PRODUCTS, PRODUCTS_DEPLOYED),
     "deploy": step("test-deploy", NODE, CLI, BACKUP, PYTEST, CHART, ("tests/deploy", "docs/unwrap-program.md")),
-    "hosts": step(f"test-hosts {FROM_RELEASE}", NODE, CLI, BACKUP, PYTEST, BOOTED_HOSTS, HOSTS, CHART),
-    "years": Step(f"test-years ONLY=twelve {FROM_RELEASE}", f"test-years {FROM_RELEASE}", (NODE, CLI, BACKUP, BOOTED_HOSTS, YEARS)),
-    "soak": Step(f"test-soak MINUTES=60 {FROM_RELEASE}", f"test-soak MINUTES=120 {FROM_RELEASE}", (NODE, *PROTOCOLS, BACKUP, ("tests/soak",))),
+    "hosts": step(f"test-hosts {FROM_RELEASE}", NODE, CLI, BACKUP, BOOTED_HOSTS, HOSTS, CHART),
+    "years": Step(f"test-years ONLY=twelve {FROM_RELEASE}", f"test-years {FROM_RELEASE}", (NODE, TRANSIT, CLI, BACKUP, BOOTED_HOSTS, YEARS)),
+    "soak": Step(f"test-soak {FROM_RELEASE}", f"test-soak MINUTES=120 {FROM_RELEASE}", (NODE, *PROTOCOLS, BACKUP, BOOTED_HOSTS, SOAK)),
     "windows": step("test-windows", SHARED, CLI, PYTEST, ("tests/platforms", "tools/cross-cargo")),
     "install": step("test-install", SHARED, CLI, ("tests/platforms/test_install.py", "README.md")),
-    "sim-slow": step("test-slow", ENGINE, SIMULATOR),
+    "wiping": step("test-wiping", SHARED, ("node/core/src/*stack_tests.rs",)),
+    "sim-slow": step("test-sim test-slow", ENGINE, SIMULATOR),
     "sim": Step(simulate(cpu_minutes=30), simulate(cpu_minutes=140), (ENGINE, SIMULATOR)),
     **{f"mutants-{part}": mutants_step(part) for part in range(1, MUTANT_PARTS + 1)},
     "fuzz": Step("fuzz MINUTES=1", "fuzz MINUTES=5", (NODE, *PROTOCOLS, ("client/pkcs11/src", "sim/fuzz"))),
