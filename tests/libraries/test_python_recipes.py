@@ -28,7 +28,8 @@ def test_options() -> None:
         assert jwt.decode_complete(names["token"], public_key, ["ES256"])["header"]["typ"] == "at+jwt"
         assert "typ" not in jwt.get_unverified_header(client.sign_jwt("sessions", {}, headers={"typ": None}))
         as_admin = {**node.app_env, "CLAVIGER_CERT": str(node.admin.cert), "CLAVIGER_KEY_FILE": str(node.admin.key_file)}
-        wait_until("the id is in the audit log", lambda: "order-17" in run("claviger", "audit", "tail", "--output", "json", env=as_admin | {"CLAVIGER_CONFIG": os.devnull}))
+        as_admin["CLAVIGER_CONFIG"] = os.devnull
+        wait_until("the id is in the audit log", lambda: "order-17" in run("claviger", "audit", "tail", "--output", "json", env=as_admin))
     assert not is_listening(node.app.addr) and not Path(node.app.ca).exists()
 
 

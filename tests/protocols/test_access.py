@@ -29,7 +29,8 @@ def list_states(done: subprocess.CompletedProcess) -> list[tuple[str, str]]:
 
 def test_an_export_shows_no_difference_and_rebuilds_the_tenant(node: Node, tenant: str):
     admin = lambda line: node.admin(*line.split(), "--tenant", tenant)
-    wait_until("the node accepts a key policy", lambda: admin("key policy --max-rotation-period 400 --allowed-algorithms aes_256_gcm,ec_sign_ed25519,hmac_sha256"))
+    policy = "key policy --max-rotation-period 400 --allowed-algorithms aes_256_gcm,ec_sign_ed25519,hmac_sha256"
+    wait_until("the node accepts a key policy", lambda: admin(policy))
     (node.folder / "secret").write_bytes(bytes(range(32)))
     for line in (
         "tenant set --rotate-every 36h --destroy-after 7 --keys 500 --objects 5",

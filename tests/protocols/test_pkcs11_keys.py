@@ -157,7 +157,8 @@ def test_sessions_and_the_list_outlast_an_outage(node: Node, open_session):
         module.read_log()
         assert try_sign(session, key) == "DEVICE_ERROR"
         module.expect_log("cannot sign with web", "check `addr`")
-        wait_for_module("the module tries to renew its list", lambda: session.find(CLASS=CKO.PRIVATE_KEY) != [key] or "cannot list the keys" in module.read_log())
+        has_tried = lambda: session.find(CLASS=CKO.PRIVATE_KEY) != [key] or "cannot list the keys" in module.read_log()
+        wait_for_module("the module tries to renew its list", has_tried)
         assert session.find(CLASS=CKO.PRIVATE_KEY) == [key]
 
         later = open_session(addr=relay.address, deadline_ms=100)
