@@ -37,7 +37,7 @@ EVERYTHING: Files = (".",)
 
 # The suites, with the pages whose commands they run.
 HARNESS = source("tests/support/harness", "tests/support/nodes")
-PYTEST: Files = "tests/support/claviger_tests", "tools/pytest", "tests/protocols/setup", "tests/protocols/requirements.txt"
+PYTEST: Files = "tests/support/claviger_tests", "tests/support/isolate", "tools/pytest", "tests/protocols/setup", "tests/protocols/requirements.txt"
 UPGRADE: Files = "tests/upgrade", "tests/e2e/tests/e2e/upgrade*", "tools/build-old-release", "docs/members.md", "docs/migrating.md", "deploy/runbooks"
 LIBRARIES: Files = "tests/libraries", "client/README.md", "client/examples", "client/go", "client/python", "docs/vectors", "tests/*/library_driver.rs"
 PRODUCTS: Files = "tests/products", "docs/protocols*", "docs/pkcs11.md", "docs/single-sign-on.md", "docs/tokens*.md", "docs/tour.sh"
