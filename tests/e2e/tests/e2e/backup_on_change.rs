@@ -11,6 +11,7 @@ use claviger_harness::recovery;
 use claviger_harness::s3::S3Bucket;
 use claviger_harness::tool::Tool;
 use std::fs;
+use std::time::Instant;
 
 const COPY: &str = ".change.snapshot";
 
@@ -227,6 +228,7 @@ fn only_a_bucket_with_versions_limits_the_copies() {
         let tool = tool.with("CLAVIGER_BACKUP_TO", bucket.url());
         let program = start_program(&cluster, &tool, "backup", &[]).await;
 
+        let started = Instant::now();
         for number in 0..32 {
             if number == 2 {
                 bucket.enable_versioning().unwrap();
@@ -236,8 +238,20 @@ fn only_a_bucket_with_versions_limits_the_copies() {
         }
         assert!(!read_log(&program).contains("--copies-per-hour"));
 
-        create_key(&cluster, 32).await;
-        wait_for_log(&program, "--copies-per-hour");
+        // The program earns another copy every two minutes, which a slow machine needs for the loop above.
+        let count_copies = || read_log(&program).matches(COPY).count();
+        let is_limited = || read_log(&program).contains("--copies-per-hour");
+        for number in 32.. {
+            create_key(&cluster, number).await;
+            wait_until("the key is copied, or the limit is reached", || {
+                is_limited() || count_copies() > number as usize
+            })
+            .unwrap();
+            if is_limited() {
+                break;
+            }
+            assert!(count_copies() <= 32 + started.elapsed().as_secs() as usize / 120, "{}", read_log(&program));
+        }
         assert_eq!(list_names(&tool).len(), 4);
     });
 }
