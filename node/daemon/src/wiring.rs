@@ -69,6 +69,18 @@ pub fn build_runtime_and_run_node(
     result
 }
 
+/// Test helpers call a development node as soon as it prints its banner. A node that does not open still starts, so that its status
+/// can say why.
+async fn wait_until_open(node: &Node) {
+    const WAIT_MAX: Duration = Duration::from_secs(10);
+    const CHECK_EVERY: Duration = Duration::from_millis(5);
+
+    let deadline = tokio::time::Instant::now() + WAIT_MAX;
+    while !node.is_open() && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
+}
+
 async fn run_node(
     config: DaemonConfig,
     dev_folder: Option<DevFolder>,
@@ -112,6 +124,7 @@ async fn run_node(
         node.init_cluster_without_caller(dev_folder.init_request())
             .await
             .map_or_else(DevFolder::ignore_already_initialized, |_| Ok(()))?;
+        wait_until_open(&node).await;
         dev_folder.write_env_files_and_print_banner(addresses[0], addresses[2])?;
     }
     tracing::info!(clients = %addresses[0], peers = %addresses[1], metrics = %addresses[2], "node is up");
