@@ -108,7 +108,8 @@ pub fn generate_rsa(algorithm: Algorithm) -> Result<SecretBytes, InternalError> 
 impl PrivateKey {
     /// None if `secret` is not a stored secret of that algorithm, and for AES.
     pub fn parse(algorithm: Algorithm, secret: &SecretBytes) -> Option<PrivateKey> {
-        with_wiped_stack(stack_use(algorithm), || PrivateKey::parse_unwiped(algorithm, secret))
+        // The optimizer gives all algorithms one frame, which is as large as ML-KEM needs.
+        with_wiped_stack(StackUse::Large, || PrivateKey::parse_unwiped(algorithm, secret))
     }
 
     fn parse_unwiped(algorithm: Algorithm, secret: &SecretBytes) -> Option<PrivateKey> {
@@ -235,7 +236,7 @@ impl PrivateKey {
 
     /// The raw shared secret. For ECDH, `ciphertext` is the other party's public key.
     pub fn decapsulate(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
-        with_wiped_stack(stack_use(self.algorithm), || self.decapsulate_unwiped(ciphertext))
+        with_wiped_stack(StackUse::Large, || self.decapsulate_unwiped(ciphertext))
     }
 
     fn decapsulate_unwiped(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
