@@ -13,6 +13,7 @@ use claviger_core::{buggify, mutation};
 use claviger_env::{entropy, runtime};
 use claviger_ledger::RaftRole;
 use futures_util::future::select;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -114,12 +115,15 @@ async fn watch_clock_and_cluster_time_loop(service: Weak<Service>) {
     }
 }
 
+/// Also checks when the node opens, so that a new cluster has all features from its first call.
 async fn raise_feature_level_loop(membership: Weak<Membership>) {
-    let Some(wanted) = membership.upgrade().map(|membership| membership.service.feature_level.wanted.clone()) else {
-        return;
-    };
+    let Some(service) = membership.upgrade().map(|membership| membership.service.clone()) else { return };
+    let wanted = service.feature_level.wanted.clone();
+    let mut seal = service.seal.subscribe();
+    drop(service);
+
     loop {
-        let _ = runtime::timeout(FEATURE_LEVEL_CHECK_EVERY, wanted.notified()).await;
+        let _ = runtime::timeout(FEATURE_LEVEL_CHECK_EVERY, select(pin!(wanted.notified()), seal.changed())).await;
         let Some(membership) = membership.upgrade() else { return };
         if let Err(why) = membership.raise_feature_level_if_all_support_it().await {
             tracing::debug!(%why, "a higher feature level waits");

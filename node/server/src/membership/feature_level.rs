@@ -92,6 +92,9 @@ mod tests {
             let mut position = ledger.subscribe_to_applied_position();
             let risen = position.wait_for(|_| (FeatureLevel::from_view(&ledger.view()) == new).then_some(()));
             runtime::timeout(TEST_TIMEOUT, risen).await.unwrap().unwrap();
+            for n in [1, 2] {
+                cluster.node(n).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
+            }
             assert_eq!(feature_levels(&cluster), [new; 3]);
 
             restart_with_feature_level(&cluster, 3, old).await;
