@@ -22,8 +22,8 @@ WORKSPACE := --workspace
 BUILT := $(TARGET)/demo
 # With the examples, because cargo then takes features as it does for tests: programs alone would all be compiled twice.
 PROGRAMS = $(CARGO) build $(WORKSPACE) --lib --bins --examples $(PROFILE)
-# Most tests with real processes wait, so two CPUs get three slots; .config/nextest.toml gives the others more room.
-TEST = NEXTEST_TEST_THREADS=$(or $(NEXTEST_TEST_THREADS),$(shell echo $$(((3 * $$(nproc) + 1) / 2)))) tools/test demo $(WORKSPACE)
+# Most tests with real processes wait, so each CPU gets two slots; .config/nextest.toml gives the others more room.
+TEST = NEXTEST_TEST_THREADS=$(or $(NEXTEST_TEST_THREADS),$(shell echo $$((2 * $$(nproc))))) tools/test demo $(WORKSPACE)
 
 # `make test-slow` runs these.
 SLOW_TESTS := interrupted::

@@ -40,6 +40,11 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// All custodians sign with the same key: no test needs to tell them apart by it.
 const CUSTODIANS_KEY: u64 = 200;
 
+/// For tests that let many minutes pass. With the default timings, they spend most of their CPU time on heartbeats.
+pub(crate) fn slow_heartbeats() -> LedgerTimings {
+    LedgerTimings { heartbeat_ms: 1_000, election_min_ms: 3_000, election_max_ms: 6_000, ..LedgerTimings::default() }
+}
+
 /// A person with a certificate, and the key that their share is encrypted to.
 pub(crate) struct TestPerson {
     pub(crate) identity: Identity,
@@ -154,6 +159,7 @@ pub(crate) struct TestCluster {
     pub(crate) by_peers: bool,
     /// The feature level that nodes report to support, if it is not that of this release.
     pub(crate) feature_levels: Mutex<BTreeMap<u64, FeatureLevel>>,
+    pub(crate) timings: LedgerTimings,
 }
 
 impl TestCluster {
@@ -163,6 +169,15 @@ impl TestCluster {
 
     pub(crate) async fn start_initialized_with_peer_unseal(by_peers: bool) -> TestCluster {
         TestCluster::start_initialized_with_options(&[], false, by_peers).await
+    }
+
+    pub(crate) async fn start_initialized_with_slow_heartbeats(by_peers: bool) -> TestCluster {
+        let cluster = TestCluster::new_without_running_nodes(&[], false, by_peers);
+        let cluster = TestCluster { timings: slow_heartbeats(), ..cluster };
+        for n in 1..=3 {
+            cluster.start_node(n).await;
+        }
+        TestCluster::initialize(cluster).await
     }
 
     /// `hsms`: the nodes that have one.
@@ -220,6 +235,7 @@ impl TestCluster {
             hsm_needed,
             by_peers,
             feature_levels: Mutex::default(),
+            timings: LedgerTimings::default(),
         }
     }
 
@@ -261,7 +277,7 @@ impl TestCluster {
                 required: self.hsm_needed,
                 extra_wait: Duration::ZERO,
             }),
-            timings: LedgerTimings::default(),
+            timings: self.timings,
             strict_audit: false,
             audit_retention: Default::default(),
             audit_summary_limits: crate::SUMMARY_LIMITS,

@@ -251,7 +251,10 @@ mod tests {
     }
 
     async fn start_unsealed_cluster(by_peers: bool) -> TestCluster {
-        let cluster = TestCluster::start_initialized_with_peer_unseal(by_peers).await;
+        unseal(TestCluster::start_initialized_with_peer_unseal(by_peers).await).await
+    }
+
+    async fn unseal(cluster: TestCluster) -> TestCluster {
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         cluster.wait_for_audit_heads().await;
         cluster
@@ -265,7 +268,7 @@ mod tests {
     #[test]
     fn two_open_peers_reopen_restarted_node_at_most_once_in_ten_minutes() {
         run_with_paused_clock(async {
-            let cluster = start_unsealed_cluster(true).await;
+            let cluster = unseal(TestCluster::start_initialized_with_slow_heartbeats(true).await).await;
             restart_node(&cluster, 3).await;
             assert!(wait_until_open(&cluster, 3).await);
             restart_node(&cluster, 3).await;
@@ -311,7 +314,7 @@ mod tests {
     #[test]
     fn copied_identity_key_gets_no_root_while_node_is_open_or_not_restarted() {
         run_with_paused_clock(async {
-            let cluster = start_unsealed_cluster(true).await;
+            let cluster = unseal(TestCluster::start_initialized_with_slow_heartbeats(true).await).await;
             assert!(refusal_of_reopen_request_as_node_3(&cluster).await.contains("may use a copy of its key"));
             restart_node(&cluster, 3).await;
             assert!(wait_until_open(&cluster, 3).await);

@@ -1,6 +1,7 @@
 //! An answer from the audit logs finds every call that was meant, or says what it has left out.
 
 use claviger_harness::audit_log::{LogFiller, audit_log_files, verify_audit_log_of_node, wait_for_summaries};
+use claviger_harness::browser::wait_until;
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::fixture::{block_on_test_with_timeout, encrypt_as_service, ensure_key};
 use claviger_harness::load::new_client;
@@ -40,11 +41,16 @@ async fn start_with_tenant_administrator(nodes: u64) -> (ProcessCluster, Tool) {
 #[test]
 fn every_reader_notices_files_that_were_moved_away() {
     block_on_test_with_timeout(async {
-        let (cluster, tina) = start_with_tenant_administrator(1).await;
+        let (mut cluster, tina) = start_with_tenant_administrator(1).await;
         let auditor = cluster.cli_as(&cluster.auditor);
-        // The first file ends at the initialization, and the second at 64 MiB.
-        LogFiller::create_keys(&cluster).await.unwrap().fill_to(280_000).await.unwrap();
+        LogFiller::create_keys(&cluster).await.unwrap().fill_to(20_000).await.unwrap();
+
+        // The first file ends at the initialization, and the second at a sixteenth of this limit.
+        let node = cluster.node_mut(1).unwrap();
+        node.settings.extra_toml = "[audit]\nkeep_bytes = \"32MiB\"\n".into();
+        node.write_config().unwrap();
         let data = &cluster.node(1).unwrap().settings.data;
+        wait_until("the limit begins a new file", || audit_log_files(data).unwrap().len() > 2).unwrap();
         // The node keeps a file open while it summarizes it.
         wait_for_summaries(data).await.unwrap();
         let files = audit_log_files(data).unwrap();

@@ -42,10 +42,17 @@ fn pages_with_a_script_work_as_written() {
     let files = fs::read_dir(PAGE_SCRIPTS).unwrap().map(|file| file.unwrap().path());
     let scripts: Vec<_> = files.filter(|file| file.extension().is_some_and(|end| end == "sh")).collect();
     assert!(!scripts.is_empty());
-    for script in scripts {
+
+    let run_script = |script| {
         let mut run = Command::new(format!("{PAGE_SCRIPTS}/run"));
         run_with_our_programs(run.arg(script).env("PAGE_ADDRESS", ports::free().unwrap().to_string()));
-    }
+    };
+    // The scripts mostly wait for their nodes.
+    std::thread::scope(|threads| {
+        for half in scripts.chunks(scripts.len().div_ceil(2)) {
+            threads.spawn(move || half.iter().for_each(run_script));
+        }
+    });
 }
 
 #[test]

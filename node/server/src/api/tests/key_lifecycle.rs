@@ -2,13 +2,15 @@
 
 use super::algorithms::{call, keys_doc_table_row, ok_or_bad_field_or_reason, proto_duration_of_days};
 use super::*;
+use crate::test_cluster::slow_heartbeats;
 use claviger_core::feature_level::FeatureLevel;
 
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// Starts a node that accepts short periods, and looks for keys that are due every ten seconds.
 async fn node_with_short_periods() -> TestNode {
-    TestNode::start_open_with_keys_and_config(|config| NodeConfig { period_min: Duration::from_secs(10), ..config })
+    let period_min = Duration::from_secs(10);
+    TestNode::start_open_with_keys_and_config(|config| NodeConfig { period_min, timings: slow_heartbeats(), ..config })
         .await
 }
 

@@ -2,6 +2,7 @@
 
 use super::algorithms::call;
 use super::*;
+use crate::test_cluster::slow_heartbeats;
 use claviger_core::algorithm::Algorithm;
 
 const PERIOD: Duration = Duration::from_secs(600);
@@ -10,8 +11,8 @@ const PERIOD: Duration = Duration::from_secs(600);
 fn a_rule_rotates_an_old_aes_key_and_leaves_an_hmac_key_alone() {
     run_with_paused_clock(async {
         let period_min = Duration::from_secs(10);
-        let node =
-            TestNode::start_with_all_crypto_rights_and_config(|config| NodeConfig { period_min, ..config }).await;
+        let configure = |config| NodeConfig { period_min, timings: slow_heartbeats(), ..config };
+        let node = TestNode::start_with_all_crypto_rights_and_config(configure).await;
         node.create_key("old").await;
         node.create_key_with_algorithm("mac", Algorithm::HmacSha256).await;
         let ciphertext = node.encrypt("old", b"text").await.ciphertext;

@@ -129,7 +129,7 @@ fn node_that_missed_rotation_seals_itself_and_receives_new_root() {
 #[test]
 fn retired_node_never_receives_the_new_root() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let cluster = TestCluster::start_initialized_with_slow_heartbeats(false).await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let leaves = cluster.node(3);
         cluster.demote_and_retire_node(3).await;
@@ -218,7 +218,7 @@ fn peer_without_proof_of_previous_root_gets_no_new_root() {
 #[test]
 fn proof_of_previous_root_expires_with_the_retry_window() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let cluster = TestCluster::start_initialized_with_slow_heartbeats(false).await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let first = cluster.node(1);
         let third = cluster.node(3);
@@ -255,7 +255,7 @@ fn node_that_missed_several_rotations_receives_newest_root() {
 #[test]
 fn root_rotation_does_not_open_manually_sealed_node() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let cluster = TestCluster::start_initialized_with_slow_heartbeats(false).await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let third = cluster.seal_node_manually(3).await;
         assert_eq!(rotate_root(&cluster, 1).await, Ok(2));
