@@ -6,10 +6,10 @@ use super::target::BenchTarget;
 use super::{BenchPlan, BenchResults, measure_alternately, prepare_cluster};
 use claviger_harness::audit_log::{LogFiller, audit_log_files, summary_of, wait_for_summaries};
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::error::{ErrorContext, Result};
+use claviger_harness::error::{ErrorContext, HarnessError, Result};
 use claviger_harness::tool::binary;
 use claviger_proto::v1::{EncryptRequest, crypto_client::CryptoClient};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -29,19 +29,20 @@ pub async fn measure_long_log(plan: &BenchPlan, results: &mut BenchResults) -> R
     let data = cluster.node(1)?.settings.data.clone();
 
     let mut peaks = Vec::new();
+    let mut csv_us = None;
     for length in [plan.audit_records / 10, plan.audit_records] {
         let records = filler.fill_to(length).await? as f64;
         wait_for_summaries(&data).await?;
 
         let mut highest_mib = 0.0_f64;
         for command in COMMANDS {
-            let (seconds, peak_mib) = run_and_measure(&cluster, command)?;
+            let CommandCost { seconds, peak_mib, .. } = run_and_measure(&cluster, command, &[])?;
             results.add_figure(format!("{length} records: {command}"), seconds, "s");
             results.add_figure(format!("{length} records: {command}: peak memory"), peak_mib, "MiB");
             highest_mib = highest_mib.max(peak_mib);
             match command {
                 _ if length < plan.audit_records => {}
-                CSV => results.add_ratio("csv_vs_400000_per_second", Some(records / seconds), Some(4e5), 1.0, 0.5),
+                CSV => csv_us = Some(1e6 * seconds / records),
                 _ if records < GOAL_RECORDS => {}
                 REFUSED => results.add_ratio("refused_vs_2_seconds", Some(seconds), Some(2.0), 1.0, 2.0),
                 REPORT => results.add_ratio("report_vs_5_seconds", Some(seconds), Some(5.0), 1.0, 2.0),
@@ -52,13 +53,30 @@ pub async fn measure_long_log(plan: &BenchPlan, results: &mut BenchResults) -> R
     }
 
     results.add_ratio("audit_memory_vs_a_tenth", Some(peaks[1]), Some(peaks[0]), 1.1, 1.5);
-    measure_cost_of_summaries(plan, &mut cluster, filler.fill_to(0).await?, results).await
+
+    let records = filler.fill_to(0).await?;
+    let verify_us = measure_verification_us(&cluster, records)?;
+    results.add_figure("CPU to verify a record", verify_us, "µs");
+    results.add_ratio("csv_time_vs_verifying", csv_us, Some(verify_us), 2.0, 4.0);
+
+    measure_cost_of_summaries(plan, &mut cluster, records, verify_us, results).await
+}
+
+/// CPU time per record of `claviger audit verify`. Exports and summaries also read and verify each record, so this is their ceiling.
+fn measure_verification_us(cluster: &ProcessCluster, records: u64) -> Result<f64> {
+    let settings = &cluster.node(1)?.settings;
+    let mut files = vec![settings.peers.1.cert.clone()];
+    files.extend(audit_log_files(&settings.data)?);
+
+    let cost = run_and_measure(cluster, "audit verify --cert", &files)?;
+    Ok(1e6 * cost.cpu_seconds / records as f64)
 }
 
 async fn measure_cost_of_summaries(
     plan: &BenchPlan,
     cluster: &mut ProcessCluster,
     records: u64,
+    verify_us: f64,
     results: &mut BenchResults,
 ) -> Result<()> {
     let data = cluster.node(1)?.settings.data.clone();
@@ -89,21 +107,38 @@ async fn measure_cost_of_summaries(
     if summarized_records > 0.0 {
         let record_us = (process_cpu_us(pid)? - before_us) as f64 / summarized_records;
         results.add_figure("CPU to summarize a record", record_us, "µs");
-        let encryption_us = results.find_sample(ENCRYPTION).map(|sample| sample.cpu_us);
-        results.add_ratio("summary_cpu_percent", Some(100.0 * record_us), encryption_us, 3.0, 5.0);
+        results.add_ratio("summary_cpu_vs_verifying", Some(record_us), Some(verify_us), 1.5, 2.5);
     }
     Ok(())
 }
 
-/// Seconds, and the peak of resident memory in MiB, as GNU time reports it.
-fn run_and_measure(cluster: &ProcessCluster, arguments: &str) -> Result<(f64, f64)> {
+struct CommandCost {
+    seconds: f64,
+    cpu_seconds: f64,
+    /// Of resident memory.
+    peak_mib: f64,
+}
+
+/// Runs `claviger` under GNU time, with `files` after its arguments.
+fn run_and_measure(cluster: &ProcessCluster, arguments: &str, files: &[PathBuf]) -> Result<CommandCost> {
     let mut command = Command::new("time");
+    command.args(["--format", "%U %S %M"]).arg(binary("claviger")?);
+    command.args(arguments.split(' ')).args(files).stdout(Stdio::null());
+
     let began = Instant::now();
-    command.args(["--format", "%M"]).arg(binary("claviger")?).args(arguments.split(' ')).stdout(Stdio::null());
     let ended = cluster.cli_as(&cluster.auditor).apply_env_to(&mut command).output().context("GNU time")?;
+    let seconds = began.elapsed().as_secs_f64();
+
     let stderr = String::from_utf8_lossy(&ended.stderr);
     // `doctor` exits with another status, because this cluster has one node and no backup.
     let is_complete = ended.status.success() || (arguments == "doctor" && !stderr.contains("error"));
-    let kib = stderr.lines().last().and_then(|line| line.parse::<f64>().ok()).filter(|_| is_complete);
-    Ok((began.elapsed().as_secs_f64(), kib.context(format!("claviger {arguments}: {stderr}"))? / 1024.0))
+    let last_line = stderr.lines().last().unwrap_or_default();
+    let figures: Vec<f64> = last_line.split(' ').filter_map(|word| word.parse().ok()).collect();
+
+    match figures[..] {
+        [user, system, kib] if is_complete => {
+            Ok(CommandCost { seconds, cpu_seconds: user + system, peak_mib: kib / 1024.0 })
+        }
+        _ => Err(HarnessError::new(format!("claviger {arguments}: {stderr}"))),
+    }
 }

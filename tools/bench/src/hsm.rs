@@ -102,11 +102,10 @@ pub async fn measure_hsm_keys(plan: &BenchPlan, results: &mut BenchResults) -> R
         results.add_ratio(name, results.median_ratio(compared, |sample| sample.rate), Some(1.0), aim, floor);
     }
 
-    // The lower of the two limits gives the higher ratio.
-    let decryptions_per = |limit| results.median_ratio([DECRYPT_WITH_HSM, limit], |sample| sample.rate);
-    let ratio = decryptions_per(HMAC_ALONE).zip(decryptions_per(DECRYPT));
-    let ratio = ratio.map(|(per_hmac, per_software)| per_software.max(per_hmac * HMACS_PER_DECRYPTION));
-    results.add_ratio("hsm_decrypt_vs_limit", ratio, Some(1.0), 0.7, 0.5);
+    // SoftHSM computes on the node's CPUs, so the costs of the call and of the HMACs add up.
+    let share_of = |part| results.median_ratio([part, DECRYPT_WITH_HSM], |sample| sample.cpu_us);
+    let parts = share_of(DECRYPT).zip(share_of(HMAC_ALONE)).map(|(call, hmac)| call + HMACS_PER_DECRYPTION * hmac);
+    results.add_ratio("hsm_decrypt_cpu_vs_its_parts", Some(1.0), parts, 1.4, 2.0);
     Ok(())
 }
 

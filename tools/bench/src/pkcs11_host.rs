@@ -79,7 +79,8 @@ pub fn run_host(task: &str) -> Result<BenchSample> {
     session.login(UserType::User, pin.map(|pin| AuthPin::new(pin.into())).as_ref()).context("C_Login")?;
     let key = *session.find_objects(&kind.template()).context("C_FindObjects")?.first().context("no key")?;
 
-    let servers = ServerPids(servers);
+    // Without servers, the module does the work in this process.
+    let servers = ServerPids(if servers.is_empty() { vec![std::process::id()] } else { servers });
     let mut signers = Vec::new();
     for _ in 0..threads {
         let session = module.open_ro_session(slot).context("C_OpenSession")?;
