@@ -75,10 +75,10 @@ impl TlsConfigs {
         TlsConfigs::build(config, ContentsReader { config, now, old: None, refused: &mut Vec::new() }.read()?)
     }
 
-    /// Reads all files again. A file that cannot be used keeps the content that it has here, and is added to `refused`.
+    /// Reads all files again. A file that keeps the content that it has here is added to `refused`.
     ///
     /// # Errors
-    /// The old content of such a file does not fit the new content of the others.
+    /// No file may take effect: see [`ContentsReader::read`].
     pub(super) fn load_again(
         &self,
         config: &DaemonConfig,

@@ -1,5 +1,10 @@
-//! What the TLS files hold. On a reload, a file that cannot be used keeps its old content, and the other files take effect: an empty
-//! bundle of one mesh must not keep a removed CA of another one trusted.
+//! What the TLS files hold.
+//!
+//! The files of `[tls.clients]` and `[tls.peers]` are one set. If one of them cannot be used, a reload changes nothing: the files may
+//! come from another cluster, whose CAs would then decide who is an administrator here.
+//!
+//! Any other file that cannot be used keeps its old content alone: an empty bundle of one mesh must not keep a removed CA of another one
+//! trusted.
 
 use super::authorities::{Authorities, AuthorityKeys};
 use super::files::{KeyFileError, file_error};
@@ -7,6 +12,7 @@ use super::node_certificate::NodeCertificateAndKey;
 use crate::config::{CertificateFiles, DaemonConfig};
 use claviger_core::time::UnixMs;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 /// By trust domain.
@@ -35,11 +41,10 @@ pub(super) struct ContentsReader<'a> {
 
 impl ContentsReader<'_> {
     /// # Errors
-    /// A file cannot be used, and there is no old content that fits the other files.
+    /// A file of the set cannot be used. Or another file cannot, and has no old content that fits.
     pub fn read(mut self) -> Result<TlsContents, KeyFileError> {
         let (config, now, old) = (self.config, self.now, self.old);
-        let clients = NodeCertificateAndKey::read_for_callers(&config.tls_clients, config.node.id, now);
-        let clients = self.or_old(clients, old.map(|old| &old.clients))?;
+        let clients = NodeCertificateAndKey::read_for_callers(&config.tls_clients, config.node.id, now)?;
         let tokens = self.read_optional(config.tls_tokens.as_ref(), old.and_then(|old| old.tokens.as_ref()))?;
         let kmip = self.read_optional(config.tls_kmip.as_ref(), old.and_then(|old| old.kmip.as_ref()))?;
         let mut meshes = Meshes::new();
@@ -47,9 +52,11 @@ impl ContentsReader<'_> {
             let mesh = self.or_old(Authorities::read_for_mesh(file), old.and_then(|old| old.meshes.get(domain)))?;
             meshes.insert(domain.clone(), mesh);
         }
-        let (new_ca, old_ca) = (Authorities::read(&config.tls_clients.ca), old.map(|old| &old.clients_ca));
-        let clients_ca = self.choose_own_ca(new_ca, old_ca, &meshes, "tls.clients")?;
-        let (peers, peers_ca) = self.read_peer_files(&meshes)?;
+
+        let clients_ca = read_own_ca(&config.tls_clients.ca, old.map(|old| &old.clients_ca), &meshes, "tls.clients")?;
+        let peers_ca = read_own_ca(&config.tls_peers.ca, old.map(|old| &old.peers_ca), &meshes, "tls.peers")?;
+        let peers = self.read_peer_certificate(&peers_ca)?;
+
         let check = |mesh: &Arc<Authorities>| -> Result<Arc<Authorities>, KeyFileError> {
             mesh.check_not_trusted_for_more(&clients_ca, "tls.clients")?;
             mesh.check_not_trusted_for_more(&peers_ca, "tls.peers")?;
@@ -78,46 +85,16 @@ impl ContentsReader<'_> {
         self.or_old(NodeCertificateAndKey::read_with_any_name(&files.cert, &files.key, self.now), old).map(Some)
     }
 
-    /// Keeps the old file if the new one would trust a mesh for all names. If the old one would too, the fault is in the mesh's file.
-    fn choose_own_ca(
-        &mut self,
-        new: Result<Arc<Authorities>, KeyFileError>,
-        old: Option<&Arc<Authorities>>,
-        meshes: &Meshes,
-        section: &str,
-    ) -> Result<Arc<Authorities>, KeyFileError> {
-        let checked = new.and_then(|new| {
-            let was_apart =
-                |mesh: &&Arc<Authorities>| old.is_some_and(|old| mesh.check_not_trusted_for_more(old, section).is_ok());
-            meshes.values().filter(was_apart).try_for_each(|mesh| mesh.check_not_trusted_for_more(&new, section))?;
-            Ok(new)
-        });
-        self.or_old(checked, old)
-    }
+    fn read_peer_certificate(&self, ca: &Authorities) -> Result<Arc<NodeCertificateAndKey>, KeyFileError> {
+        let files = &self.config.tls_peers;
+        let new = NodeCertificateAndKey::read_for_peers(files, self.config.node.id, ca, self.now)?;
 
-    /// A new CA file takes effect only if it accepts the node's own certificate.
-    fn read_peer_files(
-        &mut self,
-        meshes: &Meshes,
-    ) -> Result<(Arc<NodeCertificateAndKey>, Arc<Authorities>), KeyFileError> {
-        let (config, now, old) = (self.config, self.now, self.old);
-        let files = &config.tls_peers;
-        let ca = self.choose_own_ca(Authorities::read(&files.ca), old.map(|old| &old.peers_ca), meshes, "tls.peers")?;
-        let new = NodeCertificateAndKey::read_for_peers(files, config.node.id, &ca, now).and_then(|new| {
-            if old.is_none_or(|old| old.peers.cert_info.key_hash == new.cert_info.key_hash) {
-                return Ok(new);
-            }
+        if self.old.is_some_and(|old| old.peers.cert_info.key_hash != new.cert_info.key_hash) {
             let message = "is for another key; a renewed certificate must keep the node's key. Put the old key back before this node \
                            stops (runbook renew-certificates)";
-            Err(file_error(&files.cert, message))
-        });
-        let peers = self.or_old(new, old.map(|old| &old.peers))?;
-        Ok(match old {
-            Some(old) if peers.check_accepted_by_peers(&ca, AuthorityKeys::default(), now).is_err() => {
-                (peers, old.peers_ca.clone())
-            }
-            _ => (peers, ca),
-        })
+            return Err(file_error(&files.cert, message));
+        }
+        Ok(new)
     }
 
     fn or_old<T>(&mut self, new: Result<Arc<T>, KeyFileError>, old: Option<&Arc<T>>) -> Result<Arc<T>, KeyFileError> {
@@ -129,4 +106,19 @@ impl ContentsReader<'_> {
             (new, _) => new,
         }
     }
+}
+
+/// Refuses a new file that would trust a mesh for all names. If the old one would too, the fault is in the mesh's file.
+fn read_own_ca(
+    file: &Path,
+    old: Option<&Arc<Authorities>>,
+    meshes: &Meshes,
+    section: &str,
+) -> Result<Arc<Authorities>, KeyFileError> {
+    let new = Authorities::read(file)?;
+    let was_apart =
+        |mesh: &&Arc<Authorities>| old.is_some_and(|old| mesh.check_not_trusted_for_more(old, section).is_ok());
+
+    meshes.values().filter(was_apart).try_for_each(|mesh| mesh.check_not_trusted_for_more(&new, section))?;
+    Ok(new)
 }

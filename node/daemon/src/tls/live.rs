@@ -1,4 +1,4 @@
-//! TLS configs that are reloaded when their files change. A file that cannot be used keeps its old content.
+//! TLS configs that are reloaded when their files change.
 
 use super::expiry_warnings::OwnExpiryWarnings;
 use super::{KeyFileError, TlsConfigs};

@@ -125,12 +125,31 @@ fn refuses_wrong_key_usage_from_a_mesh_but_not_from_our_ca() {
 }
 
 #[test]
-fn bad_file_keeps_its_old_content_and_the_other_files_take_effect() {
+fn files_of_another_cluster_change_nothing() {
+    let (node, other) = (NodeWithMeshes::new(), NodeWithMeshes::new());
+    // A node's peer key is immutable in Kubernetes.
+    let names = ["ca.pem", "server.pem", "server.key", "peers.pem", "peer.pem", "shop.pem"];
+    let texts = names.map(|name| std::fs::read_to_string(other.folder.path().join(name)).unwrap());
+    let files = Vec::from_iter(names.into_iter().zip(texts.iter().map(String::as_str)));
+
+    assert_eq!(node.reload_with(&files), ["peer.key"]);
+    for (trusted, cluster) in [(true, &node), (false, &other)] {
+        for (issuer, uri) in [(&cluster.shop, SHOP), (&cluster.callers, ROOT), (&cluster.peers, NODE)] {
+            assert_eq!(node.accepts(issuer, uri, &[]), trusted, "{uri}");
+        }
+    }
+}
+
+#[test]
+fn bad_file_of_a_mesh_holds_back_no_other_file_but_one_of_the_node_does() {
     for name in ["shop.pem", "ca.pem", "server.pem", "server.key", "peers.pem", "peer.pem", "peer.key"] {
         let (node, next) = (NodeWithMeshes::new(), TestAuthority::new());
         assert_eq!(node.reload_with(&[(name, ""), ("bank.pem", &next.pem)]), [name]);
         assert_eq!(node.live.reload_failures_and_last_success(), (1, false));
-        assert!(node.accepts(&next, BANK, &[]) && !node.accepts(&node.bank, BANK, &[]), "{name}");
+
+        let takes_effect = name == "shop.pem";
+        assert_eq!(node.accepts(&next, BANK, &[]), takes_effect, "{name}");
+        assert_eq!(node.accepts(&node.bank, BANK, &[]), !takes_effect, "{name}");
         for (issuer, uri) in [(&node.shop, SHOP), (&node.callers, ROOT), (&node.peers, NODE)] {
             assert!(node.accepts(issuer, uri, &[]), "{name}: {uri}");
         }
@@ -145,6 +164,8 @@ fn reload_never_trusts_a_mesh_for_all_names_or_drops_the_ca_of_this_node() {
     let files = [("ca.pem", &*with_mesh), ("shop.pem", "")];
     assert!(!node.reload_with(&files).is_empty());
     assert!(node.accepts(&node.shop, SHOP, &[]) && !node.accepts(&node.shop, ROOT, &[]));
-    assert!(node.reload_with(&[("peers.pem", &next.pem)]).contains(&"peer.pem".to_owned()));
+
+    let files = [("ca.pem", &*node.callers.pem), ("peers.pem", &*next.pem)];
+    assert!(node.reload_with(&files).contains(&"peer.pem".to_owned()));
     assert!(node.accepts(&node.peers, NODE, &[]) && !node.accepts(&next, NODE, &[]));
 }
