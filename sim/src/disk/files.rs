@@ -3,25 +3,9 @@
 use super::{IO_ERROR, NO_SPACE, SimDisk, disk_error};
 use claviger_env::disk::{AppendFile, BoxFuture, DiskFailed};
 use claviger_env::runtime;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) const AUDIT_FILE_PREFIX: &str = "audit-";
-/// After a crash, a node reads up to 16 audit files, and expects a synced one among them. Real files have 64 MiB, but
-/// `buggify!` ends a file after a few records, so a node would create dozens while one sync hangs.
-const UNSYNCED_AUDIT_FILES_MAX: usize = 15;
-
-/// True if `name` is a new audit file, and a crash could then cut off a file that the node does not repair.
-pub(super) fn would_exceed_unsynced_audit_files(files: &BTreeMap<String, SimFileState>, name: &str) -> bool {
-    if !name.starts_with(AUDIT_FILE_PREFIX) || files.contains_key(name) {
-        return false;
-    }
-
-    let audit_files = files.iter().filter(|(name, _)| name.starts_with(AUDIT_FILE_PREFIX));
-    let from_oldest_unsynced = audit_files.skip_while(|(_, file)| file.synced == file.bytes.len());
-
-    from_oldest_unsynced.count() >= UNSYNCED_AUDIT_FILES_MAX
-}
 
 #[derive(Default)]
 pub(super) struct SimFileState {

@@ -209,10 +209,6 @@ impl Disk for SimDisk {
     }
 
     fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
-        if files::would_exceed_unsynced_audit_files(&self.storage.lock().files, name) {
-            return Err(disk_error("opening a file", "too many open files"));
-        }
-
         Ok(Arc::new(SimFile::new(self.clone(), name)))
     }
 

@@ -114,30 +114,6 @@ fn a_crash_tears_unsynced_tails_and_may_lose_a_new_file() {
     assert!(lengths("new").contains(&None) && lengths("new").len() > 3, "{:?}", lengths("new"));
 }
 
-#[test]
-fn refuses_a_new_audit_file_while_the_fifteenth_newest_is_unsynced() {
-    block_on_with_simulated_time(async {
-        let disk = seeded_disk(1);
-        let oldest = disk.open_file("audit-01").unwrap();
-        oldest.append(b"unsynced").unwrap();
-
-        for number in 2..=15 {
-            let file = disk.open_file(&format!("audit-{number:02}")).unwrap();
-            file.append(b"synced").unwrap();
-            file.sync().await.unwrap();
-        }
-
-        let refusal = disk_error_text_or_empty(disk.open_file("audit-16"));
-        assert_eq!(refusal, "too many open files");
-        assert_eq!(disk.list_files().unwrap().len(), 15);
-        assert!(disk.open_file("audit-15").is_ok(), "an existing file still opens");
-        assert!(disk.open_file("summary-01").is_ok(), "other files have no limit");
-
-        oldest.sync().await.unwrap();
-        assert!(disk.open_file("audit-16").is_ok());
-    });
-}
-
 async fn write_one_pair(disk: &SimDisk, space: Space, key: u8, value: &'static [u8]) -> Result<(), DiskFailed> {
     let mut batch = Batch::default();
     batch.put(space, vec![key], value);

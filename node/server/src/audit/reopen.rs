@@ -18,9 +18,10 @@ use std::sync::Arc;
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Most files that are read, counted from the newest. Fewer than this are created between two syncs.
-const FILES_MAX: usize = 16;
-/// A file of this size was synced many times before the next was begun, so the files before it need not be read.
+/// There is a sync between two heads, so all files before them are durable. Neither the size nor the number of files proves that.
+const HEADS_MIN: u64 = 2;
+/// The node also reads back to a long file, or this many files, to find the outcomes of its last changes.
+const FILES_ENOUGH: usize = 16;
 const LONG_FILE_BYTES: u64 = 1 << 20;
 
 /// The end of the audit log, where writing continues.
@@ -53,13 +54,18 @@ struct ScannedFile {
 pub fn recover_log_end(disk: &dyn Disk, key: &SigningKey) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
     let mut files = VecDeque::new();
     let mut names = list_audit_file_names(disk)?;
+    let mut heads = 0;
     while let Some(name) = names.pop() {
-        files.push_front(ScannedFile::scan(disk, name, AuditLogReader::new(key.public_key(), None))?);
-        let looked_far = files.len() > 1 && files[0].summary.whole_bytes >= LONG_FILE_BYTES;
-        if looked_far || files.len() == FILES_MAX {
+        let file = ScannedFile::scan(disk, name, AuditLogReader::new(key.public_key(), None))?;
+        let is_long_earlier_file = !files.is_empty() && file.summary.whole_bytes >= LONG_FILE_BYTES;
+        heads += file.summary.heads;
+        files.push_front(file);
+
+        if heads >= HEADS_MIN && (is_long_earlier_file || files.len() >= FILES_ENOUGH) {
             break;
         }
     }
+
     let contiguous = count_contiguous_files(&files)?;
     let after_cut: Vec<ScannedFile> = files.drain(contiguous..).collect();
     if after_cut.iter().map(|file| file.summary.heads).sum::<u64>() > 1 {

@@ -144,6 +144,38 @@ fn audit_log_truncated_anywhere_resumes_and_verifies() {
     }
 }
 
+/// A log whose first file has two signed heads and lacks its last byte. Unsigned files of these sizes follow.
+fn log_with_cut_before_files(file_sizes: &[u64]) -> LogDisk {
+    let disk = MemoryDisk::default();
+    let mut state = WriterState::start_in_new_file(&disk, AuditLogPosition::first(NodeId(1), None), 1).unwrap();
+    for _ in 0..2 {
+        let mut frame = Vec::new();
+        state.writer.append_signed_head(&test_signing_key(), UnixMs(1), &mut frame);
+        state.append_frames(&frame).unwrap();
+        state.append_or_keep_for_retry([sample_record()]).unwrap();
+    }
+
+    for size in file_sizes {
+        let position = *state.writer.position();
+        state.rotate_file(&disk, position).unwrap();
+        while state.bytes < *size {
+            state.append_or_keep_for_retry([sample_record()]).unwrap();
+        }
+    }
+    LogDisk(disk).with_changed_file(1, |bytes| bytes.truncate(bytes.len() - 1))
+}
+
+#[test]
+fn cut_is_repaired_however_much_was_written_after_the_last_sync() {
+    for file_sizes in [&[2 << 20, 500][..], &[500; 40]] {
+        let disk = log_with_cut_before_files(file_sizes);
+        let log_end = recover_log_end(&disk.0, &test_signing_key()).unwrap().unwrap();
+
+        assert_eq!(log_end.file_number, 1);
+        assert_eq!(disk.verified_record_count(), 1);
+    }
+}
+
 #[test]
 fn truncation_before_two_signed_heads_is_refused() {
     let disk = |signed: &[u64]| {
