@@ -185,7 +185,7 @@ impl SharedToken {
         match derivation.run_in_hsm(key, hmac)? {
             HsmDerived::Key(derived) => Ok(Some(derived)),
             HsmDerived::Undecryptable => Ok(None),
-            HsmDerived::WrongObject => Err(HsmKeyFailed::WrongCheckValue),
+            HsmDerived::WrongObject | HsmDerived::Unreliable => Err(HsmKeyFailed::WrongCheckValue),
         }
     }
 

@@ -13,6 +13,7 @@ from claviger_tests.clients import connect_google, connect_hvac
 from claviger_tests.hsm import HsmCluster, HsmMember, get_object_id
 from claviger_tests.hsm_checks import check_same_bytes_as_software
 from claviger_tests.pkcs11.cryptoki import CKO
+from claviger_tests.softhsm import template
 from hsm_objects import new_id, try_to_read
 
 pytestmark = pytest.mark.usefixtures("isolated")
@@ -153,7 +154,12 @@ def test_a_batch_mixes_hsm_keys_with_slow_keys_and_bad_items(node: HsmMember, na
 
 def test_the_pin_does_not_reveal_the_secret(cluster: HsmCluster, node: HsmMember, name: str):
     with cluster.token.log_in() as session:
-        assert try_to_read(session, get_object_id(node.manage_key("get", name)), "VALUE", CKO.SECRET_KEY) == []
+        id = get_object_id(node.manage_key("get", name))
+        assert try_to_read(session, id, "VALUE", CKO.SECRET_KEY) == []
+
+        (key,) = session.find(CLASS=CKO.SECRET_KEY, ID=bytes.fromhex(id))
+        assert session.C_SetAttributeValue(key, *template(DERIVE=True)) != "OK"
+        assert session.C_CopyObject(key, *template(TOKEN=False), [0]) != "OK"
 
 
 def test_the_key_policy_gives_no_schedule(node: HsmMember):

@@ -104,7 +104,7 @@ def test_the_device_is_asked_as_rarely_as_the_manual_says(cluster: HsmCluster):
 
     began = time.monotonic()
     answers, hmacs = count_hmacs(lambda: [call.result() for call in [node.start_call("Encrypt", name) for _ in range(200)]])
-    assert hmacs <= 3 * (2 + time.monotonic() - began)
+    assert hmacs <= 5 * (2 + time.monotonic() - began)
 
     ciphertext = pb.EncryptResponse.FromString(answers[0]).ciphertext
     assert count_hmacs(lambda: read_reason(decrypt_batch(node, *[(name, ciphertext)] * 100))) == ("ok", 2)
@@ -112,7 +112,7 @@ def test_the_device_is_asked_as_rarely_as_the_manual_says(cluster: HsmCluster):
     pieces = [os.urandom(100_000) for _ in range(10)]
     parts = pb.EncryptStreamRequest(start=dict(name=name)), *(pb.EncryptStreamRequest(plaintext=piece) for piece in pieces)
     (first, *chunks), hmacs = count_hmacs(lambda: list(stub.EncryptStream(iter(parts), timeout=60)))
-    assert hmacs == 3
+    assert hmacs == 5
 
     start = pb.DecryptStreamRequest(start=dict(name=name, header=first.started.header))
     parts = start, *(pb.DecryptStreamRequest(ciphertext=chunk.ciphertext) for chunk in chunks)
@@ -149,3 +149,14 @@ def test_other_items_overtake_those_that_wait_for_a_hung_hsm(cluster: HsmCluster
     node.hang_file.unlink()
     items.put(None)
     assert [answer.decrypt.plaintext for answer in answers] == [DATA]
+
+
+def test_a_device_that_knows_no_copyable_attribute_gets_an_unmodifiable_key_and_a_warning(cluster: HsmCluster):
+    (node,) = cluster.start_with_tokens(devices=("basic",))
+    key = node.create_aes_key()
+
+    assert node.try_decrypt(key["name"], node.encrypt(key["name"])) == "ok"
+    assert "unmodifiable and uncopyable" in node.log.read_text()
+    with cluster.token.log_in() as session:
+        (handle,) = session.find(ID=bytes.fromhex(get_object_id(key)))
+        assert session.read(handle, "MODIFIABLE") == b"\0"

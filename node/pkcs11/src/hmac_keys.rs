@@ -7,6 +7,7 @@ use claviger_core::crypto::hsm_key::{HsmExport, HsmKey, compute_check_value};
 use claviger_core::keys::ciphertext::{DerivedKey, HsmDerived, KeyDerivation};
 use claviger_core::secret::{Secret32, SecretBytes};
 use claviger_env::hsm::HsmKeyFailed;
+use cryptoki::error::{Error, RvError};
 use cryptoki::mechanism::Mechanism;
 use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle};
 use cryptoki::session::Session;
@@ -24,11 +25,42 @@ pub(crate) fn generate(session: &Session, names: &[Attribute]) -> Result<Vec<u8>
     template.extend([Attribute::Encrypt(false), Attribute::Decrypt(false)]);
     template.extend([Attribute::Wrap(false), Attribute::Unwrap(false)]);
 
-    let key = session.generate_key(&Mechanism::GenericSecretKeyGen, &template)?;
+    let key = generate_locked_key(session, &template)?;
     if !is_protected(session, key, HsmExport::Never)? {
         return Err(HsmKeyFailed::Extractable.into());
     }
     read_check_value(session, key)
+}
+
+/// A person with the PIN could otherwise set `CKA_DERIVE` on the key, or on a copy. Some devices refuse these attributes, and a
+/// refused template leaves no object.
+fn generate_locked_key(session: &Session, template: &[Attribute]) -> Result<ObjectHandle, Error> {
+    let generate =
+        |locks: &[Attribute]| session.generate_key(&Mechanism::GenericSecretKeyGen, &[template, locks].concat());
+    let is_refused_template = |error: &Error| {
+        use RvError::{AttributeReadOnly, AttributeTypeInvalid, AttributeValueInvalid, TemplateInconsistent};
+        matches!(
+            error,
+            Error::Pkcs11(AttributeReadOnly | AttributeTypeInvalid | AttributeValueInvalid | TemplateInconsistent, _)
+        )
+    };
+
+    let all = [Attribute::Modifiable(false), Attribute::Copyable(false)];
+    match generate(&all) {
+        Err(error) if is_refused_template(&error) => {}
+        result => return result,
+    }
+
+    tracing::warn!(
+        "the HSM cannot make a key both unmodifiable and uncopyable; check in its manual that the PIN cannot set CKA_DERIVE"
+    );
+    for lock in all {
+        match generate(&[lock]) {
+            Err(error) if is_refused_template(&error) => {}
+            result => return result,
+        }
+    }
+    generate(&[])
 }
 
 /// Refuses a key that is too short for AES-256, or that other keys may be derived from.
@@ -58,6 +90,9 @@ pub(crate) fn derive(
             HsmDerived::Key(derived) => Ok(Some(derived)),
             HsmDerived::Undecryptable => Ok(None),
             HsmDerived::WrongObject => Err(HsmKeyFailed::WrongCheckValue.into()),
+            HsmDerived::Unreliable => {
+                Err(HsmKeyFailed::Unavailable("the HSM gave two different HMACs for the same input".into()).into())
+            }
         }
     })
 }

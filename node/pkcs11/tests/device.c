@@ -10,7 +10,7 @@
  *   no-aes          has neither AES-GCM nor key wrap, and only RSA keys of 2,048 bits: a TPM
  *   beside          has another slot, whose token cannot be read
  *   hangs           blocks in C_Sign while the file in CLAVIGER_TEST_HANG_FILE exists. Each blocked call appends one byte to it
- *   basic           can neither generate Ed25519 keys nor sign with RSA-PSS
+ *   basic           can neither generate Ed25519 keys nor sign with RSA-PSS, and refuses CKA_COPYABLE for a secret key
  *   full            has no room for another key pair
  *   extractable     generates extractable private keys, whatever the template says
  *   shared          obeys the files in the folder CLAVIGER_TEST_DEVICE_FOLDER, which all processes share:
@@ -39,15 +39,16 @@ struct functions { byte version[2]; void *entry[68]; };
 
 /* Places in CK_FUNCTION_LIST. */
 enum { INITIALIZE = 0, TOKEN_INFO = 6, OPEN_SESSION = 12, CLOSE_SESSION = 13, LOGIN = 18, ENCRYPT_INIT = 29, ENCRYPT = 30, DECRYPT_INIT = 33 };
-enum { SIGN_INIT = 42, SIGN = 43, GENERATE_KEY_PAIR = 59, WRAP_KEY = 60, UNWRAP_KEY = 61 };
+enum { SIGN_INIT = 42, SIGN = 43, GENERATE_KEY = 58, GENERATE_KEY_PAIR = 59, WRAP_KEY = 60, UNWRAP_KEY = 61 };
 enum { OK = 0, DEVICE_ERROR = 0x30, DEVICE_MEMORY = 0x31, MECHANISM_INVALID = 0x70, MECHANISM_PARAM_INVALID = 0x71 };
-enum { KEY_SIZE_RANGE = 0x62, PIN_LOCKED = 0xA4, SESSION_COUNT = 0xB1 };
+enum { ATTRIBUTE_TYPE_INVALID = 0x12, KEY_SIZE_RANGE = 0x62, PIN_LOCKED = 0xA4, SESSION_COUNT = 0xB1 };
 #define RSA_KEY_PAIR_GEN 0x0UL
 #define MODULUS_BITS 0x121UL
 #define AES_GCM 0x1087UL
 #define RSA_PKCS_PSS 0xDUL
 #define EC_EDWARDS_KEY_PAIR_GEN 0x1055UL
 #define EXTRACTABLE 0x162UL
+#define COPYABLE 0x171UL
 #define TOKEN_INITIALIZED 0x400UL
 #define SOFTHSM_WRAP 0x210AUL
 #define STANDARD_WRAP 0x210BUL
@@ -208,6 +209,14 @@ static num sign(num session, byte *data, num bytes, byte *out, num *out_bytes) {
     return next(session, data, bytes, out, out_bytes);
 }
 
+static num generate_key(num session, struct mechanism *mechanism, struct attribute *attributes, num count, num *key) {
+    num (*next)(num, struct mechanism *, struct attribute *, num, num *) = real->entry[GENERATE_KEY];
+    for (num i = 0; i < count; i++) {
+        if (is("basic") && attributes[i].type == COPYABLE) return ATTRIBUTE_TYPE_INVALID;
+    }
+    return next(session, mechanism, attributes, count, key);
+}
+
 static num generate_key_pair(num session, struct mechanism *mechanism, struct attribute *public, num public_count,
                              struct attribute *private, num private_count, num *public_key, num *private_key) {
     num (*next)(num, struct mechanism *, struct attribute *, num, struct attribute *, num, num *, num *) = real->entry[GENERATE_KEY_PAIR];
@@ -243,6 +252,7 @@ num C_GetFunctionList(struct functions **list) {
     ours.entry[ENCRYPT] = encrypt;
     ours.entry[SIGN_INIT] = sign_init;
     ours.entry[SIGN] = sign;
+    ours.entry[GENERATE_KEY] = generate_key;
     ours.entry[GENERATE_KEY_PAIR] = generate_key_pair;
     ours.entry[WRAP_KEY] = wrap_key;
     ours.entry[UNWRAP_KEY] = unwrap_key;

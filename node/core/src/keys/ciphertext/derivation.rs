@@ -43,6 +43,8 @@ pub enum HsmDerived {
     Undecryptable,
     /// The object is not the version's secret.
     WrongObject,
+    /// The device gave two different answers to the same input.
+    Unreliable,
 }
 
 impl KeyDerivation {
@@ -112,10 +114,19 @@ impl KeyDerivation {
     }
 
     /// `hmac` computes HMAC-SHA256 with the object that should be `key`. It is called twice for a sound ciphertext, because the
-    /// commitment proves the object. Otherwise a third call compares the check value.
+    /// commitment proves the object. Otherwise one more call compares the check value.
+    ///
+    /// The key of a new ciphertext is derived twice: no later derivation could repeat a wrong answer of the device.
     pub fn run_in_hsm<E>(&self, key: &HsmKey, hmac: impl Fn(&[u8]) -> Result<Secret32, E>) -> Result<HsmDerived, E> {
-        let mut okm = Zeroizing::new([0; 64]);
-        kdf::derive_with_hmac(&hmac, self.label(), self.kdf_context().as_slice(), okm.as_mut())?;
+        let derive = || {
+            let mut okm = Zeroizing::new([0; 64]);
+            kdf::derive_with_hmac(&hmac, self.label(), self.kdf_context().as_slice(), okm.as_mut()).map(|()| okm)
+        };
+
+        let okm = derive()?;
+        if self.commitment.is_none() && !constant_time_eq(okm.as_ref(), derive()?.as_ref()) {
+            return Ok(HsmDerived::Unreliable);
+        }
         let derived = self.accept_output(&okm);
 
         let is_proven = self.commitment.is_some() && derived.is_ok();

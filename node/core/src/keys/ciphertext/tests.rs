@@ -192,3 +192,23 @@ fn a_wrong_object_is_told_from_a_damaged_ciphertext() {
         assert!(matches!(derive_in_hsm(&derivation, 9), HsmDerived::WrongObject));
     }
 }
+
+#[test]
+fn no_key_for_new_messages_comes_from_one_wrong_hmac() {
+    const HMACS_PER_NEW_KEY: u32 = 5;
+    let secret = test_material(5).aes_key();
+    let hmac = |input: &[u8]| Secret32::copy_from(&hmac_sha256(&secret, &[input])).ok_or(());
+    let key = HsmKey { id: vec![1], public_key: compute_check_value(&hmac).unwrap(), export: HsmExport::Never };
+    let derivation = KeyDerivation::for_new_message(&material_context(), Fresh::from_entropy([6; 32]));
+
+    for wrong_call in 1..=HMACS_PER_NEW_KEY + 1 {
+        let calls = std::cell::Cell::new(0);
+        let faulty = |input: &[u8]| {
+            calls.update(|count| count + 1);
+            hmac(if calls.get() == wrong_call { b"noise" } else { input })
+        };
+
+        let is_accepted = matches!(derivation.run_in_hsm(&key, faulty).unwrap(), HsmDerived::Key(_));
+        assert_eq!(is_accepted, wrong_call > HMACS_PER_NEW_KEY, "call {wrong_call}");
+    }
+}
