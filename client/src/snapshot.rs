@@ -61,6 +61,16 @@ impl Client {
     /// Returns false below feature level 8. The cluster records `point` from level 9 on, and only while a node is open:
     /// [`Client::backup_status`] shows whether it has.
     pub async fn confirm_backup(&self, lineage: &[u8; 32], point: v1::BackupPoint) -> Result<bool, Error> {
+        self.confirm_backup_with_problem(lineage, point, v1::BackupProblem::Unspecified).await
+    }
+
+    /// As [`Client::confirm_backup`], and reports a problem of the destination for `claviger doctor`. Nodes before 0.6.0 refuse that.
+    pub async fn confirm_backup_with_problem(
+        &self,
+        lineage: &[u8; 32],
+        point: v1::BackupPoint,
+        problem: v1::BackupProblem,
+    ) -> Result<bool, Error> {
         if self.backup_status().await?.is_none() {
             return self.confirm_snapshot(lineage).await;
         }
@@ -68,6 +78,7 @@ impl Client {
         let mut request = v1::ConfirmSnapshotRequest::default();
         request.lineage = Bytes::copy_from_slice(lineage);
         request.point = Some(point);
+        request.set_problem(problem);
         if !self.call(rpc::ConfirmSnapshot, request.clone()).await?.recorded {
             // That node is sealed, but another one may be open.
             self.ask_each(OTHER_NODES_WAIT, |node| {

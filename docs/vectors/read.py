@@ -293,7 +293,7 @@ class Keys:
 
     def key(self, value):
         key = Reader(value)
-        format = key.format(1, 2, 3)
+        format = key.format(1, 2, 3, 4)
         names = ("id", "tenant", "key", "algorithm", "state", "primary", "min_decrypt", "created", "updated")
         read = (lambda: key.raw(16), key.text, key.text, key.u8, key.u8, key.u32, key.u32, key.u64, key.u64)
         found = {name: one() for name, one in zip(names, read)}
@@ -310,8 +310,10 @@ class Keys:
                 key.raw(8 if state >= 3 else 0)
                 if state == 4:
                     del found["origins"][number]
-        if format == 3:
+        if format >= 3:
             key.raw(len(found["versions"]))
+        if format == 4:
+            key.u64()
         assert key.over()
         return found
 

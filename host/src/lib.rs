@@ -3,6 +3,7 @@
 //!
 //! Must not contain: anything about keys of the cluster, or the network.
 
+pub mod data_folder;
 pub mod expiry;
 pub mod home;
 pub mod os;

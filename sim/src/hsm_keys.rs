@@ -110,7 +110,7 @@ impl KeyChange {
         let labels = Labels::new();
         let changed = match (self.operation, self.attached) {
             (_, Some((id, public_key))) => {
-                let key = AttachKeyRequest { version: None, algorithm, labels, export: HsmExport::Never };
+                let key = AttachKeyRequest { version: None, algorithm, labels, export: HsmExport::Never, sample: None };
                 service.attach_key(ctx, AttachKeyParams { name, key, id, public_key, idempotency_key }).await
             }
             (Operation::CreateKey, _) => {

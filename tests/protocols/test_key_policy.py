@@ -1,18 +1,15 @@
 """Tries to break each rule of the key policy through each protocol that can create, change or destroy a key."""
 
-import os
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 
 import pytest
-from claviger_tests import APP, Node, run, wait_until
-from claviger_tests.aws import AwsCaller
-from claviger_tests.clients import SYMMETRIC_KEY, connect_google, connect_hvac
-from claviger_tests.ttlv import exchange, message
+from claviger_tests import Member, Node, run, wait_until
+from key_clients import NEW_KEY, Attempt, Clients
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
-from kmip_requests import create, create_pair, on, register
+from kmip_requests import create, on, register
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -27,49 +24,6 @@ RULES = dict(
 )
 
 
-class Clients:
-    """One unmodified client for each protocol. The tenant has the AES key `shop.k`, which rotates every 30 days."""
-
-    def __init__(self, node: Node, tenant: str):
-        self.node, self.tenant = node, tenant
-        self.transit = connect_hvac(node).secrets.transit
-        self.kms = AwsCaller(node, tenant, f"{APP}-{tenant}", grants="*=manage").kms
-        self.google = connect_google(node.open_channel())
-        self.ring = f"projects/{tenant}/locations/global/keyRings/shop"
-        self.admin("key", "create", "shop.k", "--rotate-every", 30)
-        (node.folder / "secret").write_bytes(os.urandom(32))
-
-    def admin(self, *words: object) -> dict:
-        return self.node.admin(*words, "--tenant", self.tenant)
-
-    def create_wrapping_key(self) -> None:
-        self.admin("key", "create", "wrap", "--algorithm", "rsa_oaep_4096_sha256_aes_256")
-
-    def import_key(self, name: str) -> dict:
-        return self.admin("key", "import", name, self.node.folder / "secret", "--algorithm", "aes_256_gcm", "--wrapping-key", "wrap")
-
-    def create_in_transit(self, **fields: object) -> None:
-        self.transit.create_key("new", mount_point=self.tenant, **fields)
-
-    def configure_in_transit(self, **fields: object) -> None:
-        self.transit.update_key_configuration("shop.k", mount_point=self.tenant, **fields)
-
-    def encrypt_with_missing_key(self) -> None:
-        self.transit.encrypt_data("new", plaintext="dGV4dA==", mount_point=self.tenant)
-
-    def create_in_google(self, **fields: object) -> None:
-        self.google.create_crypto_key(parent=self.ring, crypto_key_id="new", crypto_key=SYMMETRIC_KEY | fields)
-
-    def update_in_google(self, *paths: str, **fields: object) -> None:
-        self.google.update_crypto_key(crypto_key=dict(fields, name=f"{self.ring}/cryptoKeys/k"), update_mask=dict(paths=[*paths, *fields]))
-
-    def kmip(self, operation: tuple) -> str:
-        with self.node.connect(self.node.kmip) as connection:
-            response = exchange(connection, message(operation))
-        assert not response.all("result_message"), response.all("result_message")
-        return response.unique_identifier
-
-
 def days(count: int) -> dict:
     return dict(seconds=count * DAY)
 
@@ -78,20 +32,6 @@ def in_days(count: int) -> dict:
     return dict(seconds=int(time.time()) + count * DAY)
 
 
-Attempt = Callable[[Clients], object]
-NEW_KEY: dict[str, Attempt] = {
-    "grpc": lambda c: c.admin("key", "create", "new"),
-    "grpc with options": lambda c: c.admin("key", "create", "new", "--description", "text"),
-    "grpc import": lambda c: c.import_key("new"),
-    "grpc object": lambda c: c.node.app("object", "create", "new", "--tenant", c.tenant),
-    "transit": lambda c: c.create_in_transit(),
-    "transit encrypt": lambda c: c.encrypt_with_missing_key(),
-    "aws": lambda c: c.kms.create_key(),
-    "google": lambda c: c.create_in_google(),
-    "kmip create": lambda c: c.kmip(create()),
-    "kmip register": lambda c: c.kmip(register(os.urandom(32))),
-    "kmip key pair": lambda c: c.kmip(create_pair()),
-}
 # The other protocols refuse exportable and imported keys under any policy, and cannot set the wait of a new key.
 ATTEMPTS: dict[str, dict[str, Attempt]] = {
     "max_rotation_period": {
@@ -223,3 +163,36 @@ def test_an_administrator_revokes_a_leaked_object_but_cannot_fetch_it(clients: C
     for verb in (("export", uid, "--out", clients.node.folder / "leak"), ("destroy", uid, "--yes")):
         with pytest.raises(AssertionError, match="denied"):
             clients.admin("object", *verb)
+
+
+def test_a_key_from_before_the_rules_can_be_rekeyed(clients: Clients):
+    uid = clients.kmip(create(bits=128))
+    clients.admin("key", "policy", "--allowed-algorithms=aes_256_gcm", "--require-hsm")
+
+    assert clients.kmip(on(uid, Op.REKEY)) != uid
+
+
+def test_a_registered_key_is_judged_by_its_real_length(clients: Clients):
+    clients.admin("key", "policy", "--allowed-algorithms=aes_256_gcm")
+    operation, fields = register(bytes(16))
+    fields["symmetric_key"]["key_block"]["cryptographic_length"] = 256
+
+    with pytest.raises(AssertionError, match="allowed_algorithms"):
+        clients.kmip((operation, fields))
+
+
+def test_custodians_exempt_a_key_and_the_report_lists_it_and_dates_the_rule(member: Member):
+    read_details = lambda id: [line["details"] for line in member.admin("report")["lines"] if line["id"] == id]
+    member.admin("key", "policy", RULES["max_rotation_period"])
+    name = member.manage_key("create", "root")["name"]
+
+    ((rule,),) = read_details("key_policy")
+    assert abs(datetime.fromisoformat(rule["since"]) - datetime.now(UTC)).total_seconds() < 600
+
+    member.run_with_approval("key", "policy", "--exempt", name)
+    assert not member.manage_key("get", name)["rotation_period_seconds"]
+    assert [[row["key"] for row in rows] for rows in read_details("rotation_exemptions")] == [[name]]
+    assert read_details("key_policy_violations") == [[]]
+
+    member.admin("key", "policy", "--end-exemption", name)
+    assert read_details("rotation_exemptions") == []

@@ -12,7 +12,7 @@ from claviger_tests.openbao import OldServer, start_old_server, take_back_orders
 from claviger_tests.transit_values import KEY_OPTIONS, check_values
 from two_regions import OLD_VERSION, TwoRegions, use_old_programs
 
-OLD_LEVEL, NEW_LEVEL = 9, 9
+OLD_LEVEL, NEW_LEVEL = 9, 10
 IN_HSM = FIRMWARE, CARDS
 IN_SOFTWARE = INVOICES, *IMPORTED.values()
 ALGORITHMS = "aes_256_gcm", P256, "ec_sign_ed25519", "transit_aes_256_gcm", "transit_aes_256_gcm_convergent", "transit_hmac"

@@ -73,7 +73,7 @@ class AgeingCluster(PlannedCluster):
         for hour in range(0, 12, 2):
             self.ageing.move_to(day + hour / 24)
             self.wait_until_all_decrypt()
-            if "was last rotated" not in self.workstation.attempt("claviger doctor").stdout:
+            if "its primary version is" not in self.workstation.attempt("claviger doctor").stdout:
                 return
 
     def wait_until_all_decrypt(self) -> None:

@@ -13,6 +13,8 @@ pub enum BackupGap {
     /// The newest backup needs the shares of this epoch.
     OldShares(u32),
     NewMaterial,
+    /// The newest backup has other slots, and may need an HSM that is gone.
+    OldSlots,
 }
 
 impl BackupGap {
@@ -20,7 +22,8 @@ impl BackupGap {
         match status.confirmed {
             None => Some(BackupGap::NoBackup),
             Some(backup) if backup.share_epoch != status.share_epoch => Some(BackupGap::OldShares(backup.share_epoch)),
-            Some(backup) => (backup.revision < status.material_revision).then_some(BackupGap::NewMaterial),
+            Some(backup) if backup.revision < status.material_revision => Some(BackupGap::NewMaterial),
+            Some(backup) => (backup.revision < status.slots_revision).then_some(BackupGap::OldSlots),
         }
     }
 

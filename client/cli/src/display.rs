@@ -138,6 +138,7 @@ pub fn key_json(key: &v1::Key) -> Value {
         json!({
             "number": v.number, "create_time": format_timestamp(v.create_time.as_ref()), "state": version_state_label(v), "imported": v.imported,
             "destroy_time": maybe(v.destroy_time), "last_use": last_use_date(v),
+            "last_old_signature_time": maybe(v.last_old_signature_time),
         })
     };
     let hsm_object = |object: &v1::HsmObject| {
@@ -156,6 +157,7 @@ pub fn key_json(key: &v1::Key) -> Value {
         "revision": key.revision, "deletion_protected": key.deletion_protected, "exportable": key.exportable,
         "rotation_period_seconds": period::to_seconds(key.rotation_period), "next_rotation_time": maybe(key.next_rotation_time),
         "destroy_scheduled_seconds": period::to_seconds(key.destroy_scheduled_duration),
+        "exempt_time": maybe(key.exempt_time),
         "protection_level": if is_in_hsm(key) { "hsm" } else { "software" },
         "hsm_objects": key.hsm_objects.iter().map(hsm_object).collect::<Vec<_>>(),
     })

@@ -48,6 +48,11 @@ pub async fn fetch_tenant_rules(client: &Client, tenant: &str) -> Result<KeyRule
     Ok(from_proto(policy.unwrap_or_default().key_rules.as_ref()))
 }
 
+/// The rules that apply to this key of their tenant.
+pub fn for_key(rules: KeyRules, key: &v1::Key) -> KeyRules {
+    if key.exempt_time.is_some() { KeyRules { rotation_period_max_ms: 0, ..rules } } else { rules }
+}
+
 /// Accepts upper and lower case. Also accepts the algorithms of imported Transit keys.
 pub fn parse_algorithm(name: &str) -> Result<Algorithm, String> {
     Algorithm::from_label(&name.to_uppercase())
@@ -104,6 +109,11 @@ pub fn to_json(rules: KeyRules) -> Value {
 
 /// For custodians, who would otherwise read periods in seconds, and see no value where a rule is removed.
 pub fn explain_request(request: &v1::UpdateKeyPolicyRequest) -> String {
+    if !request.exempt_key.is_empty() {
+        return "The call exempts this key from the rule max_rotation_period, and ends its rotation schedule."
+            .to_owned();
+    }
+
     let list = request.allowed_algorithms.as_ref();
     let change = KeyRulesChange {
         rotation_period_max_ms: request.max_rotation_period.map(|period| period::to_ms(Some(period))),

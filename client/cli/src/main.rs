@@ -139,7 +139,7 @@ fn report_bad_settings(cli: &Cli, failure: Failure) -> ExitCode {
     let format = cli.global.output.unwrap_or_default();
     let exit = failure.print(format);
     if let Verb::Doctor(args) = &cli.verb {
-        drop(args.notify.deliver(Err(failure), format));
+        drop(args.notify.deliver(Err(failure), format, || ()));
     }
     exit
 }

@@ -78,6 +78,57 @@ func (MemberRole) EnumDescriptor() ([]byte, []int) {
 	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
+type BackupProblem int32
+
+const (
+	BackupProblem_BACKUP_PROBLEM_UNSPECIFIED BackupProblem = 0
+	// An earlier backup holds changes that the cluster has lost, for example because old disks came back.
+	BackupProblem_BACKUP_PROBLEM_LOST_CHANGES BackupProblem = 1
+	// The destination was empty, although it should hold backups.
+	BackupProblem_BACKUP_PROBLEM_EARLIER_BACKUPS_GONE BackupProblem = 2
+)
+
+// Enum value maps for BackupProblem.
+var (
+	BackupProblem_name = map[int32]string{
+		0: "BACKUP_PROBLEM_UNSPECIFIED",
+		1: "BACKUP_PROBLEM_LOST_CHANGES",
+		2: "BACKUP_PROBLEM_EARLIER_BACKUPS_GONE",
+	}
+	BackupProblem_value = map[string]int32{
+		"BACKUP_PROBLEM_UNSPECIFIED":          0,
+		"BACKUP_PROBLEM_LOST_CHANGES":         1,
+		"BACKUP_PROBLEM_EARLIER_BACKUPS_GONE": 2,
+	}
+)
+
+func (x BackupProblem) Enum() *BackupProblem {
+	p := new(BackupProblem)
+	*p = x
+	return p
+}
+
+func (x BackupProblem) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (BackupProblem) Descriptor() protoreflect.EnumDescriptor {
+	return file_claviger_v1_cluster_proto_enumTypes[1].Descriptor()
+}
+
+func (BackupProblem) Type() protoreflect.EnumType {
+	return &file_claviger_v1_cluster_proto_enumTypes[1]
+}
+
+func (x BackupProblem) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use BackupProblem.Descriptor instead.
+func (BackupProblem) EnumDescriptor() ([]byte, []int) {
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
 type GetClusterStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1314,7 +1365,9 @@ type ConfirmSnapshotRequest struct {
 	Lineage []byte `protobuf:"bytes,1,opt,name=lineage,proto3" json:"lineage,omitempty"`
 	// The state in the snapshot. Without it, the backup makes no key version safe. The call fails with INVALID_ARGUMENT if the
 	// cluster's current generation cannot have had this state. Nodes of 0.4.0 refuse this field.
-	Point         *BackupPoint `protobuf:"bytes,2,opt,name=point,proto3" json:"point,omitempty"`
+	Point *BackupPoint `protobuf:"bytes,2,opt,name=point,proto3" json:"point,omitempty"`
+	// What is wrong in the backups' destination. The audit log records it for `claviger doctor`. Nodes before 0.6.0 refuse this field.
+	Problem       BackupProblem `protobuf:"varint,3,opt,name=problem,proto3,enum=claviger.v1.BackupProblem" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1361,6 +1414,13 @@ func (x *ConfirmSnapshotRequest) GetPoint() *BackupPoint {
 		return x.Point
 	}
 	return nil
+}
+
+func (x *ConfirmSnapshotRequest) GetProblem() BackupProblem {
+	if x != nil {
+		return x.Problem
+	}
+	return BackupProblem_BACKUP_PROBLEM_UNSPECIFIED
 }
 
 type ConfirmSnapshotResponse struct {
@@ -1513,10 +1573,12 @@ type GetBackupStatusResponse struct {
 	// The last revision that added material of a key or an object. A backup with a lower revision lacks that material.
 	MaterialRevision uint64 `protobuf:"varint,2,opt,name=material_revision,json=materialRevision,proto3" json:"material_revision,omitempty"`
 	// The epoch of the current shares.
-	ShareEpoch    uint32     `protobuf:"varint,3,opt,name=share_epoch,json=shareEpoch,proto3" json:"share_epoch,omitempty"`
-	Generation    uint64     `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"`
-	KeyPolicy     *KeyPolicy `protobuf:"bytes,5,opt,name=key_policy,json=keyPolicy,proto3" json:"key_policy,omitempty"`
-	Revision      uint64     `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	ShareEpoch uint32     `protobuf:"varint,3,opt,name=share_epoch,json=shareEpoch,proto3" json:"share_epoch,omitempty"`
+	Generation uint64     `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"`
+	KeyPolicy  *KeyPolicy `protobuf:"bytes,5,opt,name=key_policy,json=keyPolicy,proto3" json:"key_policy,omitempty"`
+	Revision   uint64     `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The last revision that changed a slot. A backup with a lower revision may need other HSMs to open. 0 from nodes before 0.6.0.
+	SlotsRevision uint64 `protobuf:"varint,7,opt,name=slots_revision,json=slotsRevision,proto3" json:"slots_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1589,6 +1651,13 @@ func (x *GetBackupStatusResponse) GetKeyPolicy() *KeyPolicy {
 func (x *GetBackupStatusResponse) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *GetBackupStatusResponse) GetSlotsRevision() uint64 {
+	if x != nil {
+		return x.SlotsRevision
 	}
 	return 0
 }
@@ -1836,10 +1905,11 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\"\x15\n" +
 	"\x13SaveSnapshotRequest\"*\n" +
 	"\x14SaveSnapshotResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"b\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\x98\x01\n" +
 	"\x16ConfirmSnapshotRequest\x12\x18\n" +
 	"\alineage\x18\x01 \x01(\fR\alineage\x12.\n" +
-	"\x05point\x18\x02 \x01(\v2\x18.claviger.v1.BackupPointR\x05point\"5\n" +
+	"\x05point\x18\x02 \x01(\v2\x18.claviger.v1.BackupPointR\x05point\x124\n" +
+	"\aproblem\x18\x03 \x01(\x0e2\x1a.claviger.v1.BackupProblemR\aproblem\"5\n" +
 	"\x17ConfirmSnapshotResponse\x12\x1a\n" +
 	"\brecorded\x18\x01 \x01(\bR\brecorded\"j\n" +
 	"\vBackupPoint\x12\x1e\n" +
@@ -1849,7 +1919,7 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1f\n" +
 	"\vshare_epoch\x18\x03 \x01(\rR\n" +
 	"shareEpoch\"\x18\n" +
-	"\x16GetBackupStatusRequest\"\x92\x02\n" +
+	"\x16GetBackupStatusRequest\"\xb9\x02\n" +
 	"\x17GetBackupStatusResponse\x126\n" +
 	"\tconfirmed\x18\x01 \x01(\v2\x18.claviger.v1.BackupPointR\tconfirmed\x12+\n" +
 	"\x11material_revision\x18\x02 \x01(\x04R\x10materialRevision\x12\x1f\n" +
@@ -1860,7 +1930,8 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"generation\x125\n" +
 	"\n" +
 	"key_policy\x18\x05 \x01(\v2\x16.claviger.v1.KeyPolicyR\tkeyPolicy\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\x04R\brevision\",\n" +
+	"\brevision\x18\x06 \x01(\x04R\brevision\x12%\n" +
+	"\x0eslots_revision\x18\a \x01(\x04R\rslotsRevision\",\n" +
 	"\x16RestoreSnapshotRequest\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\x99\x01\n" +
 	"\x17RestoreSnapshotResponse\x12\x18\n" +
@@ -1876,7 +1947,11 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_VOTER\x10\x01\x12\x17\n" +
 	"\x13MEMBER_ROLE_LEARNER\x10\x02\x12\x17\n" +
-	"\x13MEMBER_ROLE_RETIRED\x10\x032\xfc\x06\n" +
+	"\x13MEMBER_ROLE_RETIRED\x10\x03*y\n" +
+	"\rBackupProblem\x12\x1e\n" +
+	"\x1aBACKUP_PROBLEM_UNSPECIFIED\x10\x00\x12\x1f\n" +
+	"\x1bBACKUP_PROBLEM_LOST_CHANGES\x10\x01\x12'\n" +
+	"#BACKUP_PROBLEM_EARLIER_BACKUPS_GONE\x10\x022\xfc\x06\n" +
 	"\aCluster\x12e\n" +
 	"\x10GetClusterStatus\x12$.claviger.v1.GetClusterStatusRequest\x1a%.claviger.v1.GetClusterStatusResponse\"\x04\x88\xc3\x1c\x01\x12_\n" +
 	"\x0eTransferLeader\x12\".claviger.v1.TransferLeaderRequest\x1a#.claviger.v1.TransferLeaderResponse\"\x04\x88\xc3\x1c\x03\x12e\n" +
@@ -1900,70 +1975,72 @@ func file_claviger_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_claviger_v1_cluster_proto_rawDescData
 }
 
-var file_claviger_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_claviger_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_claviger_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_claviger_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                  // 0: claviger.v1.MemberRole
-	(*GetClusterStatusRequest)(nil),  // 1: claviger.v1.GetClusterStatusRequest
-	(*GetClusterStatusResponse)(nil), // 2: claviger.v1.GetClusterStatusResponse
-	(*DiskBudget)(nil),               // 3: claviger.v1.DiskBudget
-	(*SecondRegion)(nil),             // 4: claviger.v1.SecondRegion
-	(*NodeStatus)(nil),               // 5: claviger.v1.NodeStatus
-	(*TransferLeaderRequest)(nil),    // 6: claviger.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),   // 7: claviger.v1.TransferLeaderResponse
-	(*CreateJoinTicketRequest)(nil),  // 8: claviger.v1.CreateJoinTicketRequest
-	(*CreateJoinTicketResponse)(nil), // 9: claviger.v1.CreateJoinTicketResponse
-	(*SetMemberRoleRequest)(nil),     // 10: claviger.v1.SetMemberRoleRequest
-	(*SetMemberRoleResponse)(nil),    // 11: claviger.v1.SetMemberRoleResponse
-	(*RetireMemberRequest)(nil),      // 12: claviger.v1.RetireMemberRequest
-	(*RetireMemberResponse)(nil),     // 13: claviger.v1.RetireMemberResponse
-	(*SaveSnapshotRequest)(nil),      // 14: claviger.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),     // 15: claviger.v1.SaveSnapshotResponse
-	(*ConfirmSnapshotRequest)(nil),   // 16: claviger.v1.ConfirmSnapshotRequest
-	(*ConfirmSnapshotResponse)(nil),  // 17: claviger.v1.ConfirmSnapshotResponse
-	(*BackupPoint)(nil),              // 18: claviger.v1.BackupPoint
-	(*GetBackupStatusRequest)(nil),   // 19: claviger.v1.GetBackupStatusRequest
-	(*GetBackupStatusResponse)(nil),  // 20: claviger.v1.GetBackupStatusResponse
-	(*RestoreSnapshotRequest)(nil),   // 21: claviger.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),  // 22: claviger.v1.RestoreSnapshotResponse
-	(SealState)(0),                   // 23: claviger.v1.SealState
-	(*timestamppb.Timestamp)(nil),    // 24: google.protobuf.Timestamp
-	(*KeyPolicy)(nil),                // 25: claviger.v1.KeyPolicy
+	(BackupProblem)(0),               // 1: claviger.v1.BackupProblem
+	(*GetClusterStatusRequest)(nil),  // 2: claviger.v1.GetClusterStatusRequest
+	(*GetClusterStatusResponse)(nil), // 3: claviger.v1.GetClusterStatusResponse
+	(*DiskBudget)(nil),               // 4: claviger.v1.DiskBudget
+	(*SecondRegion)(nil),             // 5: claviger.v1.SecondRegion
+	(*NodeStatus)(nil),               // 6: claviger.v1.NodeStatus
+	(*TransferLeaderRequest)(nil),    // 7: claviger.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),   // 8: claviger.v1.TransferLeaderResponse
+	(*CreateJoinTicketRequest)(nil),  // 9: claviger.v1.CreateJoinTicketRequest
+	(*CreateJoinTicketResponse)(nil), // 10: claviger.v1.CreateJoinTicketResponse
+	(*SetMemberRoleRequest)(nil),     // 11: claviger.v1.SetMemberRoleRequest
+	(*SetMemberRoleResponse)(nil),    // 12: claviger.v1.SetMemberRoleResponse
+	(*RetireMemberRequest)(nil),      // 13: claviger.v1.RetireMemberRequest
+	(*RetireMemberResponse)(nil),     // 14: claviger.v1.RetireMemberResponse
+	(*SaveSnapshotRequest)(nil),      // 15: claviger.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),     // 16: claviger.v1.SaveSnapshotResponse
+	(*ConfirmSnapshotRequest)(nil),   // 17: claviger.v1.ConfirmSnapshotRequest
+	(*ConfirmSnapshotResponse)(nil),  // 18: claviger.v1.ConfirmSnapshotResponse
+	(*BackupPoint)(nil),              // 19: claviger.v1.BackupPoint
+	(*GetBackupStatusRequest)(nil),   // 20: claviger.v1.GetBackupStatusRequest
+	(*GetBackupStatusResponse)(nil),  // 21: claviger.v1.GetBackupStatusResponse
+	(*RestoreSnapshotRequest)(nil),   // 22: claviger.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),  // 23: claviger.v1.RestoreSnapshotResponse
+	(SealState)(0),                   // 24: claviger.v1.SealState
+	(*timestamppb.Timestamp)(nil),    // 25: google.protobuf.Timestamp
+	(*KeyPolicy)(nil),                // 26: claviger.v1.KeyPolicy
 }
 var file_claviger_v1_cluster_proto_depIdxs = []int32{
-	5,  // 0: claviger.v1.GetClusterStatusResponse.nodes:type_name -> claviger.v1.NodeStatus
-	4,  // 1: claviger.v1.GetClusterStatusResponse.second_region:type_name -> claviger.v1.SecondRegion
-	3,  // 2: claviger.v1.GetClusterStatusResponse.disk_budget:type_name -> claviger.v1.DiskBudget
-	23, // 3: claviger.v1.NodeStatus.state:type_name -> claviger.v1.SealState
+	6,  // 0: claviger.v1.GetClusterStatusResponse.nodes:type_name -> claviger.v1.NodeStatus
+	5,  // 1: claviger.v1.GetClusterStatusResponse.second_region:type_name -> claviger.v1.SecondRegion
+	4,  // 2: claviger.v1.GetClusterStatusResponse.disk_budget:type_name -> claviger.v1.DiskBudget
+	24, // 3: claviger.v1.NodeStatus.state:type_name -> claviger.v1.SealState
 	0,  // 4: claviger.v1.NodeStatus.wanted:type_name -> claviger.v1.MemberRole
-	24, // 5: claviger.v1.NodeStatus.clock_time:type_name -> google.protobuf.Timestamp
+	25, // 5: claviger.v1.NodeStatus.clock_time:type_name -> google.protobuf.Timestamp
 	0,  // 6: claviger.v1.SetMemberRoleRequest.role:type_name -> claviger.v1.MemberRole
-	18, // 7: claviger.v1.ConfirmSnapshotRequest.point:type_name -> claviger.v1.BackupPoint
-	18, // 8: claviger.v1.GetBackupStatusResponse.confirmed:type_name -> claviger.v1.BackupPoint
-	25, // 9: claviger.v1.GetBackupStatusResponse.key_policy:type_name -> claviger.v1.KeyPolicy
-	1,  // 10: claviger.v1.Cluster.GetClusterStatus:input_type -> claviger.v1.GetClusterStatusRequest
-	6,  // 11: claviger.v1.Cluster.TransferLeader:input_type -> claviger.v1.TransferLeaderRequest
-	8,  // 12: claviger.v1.Cluster.CreateJoinTicket:input_type -> claviger.v1.CreateJoinTicketRequest
-	10, // 13: claviger.v1.Cluster.SetMemberRole:input_type -> claviger.v1.SetMemberRoleRequest
-	12, // 14: claviger.v1.Cluster.RetireMember:input_type -> claviger.v1.RetireMemberRequest
-	14, // 15: claviger.v1.Cluster.SaveSnapshot:input_type -> claviger.v1.SaveSnapshotRequest
-	16, // 16: claviger.v1.Cluster.ConfirmSnapshot:input_type -> claviger.v1.ConfirmSnapshotRequest
-	19, // 17: claviger.v1.Cluster.GetBackupStatus:input_type -> claviger.v1.GetBackupStatusRequest
-	21, // 18: claviger.v1.Cluster.RestoreSnapshot:input_type -> claviger.v1.RestoreSnapshotRequest
-	2,  // 19: claviger.v1.Cluster.GetClusterStatus:output_type -> claviger.v1.GetClusterStatusResponse
-	7,  // 20: claviger.v1.Cluster.TransferLeader:output_type -> claviger.v1.TransferLeaderResponse
-	9,  // 21: claviger.v1.Cluster.CreateJoinTicket:output_type -> claviger.v1.CreateJoinTicketResponse
-	11, // 22: claviger.v1.Cluster.SetMemberRole:output_type -> claviger.v1.SetMemberRoleResponse
-	13, // 23: claviger.v1.Cluster.RetireMember:output_type -> claviger.v1.RetireMemberResponse
-	15, // 24: claviger.v1.Cluster.SaveSnapshot:output_type -> claviger.v1.SaveSnapshotResponse
-	17, // 25: claviger.v1.Cluster.ConfirmSnapshot:output_type -> claviger.v1.ConfirmSnapshotResponse
-	20, // 26: claviger.v1.Cluster.GetBackupStatus:output_type -> claviger.v1.GetBackupStatusResponse
-	22, // 27: claviger.v1.Cluster.RestoreSnapshot:output_type -> claviger.v1.RestoreSnapshotResponse
-	19, // [19:28] is the sub-list for method output_type
-	10, // [10:19] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	19, // 7: claviger.v1.ConfirmSnapshotRequest.point:type_name -> claviger.v1.BackupPoint
+	1,  // 8: claviger.v1.ConfirmSnapshotRequest.problem:type_name -> claviger.v1.BackupProblem
+	19, // 9: claviger.v1.GetBackupStatusResponse.confirmed:type_name -> claviger.v1.BackupPoint
+	26, // 10: claviger.v1.GetBackupStatusResponse.key_policy:type_name -> claviger.v1.KeyPolicy
+	2,  // 11: claviger.v1.Cluster.GetClusterStatus:input_type -> claviger.v1.GetClusterStatusRequest
+	7,  // 12: claviger.v1.Cluster.TransferLeader:input_type -> claviger.v1.TransferLeaderRequest
+	9,  // 13: claviger.v1.Cluster.CreateJoinTicket:input_type -> claviger.v1.CreateJoinTicketRequest
+	11, // 14: claviger.v1.Cluster.SetMemberRole:input_type -> claviger.v1.SetMemberRoleRequest
+	13, // 15: claviger.v1.Cluster.RetireMember:input_type -> claviger.v1.RetireMemberRequest
+	15, // 16: claviger.v1.Cluster.SaveSnapshot:input_type -> claviger.v1.SaveSnapshotRequest
+	17, // 17: claviger.v1.Cluster.ConfirmSnapshot:input_type -> claviger.v1.ConfirmSnapshotRequest
+	20, // 18: claviger.v1.Cluster.GetBackupStatus:input_type -> claviger.v1.GetBackupStatusRequest
+	22, // 19: claviger.v1.Cluster.RestoreSnapshot:input_type -> claviger.v1.RestoreSnapshotRequest
+	3,  // 20: claviger.v1.Cluster.GetClusterStatus:output_type -> claviger.v1.GetClusterStatusResponse
+	8,  // 21: claviger.v1.Cluster.TransferLeader:output_type -> claviger.v1.TransferLeaderResponse
+	10, // 22: claviger.v1.Cluster.CreateJoinTicket:output_type -> claviger.v1.CreateJoinTicketResponse
+	12, // 23: claviger.v1.Cluster.SetMemberRole:output_type -> claviger.v1.SetMemberRoleResponse
+	14, // 24: claviger.v1.Cluster.RetireMember:output_type -> claviger.v1.RetireMemberResponse
+	16, // 25: claviger.v1.Cluster.SaveSnapshot:output_type -> claviger.v1.SaveSnapshotResponse
+	18, // 26: claviger.v1.Cluster.ConfirmSnapshot:output_type -> claviger.v1.ConfirmSnapshotResponse
+	21, // 27: claviger.v1.Cluster.GetBackupStatus:output_type -> claviger.v1.GetBackupStatusResponse
+	23, // 28: claviger.v1.Cluster.RestoreSnapshot:output_type -> claviger.v1.RestoreSnapshotResponse
+	20, // [20:29] is the sub-list for method output_type
+	11, // [11:20] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_cluster_proto_init() }
@@ -1981,7 +2058,7 @@ func file_claviger_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_cluster_proto_rawDesc), len(file_claviger_v1_cluster_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,

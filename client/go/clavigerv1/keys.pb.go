@@ -407,7 +407,9 @@ type Key struct {
 	Exportable               bool                 `protobuf:"varint,16,opt,name=exportable,proto3" json:"exportable,omitempty"`
 	ProtectionLevel          ProtectionLevel      `protobuf:"varint,17,opt,name=protection_level,json=protectionLevel,proto3,enum=claviger.v1.ProtectionLevel" json:"protection_level,omitempty"`
 	// One entry for each version of a key in an HSM. The object of a destroyed version stays in the HSM until you delete it.
-	HsmObjects    []*HsmObject `protobuf:"bytes,18,rep,name=hsm_objects,json=hsmObjects,proto3" json:"hsm_objects,omitempty"`
+	HsmObjects []*HsmObject `protobuf:"bytes,18,rep,name=hsm_objects,json=hsmObjects,proto3" json:"hsm_objects,omitempty"`
+	// The time when the key was exempted from the rule `max_rotation_period`. Unset if it is not exempt.
+	ExemptTime    *timestamppb.Timestamp `protobuf:"bytes,19,opt,name=exempt_time,json=exemptTime,proto3" json:"exempt_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -568,6 +570,13 @@ func (x *Key) GetHsmObjects() []*HsmObject {
 	return nil
 }
 
+func (x *Key) GetExemptTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExemptTime
+	}
+	return nil
+}
+
 type KeyVersion struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Number     uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
@@ -578,9 +587,12 @@ type KeyVersion struct {
 	DestroyTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=destroy_time,json=destroyTime,proto3" json:"destroy_time,omitempty"`
 	Imported    bool                   `protobuf:"varint,5,opt,name=imported,proto3" json:"imported,omitempty"`
 	// The start of the day (UTC) on which the version was last used. Only GetKey returns this field.
-	LastUseTime   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=last_use_time,json=lastUseTime,proto3" json:"last_use_time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LastUseTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=last_use_time,json=lastUseTime,proto3" json:"last_use_time,omitempty"`
+	// The start of the day (UTC) on which the version last made a signature or a MAC although a newer version was primary. Only GetKey
+	// and ListKeys return this field.
+	LastOldSignatureTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=last_old_signature_time,json=lastOldSignatureTime,proto3" json:"last_old_signature_time,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *KeyVersion) Reset() {
@@ -651,6 +663,13 @@ func (x *KeyVersion) GetImported() bool {
 func (x *KeyVersion) GetLastUseTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.LastUseTime
+	}
+	return nil
+}
+
+func (x *KeyVersion) GetLastOldSignatureTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastOldSignatureTime
 	}
 	return nil
 }
@@ -2554,6 +2573,8 @@ type ImportKeyRequest struct {
 	WrappedKey []byte `protobuf:"bytes,5,opt,name=wrapped_key,json=wrappedKey,proto3" json:"wrapped_key,omitempty"`
 	// Optional: the `version_id` that ExportKeyVersion returned in another cluster. If you set it, the version keeps its number and
 	// can decrypt its existing ciphertexts. The ID has 36 bytes, and the last 8 bytes are a key check value.
+	//
+	// For an AES key that a recovery has lost, this field can hold a sample instead: see `AttachKeyRequest.sample`.
 	VersionId     []byte `protobuf:"bytes,6,opt,name=version_id,json=versionId,proto3" json:"version_id,omitempty"`
 	RequestId     []byte `protobuf:"bytes,7,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2715,8 +2736,12 @@ type AttachKeyRequest struct {
 	Version uint32 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
 	// Accepts an extractable object, if it is sensitive. Some devices can back up no other keys. Needs feature level 9.
 	ExportableUnderWrap bool `protobuf:"varint,8,opt,name=exportable_under_wrap,json=exportableUnderWrap,proto3" json:"exportable_under_wrap,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// Optional, for an AES key: the first 112 bytes of a ciphertext of the lost version. If that is a stream whose key depends on its
+	// context, append the SHA-256 hash of the encoded context. The version gets the ciphertext's IDs and number. The call fails unless
+	// the key has made that ciphertext. Nodes before 0.6.0 refuse a sample.
+	Sample        []byte `protobuf:"bytes,9,opt,name=sample,proto3" json:"sample,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AttachKeyRequest) Reset() {
@@ -2803,6 +2828,13 @@ func (x *AttachKeyRequest) GetExportableUnderWrap() bool {
 		return x.ExportableUnderWrap
 	}
 	return false
+}
+
+func (x *AttachKeyRequest) GetSample() []byte {
+	if x != nil {
+		return x.Sample
+	}
+	return nil
 }
 
 type AttachKeyResponse struct {
@@ -3125,9 +3157,11 @@ type Tenant struct {
 	// The current number of objects. The cluster counts objects only while the tenant has an object quota.
 	Objects uint32 `protobuf:"varint,7,opt,name=objects,proto3" json:"objects,omitempty"`
 	// The tenant's own rules, which hold in addition to the cluster's. Unset if it has none. See UpdateKeyPolicy.
-	KeyRules      *KeyRules `protobuf:"bytes,8,opt,name=key_rules,json=keyRules,proto3" json:"key_rules,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KeyRules *KeyRules `protobuf:"bytes,8,opt,name=key_rules,json=keyRules,proto3" json:"key_rules,omitempty"`
+	// For the tenant's own rules: see KeyPolicy.
+	RuleChangeTimes map[string]*timestamppb.Timestamp `protobuf:"bytes,9,rep,name=rule_change_times,json=ruleChangeTimes,proto3" json:"rule_change_times,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Tenant) Reset() {
@@ -3212,6 +3246,13 @@ func (x *Tenant) GetObjects() uint32 {
 func (x *Tenant) GetKeyRules() *KeyRules {
 	if x != nil {
 		return x.KeyRules
+	}
+	return nil
+}
+
+func (x *Tenant) GetRuleChangeTimes() map[string]*timestamppb.Timestamp {
+	if x != nil {
+		return x.RuleChangeTimes
 	}
 	return nil
 }
@@ -3570,11 +3611,16 @@ func (x *UpdateTenantResponse) GetRevision() uint64 {
 type KeyPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A new key version becomes primary only after a confirmed backup holds it, and also the second region if there is one.
+	// While these copies are minutes behind, nodes refuse new objects, except certificates and public keys.
 	RotateAfterBackup bool `protobuf:"varint,1,opt,name=rotate_after_backup,json=rotateAfterBackup,proto3" json:"rotate_after_backup,omitempty"`
 	// Unset if there are none.
-	Rules         *KeyRules `protobuf:"bytes,2,opt,name=rules,proto3" json:"rules,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Rules *KeyRules `protobuf:"bytes,2,opt,name=rules,proto3" json:"rules,omitempty"`
+	// When each rule last changed, by its name. A rule that has not changed since feature level 10 is missing.
+	RuleChangeTimes map[string]*timestamppb.Timestamp `protobuf:"bytes,3,rep,name=rule_change_times,json=ruleChangeTimes,proto3" json:"rule_change_times,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Until this time, `rotate_after_backup` refuses no new object.
+	AllowObjectsWithoutBackupUntil *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=allow_objects_without_backup_until,json=allowObjectsWithoutBackupUntil,proto3" json:"allow_objects_without_backup_until,omitempty"`
+	unknownFields                  protoimpl.UnknownFields
+	sizeCache                      protoimpl.SizeCache
 }
 
 func (x *KeyPolicy) Reset() {
@@ -3621,11 +3667,25 @@ func (x *KeyPolicy) GetRules() *KeyRules {
 	return nil
 }
 
+func (x *KeyPolicy) GetRuleChangeTimes() map[string]*timestamppb.Timestamp {
+	if x != nil {
+		return x.RuleChangeTimes
+	}
+	return nil
+}
+
+func (x *KeyPolicy) GetAllowObjectsWithoutBackupUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AllowObjectsWithoutBackupUntil
+	}
+	return nil
+}
+
 // A call that breaks a rule fails with FAILED_PRECONDITION and the reason `key_policy`. Existing keys keep working.
 type KeyRules struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The longest rotation period. Generated AES-256-GCM keys and signing keys with a next version get this period, unless they have
-	// a shorter one. The cluster gives no other key a period.
+	// The longest rotation period. Generated AES-256-GCM keys get this period, unless they have a shorter one or are exempt.
+	// The cluster gives no other key a period.
 	MaxRotationPeriod *durationpb.Duration `protobuf:"bytes,1,opt,name=max_rotation_period,json=maxRotationPeriod,proto3" json:"max_rotation_period,omitempty"`
 	// The algorithms of new keys. Empty means all.
 	AllowedAlgorithms []Algorithm `protobuf:"varint,2,rep,packed,name=allowed_algorithms,json=allowedAlgorithms,proto3,enum=claviger.v1.Algorithm" json:"allowed_algorithms,omitempty"`
@@ -3728,8 +3788,16 @@ type UpdateKeyPolicyRequest struct {
 	ForbidImport      *bool                `protobuf:"varint,7,opt,name=forbid_import,json=forbidImport,proto3,oneof" json:"forbid_import,omitempty"`
 	RequireHsm        *bool                `protobuf:"varint,8,opt,name=require_hsm,json=requireHsm,proto3,oneof" json:"require_hsm,omitempty"`
 	MinDestroyWait    *durationpb.Duration `protobuf:"bytes,9,opt,name=min_destroy_wait,json=minDestroyWait,proto3" json:"min_destroy_wait,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Overrides `rotate_after_backup` for new objects, for up to 7 days from now. 0 ends the override. Only for the whole cluster.
+	// This field and the next two need feature level 10.
+	AllowObjectsWithoutBackup *durationpb.Duration `protobuf:"bytes,10,opt,name=allow_objects_without_backup,json=allowObjectsWithoutBackup,proto3" json:"allow_objects_without_backup,omitempty"`
+	// The name of a key that must not rotate. `max_rotation_period` no longer applies to it, and its schedule ends. Custodians must
+	// approve. Set no other field but `request_id`.
+	ExemptKey string `protobuf:"bytes,11,opt,name=exempt_key,json=exemptKey,proto3" json:"exempt_key,omitempty"`
+	// The name of a key whose exemption ends. Set no other field but `request_id`.
+	EndExemption  string `protobuf:"bytes,12,opt,name=end_exemption,json=endExemption,proto3" json:"end_exemption,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateKeyPolicyRequest) Reset() {
@@ -3823,6 +3891,27 @@ func (x *UpdateKeyPolicyRequest) GetMinDestroyWait() *durationpb.Duration {
 		return x.MinDestroyWait
 	}
 	return nil
+}
+
+func (x *UpdateKeyPolicyRequest) GetAllowObjectsWithoutBackup() *durationpb.Duration {
+	if x != nil {
+		return x.AllowObjectsWithoutBackup
+	}
+	return nil
+}
+
+func (x *UpdateKeyPolicyRequest) GetExemptKey() string {
+	if x != nil {
+		return x.ExemptKey
+	}
+	return ""
+}
+
+func (x *UpdateKeyPolicyRequest) GetEndExemption() string {
+	if x != nil {
+		return x.EndExemption
+	}
+	return ""
 }
 
 type AlgorithmList struct {
@@ -4722,7 +4811,7 @@ var File_claviger_v1_keys_proto protoreflect.FileDescriptor
 
 const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\n" +
-	"\x16claviger/v1/keys.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd9\a\n" +
+	"\x16claviger/v1/keys.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x96\b\n" +
 	"\x03Key\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x124\n" +
@@ -4747,10 +4836,12 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"exportable\x12G\n" +
 	"\x10protection_level\x18\x11 \x01(\x0e2\x1c.claviger.v1.ProtectionLevelR\x0fprotectionLevel\x127\n" +
 	"\vhsm_objects\x18\x12 \x03(\v2\x16.claviger.v1.HsmObjectR\n" +
-	"hsmObjects\x1a9\n" +
+	"hsmObjects\x12;\n" +
+	"\vexempt_time\x18\x13 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"exemptTime\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb0\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x03\n" +
 	"\n" +
 	"KeyVersion\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12;\n" +
@@ -4759,7 +4850,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x05state\x18\x03 \x01(\x0e2\x1c.claviger.v1.KeyVersionStateR\x05state\x12=\n" +
 	"\fdestroy_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vdestroyTime\x12\x1a\n" +
 	"\bimported\x18\x05 \x01(\bR\bimported\x12>\n" +
-	"\rlast_use_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vlastUseTime\"\xc0\x01\n" +
+	"\rlast_use_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vlastUseTime\x12Q\n" +
+	"\x17last_old_signature_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x14lastOldSignatureTime\"\xc0\x01\n" +
 	"\tHsmObject\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x14\n" +
@@ -4922,7 +5014,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x11ImportKeyResponse\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.claviger.v1.KeyR\x03key\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
-	"\x10existing_version\x18\x03 \x01(\rR\x0fexistingVersion\"\xfd\x02\n" +
+	"\x10existing_version\x18\x03 \x01(\rR\x0fexistingVersion\"\x95\x03\n" +
 	"\x10AttachKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x16.claviger.v1.AlgorithmR\talgorithm\x12A\n" +
@@ -4933,7 +5025,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x06 \x01(\fR\trequestId\x12\x18\n" +
 	"\aversion\x18\a \x01(\rR\aversion\x122\n" +
-	"\x15exportable_under_wrap\x18\b \x01(\bR\x13exportableUnderWrap\x1a9\n" +
+	"\x15exportable_under_wrap\x18\b \x01(\bR\x13exportableUnderWrap\x12\x16\n" +
+	"\x06sample\x18\t \x01(\fR\x06sample\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
@@ -4961,7 +5054,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x16.claviger.v1.AlgorithmR\talgorithm\x12\x1d\n" +
 	"\n" +
 	"version_id\x18\x03 \x01(\fR\tversionId\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\xd7\x02\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\x8d\x04\n" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12B\n" +
 	"\x0frotation_period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x0erotationPeriod\x12W\n" +
@@ -4971,7 +5064,11 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\vobjects_max\x18\x06 \x01(\rR\n" +
 	"objectsMax\x12\x18\n" +
 	"\aobjects\x18\a \x01(\rR\aobjects\x122\n" +
-	"\tkey_rules\x18\b \x01(\v2\x15.claviger.v1.KeyRulesR\bkeyRules\"3\n" +
+	"\tkey_rules\x18\b \x01(\v2\x15.claviger.v1.KeyRulesR\bkeyRules\x12T\n" +
+	"\x11rule_change_times\x18\t \x03(\v2(.claviger.v1.Tenant.RuleChangeTimesEntryR\x0fruleChangeTimes\x1a^\n" +
+	"\x14RuleChangeTimesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"3\n" +
 	"\x12ListTenantsRequest\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x01 \x01(\fR\tpageToken\"\xa6\x01\n" +
@@ -4996,10 +5093,15 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\t_keys_max\"_\n" +
 	"\x14UpdateTenantResponse\x12+\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x13.claviger.v1.TenantR\x06tenant\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"h\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\x89\x03\n" +
 	"\tKeyPolicy\x12.\n" +
 	"\x13rotate_after_backup\x18\x01 \x01(\bR\x11rotateAfterBackup\x12+\n" +
-	"\x05rules\x18\x02 \x01(\v2\x15.claviger.v1.KeyRulesR\x05rules\"\xd4\x02\n" +
+	"\x05rules\x18\x02 \x01(\v2\x15.claviger.v1.KeyRulesR\x05rules\x12W\n" +
+	"\x11rule_change_times\x18\x03 \x03(\v2+.claviger.v1.KeyPolicy.RuleChangeTimesEntryR\x0fruleChangeTimes\x12f\n" +
+	"\"allow_objects_without_backup_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x1eallowObjectsWithoutBackupUntil\x1a^\n" +
+	"\x14RuleChangeTimesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"\xd4\x02\n" +
 	"\bKeyRules\x12I\n" +
 	"\x13max_rotation_period\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x11maxRotationPeriod\x12E\n" +
 	"\x12allowed_algorithms\x18\x02 \x03(\x0e2\x16.claviger.v1.AlgorithmR\x11allowedAlgorithms\x12+\n" +
@@ -5007,7 +5109,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\rforbid_import\x18\x04 \x01(\bR\fforbidImport\x12\x1f\n" +
 	"\vrequire_hsm\x18\x05 \x01(\bR\n" +
 	"requireHsm\x12C\n" +
-	"\x10min_destroy_wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x0eminDestroyWait\"\xb1\x04\n" +
+	"\x10min_destroy_wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x0eminDestroyWait\"\xd1\x05\n" +
 	"\x16UpdateKeyPolicyRequest\x123\n" +
 	"\x13rotate_after_backup\x18\x01 \x01(\bH\x00R\x11rotateAfterBackup\x88\x01\x01\x12\x1d\n" +
 	"\n" +
@@ -5019,7 +5121,12 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\rforbid_import\x18\a \x01(\bH\x02R\fforbidImport\x88\x01\x01\x12$\n" +
 	"\vrequire_hsm\x18\b \x01(\bH\x03R\n" +
 	"requireHsm\x88\x01\x01\x12C\n" +
-	"\x10min_destroy_wait\x18\t \x01(\v2\x19.google.protobuf.DurationR\x0eminDestroyWaitB\x16\n" +
+	"\x10min_destroy_wait\x18\t \x01(\v2\x19.google.protobuf.DurationR\x0eminDestroyWait\x12Z\n" +
+	"\x1callow_objects_without_backup\x18\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x19allowObjectsWithoutBackup\x12\x1d\n" +
+	"\n" +
+	"exempt_key\x18\v \x01(\tR\texemptKey\x12#\n" +
+	"\rend_exemption\x18\f \x01(\tR\fendExemptionB\x16\n" +
 	"\x14_rotate_after_backupB\x14\n" +
 	"\x12_forbid_exportableB\x10\n" +
 	"\x0e_forbid_importB\x0e\n" +
@@ -5210,7 +5317,7 @@ func file_claviger_v1_keys_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
+var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_claviger_v1_keys_proto_goTypes = []any{
 	(Algorithm)(0),                       // 0: claviger.v1.Algorithm
 	(ProtectionLevel)(0),                 // 1: claviger.v1.ProtectionLevel
@@ -5287,153 +5394,163 @@ var file_claviger_v1_keys_proto_goTypes = []any{
 	nil,                                  // 72: claviger.v1.Labels.LabelsEntry
 	nil,                                  // 73: claviger.v1.ImportKeyRequest.LabelsEntry
 	nil,                                  // 74: claviger.v1.AttachKeyRequest.LabelsEntry
-	nil,                                  // 75: claviger.v1.KeyAnnotations.TagsEntry
-	nil,                                  // 76: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	nil,                                  // 77: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	(*timestamppb.Timestamp)(nil),        // 78: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),          // 79: google.protobuf.Duration
-	(*ReadOptions)(nil),                  // 80: claviger.v1.ReadOptions
+	nil,                                  // 75: claviger.v1.Tenant.RuleChangeTimesEntry
+	nil,                                  // 76: claviger.v1.KeyPolicy.RuleChangeTimesEntry
+	nil,                                  // 77: claviger.v1.KeyAnnotations.TagsEntry
+	nil,                                  // 78: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	nil,                                  // 79: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	(*timestamppb.Timestamp)(nil),        // 80: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),          // 81: google.protobuf.Duration
+	(*ReadOptions)(nil),                  // 82: claviger.v1.ReadOptions
 }
 var file_claviger_v1_keys_proto_depIdxs = []int32{
 	0,   // 0: claviger.v1.Key.algorithm:type_name -> claviger.v1.Algorithm
 	2,   // 1: claviger.v1.Key.state:type_name -> claviger.v1.KeyState
 	5,   // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
 	70,  // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
-	78,  // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	78,  // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
-	79,  // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	78,  // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	79,  // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	80,  // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	80,  // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
+	81,  // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	80,  // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	81,  // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	1,   // 9: claviger.v1.Key.protection_level:type_name -> claviger.v1.ProtectionLevel
 	6,   // 10: claviger.v1.Key.hsm_objects:type_name -> claviger.v1.HsmObject
-	78,  // 11: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
-	3,   // 12: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
-	78,  // 13: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
-	78,  // 14: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
-	0,   // 15: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	71,  // 16: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
-	79,  // 17: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	79,  // 18: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	4,   // 19: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
-	80,  // 20: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	4,   // 21: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
-	57,  // 22: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
-	80,  // 23: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
-	4,   // 24: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
-	14,  // 25: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
-	79,  // 26: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	72,  // 27: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
-	4,   // 28: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 29: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 30: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 31: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 32: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
-	80,  // 33: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
-	80,  // 34: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	0,   // 35: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
-	4,   // 36: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
-	4,   // 37: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
-	4,   // 38: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
-	4,   // 39: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
-	0,   // 40: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	73,  // 41: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
-	4,   // 42: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
-	0,   // 43: claviger.v1.AttachKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	74,  // 44: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
-	4,   // 45: claviger.v1.AttachKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 46: claviger.v1.ConfirmHsmBackupResponse.key:type_name -> claviger.v1.Key
-	0,   // 47: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
-	79,  // 48: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
-	79,  // 49: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	53,  // 50: claviger.v1.Tenant.key_rules:type_name -> claviger.v1.KeyRules
-	80,  // 51: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
-	45,  // 52: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	79,  // 53: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
-	79,  // 54: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	45,  // 55: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	53,  // 56: claviger.v1.KeyPolicy.rules:type_name -> claviger.v1.KeyRules
-	79,  // 57: claviger.v1.KeyRules.max_rotation_period:type_name -> google.protobuf.Duration
-	0,   // 58: claviger.v1.KeyRules.allowed_algorithms:type_name -> claviger.v1.Algorithm
-	79,  // 59: claviger.v1.KeyRules.min_destroy_wait:type_name -> google.protobuf.Duration
-	79,  // 60: claviger.v1.UpdateKeyPolicyRequest.max_rotation_period:type_name -> google.protobuf.Duration
-	55,  // 61: claviger.v1.UpdateKeyPolicyRequest.allowed_algorithms:type_name -> claviger.v1.AlgorithmList
-	79,  // 62: claviger.v1.UpdateKeyPolicyRequest.min_destroy_wait:type_name -> google.protobuf.Duration
-	0,   // 63: claviger.v1.AlgorithmList.algorithms:type_name -> claviger.v1.Algorithm
-	52,  // 64: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
-	75,  // 65: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
-	7,   // 66: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
-	76,  // 67: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	1,   // 68: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
-	77,  // 69: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	78,  // 70: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	78,  // 71: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	61,  // 72: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 73: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 74: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 75: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
-	7,   // 76: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
-	9,   // 77: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
-	11,  // 78: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
-	13,  // 79: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
-	16,  // 80: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
-	18,  // 81: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
-	20,  // 82: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
-	21,  // 83: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
-	23,  // 84: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
-	25,  // 85: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
-	27,  // 86: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
-	58,  // 87: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
-	59,  // 88: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
-	62,  // 89: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
-	64,  // 90: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
-	66,  // 91: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
-	68,  // 92: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
-	29,  // 93: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
-	31,  // 94: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
-	33,  // 95: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
-	35,  // 96: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
-	37,  // 97: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
-	39,  // 98: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
-	41,  // 99: claviger.v1.Keys.ConfirmHsmBackup:input_type -> claviger.v1.ConfirmHsmBackupRequest
-	43,  // 100: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
-	46,  // 101: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
-	48,  // 102: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
-	50,  // 103: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
-	54,  // 104: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
-	8,   // 105: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
-	10,  // 106: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
-	12,  // 107: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
-	15,  // 108: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
-	17,  // 109: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
-	19,  // 110: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
-	22,  // 111: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
-	22,  // 112: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
-	24,  // 113: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
-	26,  // 114: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
-	28,  // 115: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
-	8,   // 116: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
-	60,  // 117: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
-	63,  // 118: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
-	65,  // 119: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
-	67,  // 120: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
-	69,  // 121: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
-	30,  // 122: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
-	32,  // 123: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
-	34,  // 124: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
-	36,  // 125: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
-	38,  // 126: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
-	40,  // 127: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
-	42,  // 128: claviger.v1.Keys.ConfirmHsmBackup:output_type -> claviger.v1.ConfirmHsmBackupResponse
-	44,  // 129: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
-	47,  // 130: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
-	49,  // 131: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
-	51,  // 132: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
-	56,  // 133: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
-	105, // [105:134] is the sub-list for method output_type
-	76,  // [76:105] is the sub-list for method input_type
-	76,  // [76:76] is the sub-list for extension type_name
-	76,  // [76:76] is the sub-list for extension extendee
-	0,   // [0:76] is the sub-list for field type_name
+	80,  // 11: claviger.v1.Key.exempt_time:type_name -> google.protobuf.Timestamp
+	80,  // 12: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	3,   // 13: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
+	80,  // 14: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
+	80,  // 15: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
+	80,  // 16: claviger.v1.KeyVersion.last_old_signature_time:type_name -> google.protobuf.Timestamp
+	0,   // 17: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
+	71,  // 18: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
+	81,  // 19: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	81,  // 20: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	4,   // 21: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
+	82,  // 22: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	4,   // 23: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
+	57,  // 24: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
+	82,  // 25: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
+	4,   // 26: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
+	14,  // 27: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
+	81,  // 28: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	72,  // 29: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
+	4,   // 30: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
+	4,   // 31: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
+	4,   // 32: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
+	4,   // 33: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
+	4,   // 34: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
+	82,  // 35: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
+	82,  // 36: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	0,   // 37: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
+	4,   // 38: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
+	4,   // 39: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
+	4,   // 40: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
+	4,   // 41: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
+	0,   // 42: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
+	73,  // 43: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
+	4,   // 44: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
+	0,   // 45: claviger.v1.AttachKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
+	74,  // 46: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
+	4,   // 47: claviger.v1.AttachKeyResponse.key:type_name -> claviger.v1.Key
+	4,   // 48: claviger.v1.ConfirmHsmBackupResponse.key:type_name -> claviger.v1.Key
+	0,   // 49: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
+	81,  // 50: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
+	81,  // 51: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	53,  // 52: claviger.v1.Tenant.key_rules:type_name -> claviger.v1.KeyRules
+	75,  // 53: claviger.v1.Tenant.rule_change_times:type_name -> claviger.v1.Tenant.RuleChangeTimesEntry
+	82,  // 54: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
+	45,  // 55: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	81,  // 56: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
+	81,  // 57: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	45,  // 58: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	53,  // 59: claviger.v1.KeyPolicy.rules:type_name -> claviger.v1.KeyRules
+	76,  // 60: claviger.v1.KeyPolicy.rule_change_times:type_name -> claviger.v1.KeyPolicy.RuleChangeTimesEntry
+	80,  // 61: claviger.v1.KeyPolicy.allow_objects_without_backup_until:type_name -> google.protobuf.Timestamp
+	81,  // 62: claviger.v1.KeyRules.max_rotation_period:type_name -> google.protobuf.Duration
+	0,   // 63: claviger.v1.KeyRules.allowed_algorithms:type_name -> claviger.v1.Algorithm
+	81,  // 64: claviger.v1.KeyRules.min_destroy_wait:type_name -> google.protobuf.Duration
+	81,  // 65: claviger.v1.UpdateKeyPolicyRequest.max_rotation_period:type_name -> google.protobuf.Duration
+	55,  // 66: claviger.v1.UpdateKeyPolicyRequest.allowed_algorithms:type_name -> claviger.v1.AlgorithmList
+	81,  // 67: claviger.v1.UpdateKeyPolicyRequest.min_destroy_wait:type_name -> google.protobuf.Duration
+	81,  // 68: claviger.v1.UpdateKeyPolicyRequest.allow_objects_without_backup:type_name -> google.protobuf.Duration
+	0,   // 69: claviger.v1.AlgorithmList.algorithms:type_name -> claviger.v1.Algorithm
+	52,  // 70: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
+	77,  // 71: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
+	7,   // 72: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
+	78,  // 73: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	1,   // 74: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
+	79,  // 75: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	80,  // 76: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	80,  // 77: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	61,  // 78: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 79: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 80: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 81: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
+	80,  // 82: claviger.v1.Tenant.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
+	80,  // 83: claviger.v1.KeyPolicy.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
+	7,   // 84: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
+	9,   // 85: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
+	11,  // 86: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
+	13,  // 87: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
+	16,  // 88: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
+	18,  // 89: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
+	20,  // 90: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
+	21,  // 91: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
+	23,  // 92: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
+	25,  // 93: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
+	27,  // 94: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
+	58,  // 95: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
+	59,  // 96: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
+	62,  // 97: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
+	64,  // 98: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
+	66,  // 99: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
+	68,  // 100: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
+	29,  // 101: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
+	31,  // 102: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
+	33,  // 103: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
+	35,  // 104: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
+	37,  // 105: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
+	39,  // 106: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
+	41,  // 107: claviger.v1.Keys.ConfirmHsmBackup:input_type -> claviger.v1.ConfirmHsmBackupRequest
+	43,  // 108: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
+	46,  // 109: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
+	48,  // 110: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
+	50,  // 111: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
+	54,  // 112: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
+	8,   // 113: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
+	10,  // 114: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
+	12,  // 115: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
+	15,  // 116: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
+	17,  // 117: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
+	19,  // 118: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
+	22,  // 119: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
+	22,  // 120: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
+	24,  // 121: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
+	26,  // 122: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
+	28,  // 123: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
+	8,   // 124: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
+	60,  // 125: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
+	63,  // 126: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
+	65,  // 127: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
+	67,  // 128: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
+	69,  // 129: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
+	30,  // 130: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
+	32,  // 131: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
+	34,  // 132: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
+	36,  // 133: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
+	38,  // 134: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
+	40,  // 135: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
+	42,  // 136: claviger.v1.Keys.ConfirmHsmBackup:output_type -> claviger.v1.ConfirmHsmBackupResponse
+	44,  // 137: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
+	47,  // 138: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
+	49,  // 139: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
+	51,  // 140: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
+	56,  // 141: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
+	113, // [113:142] is the sub-list for method output_type
+	84,  // [84:113] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_keys_proto_init() }
@@ -5452,7 +5569,7 @@ func file_claviger_v1_keys_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_keys_proto_rawDesc), len(file_claviger_v1_keys_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   74,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -251,7 +251,7 @@ fn code_for_error(error: &Error) -> ErrorCode {
             DestroyScheduled(_) | BelowMinimum | BadVersion | FailedPrecondition(_) | Protected => {
                 ErrorCode::KMSInvalidStateException
             }
-            Undecryptable | VersionLost(_) => ErrorCode::InvalidCiphertextException,
+            Undecryptable | VersionLost(_) | OtherKey { .. } => ErrorCode::InvalidCiphertextException,
             WrongPurpose(..) => ErrorCode::InvalidKeyUsageException,
             BadSignature => ErrorCode::KMSInvalidSignatureException,
             _ => ErrorCode::ValidationException,

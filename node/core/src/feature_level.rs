@@ -61,8 +61,12 @@ impl FeatureLevel {
     pub const WRAPPABLE_HSM_KEYS: FeatureLevel = FeatureLevel(9);
     /// AES keys in an HSM, and versions that await its backup.
     pub const HSM_ENCRYPTION_KEYS: FeatureLevel = FeatureLevel(9);
+    /// Keys that are exempt from rotation, the dates of rules, and the time until which new objects need no backup.
+    pub const KEY_POLICY_EXCEPTIONS: FeatureLevel = FeatureLevel(10);
+    /// The days on which versions below the primary one have signed.
+    pub const OLD_SIGNATURES: FeatureLevel = FeatureLevel(10);
     /// The highest level that this release reads.
-    pub const SUPPORTED: FeatureLevel = FeatureLevel(9);
+    pub const SUPPORTED: FeatureLevel = FeatureLevel(10);
 
     /// The record that holds the cluster's level.
     pub fn record_key() -> RecordKey {

@@ -14,8 +14,8 @@ use crate::node_exit::NodeExit;
 use crate::peers::NodePeerHandler;
 use crate::seal::Seal;
 use crate::service::{
-    CallLimits, ClockWatch, ClusterProbe, FeatureLevelWatch, HsmDerivations, HsmSigning, Service, ServiceParts,
-    ValidityPeriod, WorkerPool,
+    CallLimits, ClockWatch, ClusterProbe, CopyLag, FeatureLevelWatch, HsmDerivations, HsmSigning, Service,
+    ServiceParts, ValidityPeriod, WorkerPool,
 };
 use crate::unsealer::{InitOutcome, InitRequest, Unsealer};
 use claviger_core::audit::AuditRecord;
@@ -134,6 +134,7 @@ impl Node {
             certificate_status: Default::default(),
             disk_usage: Default::default(),
             clock_watch,
+            copy_lag: CopyLag::new(env.clock.boottime()),
             clocks_compared_at: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
             hsm_findings: Default::default(),

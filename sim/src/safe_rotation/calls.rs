@@ -158,7 +158,7 @@ impl<'a> RotationCalls<'a> {
 
     /// Succeeds only if the cluster has recorded the backup.
     pub async fn confirm_backup(&self, backup: &Backup) -> Option<()> {
-        let request = SnapshotConfirmation { lineage: backup.lineage, point: Some(backup.point) };
+        let request = SnapshotConfirmation { lineage: backup.lineage, point: Some(backup.point), problem: None };
         let answer = self.call(Operation::ConfirmSnapshot, |process, ctx| {
             Box::pin(async move { process.node.service().confirm_snapshot(ctx, request).await })
         });

@@ -25,7 +25,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 # The first two reach the threshold.
 CUSTODIANS = "ada", "ben", "cleo"
 # A new cluster refuses newer features until it has raised its level.
-FEATURE_LEVEL = 9
+FEATURE_LEVEL = 10
 # So that a busy machine causes no election.
 SLOW_ELECTIONS: Settings = {"raft.election_min_ms": 1500, "raft.election_max_ms": 2500}
 

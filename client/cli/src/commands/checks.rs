@@ -1,10 +1,13 @@
 //! The checks of a running cluster. `doctor` and the console show their findings, and the report applies their rules to its own period.
 
 pub mod access;
+#[cfg(test)]
+mod alert_tests;
 pub mod backups;
 mod certificates;
 mod clocks;
 pub mod custody;
+mod destructions;
 pub mod disks;
 mod finding;
 pub mod key_policy;
@@ -12,6 +15,7 @@ pub mod keys;
 pub mod nodes;
 pub mod objects;
 mod people;
+pub mod rotation_age;
 #[cfg(test)]
 mod tests;
 

@@ -1,5 +1,6 @@
 //! `claviger doctor`: the findings of all checks as one list, worst first.
 
+mod known_problems;
 mod notify;
 
 use crate::commands::checks::{CheckFinding, CheckKind, CheckResult, Severity, run_checks};
@@ -9,6 +10,7 @@ use crate::failure::{EXIT_FAILED, EXIT_SEALED, EXIT_UNSAFE, Failure};
 use crate::output::CommandReport;
 use crate::settings::CliSettings;
 use clap::{Args, ValueEnum};
+use known_problems::KnownProblems;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,6 +31,8 @@ Examples:
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
 /// For each check and severity. JSON has all findings.
 const FINDINGS_SHOWN_MAX: usize = 5;
+/// The same for new problems. The next notification would not show the others either.
+const NEW_FINDINGS_SHOWN_MAX: usize = 100;
 
 /// Which checks to make.
 #[derive(Args)]
@@ -41,10 +45,17 @@ pub struct DoctorArgs {
 }
 
 pub async fn run(args: &DoctorArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    args.notify.deliver(examine_cluster(args, settings).await, settings.output)
+    let mut known = None;
+    let report = examine_cluster(args, settings, &mut known).await;
+    args.notify.deliver(report, settings.output, || known.iter().for_each(KnownProblems::save))
 }
 
-async fn examine_cluster(args: &DoctorArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+/// With `--notify`, sets `known` to the problems in the report.
+async fn examine_cluster(
+    args: &DoctorArgs,
+    settings: &CliSettings,
+    known: &mut Option<KnownProblems>,
+) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     let status = GatheredStatus::gather(&client).await?;
     let lineages: BTreeSet<_> = status.seal_statuses().map(|node| &node.lineage).filter(|id| !id.is_empty()).collect();
@@ -58,12 +69,25 @@ async fn examine_cluster(args: &DoctorArgs, settings: &CliSettings) -> Result<Co
         results.iter().flat_map(|(kind, result)| result.findings.iter().map(|one| (*kind, one))).collect();
     findings.sort_by_key(|(_, finding)| finding.severity);
     let problems = findings.iter().filter(|(_, finding)| finding.severity != Severity::Note).count();
+
+    let lineage = lineages.first().map_or(&[][..], |lineage| &lineage[..]);
+    *known = args.notify.command().and_then(|command| KnownProblems::load(lineage, command));
+    let is_new = |(kind, finding): &(CheckKind, &CheckFinding)| {
+        finding.severity != Severity::Note && known.as_ref().is_some_and(|known| known.is_new(*kind, finding))
+    };
+    let findings_json = Vec::from_iter(findings.iter().map(|finding| finding_json(finding, is_new(finding))));
+    let (new, others): (Vec<_>, Vec<_>) = findings.iter().copied().partition(is_new);
+    if let Some(known) = known {
+        known.replace(findings.iter().copied().filter(|(_, finding)| finding.severity != Severity::Note));
+    }
+
     let is_complete = results.iter().all(|(_, result)| result.unchecked.is_none());
     let (exit, verdict) = match problems {
         _ if status.open_nodes().is_empty() => (EXIT_SEALED, "no node in --addr is open".to_owned()),
         0 if is_complete => (0, format!("{} found nothing unsafe", pluralize(kinds.len(), "check"))),
         0 => (EXIT_FAILED, "found nothing unsafe, but not everything was checked".to_owned()),
-        _ => (EXIT_UNSAFE, pluralize(problems, "problem")),
+        _ if new.is_empty() => (EXIT_UNSAFE, pluralize(problems, "problem")),
+        _ => (EXIT_UNSAFE, format!("{}, {} new", pluralize(problems, "problem"), new.len())),
     };
     let cluster = status.seal_statuses().next().map(|node| node.cluster.as_str()).unwrap_or_default();
     let skipped: Vec<String> = args.skip.iter().map(|kind| kind.name()).collect();
@@ -71,26 +95,39 @@ async fn examine_cluster(args: &DoctorArgs, settings: &CliSettings) -> Result<Co
     Ok(CommandReport {
         text: format!(
             "Cluster {cluster}: {verdict}.{skipped_text}\n{}{}",
-            format_findings(&findings),
+            format_new_first(&new, &others),
             format_unchecked(&results)
         ),
         json: json!({
             "cluster": cluster, "safe": exit == 0, "complete": is_complete, "skipped": skipped,
-            "findings": findings.iter().map(finding_json).collect::<Vec<_>>(),
+            "findings": findings_json,
             "checks": results.iter().map(check_json).collect::<Vec<_>>(),
         }),
         exit,
     })
 }
 
-fn format_findings(findings: &[(CheckKind, &CheckFinding)]) -> String {
+fn format_new_first(new: &[(CheckKind, &CheckFinding)], others: &[(CheckKind, &CheckFinding)]) -> String {
+    let others_text = format_findings(others, FINDINGS_SHOWN_MAX);
+    if new.is_empty() {
+        return others_text;
+    }
+
+    let others_heading = if others.is_empty() { "" } else { "\nKnown problems, and notes:\n" };
+    format!(
+        "\nNew since the last check:\n{}{others_heading}{others_text}",
+        format_findings(new, NEW_FINDINGS_SHOWN_MAX)
+    )
+}
+
+fn format_findings(findings: &[(CheckKind, &CheckFinding)], shown_max: usize) -> String {
     let mut text = String::new();
     for group in findings.chunk_by(|a, b| (a.0, a.1.severity) == (b.0, b.1.severity)) {
-        for (kind, CheckFinding { severity, message, fix, .. }) in group.iter().take(FINDINGS_SHOWN_MAX) {
+        for (kind, CheckFinding { severity, message, fix, .. }) in group.iter().take(shown_max) {
             text += &format!("\n{:<10}{}: {message}\n{:10}$ {fix}\n", severity.label(), kind.name(), "");
         }
-        if group.len() > FINDINGS_SHOWN_MAX {
-            text += &format!("{:10}--output json lists {} more like these.\n", "", group.len() - FINDINGS_SHOWN_MAX);
+        if group.len() > shown_max {
+            text += &format!("{:10}--output json lists {} more like these.\n", "", group.len() - shown_max);
         }
     }
     text
@@ -106,10 +143,10 @@ fn format_unchecked(results: &[(CheckKind, CheckResult)]) -> String {
     by_reason.iter().map(|(reason, names)| format!("\nunchecked {}: {reason}\n", names.join(", "))).collect()
 }
 
-fn finding_json((kind, finding): &(CheckKind, &CheckFinding)) -> Value {
+fn finding_json((kind, finding): &(CheckKind, &CheckFinding), is_new: bool) -> Value {
     json!({
         "check": kind.name(), "severity": finding.severity.label(), "message": finding.message, "fix": finding.fix,
-        "due_time": finding.due.map(|time| time.to_string()),
+        "due_time": finding.due.map(|time| time.to_string()), "new": is_new,
     })
 }
 

@@ -13,6 +13,7 @@ mod openssh;
 mod policy;
 mod public;
 mod rotation;
+mod sample;
 mod secret_file;
 mod transfer;
 mod version_ranges;

@@ -1,18 +1,20 @@
 //! `claviger operator snapshot`: the cluster's state in an encrypted file. The shares of the same epoch open it.
 
+use crate::backup_status::rotates_after_backup;
 use crate::display::name_node;
 use crate::failure::Failure;
 use crate::files::{self, OutputFileArgs, ReadableBy, TempFile};
-use crate::output::CommandReport;
+use crate::output::{CommandReport, warn};
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
-use claviger_client::v1;
+use claviger_client::{Client, v1};
 use claviger_core::cluster::lineage::LineageArg;
 use claviger_core::cluster::member_list::MemberRole;
 use claviger_core::custody::key_slot::{KeySlot, SlotKind};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::snapshot::SnapshotChunk;
 use claviger_core::snapshot::file::{SnapshotFileReader, VerifiedSnapshotFile};
+use claviger_host::data_folder::find_data_folder_above;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -29,7 +31,8 @@ Writes the cluster's current state to a file. The file contains only ciphertext 
 snapshot of a sealed cluster.
 
 The command checks the data as it arrives, and the file appears only when it is complete. The command then reads the \
-file back and notifies the cluster, so that `claviger report` counts the backup.
+file back and notifies the cluster, which then counts the file as a backup: `claviger doctor` and the report accept it, and \
+rotations that wait for a backup finish. So copy the file to another host at once. A file in a node's data folder does not count.
 
 The command prints the epoch of the shares. Only shares of that epoch can open the snapshot, so keep them as long as \
 you keep the file.
@@ -122,20 +125,11 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
         return Err(files::file_error(&args.out, "the written file holds a different snapshot"));
     }
 
-    let header = &inspected.header;
-    let point = claviger_client::message!(v1::BackupPoint {
-        generation: header.generation,
-        revision: header.revision,
-        share_epoch: inspected.share_epoch()
-    });
-    let confirmed = client.confirm_backup(&header.lineage.0, point).await;
     let mut saved = snapshot_report(&args.out, &inspected);
-    saved.json["confirmed"] = json!(matches!(confirmed, Ok(true)));
-    saved.text += &match confirmed {
-        Ok(true) => "\nread back   and checked; the cluster has recorded that".to_owned(),
-        Ok(false) => "\nread back   and checked; the cluster can record that only from feature level 8".to_owned(),
-        Err(error) => format!("\nread back   and checked; `claviger report` will not count it ({error})"),
-    };
+    let confirmed = confirm_saved_file(&client, &args.out, &inspected).await;
+    saved.json["confirmed"] = json!(confirmed.is_ok());
+    saved.text += &format!("\nread back   and checked; {}", confirmed.unwrap_or_else(|why_not| why_not));
+
     // The snapshot does not contain the addresses of the members, and a restore needs them when no node is left to ask.
     if let Ok(status) = client.newest_cluster_status().await {
         let members = status.nodes.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
@@ -147,6 +141,35 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
         saved.json["peers"] = json!(peers);
     }
     Ok(saved)
+}
+
+/// Both results are the rest of a line: what the confirmation releases, or why the cluster has not got it.
+async fn confirm_saved_file(client: &Client, path: &Path, snapshot: &VerifiedSnapshotFile) -> Result<String, String> {
+    if let Some(folder) = find_data_folder_above(path) {
+        warn(&format!(
+            "the snapshot is in the data folder {}, and would be lost with that node; save one on another disk or host",
+            folder.display()
+        ));
+        return Err("it does not count as a backup, because it is in a node's data folder".to_owned());
+    }
+
+    let header = &snapshot.header;
+    let point = claviger_client::message!(v1::BackupPoint {
+        generation: header.generation,
+        revision: header.revision,
+        share_epoch: snapshot.share_epoch()
+    });
+    match client.confirm_backup(&header.lineage.0, point).await {
+        Ok(true) => {}
+        Ok(false) => return Err("the cluster can record that only from feature level 8".to_owned()),
+        Err(error) => return Err(format!("`claviger report` will not count it ({error})")),
+    }
+
+    let is_rule_on = matches!(client.backup_status().await, Ok(Some(status)) if rotates_after_backup(&status));
+    let rotations = if is_rule_on { ", and it releases each rotation that waits for a backup" } else { "" };
+    Ok(format!(
+        "the cluster has recorded that\ncounts as   a backup for `claviger doctor`{rotations}: copy it to another host now"
+    ))
 }
 
 /// False if a member is known to run an older release, which neither records `ConfirmSnapshot` nor accepts a search for it.
@@ -270,9 +293,7 @@ fn snapshot_report(path: &Path, inspected: &VerifiedSnapshotFile) -> CommandRepo
         chain.member_list().and_then(|member_list| member_list.members.iter().map(|member| member.node.0).max());
     let counted = records.values().sum::<u64>() + inspected.unknown_records;
     if inspected.unknown_records > 0 {
-        crate::output::warn(
-            "this snapshot is intact, but has tables of a newer release; restore it on a node of that release",
-        );
+        warn("this snapshot is intact, but has tables of a newer release; restore it on a node of that release");
     }
     let shares = custodians.as_ref().map(|set| (set.epoch, set.threshold, set.holders.len()));
     let json: Value = json!({

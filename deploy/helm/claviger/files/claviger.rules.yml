@@ -6,6 +6,8 @@
 # severity: `critical` means that the cluster cannot answer, and nothing else. ClavigerClusterDown fires in every outage; the other
 # critical alerts fire beside it, and name the cause. `warning` needs action today. If you want pages for more than outages, begin with
 # ClavigerDiverged, ClavigerBackupWentBack, ClavigerKeysUnreadable, ClavigerDiskFull and ClavigerCertificateExpiresSoon.
+#
+# risk: `data loss` means that keys or data are or will be lost. `claviger doctor` reports each of these too, and a test checks that.
 
 groups:
   - name: claviger-records
@@ -207,6 +209,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "The HSM of Claviger node {{ $labels.instance }} lacks key versions: {{ $value }}"
           description: >-
             The node cannot use these versions, and snapshots do not hold them. `claviger operator status` shows which
@@ -241,6 +244,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "Claviger node {{ $labels.instance }} has skipped {{ $value }} records that it cannot decrypt"
           description: >-
             Lists leave these records out, and calls that need them fail. `journalctl -u clavigerd` names them. Keep every backup:
@@ -251,6 +255,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "Claviger node {{ $labels.instance }} cannot read the records of {{ $value }} keys"
           description: >-
             These keys do not work at this node; all others are still rotated and destroyed by schedule. If only one node says so,
@@ -295,6 +300,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "Claviger cluster {{ $labels.cluster }} has key material that is in no backup"
           description: >-
             A restore would lose that material, and all data that it has encrypted. Start or fix `claviger-backup run`, or upgrade
@@ -306,6 +312,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "The current shares of Claviger cluster {{ $labels.cluster }} open no backup"
           description: >-
             Tell the custodians to keep their old shares. Then start or fix `claviger-backup run`, or run
@@ -342,6 +349,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "A caller of Claviger cluster {{ $labels.cluster }} needs a key that is scheduled for destruction"
           description: >-
             `claviger audit search --refused` names the caller and the key. `claviger key restore --enable` brings the version
@@ -378,6 +386,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "Share {{ $labels.share }} of Claviger cluster {{ $labels.cluster }} is unverified and may be lost"
           description: >-
             Its holder has not proven it for 400 days, or never has. `claviger operator shares` names the holder. Ask them to run
@@ -459,6 +468,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "Node {{ $labels.peer }} lacks what Claviger node {{ $labels.instance }} wrote {{ $value | printf \"%.0f\" }} seconds ago"
           description: >-
             If only node {{ $labels.peer }} survived a disaster now, the writes since then would be lost. It is down, cut off, or its link
@@ -468,6 +478,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "Claviger node {{ $labels.instance }} found that another node has a different state"
           description: >-
             Two replicas applied the same entries and differ. Memory or a disk flipped bits, or two releases compute different
@@ -731,6 +742,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "The newest good backup of Claviger in {{ $labels.to }} is {{ $value | humanizeDuration }} old"
           description: >-
             Three backups are missing. `journalctl -u claviger-backup` says why, and what to do next.
@@ -740,6 +752,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "There are no metrics about backups of Claviger"
           description: >-
             claviger-backup was never set up, or node_exporter does not read its file of metrics: the runbook `backups` says how. If you
@@ -749,6 +762,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "The earlier backups of Claviger in {{ $labels.to }} are gone"
           description: >-
             The destination was empty. Check that its disk is mounted: new backups may be going to another disk. Otherwise find out
@@ -758,6 +772,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          risk: data loss
           summary: "A backup of Claviger in {{ $labels.to }} holds a later state than the cluster has now"
           description: >-
             The cluster was rolled back: old disks were restored, or another cluster answers. No backup is deleted until you move

@@ -73,6 +73,11 @@ impl<'a> RsaPrivateKeyRef<'a> {
         Some(RsaPrivateKeyRef { pkcs1, public: public.ok()? })
     }
 
+    pub fn modulus_bytes(&self) -> usize {
+        let [modulus, _] = self.public;
+        modulus.as_bytes().len()
+    }
+
     pub fn to_pkcs1(&self) -> SecretBytes {
         SecretBytes::from_vec(self.pkcs1.to_vec())
     }

@@ -1,10 +1,12 @@
 //! What the cluster knows about its backups: the newest one that a caller has confirmed, and what that backup lacks.
 
 use super::TxnContext;
+use super::custody::root_key::slots_collection;
 use super::draft::build_background_txn;
 use super::newest_config;
 use crate::cluster::member_list::Custodians;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::custody::key_slot::SLOTS_MAX;
 use crate::drbg::Drbg;
 use crate::encrypted_records::read_clear;
 use crate::error::InvalidRequest::BadField;
@@ -66,6 +68,14 @@ impl Canonical for BackupPoint {
     }
 }
 
+/// What a backup program has found in its destination. The audit log keeps it, so that `doctor` can tell a person.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupProblem {
+    /// A backup holds changes that the cluster's history lacks, for example because old disks came back.
+    LostChanges,
+    EarlierBackupsGone,
+}
+
 /// The epoch of the current shares. All zero in a cluster without custodians.
 #[derive(Default)]
 struct ShareEpoch {
@@ -87,6 +97,8 @@ pub struct BackupCoverage {
     pub confirmed: Option<BackupPoint>,
     /// The last revision that added material of a key or an object. 0 if there is none.
     pub material_revision: Revision,
+    /// The last revision that added, changed or removed a slot. An older backup may need an HSM that is gone.
+    pub slots_revision: Revision,
     pub share_epoch: u32,
 }
 
@@ -101,7 +113,12 @@ impl BackupCoverage {
             revision => revision,
         };
 
+        let slots = view.scan_collection(&slots_collection(), None, SLOTS_MAX);
+        let last_addition_or_removal = view.collection_version(&slots_collection());
+        let slots_revision = slots.iter().map(|(_, slot)| slot.version).fold(last_addition_or_removal, u64::max);
+
         Ok(BackupCoverage {
+            slots_revision: Revision(slots_revision),
             confirmed: read_clear(view, &BackupPoint::record_key())?.map(|(point, _)| point),
             material_revision: Revision(material_revision),
             share_epoch: read_share_epoch(view)?.epoch,
@@ -110,6 +127,10 @@ impl BackupCoverage {
 
     pub fn lacks_material(&self) -> bool {
         self.confirmed.map_or(Revision::ZERO, |backup| backup.revision) < self.material_revision
+    }
+
+    pub fn lacks_slots(&self) -> bool {
+        self.confirmed.is_none_or(|backup| backup.revision < self.slots_revision)
     }
 
     /// The revision up to which the current shares can restore the state. 0 if they open no confirmed backup.

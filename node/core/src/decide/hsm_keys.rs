@@ -15,6 +15,7 @@ use crate::crypto::sha256;
 use crate::drbg::Drbg;
 use crate::error::{BrokenRule, Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
+use crate::keys::ciphertext::CiphertextSample;
 use crate::keys::key::{AWAITS_HSM_BACKUP, KeyRecord, KeyVersion, Labels, VersionState};
 use crate::keys::material::Origin;
 use crate::name::{KeyId, KeyName, MaterialId};
@@ -49,6 +50,8 @@ pub struct AttachKeyRequest {
     /// Only for a new key.
     pub labels: Labels,
     pub export: HsmExport,
+    /// A ciphertext of version `version`. The version gets its IDs, and the node tests the object against it.
+    pub sample: Option<CiphertextSample>,
 }
 
 /// Refuses the options that a key in an HSM cannot have.
@@ -70,7 +73,7 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     permit: &Permit<A>,
     key: &mut KeyRecord,
     origin: Origin,
-    number: Option<u32>,
+    attachment: Option<&AttachKeyRequest>,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     // A token holds only a few thousand objects.
@@ -84,18 +87,26 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     let encrypts = key.algorithm == Algorithm::Aes256Gcm;
     txn_ctx.require_feature_level(if encrypts { FeatureLevel::HSM_ENCRYPTION_KEYS } else { FeatureLevel::HSM_KEYS })?;
 
-    let number = match number {
+    let sample = attachment.and_then(|req| req.sample).map(|sample| sample.header);
+    let number = match attachment.and_then(|req| req.version) {
         Some(number) => number,
         None => next_version_number(txn_ctx, key)?,
     };
-    if encrypts && key.versions.is_empty() && number != 1 {
-        let why = "must be 1 for a new AES key, because its ID follows from that object; attach version 1 first";
+    if encrypts && key.versions.is_empty() && number != 1 && sample.is_none() {
+        let why = "must be 1 for a new AES key, because its ID follows from that object; attach version 1 first, or pass a sample \
+                   ciphertext";
         return Err(InvalidRequest::BadField("version", why).into());
     }
 
     drop_unconfirmed_attachment(txn_ctx, draft, key, number);
     if key.find_version(number).is_some() {
-        return Err(InvalidRequest::BadField("version", "is a number that this key has already; choose another").into());
+        let why = match sample {
+            Some(_) => {
+                "of the sample is a number that this key has already; if that version is wrong, attach to a new name"
+            }
+            None => "is a number that this key has already; choose another",
+        };
+        return Err(InvalidRequest::BadField("version", why).into());
     }
     let primary = if key.versions.is_empty() { number } else { key.primary };
 
@@ -104,9 +115,9 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
 
     if encrypts {
         if key.versions.is_empty() {
-            key.id = derive_key_id(&tested.key);
+            key.id = sample.map_or_else(|| derive_key_id(&tested.key), |header| header.key);
         }
-        version.material = derive_material_id(&tested.key);
+        version.material = sample.map_or_else(|| derive_material_id(&tested.key), |header| header.material);
         version.awaits_hsm_backup = number >= primary;
 
         if txn_ctx.view.record(&txn_ctx.keyring.material_record_key(&key.id, number, &version.material)).is_some() {
@@ -127,18 +138,45 @@ fn drop_unconfirmed_attachment(
     key: &mut KeyRecord,
     number: u32,
 ) {
-    let is_replaceable = |version: &KeyVersion| {
-        version.number == number
-            && version.number > key.primary
-            && version.origin == Origin::AttachedInHsm
-            && version.awaits_hsm_backup
-            && matches!(version.state, VersionState::Enabled | VersionState::Disabled)
-    };
+    let is_replaceable =
+        |version: &KeyVersion| version.number == number && number > key.primary && is_unconfirmed_attachment(version);
 
     if let Some(index) = key.versions.iter().position(is_replaceable) {
         let dropped = key.versions.remove(index);
         draft.delete(txn_ctx.keyring.material_record_key(&key.id, number, &dropped.material));
     }
+}
+
+fn is_unconfirmed_attachment(version: &KeyVersion) -> bool {
+    version.origin == Origin::AttachedInHsm
+        && version.awaits_hsm_backup
+        && matches!(version.state, VersionState::Enabled | VersionState::Disabled)
+}
+
+/// A wrong first object gives a key a wrong ID. That must not use up the key's name, as long as the key has never encrypted. An
+/// enabled version may be one that was brought back, and decrypts.
+fn drop_versions_of_wrong_key(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    key: &mut KeyRecord,
+) -> Result<(), InvalidRequest> {
+    if key.policy.protected || !key.versions.iter().all(is_unconfirmed_attachment) {
+        return Err(InvalidRequest::BadField(
+            "sample",
+            "is from another key than the one with this name; attach to a new name",
+        ));
+    }
+    if key.versions.iter().any(|version| version.state == VersionState::Enabled) {
+        let why = "is from another key than the one with this name; attach to a new name, or if that key is a mistake, disable \
+                   each of its versions with `claviger key disable --version N`, and repeat the command";
+        return Err(InvalidRequest::BadField("sample", why));
+    }
+
+    for dropped in key.versions.drain(..) {
+        draft.delete(txn_ctx.keyring.material_record_key(&key.id, dropped.number, &dropped.material));
+    }
+    key.min_decrypt = 1;
+    Ok(())
 }
 
 /// Ciphertexts name their key and material. Both IDs follow from the objects, so that attaching these objects opens the
@@ -229,10 +267,13 @@ pub fn attach_key(
     }
 
     let mut key = match read_key(txn_ctx, permit.key_name())? {
-        Some((key, _)) => {
+        Some((mut key, _)) => {
             check_can_attach_version(&key, req)?;
             if rules.forbid_import {
                 return Err(BrokenRule::Import.into());
+            }
+            if req.sample.is_some_and(|sample| sample.header.key != key.id) {
+                drop_versions_of_wrong_key(txn_ctx, &mut draft, &mut key)?;
             }
             key
         }
@@ -243,7 +284,7 @@ pub fn attach_key(
         }
     };
 
-    add_hsm_version(txn_ctx, &mut draft, &permit, &mut key, Origin::AttachedInHsm, req.version, drbg)?;
+    add_hsm_version(txn_ctx, &mut draft, &permit, &mut key, Origin::AttachedInHsm, Some(req), drbg)?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
@@ -263,7 +304,9 @@ fn check_can_attach_version(key: &KeyRecord, req: &AttachKeyRequest) -> Result<(
         return Err(InvalidRequest::BadField("labels", "differ from the labels of the existing key"));
     }
 
-    let would_replace = |next: &KeyVersion| req.version.is_none_or(|number| number > next.number);
+    // A recovery may have lost several versions, and their data is needed before any rotation.
+    let would_replace =
+        |next: &KeyVersion| req.sample.is_none() && req.version.is_none_or(|number| number > next.number);
     if next_hsm_version(key.require_enabled()?).is_ok_and(would_replace) {
         return Err(InvalidRequest::FailedPrecondition(
             "this key already has a next version: rotate the key, or disable that version",

@@ -2,27 +2,36 @@
 
 use super::draft::TxnDraft;
 use super::tenants::read_tenant_policy;
-use super::{Decision, TxnContext, TxnMetadata};
+use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::drbg::Drbg;
 use crate::encrypted_records::read_clear;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::keys::key::TenantPolicy;
-use crate::keys::rules::{KeyRules, KeyRulesChange};
-use crate::name::Segment;
+use crate::keys::rules::{KeyRules, KeyRulesChange, RuleDates};
+use crate::name::{KeyName, Segment};
 use crate::policy::{Permit, UpdateKeyPolicy};
 use crate::record::{RecordKey, RecordView, Table};
+use crate::time::{DAY_MS, UnixMs};
 
 const FORMAT: u16 = 1;
 /// Adds the rules. Written only if there is one.
 const FORMAT_WITH_RULES: u16 = 2;
+/// Adds the dates of the rules, and the end of the override for objects. Written only if there is one.
+const FORMAT_WITH_DATES: u16 = 3;
+
+/// An administrator can override the rule alone, so the override must end by itself.
+const NO_BACKUP_MS_MAX: u64 = 7 * DAY_MS;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterKeyPolicy {
     /// A new version becomes primary only after a confirmed backup and the second region hold it.
     pub rotate_after_backup: bool,
     pub rules: KeyRules,
+    pub rule_dates: RuleDates,
+    /// Until then, `rotate_after_backup` refuses no new object.
+    pub objects_need_no_backup_until: Option<UnixMs>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +40,16 @@ pub struct UpdateKeyPolicyRequest {
     pub tenant: Option<Segment>,
     pub rotate_after_backup: Option<bool>,
     pub rules: KeyRulesChange,
+    /// 0 ends the override.
+    pub objects_need_no_backup_ms: Option<u64>,
+    pub exemption: Option<ExemptionChange>,
+}
+
+/// Exempts a key from the rule `max_rotation_period`, or ends its exemption.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExemptionChange {
+    pub key: KeyName,
+    pub is_exempt: bool,
 }
 
 impl ClusterKeyPolicy {
@@ -43,7 +62,13 @@ impl ClusterKeyPolicy {
     }
 
     fn lowest_format_that_fits(&self) -> u16 {
-        if self.rules == KeyRules::default() { FORMAT } else { FORMAT_WITH_RULES }
+        if self.rule_dates != RuleDates::default() || self.objects_need_no_backup_until.is_some() {
+            FORMAT_WITH_DATES
+        } else if self.rules != KeyRules::default() {
+            FORMAT_WITH_RULES
+        } else {
+            FORMAT
+        }
     }
 }
 
@@ -51,19 +76,29 @@ impl Canonical for ClusterKeyPolicy {
     fn write(&self, w: &mut Writer) {
         let format = self.lowest_format_that_fits();
         w.u16(format).bool(self.rotate_after_backup);
-        if format == FORMAT_WITH_RULES {
+        if format >= FORMAT_WITH_RULES {
             self.rules.write(w);
+        }
+        if format >= FORMAT_WITH_DATES {
+            self.rule_dates.write(w);
+            w.option(self.objects_need_no_backup_until.as_ref());
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
-        if !(FORMAT..=FORMAT_WITH_RULES).contains(&format) {
+        if !(FORMAT..=FORMAT_WITH_DATES).contains(&format) {
             return Err(Malformed::Unknown("the key policy has an unknown format"));
         }
-        let rotate_after_backup = r.bool()?;
-        let rules = if format == FORMAT_WITH_RULES { KeyRules::read(r)? } else { KeyRules::default() };
 
-        let policy = ClusterKeyPolicy { rotate_after_backup, rules };
+        let mut policy = ClusterKeyPolicy { rotate_after_backup: r.bool()?, ..ClusterKeyPolicy::default() };
+        if format >= FORMAT_WITH_RULES {
+            policy.rules = KeyRules::read(r)?;
+        }
+        if format >= FORMAT_WITH_DATES {
+            policy.rule_dates = RuleDates::read(r)?;
+            policy.objects_need_no_backup_until = r.option()?;
+        }
+
         if policy.lowest_format_that_fits() == format {
             Ok(policy)
         } else {
@@ -97,27 +132,27 @@ pub fn update_key_policy(
     drbg: &mut Drbg,
 ) -> Result<Decision<ClusterKeyPolicy>, Error> {
     txn_ctx.require_feature_level(FeatureLevel::KEY_POLICY)?;
-    if req.rotate_after_backup.is_none() && req.rules == KeyRulesChange::default() {
-        return Err(InvalidRequest::BadField("the request", "sets no rule; set at least one").into());
-    }
+    check_request(txn_ctx, req)?;
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let cluster = ClusterKeyPolicy::from_view(txn_ctx.view)?;
+    if let Some(change) = &req.exemption {
+        change_exemption(txn_ctx, &mut draft, change, drbg)?;
+        let decision = draft.finish_into_decision(metadata, &cluster.to_bytes(), cluster, drbg);
+        return Ok(Decision { loosens_key_policy: change.is_exempt, ..decision });
+    }
+
     let tenant_policy = req.tenant.as_ref().map(|tenant| read_tenant_policy(txn_ctx, tenant)).transpose()?;
-    let before = ClusterKeyPolicy { rules: tenant_policy.map_or(cluster.rules, |policy| policy.rules), ..cluster };
-    let after = ClusterKeyPolicy {
-        rotate_after_backup: req.rotate_after_backup.unwrap_or(before.rotate_after_backup),
-        rules: before.rules.with_change(&req.rules),
+    let before = match tenant_policy {
+        Some(own) => ClusterKeyPolicy { rules: own.rules, rule_dates: own.rule_dates, ..cluster },
+        None => cluster,
     };
+    let after = apply_request(txn_ctx, before, req);
 
     if let Some((tenant, policy)) = req.tenant.as_ref().zip(tenant_policy) {
-        if req.rotate_after_backup.is_some() {
-            let problem = "applies to the whole cluster; leave out the tenant";
-            return Err(InvalidRequest::BadField("rotate_after_backup", problem).into());
-        }
         after.rules.check_not_looser_than_cluster(before.rules, cluster.rules)?;
 
-        let record = TenantPolicy { rules: after.rules, ..policy };
+        let record = TenantPolicy { rules: after.rules, rule_dates: after.rule_dates, ..policy };
         draft.require_unchanged(&ClusterKeyPolicy::record_key());
         draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(tenant), &record.to_bytes(), drbg);
     } else {
@@ -128,6 +163,74 @@ pub fn update_key_policy(
     let loosens_key_policy =
         after.rules.is_looser_than(before.rules) || (before.rotate_after_backup && !after.rotate_after_backup);
     Ok(Decision { loosens_key_policy, ..draft.finish_into_decision(metadata, &after.to_bytes(), after, drbg) })
+}
+
+fn check_request(txn_ctx: &TxnContext<'_>, req: &UpdateKeyPolicyRequest) -> Result<(), InvalidRequest> {
+    const ONLY_FOR_CLUSTER: &str = "applies to the whole cluster; leave out the tenant";
+
+    let sets_rule = req.rotate_after_backup.is_some()
+        || req.rules != KeyRulesChange::default()
+        || req.objects_need_no_backup_ms.is_some();
+    if !sets_rule && req.exemption.is_none() {
+        return Err(InvalidRequest::BadField("the request", "sets no rule; set at least one"));
+    }
+    if req.exemption.is_some() && (sets_rule || req.tenant.is_some()) {
+        return Err(InvalidRequest::BadField("an exemption", "needs a request of its own, without a tenant or rules"));
+    }
+    if req.tenant.is_some() && req.rotate_after_backup.is_some() {
+        return Err(InvalidRequest::BadField("rotate_after_backup", ONLY_FOR_CLUSTER));
+    }
+    if req.tenant.is_some() && req.objects_need_no_backup_ms.is_some() {
+        return Err(InvalidRequest::BadField("allow_objects_without_backup", ONLY_FOR_CLUSTER));
+    }
+    if req.objects_need_no_backup_ms.is_some_and(|ms| ms > NO_BACKUP_MS_MAX) {
+        return Err(InvalidRequest::BadField("allow_objects_without_backup", "must be up to 7 days"));
+    }
+
+    if req.exemption.is_some() || req.objects_need_no_backup_ms.is_some() {
+        txn_ctx.require_feature_level(FeatureLevel::KEY_POLICY_EXCEPTIONS)?;
+    }
+    Ok(())
+}
+
+fn apply_request(txn_ctx: &TxnContext<'_>, before: ClusterKeyPolicy, req: &UpdateKeyPolicyRequest) -> ClusterKeyPolicy {
+    let now = txn_ctx.display_time();
+    let mut after = before;
+    after.rotate_after_backup = req.rotate_after_backup.unwrap_or(before.rotate_after_backup);
+    after.rules = before.rules.with_change(&req.rules);
+
+    if let Some(ms) = req.objects_need_no_backup_ms {
+        after.objects_need_no_backup_until = (ms > 0).then(|| now.plus_ms(ms));
+    }
+    if txn_ctx.require_feature_level(FeatureLevel::KEY_POLICY_EXCEPTIONS).is_ok() {
+        let backup_rule_changed = before.rotate_after_backup != after.rotate_after_backup;
+        after.rule_dates.note_changes(before.rules, after.rules, backup_rule_changed, now);
+    }
+    after
+}
+
+/// An exemption also ends the key's schedule, which the rule may have set.
+fn change_exemption(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    change: &ExemptionChange,
+    drbg: &mut Drbg,
+) -> Result<(), Error> {
+    let (mut key, _) = read_key(txn_ctx, &change.key)?.ok_or(InvalidRequest::NotFound)?;
+    let before = key.policy;
+    let now = txn_ctx.display_time();
+
+    if change.is_exempt {
+        key.policy.exempt_since.get_or_insert(now);
+        key.policy.rotation = None;
+    } else {
+        key.policy.exempt_since = None;
+    }
+
+    draft.changes_nothing = key.policy == before;
+    key.updated = now;
+    draft.put_sealed(txn_ctx.keyring.key_record_key(&key.name), &key.to_bytes(), drbg);
+    Ok(())
 }
 
 #[cfg(test)]

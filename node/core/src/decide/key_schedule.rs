@@ -91,7 +91,7 @@ pub fn find_schedule_required_by_rule(
     txn_ctx: &TxnContext<'_>,
     key: &KeyRecord,
 ) -> Result<Option<RotationSchedule>, InternalError> {
-    if key.version_for_encryption().is_err() || !can_rotate_by_rule(txn_ctx, key)? {
+    if key.version_for_encryption().is_err() || !can_rotate_by_rule(key) {
         return Ok(None);
     }
 

@@ -10,11 +10,16 @@ use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::{constant_time_eq, sha256, sha256_of_secret};
 use crate::drbg::Drbg;
 use crate::error::{BrokenRule, Error, InvalidRequest};
+use crate::keys::ciphertext::{CiphertextHeader, CiphertextSample};
 use crate::keys::key::{KeyRecord, KeyVersion, Labels};
 use crate::keys::material::Origin;
 use crate::name::{KeyId, KeyName, MaterialId, Revision};
 use crate::policy::{ExportKeyVersion, ImportKey, Permit};
 use crate::secret::SecretBytes;
+
+const NOT_KEY_OF_SAMPLE: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "this key has not made the sample ciphertext, so nothing was changed; check the key's file, and the context of a large sample",
+);
 
 /// Identifies a key version as its ciphertexts do. A version that is imported under the same id decrypts them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +35,7 @@ impl VersionId {
     /// An id that only sets the version's number. It depends on nothing else, so a repeated import is the same call, and
     /// keeps its approvals.
     pub fn from_number(name: &KeyName, number: u32) -> VersionId {
-        let key = sha256(&[b"claviger/v1/imported-key\0", name.to_string().as_bytes()]).0;
+        let key = digest_of_name(name);
         let material = sha256(&[&key, &number.to_be_bytes()]).0;
         VersionId {
             key: KeyId(*key.first_chunk().expect("a digest is longer than an id")),
@@ -46,6 +51,22 @@ impl VersionId {
         let digest = sha256_of_secret(&[b"claviger/v1/version-check\0", &id, &algorithm.to_bytes(), secret.expose()]);
         VersionId { check: digest.0.first_chunk().copied(), ..self }
     }
+}
+
+fn digest_of_name(name: &KeyName) -> [u8; 32] {
+    sha256(&[b"claviger/v1/imported-key\0", name.to_string().as_bytes()]).0
+}
+
+/// AES ciphertexts name their key and material. Both IDs follow from the import, so that the same import opens the ciphertexts
+/// again after a recovery has lost the version.
+fn derive_key_id(name: &KeyName) -> KeyId {
+    KeyId(*digest_of_name(name).first_chunk().expect("a digest is longer than an id"))
+}
+
+/// The ID tells a guesser of the secret no more than each ciphertext's commitment does.
+fn derive_material_id(key: KeyId, secret: &SecretBytes) -> MaterialId {
+    let digest = sha256_of_secret(&[b"claviger/v1/imported-material\0", &key.0, secret.expose()]);
+    MaterialId(*digest.0.first_chunk().expect("a digest is longer than an id"))
 }
 
 impl Canonical for VersionId {
@@ -64,6 +85,29 @@ pub struct ImportKeyRequest {
     /// Only for a new key.
     pub labels: Labels,
     pub version_id: Option<VersionId>,
+    /// Takes the place of `version_id`.
+    pub sample: Option<CiphertextSample>,
+}
+
+impl ImportKeyRequest {
+    /// The ID that the version must get, if the request names one.
+    fn verify_version_id(&self, secret: &SecretBytes) -> Result<Option<VersionId>, InvalidRequest> {
+        if let Some(sample) = &self.sample {
+            if self.algorithm != Algorithm::Aes256Gcm || !sample.is_from_secret(secret) {
+                return Err(NOT_KEY_OF_SAMPLE);
+            }
+
+            let CiphertextHeader { key, version: number, material, .. } = sample.header;
+            return Ok(Some(VersionId { key, number, material, check: None }.with_check_value(self.algorithm, secret)));
+        }
+
+        if self.version_id.is_some_and(|id| id.check.is_some() && id.with_check_value(self.algorithm, secret) != id) {
+            let message =
+                "belongs to another export: give the version id and the algorithm that were printed for this file";
+            return Err(InvalidRequest::BadField("version_id", message));
+        }
+        Ok(self.version_id)
+    }
 }
 
 pub struct ImportOutcome {
@@ -92,17 +136,14 @@ pub fn import_key(
     if req.algorithm.is_wrapping_key() {
         return Err(InvalidRequest::BadField("algorithm", "is for wrapping keys, which cannot be imported").into());
     }
-    if req.version_id.is_some_and(|id| id.check.is_some() && id.with_check_value(req.algorithm, secret) != id) {
-        let message =
-            "belongs to another export: give the version id and the algorithm that were printed for this file";
-        return Err(InvalidRequest::BadField("version_id", message).into());
-    }
+    let version_id = req.verify_version_id(secret)?;
+    let is_aes = req.algorithm == Algorithm::Aes256Gcm;
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let mut key = match read_key(txn_ctx, permit.key_name())? {
         Some((key, key_revision)) => {
-            check_can_import_version(&key, req)?;
-            if let Some(number) = find_imported_secret(txn_ctx, &key, req.version_id, secret)? {
+            check_can_import_version(&key, req, version_id)?;
+            if let Some(number) = find_imported_secret(txn_ctx, &key, version_id, secret)? {
                 draft.require_unchanged(&txn_ctx.keyring.key_record_key(&key.name));
                 draft.changes_nothing = true;
                 // A retry finds the version again, so no answer is stored.
@@ -124,12 +165,18 @@ pub fn import_key(
             let options = KeyOptions { rotation_period_ms: Some(0), ..KeyOptions::default() };
             let new = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options };
             let key = new_empty_key_and_charge_quota(txn_ctx, &mut draft, &permit, new, Origin::Imported, drbg)?;
-            KeyRecord { id: req.version_id.map_or(key.id, |id| id.key), ..key }
+            let id = match version_id {
+                Some(id) => id.key,
+                None if is_aes => derive_key_id(&key.name),
+                None => key.id,
+            };
+            KeyRecord { id, ..key }
         }
     };
 
-    let (number, material) = match req.version_id {
+    let (number, material) = match version_id {
         Some(id) => (id.number, id.material),
+        None if is_aes => (next_version_number(txn_ctx, &key)?, derive_material_id(key.id, secret)),
         None => (next_version_number(txn_ctx, &key)?, MaterialId(drbg.fresh().into_bytes())),
     };
     if let Some(taken) = key.find_version(number) {
@@ -179,7 +226,11 @@ fn find_imported_secret(
     Ok(None)
 }
 
-fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(), InvalidRequest> {
+fn check_can_import_version(
+    key: &KeyRecord,
+    req: &ImportKeyRequest,
+    version_id: Option<VersionId>,
+) -> Result<(), InvalidRequest> {
     if key.is_in_hsm() {
         return Err(InvalidRequest::BadField(
             "name",
@@ -195,7 +246,7 @@ fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(
     if !req.labels.is_empty() && req.labels != key.labels {
         return Err(InvalidRequest::BadField("labels", "do not match the existing key"));
     }
-    if req.version_id.is_some_and(|id| id.key != key.id) {
+    if version_id.is_some_and(|id| id.key != key.id) {
         return Err(InvalidRequest::BadField(
             "version_id",
             "does not belong to the same key as the versions that were imported before",
@@ -237,7 +288,12 @@ mod tests {
 
     #[test]
     fn refuses_a_transit_key_until_all_members_read_its_algorithm() {
-        let request = ImportKeyRequest { algorithm: Algorithm::TransitHmac, labels: Labels::new(), version_id: None };
+        let request = ImportKeyRequest {
+            algorithm: Algorithm::TransitHmac,
+            labels: Labels::new(),
+            version_id: None,
+            sample: None,
+        };
         let secret = SecretBytes::from_vec(vec![1; 32]);
 
         for (level, refusal) in [(8, Some(InvalidRequest::NeedsUpgrade.into())), (9, None)] {

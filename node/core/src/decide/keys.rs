@@ -117,18 +117,10 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     Ok(key)
 }
 
-/// True if the key policy gives this key a schedule. It does not if a rotation could break the key's users: if outputs do not name
-/// their version, if verifiers have not seen the next version, or if another system may hold the same material.
-pub(super) fn can_rotate_by_rule(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> Result<bool, InternalError> {
-    if key.is_imported() || key.policy.exportable || key.is_in_hsm() || key.algorithm.is_transit() {
-        return Ok(false);
-    }
-    if key.algorithm == Algorithm::Aes256Gcm {
-        return Ok(true);
-    }
-
-    let has_next = key.prepared_next_version().is_some_and(|next| next.state == VersionState::Enabled);
-    Ok(has_next && !PendingRotation::find(txn_ctx, &key.name)?.is_some_and(|pending| pending.is_unfinished(key)))
+/// True if the key policy gives this key a schedule. It does not if a rotation could break the key's users: if they must first learn
+/// the new version, or if another system may hold the same material.
+pub(super) fn can_rotate_by_rule(key: &KeyRecord) -> bool {
+    key.algorithm == Algorithm::Aes256Gcm && !key.is_imported() && !key.policy.exportable && !key.is_in_hsm()
 }
 
 /// A key without versions, with the defaults of its tenant, and counted against its quota. Its first version will have `origin`.
@@ -218,7 +210,13 @@ fn choose_key_policy(
         if is_aes && !options.in_hsm { rules.limit_rotation_period(tenant.rotation_period_ms) } else { 0 };
     let rotation = build_rotation_schedule(is_aes, now, options.rotation_period_ms.unwrap_or(default_period_ms))?;
 
-    Ok(KeyPolicy { exportable: options.exportable, protected: options.protected, destroy_wait_ms, rotation })
+    Ok(KeyPolicy {
+        exportable: options.exportable,
+        protected: options.protected,
+        destroy_wait_ms,
+        rotation,
+        exempt_since: None,
+    })
 }
 
 /// `is_harmless`: rotation cannot break callers, because the key's ciphertexts name their version, as those of AES do,
@@ -367,7 +365,7 @@ pub fn update_key(
     }
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    let is_for_rule = can_rotate_by_rule(txn_ctx, &key)?;
+    let is_for_rule = can_rotate_by_rule(&key);
 
     // Administrators can end a schedule that the rule would not have set, because that schedule may break the key's users.
     let may_end_schedule = key.policy.rotation.is_none() && permit.is_held_by_administrator_of_scope() && !is_for_rule;

@@ -5,13 +5,14 @@ use super::draft::build_background_txn;
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::InternalError;
-use crate::keys::key::LastUse;
+use crate::feature_level::FeatureLevel;
+use crate::keys::key::{LastUse, UseKind};
 use crate::name::KeyName;
 use crate::txn::Txn;
 use std::collections::BTreeMap;
 
-/// The day of use, by key and version.
-pub type KeyUses = BTreeMap<(KeyName, u32), u32>;
+/// The day of use, by key, version and kind.
+pub type KeyUses = BTreeMap<(KeyName, u32, UseKind), u32>;
 
 pub fn read_last_use(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<LastUse, InternalError> {
     let found =
@@ -25,13 +26,19 @@ pub fn store_last_use_days(
     uses: &KeyUses,
     drbg: &mut Drbg,
 ) -> Result<Option<Txn>, InternalError> {
+    let stores_all_kinds = txn_ctx.require_feature_level(FeatureLevel::OLD_SIGNATURES).is_ok();
+
     let mut changed = BTreeMap::new();
-    for ((name, version), day) in uses {
+    for ((name, version, kind), day) in uses {
+        if *kind != UseKind::Any && !stores_all_kinds {
+            continue;
+        }
+
         let mut last_use = match changed.get(name) {
             Some(last_use) => LastUse::clone(last_use),
             None => read_last_use(txn_ctx, name)?,
         };
-        if last_use.record_use(*version, *day) {
+        if last_use.record_use(*version, *kind, *day) {
             changed.insert(name, last_use);
         }
     }

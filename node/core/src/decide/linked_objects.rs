@@ -4,8 +4,8 @@
 
 use super::draft::TxnDraft;
 use super::objects::{
-    NewObject, begin_new_object, generate_symmetric_material, read_live_object, read_live_or_destroyed_object,
-    set_metadata_and_name_records, write_object_and_finish, write_object_material,
+    NewObject, begin_new_object, check_object_against_rules, generate_symmetric_material, read_live_object,
+    read_live_or_destroyed_object, set_metadata_and_name_records, write_object_and_finish, write_object_material,
 };
 use super::tenants::charge_object_quota;
 use super::{Decision, NEEDS_RSA_KEY, TxnContext, TxnMetadata};
@@ -58,8 +58,9 @@ pub fn generate_key_pair_objects(
     }
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    let mut private = begin_new_object(txn_ctx, &mut draft, &permit, pair.private_id, &pair.private)?;
-    let mut public = begin_new_object(txn_ctx, &mut draft, &permit, pair.public_id, &pair.public)?;
+    let mut private = begin_new_object(txn_ctx, &permit, pair.private_id, &pair.private)?;
+    let mut public = begin_new_object(txn_ctx, &permit, pair.public_id, &pair.public)?;
+    check_object_against_rules(txn_ctx, &mut draft, &permit, &private.spec, private.spec.length_bits)?;
     charge_object_quota(txn_ctx, &mut draft, permit.scope(), 2, drbg)?;
     set_metadata_and_name_records(txn_ctx, &mut draft, &mut private, pair.private.metadata.clone(), drbg)?;
     set_metadata_and_name_records(txn_ctx, &mut draft, &mut public, pair.public.metadata.clone(), drbg)?;
@@ -94,7 +95,8 @@ pub struct Replacement {
     pub old_attributes: Vec<ObjectAttribute>,
 }
 
-/// Generates a symmetric key that takes over the names of `old_id`. The old key keeps its state and its material.
+/// Generates a symmetric key that takes over the names of `old_id`. The old key keeps its state and its material. This is a
+/// rotation, so no rule about new keys applies.
 ///
 /// KMIP has no request IDs. So if the old key already has a replacement that is not destroyed, this returns that one.
 pub fn replace_symmetric_key_object(
@@ -131,7 +133,7 @@ pub fn replace_symmetric_key_object(
             "nodes cannot generate a key of this algorithm and length: create another kind of key",
         )
     })?;
-    let mut object = begin_new_object(txn_ctx, &mut draft, &permit, new_id, &new)?;
+    let mut object = begin_new_object(txn_ctx, &permit, new_id, &new)?;
     charge_object_quota(txn_ctx, &mut draft, permit.scope(), 1, drbg)?;
 
     for name in old.metadata.names.iter().filter(|name| new.metadata.names.contains(name)) {

@@ -46,7 +46,7 @@ pub use approvals::{
     list_approvals, set_approval_policy, withdraw_pending_approval,
 };
 pub use audit::{CLOSED_MAX, read_audit_records_in_ledger, store_head_and_delete_closed_records};
-pub use backups::{BackupCoverage, BackupPoint, record_confirmed_backup};
+pub use backups::{BackupCoverage, BackupPoint, BackupProblem, record_confirmed_backup};
 pub use credentials::{
     CredentialList, CredentialUses, NewCredential, create_credential, delete_credential, list_credentials,
     read_credential, store_credential_uses,
@@ -85,7 +85,7 @@ pub use hsm_keys::{
 };
 pub use issuers::{delete_issuer, issuer_of_refresher, read_issuers, set_issuer, set_issuer_keys};
 pub use key_list::{KeyList, list_keys};
-pub use key_policy::{ClusterKeyPolicy, UpdateKeyPolicyRequest, read_key_rules, update_key_policy};
+pub use key_policy::{ClusterKeyPolicy, ExemptionChange, UpdateKeyPolicyRequest, read_key_rules, update_key_policy};
 pub use key_schedule::{
     VoterClocks, destroy_version_if_due, find_schedule_required_by_rule, reschedule_rotation_if_too_far_ahead,
     rotate_key_if_due, scan_keys_of_all_tenants, schedule_rotation_by_rule,

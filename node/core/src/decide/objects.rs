@@ -6,6 +6,7 @@ use super::key_policy::rely_on_key_rules;
 use super::tenants::{ObjectCountChange, adjust_object_counts, charge_object_quota};
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
+use crate::crypto::raw_rsa::RsaPrivateKeyRef;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
@@ -14,7 +15,7 @@ use crate::keys::rules::ObjectProperties;
 use crate::name::{ObjectId, Segment};
 use crate::object::{
     AES, FRAME_BYTES_MAX, MATERIAL_BYTES_MAX, NAME_BYTES_MAX, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord,
-    ObjectSpec, ObjectState, RestorableObject,
+    ObjectSpec, ObjectState, RSA, RestorableObject,
 };
 use crate::policy::{
     Action, ActivateObject, CreateObject, DestroyObject, ListObjects, Operation, Permit, RegisterObject, RevokeObject,
@@ -91,7 +92,8 @@ fn store_new_object<A: Action<On = Segment>>(
     }
 
     let mut draft = TxnDraft::from_permit(txn_ctx, permit);
-    let mut object = begin_new_object(txn_ctx, &mut draft, permit, id, new)?;
+    let mut object = begin_new_object(txn_ctx, permit, id, new)?;
+    check_object_against_rules(txn_ctx, &mut draft, permit, &new.spec, measure_length_bits(&new.spec, material))?;
     charge_object_quota(txn_ctx, &mut draft, permit.scope(), 1, drbg)?;
     set_metadata_and_name_records(txn_ctx, &mut draft, &mut object, new.metadata.clone(), drbg)?;
 
@@ -99,10 +101,36 @@ fn store_new_object<A: Action<On = Segment>>(
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
-/// Checks a new object against the key policy. The record that it returns has no metadata yet.
-pub(super) fn begin_new_object<A: Action<On = Segment>>(
+/// A client can claim any length for a key that it registers. The claim counts only if the material does not show the length.
+fn measure_length_bits(spec: &ObjectSpec, material: &SecretBytes) -> u32 {
+    let bits = match spec.kind {
+        _ if spec.wrapped => None,
+        ObjectKind::SymmetricKey => Some(8 * material.size_bytes()),
+        ObjectKind::PrivateKey if spec.algorithm == RSA => {
+            RsaPrivateKeyRef::parse(material).map(|key| 8 * key.modulus_bytes())
+        }
+        _ => None,
+    };
+    bits.and_then(|bits| bits.try_into().ok()).unwrap_or(spec.length_bits)
+}
+
+pub(super) fn check_object_against_rules<A: Action<On = Segment>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
+    permit: &Permit<A>,
+    spec: &ObjectSpec,
+    length_bits: u32,
+) -> Result<(), Error> {
+    let is_imported = A::OPERATION == Operation::RegisterObject;
+    let properties = ObjectProperties { kind: spec.kind, algorithm: spec.algorithm, length_bits, is_imported };
+
+    let rules = rely_on_key_rules(txn_ctx, draft, permit.scope())?;
+    rules.find_rules_broken_by_object(properties).next().map_or(Ok(()), |rule| Err(rule.into()))
+}
+
+/// The record that it returns has no metadata yet.
+pub(super) fn begin_new_object<A: Action<On = Segment>>(
+    txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
     id: ObjectId,
     new: &NewObject,
@@ -115,17 +143,6 @@ pub(super) fn begin_new_object<A: Action<On = Segment>>(
     let path = ObjectPath { tenant: permit.scope().clone(), id };
     if read_live_or_destroyed_object(txn_ctx, &path)?.is_some() {
         return Err(InternalError("a random object id was drawn twice").into());
-    }
-
-    let properties = ObjectProperties {
-        kind: new.spec.kind,
-        algorithm: new.spec.algorithm,
-        length_bits: new.spec.length_bits,
-        is_imported: A::OPERATION == Operation::RegisterObject,
-    };
-    let rules = rely_on_key_rules(txn_ctx, draft, permit.scope())?;
-    if let Some(rule) = rules.find_rules_broken_by_object(properties).next() {
-        return Err(rule.into());
     }
 
     let now = txn_ctx.display_time();

@@ -2,7 +2,7 @@
 //! these texts: a search in old logs looks for their tags.
 
 use crate::credential::CredentialId;
-use crate::decide::{CallerRoles, UpdateKeyPolicyRequest, UpdateKeyRequest, UpdateTenantRequest};
+use crate::decide::{BackupProblem, CallerRoles, UpdateKeyPolicyRequest, UpdateKeyRequest, UpdateTenantRequest};
 use crate::error::TokenRefused;
 use crate::keys::key::VERSIONS_MAX;
 use crate::name::{KeyHash, KeyName, NodeId, Segment};
@@ -47,6 +47,21 @@ pub fn for_token_refusal(reason: TokenRefused) -> Option<String> {
 /// [`REPLACED_KEYS`], and every text that [`for_token_refusal`] can return.
 pub fn all_token_texts() -> impl Iterator<Item = String> {
     TOKEN_REFUSALS.into_iter().map(|(_, text)| text).chain([REPLACED_KEYS]).map(str::to_owned)
+}
+
+/// The detail of a `ConfirmSnapshot` that reports a problem.
+pub fn for_backup_problem(problem: BackupProblem) -> &'static str {
+    match problem {
+        BackupProblem::LostChanges => "a backup holds lost changes",
+        BackupProblem::EarlierBackupsGone => "earlier backups are gone",
+    }
+}
+
+pub fn all_backup_texts() -> impl Iterator<Item = String> {
+    [BackupProblem::LostChanges, BackupProblem::EarlierBackupsGone]
+        .map(for_backup_problem)
+        .map(str::to_owned)
+        .into_iter()
 }
 
 pub fn for_node(node: NodeId) -> String {
@@ -98,13 +113,17 @@ pub fn for_key_policy_update(update: &UpdateKeyPolicyRequest) -> Vec<String> {
 
     let values = [update.rotate_after_backup, rules.forbid_exportable, rules.forbid_import, rules.require_hsm];
     let switches = RULE_SWITCHES.into_iter().zip(values).map(|(rule, is_on)| Some(format!("set {rule} {}", is_on?)));
-    [period, algorithms, wait].into_iter().chain(switches).flatten().collect()
+    let no_backup = update.objects_need_no_backup_ms.map(|ms| format!("set allow_objects_without_backup {}", ms > 0));
+    let exemption = update.exemption.as_ref().map(|change| format!("set rotation_exempt {}", change.is_exempt));
+
+    [period, algorithms, wait, no_backup, exemption].into_iter().chain(switches).flatten().collect()
 }
 
 /// Every text that [`for_key_update`], [`for_tenant_update`] and [`for_key_policy_update`] can return.
 pub fn all_setting_texts() -> impl Iterator<Item = String> {
     let plain = ["set labels", "set next_rotation_time", "set allowed_algorithms"].map(str::to_owned);
-    let switches = RULE_SWITCHES.into_iter().chain(["deletion_protected"]);
+    let switches =
+        RULE_SWITCHES.into_iter().chain(["deletion_protected", "allow_objects_without_backup", "rotation_exempt"]);
     let switches = switches.flat_map(|field| [true, false].map(|is_on| format!("set {field} {is_on}")));
 
     let numbers = |field| (0..=NUMBER_MAX).map(Some).chain([None]).map(move |number| setting_text(field, number));

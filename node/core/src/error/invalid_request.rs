@@ -56,10 +56,14 @@ pub enum InvalidRequest {
     UnknownField(Box<str>, u32),
     /// Administrators must not use keys: the roles exclude each other.
     RolesExclude,
-    /// The ciphertext is damaged, or of another key or context. Never says which.
+    /// The ciphertext is damaged, or of another context. Never says which.
     Undecryptable,
     /// The ciphertext names this key, but a version that the cluster has not had since its recovery.
     VersionLost(u32),
+    /// The ciphertext's header has the ID of another key.
+    OtherKey {
+        after_recovery: bool,
+    },
     AlreadyInitialized,
     /// No ceremony with this id is running.
     NoCeremony,
@@ -162,7 +166,9 @@ impl InvalidRequest {
             | InvalidRequest::KeyPolicy(_)
             | InvalidRequest::NodeIdReused(_) => InvalidRequestKind::BadRequest,
             InvalidRequest::RolesExclude => InvalidRequestKind::RolesExclude,
-            InvalidRequest::Undecryptable | InvalidRequest::VersionLost(_) => InvalidRequestKind::Undecryptable,
+            InvalidRequest::Undecryptable | InvalidRequest::VersionLost(_) | InvalidRequest::OtherKey { .. } => {
+                InvalidRequestKind::Undecryptable
+            }
             InvalidRequest::AlreadyInitialized => InvalidRequestKind::AlreadyInitialized,
             InvalidRequest::NoCeremony => InvalidRequestKind::NoCeremony,
             InvalidRequest::Share(reason) if reason.reason == ShareRefusalReason::Complete => {
@@ -220,6 +226,13 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::RequestReused => "the request id was used for another request; choose a new one",
             InvalidRequest::RolesExclude => "an administrator cannot be a key user as well; use two separate identities",
             InvalidRequest::Undecryptable => "the ciphertext cannot be decrypted with this key and context",
+            InvalidRequest::OtherKey { after_recovery: false } => {
+                "another key made this ciphertext, or the ciphertext is damaged; check the key's name"
+            }
+            InvalidRequest::OtherKey { after_recovery: true } => {
+                "another key made this ciphertext, or the ciphertext is damaged; if a key with this name was lost when the \
+                 cluster was recovered, keep the ciphertext, and follow deploy/runbooks/lost-version.md"
+            }
             InvalidRequest::VersionLost(number) => {
                 return write!(
                     f,

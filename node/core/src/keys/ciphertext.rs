@@ -10,10 +10,12 @@
 
 mod context;
 mod derivation;
+mod sample;
 mod stream;
 
 pub use context::{CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, ContextError, EncryptionContext};
 pub use derivation::{DerivedKey, HsmDerived, KeyDerivation};
+pub use sample::CiphertextSample;
 pub use stream::{
     CHUNK_BYTES, ChunkSealError, Chunker, NONCE_PREFIX_BYTES, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
     StreamKeyBinding, StreamMessageKey, StreamOpener, StreamSealer,

@@ -4,7 +4,7 @@ mod last_use;
 mod lifecycle;
 mod tenant;
 
-pub use last_use::LastUse;
+pub use last_use::{LastUse, UseKind};
 pub(super) use lifecycle::CLOCKS_APART_MS_MAX;
 pub use lifecycle::{DESTROY_WAIT_MS, KeyPolicy, RotationSchedule, VersionState};
 pub use tenant::{KEYS_MAX, TenantPolicy};
@@ -34,6 +34,8 @@ const FORMAT: u16 = 1;
 const FORMAT_WITH_POLICY: u16 = 2;
 /// Adds whether each version awaits a backup of the HSM.
 const FORMAT_WITH_HSM_BACKUPS: u16 = 3;
+/// Adds the time of the exemption from rotation.
+const FORMAT_WITH_EXEMPTION: u16 = 4;
 
 pub(crate) const AWAITS_HSM_BACKUP: InvalidRequest = InvalidRequest::FailedPrecondition(
     "a new version of this key exists only in the HSM, and may not encrypt yet: back up the HSM, and then have a cluster \
@@ -123,6 +125,16 @@ impl KeyRecord {
         self.versions.get(at)
     }
 
+    /// The version that has made a ciphertext with this number and material. A version that a recovery has lost gets a new number
+    /// when it is imported again, but keeps its material ID.
+    pub fn find_version_of_ciphertext(&self, number: u32, material: MaterialId) -> Option<&KeyVersion> {
+        let is_imported_again =
+            |version: &&KeyVersion| version.origin == Origin::Imported && version.material == material;
+
+        let same_number = self.find_version(number).filter(|version| version.material == material);
+        same_number.or_else(|| self.versions.iter().rfind(is_imported_again))
+    }
+
     /// The version that encrypts and signs, if it is enabled.
     pub fn version_for_encryption(&self) -> Result<&KeyVersion, InvalidRequest> {
         let version = self.version_for_decryption(self.primary)?;
@@ -198,6 +210,9 @@ impl KeyRecord {
 
     /// The lowest format that holds the record.
     fn lowest_format_that_fits(&self) -> u16 {
+        if self.policy.exempt_since.is_some() {
+            return FORMAT_WITH_EXEMPTION;
+        }
         if self.versions.iter().any(|version| version.awaits_hsm_backup) {
             return FORMAT_WITH_HSM_BACKUPS;
         }
@@ -257,15 +272,18 @@ impl Canonical for KeyRecord {
                 version.state.write(w);
             }
         }
-        if format == FORMAT_WITH_HSM_BACKUPS {
+        if format >= FORMAT_WITH_HSM_BACKUPS {
             for version in &self.versions {
                 w.bool(version.awaits_hsm_backup);
             }
         }
+        if let Some(since) = self.policy.exempt_since {
+            since.write(w);
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
-        if !(FORMAT..=FORMAT_WITH_HSM_BACKUPS).contains(&format) {
+        if !(FORMAT..=FORMAT_WITH_EXEMPTION).contains(&format) {
             return Err(Malformed::Unknown("a key record has an unknown format"));
         }
         let (id, name) = (KeyId::read(r)?, KeyName::read(r)?);
@@ -280,10 +298,13 @@ impl Canonical for KeyRecord {
                 (version.origin, version.state) = (Origin::read(r)?, VersionState::read(r)?);
             }
         }
-        if format == FORMAT_WITH_HSM_BACKUPS {
+        if format >= FORMAT_WITH_HSM_BACKUPS {
             for version in &mut versions {
                 version.awaits_hsm_backup = r.bool()?;
             }
+        }
+        if format >= FORMAT_WITH_EXEMPTION {
+            policy.exempt_since = Some(UnixMs::read(r)?);
         }
         let record =
             KeyRecord { id, name, algorithm, state, primary, min_decrypt, versions, labels, created, updated, policy };

@@ -144,6 +144,12 @@ impl Material {
         &self.context
     }
 
+    /// A copy that opens the ciphertexts from a time when this material had another version number.
+    #[must_use]
+    pub fn with_version(&self, version: u32) -> Material {
+        Material::new(MaterialContext { version, ..self.context }, SecretBytes::from_vec(self.secret.expose().to_vec()))
+    }
+
     /// The key from which ciphertexts derive their message keys.
     pub(crate) fn aes_key(&self) -> Secret32 {
         let secret = self.secret().ok().filter(|_| self.context.algorithm == Algorithm::Aes256Gcm);

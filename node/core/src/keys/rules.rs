@@ -23,6 +23,47 @@ pub struct KeyRules {
     pub destroy_wait_min_ms: u64,
 }
 
+/// The names of all rules, as in `keys.proto`. The order is that of the stored [`RuleDates`].
+const RULE_NAMES: [&str; 7] = [
+    "max_rotation_period",
+    "allowed_algorithms",
+    "forbid_exportable",
+    "forbid_import",
+    "require_hsm",
+    "min_destroy_wait",
+    "rotate_after_backup",
+];
+
+/// When each rule last changed. Changes below feature level 10 have no date.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RuleDates([Option<UnixMs>; RULE_NAMES.len()]);
+
+impl RuleDates {
+    /// Dates the rules that differ between `before` and `after`.
+    pub(crate) fn note_changes(&mut self, before: KeyRules, after: KeyRules, backup_rule_changed: bool, now: UnixMs) {
+        let changed = [
+            before.rotation_period_max_ms != after.rotation_period_max_ms,
+            before.algorithms != after.algorithms,
+            before.forbid_exportable != after.forbid_exportable,
+            before.forbid_import != after.forbid_import,
+            before.require_hsm != after.require_hsm,
+            before.destroy_wait_min_ms != after.destroy_wait_min_ms,
+            backup_rule_changed,
+        ];
+
+        for (date, has_changed) in self.0.iter_mut().zip(changed) {
+            if has_changed {
+                *date = Some(now);
+            }
+        }
+    }
+
+    /// The name of each rule that has a date, and that date.
+    pub fn by_name(self) -> impl Iterator<Item = (&'static str, UnixMs)> {
+        RULE_NAMES.into_iter().zip(self.0).filter_map(|(name, date)| Some((name, date?)))
+    }
+}
+
 /// None keeps a rule. 0, false and an empty set remove it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyRulesChange {
@@ -107,6 +148,10 @@ impl KeyRules {
 
     /// Also checks the time of the next rotation, because Google's API lets callers choose it.
     pub fn check_schedule(self, key: &KeyRecord, now: UnixMs) -> Result<(), BrokenRule> {
+        if key.policy.exempt_since.is_some() {
+            return Ok(());
+        }
+
         let max_ms = self.rotation_period_max_ms;
         self.check_rotation_period(key.rotation_period_ms())?;
 
@@ -215,5 +260,20 @@ impl Canonical for KeyRules {
             require_hsm: r.bool()?,
             destroy_wait_min_ms: r.u64()?,
         })
+    }
+}
+
+impl Canonical for RuleDates {
+    fn write(&self, w: &mut Writer) {
+        for date in &self.0 {
+            w.option(date.as_ref());
+        }
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let mut dates = RuleDates::default();
+        for date in &mut dates.0 {
+            *date = r.option()?;
+        }
+        Ok(dates)
     }
 }

@@ -134,16 +134,15 @@ impl OpenedSnapshot {
         &self,
         ciphertext: &CiphertextHeader,
     ) -> Result<Option<(&KeyRecord, Material)>, InternalError> {
-        let opens = |key: &&KeyRecord| {
-            let version = key.find_version(ciphertext.version).filter(|_| key.algorithm == Algorithm::Aes256Gcm);
-            version.is_some_and(|version| version.material == ciphertext.material && !version.state.is_destroyed())
-        };
-        let Some(key) = self.keys.get(&ciphertext.key).into_iter().flatten().find(opens) else { return Ok(None) };
+        let found = self.keys.get(&ciphertext.key).into_iter().flatten().find_map(|key| {
+            let version = key.find_version_of_ciphertext(ciphertext.version, ciphertext.material)?;
+            (key.algorithm == Algorithm::Aes256Gcm && !version.state.is_destroyed()).then_some((key, version.number))
+        });
+        let Some((key, number)) = found else { return Ok(None) };
+
         let encrypted_records = EncryptedRecords { keyring: &self.keyring, lineage: self.lineage };
         let record = |record_key: &RecordKey| self.sealed.0.get(record_key).cloned();
-        Ok(Some((
-            key,
-            fetch_and_decrypt_material(encrypted_records, &self.wrapping_keys, key, ciphertext.version, record)?,
-        )))
+        let material = fetch_and_decrypt_material(encrypted_records, &self.wrapping_keys, key, number, record)?;
+        Ok(Some((key, material.with_version(ciphertext.version))))
     }
 }

@@ -519,8 +519,8 @@ fn vector_key_rules() -> KeyRules {
 
 #[test]
 fn stored_key_policies_match_vectors() {
-    let first = ClusterKeyPolicy { rotate_after_backup: true, rules: KeyRules::default() };
-    let second = ClusterKeyPolicy { rotate_after_backup: false, rules: vector_key_rules() };
+    let first = ClusterKeyPolicy { rotate_after_backup: true, ..Default::default() };
+    let second = ClusterKeyPolicy { rotate_after_backup: false, rules: vector_key_rules(), ..Default::default() };
     for (at, policy) in [first, second].into_iter().enumerate() {
         let record = bytes_from_hex(&load_vectors("key_policies")[at]);
         assert_eq!(policy.to_bytes(), record);

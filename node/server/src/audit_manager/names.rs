@@ -89,27 +89,29 @@ impl KnownNames {
         let nodes = service.ledger.member_list().map_or_else(Vec::new, |member_list| member_list.members);
         let mut after = None;
         while !unresolved.is_empty() {
-            let next =
-                {
-                    let (opened, view) = (service.seal.unsealed_keys()?, service.ledger.view());
-                    if after.is_none() {
-                        let nodes = nodes.iter().map(|member| subject::for_node(member.node));
-                        let versions = (1..=VERSIONS_MAX as u32).map(Some).chain([None]).map(subject::for_key_version);
-                        let versions = versions.take(if unresolved.may_be_versions { usize::MAX } else { 0 });
-                        let settings =
-                            subject::all_setting_texts().take(if unresolved.may_be_settings { usize::MAX } else { 0 });
-                        let fixed = subject::all_role_texts().chain(subject::all_token_texts());
-                        fixed.chain(settings).chain(nodes).chain(versions).for_each(|text| {
-                            unresolved.resolve_tags_matching_text(&opened.keyring, text, &mut self.names)
-                        });
-                    }
-                    let decide::AuditableNameList { names: page, next } =
-                        decide::list_auditable_names(&opened.txn_ctx(&view, service.env.clock.now()), after)?;
-                    page.iter().for_each(|entity| {
-                        unresolved.resolve_tags_of_auditable_name(&opened.keyring, entity, &mut self.names)
-                    });
-                    next
-                };
+            let next = {
+                let (opened, view) = (service.seal.unsealed_keys()?, service.ledger.view());
+                if after.is_none() {
+                    let nodes = nodes.iter().map(|member| subject::for_node(member.node));
+                    let versions = (1..=VERSIONS_MAX as u32).map(Some).chain([None]).map(subject::for_key_version);
+                    let versions = versions.take(if unresolved.may_be_versions { usize::MAX } else { 0 });
+                    let settings =
+                        subject::all_setting_texts().take(if unresolved.may_be_settings { usize::MAX } else { 0 });
+                    let fixed =
+                        subject::all_role_texts().chain(subject::all_token_texts()).chain(subject::all_backup_texts());
+                    fixed
+                        .chain(settings)
+                        .chain(nodes)
+                        .chain(versions)
+                        .for_each(|text| unresolved.resolve_tags_matching_text(&opened.keyring, text, &mut self.names));
+                }
+                let decide::AuditableNameList { names: page, next } =
+                    decide::list_auditable_names(&opened.txn_ctx(&view, service.env.clock.now()), after)?;
+                page.iter().for_each(|entity| {
+                    unresolved.resolve_tags_of_auditable_name(&opened.keyring, entity, &mut self.names)
+                });
+                next
+            };
             runtime::yield_now().await;
             match next {
                 Some(_) => after = next,

@@ -8,7 +8,7 @@ use claviger_core::crypto::private::PrivateKey;
 use claviger_core::decide::{self, KeyUses};
 use claviger_core::error::{Error, InternalError, InvalidRequest};
 use claviger_core::keys::ciphertext::{KeyDerivation, MessageKey};
-use claviger_core::keys::key::{KeyRecord, KeyVersion, LastUse};
+use claviger_core::keys::key::{KeyRecord, KeyVersion, LastUse, UseKind};
 use claviger_core::keys::material::Material;
 use claviger_core::name::KeyName;
 use claviger_core::policy::{Permit, action::GetKey};
@@ -114,6 +114,7 @@ pub(super) struct CachedKey {
 struct OpenVersion {
     number: u32,
     last_used_day: u32,
+    last_old_signature_day: u32,
     material: Arc<Material>,
     private: Option<Arc<PrivateKey>>,
 }
@@ -252,9 +253,27 @@ impl CachedKey {
         );
         if version.last_used_day < today {
             version.last_used_day = today;
-            access.opened.key_cache.unstored_uses.lock().insert((self.record.name.clone(), number), today);
+            access
+                .opened
+                .key_cache
+                .unstored_uses
+                .lock()
+                .insert((self.record.name.clone(), number, UseKind::Any), today);
         }
         Ok(version.material.clone())
+    }
+
+    /// Records that a version below the primary one signs.
+    pub fn record_old_signature(&self, access: &KeyAccess<'_>, number: u32) -> Result<(), Error> {
+        let mut version = self.lock_or_load_version_material(access, number)?;
+        let today = LastUse::day_number(access.view.applied_position().cluster_time);
+
+        if version.last_old_signature_day < today {
+            version.last_old_signature_day = today;
+            let usage = (self.record.name.clone(), number, UseKind::OldSignature);
+            access.opened.key_cache.unstored_uses.lock().insert(usage, today);
+        }
+        Ok(())
     }
 
     /// As [`CachedKey::load_private_key_without_recording_use`], and records the use.
@@ -337,7 +356,11 @@ impl CachedKey {
                 &self.record,
                 number,
             )?;
-            versions.insert(at, OpenVersion { number, last_used_day: 0, material: Arc::new(material), private: None });
+            let material = Arc::new(material);
+            versions.insert(
+                at,
+                OpenVersion { number, last_used_day: 0, last_old_signature_day: 0, material, private: None },
+            );
         }
         Ok(MutexGuard::map(versions, |versions| &mut versions[at]))
     }

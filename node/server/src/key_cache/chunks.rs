@@ -233,7 +233,6 @@ impl KeyAccess<'_> {
 
     fn material_for_stream_header(&self, name: &KeyName, header: &CiphertextHeader) -> Result<Arc<Material>, Error> {
         let key: Arc<CachedKey> = self.key_for_purpose(name, Purpose::Envelope)?;
-        self.check_key_has_version(&key, header)?;
-        key.load_material_and_record_use(self, key.record.version_for_decryption(header.version)?.number)
+        self.load_material_for_ciphertext(&key, header).map(|(_, material)| material)
     }
 }

@@ -31,6 +31,7 @@ use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::keys::ciphertext::{
     Ciphertext, CiphertextHeader, EncryptionContext, KeyDerivation, MessageKey, Suite, Undecryptable,
 };
+use claviger_core::keys::material::Material;
 use claviger_core::name::KeyName;
 use claviger_core::policy::Permit;
 use claviger_core::policy::action::{Decrypt, Encrypt, ReEncrypt};
@@ -160,7 +161,7 @@ pub fn generate_data_key(
 ///
 /// # Errors
 /// If the key is absent or disabled, or the version is below the lowest that decrypts. `BadRequest` if the ciphertext
-/// is a stream, `Undecryptable` for every other fault of the ciphertext.
+/// is a stream, the kind `Undecryptable` for every other fault of the ciphertext.
 pub fn decrypt(
     key_access: &KeyAccess<'_>,
     permit: Permit<Decrypt>,
@@ -281,10 +282,8 @@ impl<'a> KeyAccess<'a> {
         }
         let parsed = Ciphertext::parse(ciphertext).map_err(|_| InvalidRequest::Undecryptable)?;
         let header = parsed.header();
-        self.check_key_has_version(&key, header)?;
-        let version = key.record.version_for_decryption(header.version)?.number;
+        let (version, material) = self.load_material_for_ciphertext(&key, header)?;
 
-        let material = key.load_material_and_record_use(self, version)?;
         let message_key = if key.record.is_in_hsm() {
             let derivation = KeyDerivation::for_message(material.context(), header).map_err(undecryptable_error)?;
             MessageKey::new(&self.hsm_keys.get_or_request(name, &material, derivation)?.key)
@@ -296,19 +295,26 @@ impl<'a> KeyAccess<'a> {
         Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })
     }
 
-    fn check_key_has_version(&self, key: &CachedKey, header: &CiphertextHeader) -> Result<(), InvalidRequest> {
+    /// The number of the version that has made the ciphertext, and its material, if that version may decrypt.
+    fn load_material_for_ciphertext(
+        &self,
+        key: &CachedKey,
+        header: &CiphertextHeader,
+    ) -> Result<(u32, Arc<Material>), Error> {
         if header.key != key.record.id {
-            return Err(InvalidRequest::Undecryptable);
+            return Err(InvalidRequest::OtherKey { after_recovery: self.was_recovered() }.into());
         }
-        if key.record.find_version(header.version).is_some_and(|version| version.material == header.material) {
-            return Ok(());
-        }
+        let number = match key.record.find_version_of_ciphertext(header.version, header.material) {
+            Some(version) => key.record.version_for_decryption(version.number)?.number,
+            None if self.was_recovered() => return Err(InvalidRequest::VersionLost(header.version).into()),
+            None => return Err(InvalidRequest::Undecryptable.into()),
+        };
 
-        Err(if self.was_recovered() {
-            InvalidRequest::VersionLost(header.version)
-        } else {
-            InvalidRequest::Undecryptable
-        })
+        let mut material = key.load_material_and_record_use(self, number)?;
+        if number != header.version {
+            material = Arc::new(material.with_version(header.version));
+        }
+        Ok((number, material))
     }
 
     /// For a ciphertext without a header, whose version the caller names. 0 is the primary version.

@@ -100,6 +100,10 @@ fn sign(
     } else {
         SigningState::Signed(key.load_private_key_and_record_use(access, version)?.sign(input, scheme)?)
     };
+
+    if version < key.record.primary {
+        key.record_old_signature(access, version)?;
+    }
     Ok(Signing { algorithm, version, state })
 }
 

@@ -1,4 +1,5 @@
-//! Finishes the rotations whose new version has become safe, and counts those that still wait.
+//! Finishes the rotations whose new version has become safe, and counts those that still wait. Also watches the copies for
+//! new objects, which cannot wait.
 
 use super::{KEYS_PER_STEP, STEP_PAUSE, begin_own_request, commit_and_audit};
 use crate::service::Service;
@@ -29,6 +30,8 @@ pub(crate) async fn finish_waiting_rotations_loop(service: Weak<Service>) {
         let waiting = finish_safe_rotations(&service).await.unwrap_or(0);
         service.metrics.rotations_waiting.set(waiting);
         pause = (service.elapsed_since(started) * 4).clamp(SCAN_EVERY, PAUSE_MAX);
+
+        service.watch_copy_lag().await;
     }
 }
 

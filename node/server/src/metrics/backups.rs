@@ -29,7 +29,7 @@ impl CoverageMetrics {
             ),
             shares_without_backup: register(
                 "shares_without_backup",
-                "1 while the current shares open no confirmed backup",
+                "1 while no confirmed backup has the current shares and slots",
             ),
         }
     }
@@ -39,6 +39,8 @@ impl CoverageMetrics {
         let Some(coverage) = coverage else { return };
         *self.confirmed_revision.0.lock() = Some(coverage.confirmed.map_or(0, |backup| backup.revision.0) as f64);
         *self.material_without_backup.0.lock() = Some(coverage.lacks_material().into());
-        *self.shares_without_backup.0.lock() = Some((coverage.restorable_revision() == Revision::ZERO).into());
+
+        let opens_no_backup = coverage.restorable_revision() == Revision::ZERO || coverage.lacks_slots();
+        *self.shares_without_backup.0.lock() = Some(opens_no_backup.into());
     }
 }

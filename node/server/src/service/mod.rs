@@ -20,6 +20,7 @@ mod time;
 pub use cluster::backups::{BackupStatus, SnapshotConfirmation};
 pub(crate) use cluster::certificates::CertificateStatus;
 pub use cluster::certificates::ValidityPeriod;
+pub(crate) use cluster::copy_lag::CopyLag;
 pub(crate) use cluster::feature_level::FeatureLevelWatch;
 pub(crate) use cluster::health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
 pub use cluster::second_region::SecondRegion;
@@ -113,6 +114,7 @@ pub struct ServiceParts {
     pub(crate) certificate_status: parking_lot::Mutex<CertificateStatus>,
     pub(crate) disk_usage: parking_lot::Mutex<Option<DiskUsage>>,
     pub(crate) clock_watch: ClockWatch,
+    pub(crate) copy_lag: CopyLag,
     /// When the voters were last asked for their clocks because cluster time differed from ours. Locked while they are asked.
     pub(crate) clocks_compared_at: tokio::sync::Mutex<Option<Duration>>,
     /// True once the node stops: streams accept no more input.

@@ -394,7 +394,8 @@ fn new_node_recovers_the_cluster_from_a_snapshot() {
             encrypt_as_service(&shell.cluster, 9, "tenants/default/keys/after", b"x").await.is_err(),
             "what came after is lost"
         );
-        shell.follow_runbook("lost-version").await;
+        shell.follow_runbook("lost-version#A generated key").await;
+        shell.follow_runbook("lost-version#Afterwards").await;
         assert_eq!(std::fs::read(shell.cluster.folder.join("recovered/lost")).unwrap(), b"after");
 
         shell.cluster.node_mut(9).unwrap().kill().unwrap();

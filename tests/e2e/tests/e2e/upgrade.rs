@@ -182,6 +182,12 @@ impl Upgrade {
         let old_root = self.at_node(cluster.cli_as(&cluster.administrator), old);
         self.use_key_commands(&root, "early");
         must(&root, "key update managed --tag team=shop");
+        must(&root, "key policy --min-destroy-wait 2");
+        must(&root, "key policy --tenant default --min-destroy-wait 3");
+        for line in ["key policy --exempt early", "key policy --allow-kmip-without-backup 1h"] {
+            let refusal = root.run(&Vec::from_iter(line.split(' '))).unwrap().stderr;
+            assert!(refusal.contains("feature level"), "{refusal}");
+        }
 
         let revoke = format!("role revoke {} auditor", identity_uri("operator", "leaver"));
         self.ask_and_approve(&root, &revoke);
@@ -191,6 +197,7 @@ impl Upgrade {
             "whoami",
             "operator status",
             "tenant list",
+            "key policy --tenant default",
             "key list",
             "key get early",
             "key get managed",
@@ -210,7 +217,10 @@ impl Upgrade {
         let root = self.new_cli_as(&self.cluster.administrator).in_folder(self.cluster.folder.path());
         self.use_key_commands(&root, "late");
 
-        must(&root, "key policy --rotate-after-backup");
+        self.ask_and_approve(&root, "key policy --exempt late");
+        must(&root, "key policy --exempt late");
+        must(&root, "key policy --tenant default --forbid-exportable");
+        must(&root, "key policy --rotate-after-backup --allow-kmip-without-backup 1h");
         must(&root, "operator snapshot save --out confirmed");
         must(&root, "key rotate late --force");
         self.assert_rotation_waits();

@@ -8,25 +8,37 @@ use crate::commands::snapshot::{can_confirm_snapshots, why_snapshot_is_unconfirm
 use crate::display::{format_relative, short_identity, to_timestamp, to_unix_ms};
 use crate::failure::Failure;
 use claviger_client::{Client, v1};
+use claviger_core::decide::{BackupProblem, subject};
 use claviger_core::policy::Operation;
 use claviger_core::time::{DAY_MS, UnixMs};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const BACKUP_AGE_MS_MAX: u64 = 2 * DAY_MS;
 /// `claviger-backup run` copies new material within this time.
 const COPY_WAIT: Duration = Duration::from_secs(10);
-/// Hourly backups are found without reading a week of records.
-const SEARCH_PERIODS_MS: [u64; 3] = [DAY_MS / 20, BACKUP_AGE_MS_MAX, 7 * DAY_MS];
+/// A backup program reports an empty destination only once. A daily check must see that.
+const PROBLEM_AGE_MS_MAX: u64 = DAY_MS + DAY_MS / 20;
+/// Regular backups are found without reading a week of records.
+const SEARCH_PERIODS_MS: [u64; 3] = [PROBLEM_AGE_MS_MAX, BACKUP_AGE_MS_MAX, 7 * DAY_MS];
 
 /// The newest audit records about snapshots.
 #[derive(Default)]
 pub struct BackupHistory {
     requested: Option<v1::AuditPage>,
     pub confirmed: Option<v1::AuditPage>,
+    /// The last confirmation of each program, by its identity and address.
+    last_of_programs: BTreeMap<(String, String), v1::AuditPage>,
+    found_empty_destination: Option<v1::AuditPage>,
 }
 
 fn record_time(record: &v1::AuditPage) -> UnixMs {
     to_unix_ms(record.time.as_ref())
+}
+
+fn reports(record: &v1::AuditPage, problem: BackupProblem) -> bool {
+    record.destination_name == subject::for_backup_problem(problem)
 }
 
 impl BackupHistory {
@@ -41,6 +53,44 @@ impl BackupHistory {
                 *newest = Some(record.clone());
             }
         }
+
+        if record.operation == Operation::ConfirmSnapshot.as_str() && record.outcome == "ok" {
+            self.last_of_programs.insert((record.caller.clone(), record.address.clone()), record.clone());
+            if reports(record, BackupProblem::EarlierBackupsGone) {
+                self.found_empty_destination = Some(record.clone());
+            }
+        }
+    }
+
+    /// What the backup programs have found in their destinations.
+    pub(super) fn list_reported_problems(&self, now: UnixMs) -> Vec<CheckFinding> {
+        let mut with_lost_changes =
+            Vec::from_iter(self.last_of_programs.values().filter(|record| reports(record, BackupProblem::LostChanges)));
+        // Each pod of a CronJob has another address.
+        with_lost_changes.sort_by_key(|record| (&record.caller, Reverse(record_time(record))));
+        with_lost_changes.dedup_by_key(|record| &record.caller);
+
+        let mut findings = Vec::from_iter(with_lost_changes.into_iter().map(|record| {
+            let message = format!(
+                "The cluster went back in time. {} found {} that a backup holds changes that the cluster has lost, perhaps keys. \
+                 Keep that backup, and follow deploy/runbooks/lost-version.md.",
+                short_identity(&record.caller),
+                format_relative(now.min(record_time(record)), now)
+            );
+            Severity::Critical.finding(message, "claviger-backup list  # on the backup host; it names that backup")
+        }));
+
+        let is_recent = |record: &&v1::AuditPage| now.ms_since(record_time(record)) <= PROBLEM_AGE_MS_MAX;
+        if let Some(record) = self.found_empty_destination.as_ref().filter(is_recent) {
+            let message = format!(
+                "{} found {} that all its earlier backups are gone. Check that its disk is mounted. Ignore this if the destination is \
+                 new.",
+                short_identity(&record.caller),
+                format_relative(now.min(record_time(record)), now)
+            );
+            findings.push(Severity::Warning.finding(message, "claviger-backup list  # on the backup host"));
+        }
+        findings
     }
 
     /// The last request for a snapshot, if no confirmation followed it.
@@ -88,11 +138,10 @@ pub async fn check_backups(
     if gap != Some(BackupGap::NoBackup) || result.findings.is_empty() {
         result.findings.extend(gap.map(describe_gap));
     }
+    result.findings.extend(history.list_reported_problems(now));
 
     if is_second_region_behind(client, status.material_revision).await? {
-        let message =
-            "No node of the second region is known to have the newest key material. A takeover could lose it.";
-        result.findings.push(Severity::Warning.finding(message, "claviger operator status"));
+        result.findings.push(describe_late_region());
     }
     if !rotates_after_backup(&status) {
         let mut message =
@@ -106,7 +155,7 @@ pub async fn check_backups(
     Ok(result)
 }
 
-fn describe_gap(gap: BackupGap) -> CheckFinding {
+pub(super) fn describe_gap(gap: BackupGap) -> CheckFinding {
     let save = "claviger operator snapshot save --out FILE  # then start or fix `claviger-backup run`";
     let message = match gap {
         BackupGap::NoBackup => {
@@ -116,6 +165,9 @@ fn describe_gap(gap: BackupGap) -> CheckFinding {
         BackupGap::NewMaterial => {
             "The newest key material is in no backup. A restore would lose it, and all data that it has encrypted."
         }
+        BackupGap::OldSlots => {
+            "The slots have changed since the last backup. To open that backup, you may need an HSM that the cluster no longer needs."
+        }
         BackupGap::OldShares(epoch) => {
             let message =
                 format!("The current shares open no backup. Custodians must keep their shares of epoch {epoch}.");
@@ -123,6 +175,11 @@ fn describe_gap(gap: BackupGap) -> CheckFinding {
         }
     };
     Severity::Warning.finding(message, save)
+}
+
+pub(super) fn describe_late_region() -> CheckFinding {
+    let message = "No node of the second region is known to have the newest key material. A takeover could lose it.";
+    Severity::Warning.finding(message, "claviger operator status")
 }
 
 /// `gap` says why some audit records were not read.

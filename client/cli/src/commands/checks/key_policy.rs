@@ -1,11 +1,12 @@
 //! Finds the keys and KMIP objects that break a rule of the key policy. Nodes refuse new ones, so these are older than the rule, or
 //! only a person can rotate them.
 
-use super::keys::rotation_age;
+use super::finding::{EXPIRES_SOON_MS, Severity};
 use super::objects::{is_object_in_use, object_age_ms};
+use super::rotation_age::{RotationAge, rotation_age};
 use crate::commands::key::confirm_backup_command;
 use crate::display::{is_in_hsm, pluralize, primary_version, shell_quote, to_unix_ms};
-use crate::period;
+use crate::{key_rules, period};
 use claviger_client::v1;
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::crypto::hsm_key::HsmKeyType;
@@ -60,11 +61,29 @@ fn describe_property(rule: BrokenRule) -> &'static str {
 
 /// True if the rule `max_rotation_period` gives this key a schedule. The nodes decide that in `can_rotate_by_rule`.
 pub fn is_rotated_by_rule(key: &v1::Key) -> bool {
-    is_only_here(key) && (key.algorithm() == v1::Algorithm::Aes256Gcm || has_next_version(key))
+    let is_only_here = !is_in_hsm(key) && !key.exportable && key.versions.iter().all(|version| !version.imported);
+    let encrypts = key.state() == v1::KeyState::Enabled
+        && primary_version(key).is_some_and(|primary| primary.state() == v1::KeyVersionState::Enabled);
+
+    key.algorithm() == v1::Algorithm::Aes256Gcm && is_only_here && encrypts && key.exempt_time.is_none()
 }
 
-fn is_only_here(key: &v1::Key) -> bool {
-    !is_in_hsm(key) && !key.exportable && key.versions.iter().all(|version| !version.imported)
+/// For a key that only a person can rotate, and that breaks the rule at `due`. Under a short rule, a new key must not warn at once.
+pub(super) fn choose_severity_before_breach(due: UnixMs, period_max_ms: u64, now: UnixMs) -> Severity {
+    if due.ms_since(now) <= EXPIRES_SOON_MS.min(period_max_ms / 2) { Severity::Warning } else { Severity::Note }
+}
+
+/// A clause about the key.
+pub(super) fn describe_old_signer(age: &RotationAge) -> String {
+    format!("callers still sign with version {}, which is {} old", age.version, pluralize(age.ms / DAY_MS, "day"))
+}
+
+pub(super) fn suggest_search_for_old_signers(key: &v1::Key) -> String {
+    format!(
+        "claviger audit search --key {}  # shows who signs with which version; the AWS API always uses version 1, so give its callers a \
+         new key",
+        shell_quote(&key.name)
+    )
 }
 
 fn has_next_version(key: &v1::Key) -> bool {
@@ -73,24 +92,22 @@ fn has_next_version(key: &v1::Key) -> bool {
 }
 
 fn find_rotation_violation(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Option<RuleViolation> {
-    let max_ms = Some(rules.rotation_period_max_ms).filter(|ms| *ms > 0)?;
+    let max_ms = Some(key_rules::for_key(rules, key).rotation_period_max_ms).filter(|ms| *ms > 0)?;
     let age = rotation_age(key, rules, now)?;
     let set_period =
         format!("claviger key update {} --rotate-every {}", shell_quote(&key.name), period::to_argument(max_ms));
     let newest = to_unix_ms(key.versions.last()?.create_time.as_ref());
-    let primary_age_ms = now.ms_since(to_unix_ms(primary_version(key)?.create_time.as_ref()));
 
     let (problem, fix) = match key.rotation_period {
         None if is_rotated_by_rule(key) => ("it has no rotation schedule".to_owned(), set_period),
         Some(own) if period::to_ms(Some(own)) > max_ms => {
             (format!("it rotates only every {}", period::to_text(own)), set_period)
         }
-        _ if age.ms > max_ms && age.is_overdue => {
-            (format!("it was last rotated {} ago", pluralize(age.ms / DAY_MS, "day")), suggest_rotation_with_risks(key))
+        _ if age.ms > max_ms && age.version < key.primary_version => {
+            (describe_old_signer(&age), suggest_search_for_old_signers(key))
         }
-        // A version is the next one for one period, and signs for another. Each new next version starts the period again.
-        Some(_) if primary_age_ms > 2 * max_ms + DAY_MS => (
-            format!("its primary version is {} old", pluralize(primary_age_ms / DAY_MS, "day")),
+        _ if age.ms > max_ms && age.is_overdue => (
+            format!("its primary version is {} old", pluralize(age.ms / DAY_MS, "day")),
             suggest_rotation_with_risks(key),
         ),
         Some(_) if to_unix_ms(key.next_rotation_time.as_ref()) > newest.plus_ms(max_ms + DAY_MS).max(now) => {
@@ -130,16 +147,10 @@ fn suggest_rotation_with_risks(key: &v1::Key) -> String {
         );
     }
 
-    let Some(algorithm) = Algorithm::from_number(key.algorithm).filter(|one| !one.names_version_in_outputs()) else {
+    if Algorithm::from_number(key.algorithm).is_none_or(Algorithm::names_version_in_outputs) {
         return command;
-    };
-
-    let gets_schedule = algorithm.purposes() == [Purpose::Sign, Purpose::PublicKey]
-        && is_only_here(key)
-        && key.rotation_period.is_none();
-    let schedule =
-        if gets_schedule { ". The nodes go on rotating it, unless you disable its new next version" } else { "" };
-    format!("{command}  # the AWS API always uses version 1, so give its callers a new key instead{schedule}")
+    }
+    format!("{command}  # the AWS API always uses version 1, so give its callers a new key instead")
 }
 
 fn suggest_replacement(key: &v1::Key, algorithm: Algorithm, rules: KeyRules) -> String {

@@ -1,62 +1,26 @@
 //! Checks for scheduled destructions, overdue rotations, broken rules and unreadable records.
 
+use super::destructions::{PendingDestruction, Refusals, search_refusals};
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, FindingSubject};
-use super::key_policy::{RuleViolation, find_key_violations, find_object_violations, suggest_rotation};
+use super::key_policy::{
+    RuleViolation, choose_severity_before_breach, describe_old_signer, find_key_violations, find_object_violations,
+    suggest_rotation, suggest_search_for_old_signers,
+};
 use super::nodes::on_host;
-use super::objects::{describe_object, describe_pending_deletion, find_old_object};
+use super::objects::{describe_object, find_old_object};
+use super::rotation_age::{is_transit_cipher, rotation_age};
 use crate::commands::key::{TenantAliases, describe_unreadable};
 use crate::commands::object::{TenantObjects, fetch_restorable_objects};
-use crate::display::{format_relative, name_with_aliases, pluralize, shell_quote, to_unix_ms, version_state_label};
+use crate::display::{format_relative, name_with_aliases, pluralize, shell_quote, version_state_label};
 use crate::failure::Failure;
-use crate::key_rules::{fetch_cluster_rules, fetch_tenant_rules};
+use crate::key_rules::{self, fetch_cluster_rules, fetch_tenant_rules};
 use crate::rights::read::OwnRights;
 use crate::tenant_typo::list_all_tenants;
 use claviger_client::{Client, v1};
-use claviger_core::algorithm::{Algorithm, Family};
 use claviger_core::keys::rules::KeyRules;
 use claviger_core::time::{DAY_MS, UnixMs};
-use std::time::Duration;
-
-/// The standards leave a key's period to its owner. For AES keys without a schedule we take a year, in milliseconds.
-pub(super) const UNSCHEDULED_MS: u64 = 365 * DAY_MS;
-
-/// The age of a key's newest version.
-pub struct RotationAge {
-    pub version: u32,
-    pub ms: u64,
-    pub is_overdue: bool,
-}
-
-/// None for a key that is not in use, and for a wrapping key, which protects no data.
-pub fn rotation_age(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Option<RotationAge> {
-    let primary = crate::display::primary_version(key).filter(|primary| version_state_label(primary) == "enabled")?;
-    if key.state() != v1::KeyState::Enabled
-        || Algorithm::from_number(key.algorithm).is_some_and(Algorithm::is_wrapping_key)
-    {
-        return None;
-    }
-
-    // A scheduled rotation of a signing key creates its next version. Any other later version has not rotated the key yet.
-    let is_aes =
-        matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified) || is_transit_cipher(key);
-    let newest = if is_aes || key.rotation_period.is_none() { primary } else { key.versions.last()? };
-    let ms = now.ms_since(to_unix_ms(newest.create_time.as_ref()));
-
-    let allowed_ms = match rules.limit_rotation_period(crate::period::to_ms(key.rotation_period)) {
-        // With other algorithms than AES, a rotation breaks verifiers and senders that were not told: their owner decides when.
-        0 if is_aes => UNSCHEDULED_MS,
-        0 => u64::MAX,
-        // A schedule may be a little late, for example while the cluster is sealed.
-        period_ms if key.rotation_period.is_some() => period_ms.saturating_add(DAY_MS),
-        max_ms => max_ms,
-    };
-    Some(RotationAge { version: newest.number, ms, is_overdue: ms > allowed_ms })
-}
-
-fn is_transit_cipher(key: &v1::Key) -> bool {
-    Algorithm::from_number(key.algorithm).is_some_and(|known| matches!(known.family(), Family::Transit(..)))
-}
+use std::time::{Duration, Instant};
 
 pub async fn check_keys(
     client: &Client,
@@ -64,6 +28,7 @@ pub async fn check_keys(
     now: UnixMs,
     time_limit: Duration,
 ) -> Result<CheckResult, Failure> {
+    let started = Instant::now();
     let mut scan = KeyScan::default();
     let read = async {
         let tenants = match rights.may_read_cluster() {
@@ -80,6 +45,14 @@ pub async fn check_keys(
     };
     let is_complete = tokio::time::timeout(time_limit, read).await.ok().transpose()?.is_some();
 
+    let mut refusals = Refusals::new();
+    let mut audit_gap = None;
+    if !scan.destructions.is_empty() && rights.may_read_cluster() {
+        let time_left = time_limit.saturating_sub(started.elapsed());
+        audit_gap = search_refusals(client, &scan.destructions, &mut refusals, now, time_left).await?;
+    }
+    scan.findings.extend(scan.destructions.iter().map(|pending| pending.to_finding(&refusals, now)));
+
     // After the lists, because a node counts a record when it skips it. A tenant without a readable key is in no list.
     if rights.may_read_cluster() {
         scan.findings.extend(client.cluster_status().await?.nodes.iter().filter_map(find_unreadable_records));
@@ -95,7 +68,9 @@ pub async fn check_keys(
         all_clear: format!(
             "No destruction is scheduled, no rule is broken and no schedule is overdue, among {checked}.{unscheduled}"
         ),
-        unchecked: (!is_complete).then(|| format!("There was time for only {checked}. The report covers all.")),
+        unchecked: (!is_complete)
+            .then(|| format!("There was time for only {checked}. The report covers all."))
+            .or(audit_gap),
     })
 }
 
@@ -103,6 +78,7 @@ pub async fn check_keys(
 #[derive(Default)]
 struct KeyScan {
     findings: Vec<CheckFinding>,
+    destructions: Vec<PendingDestruction>,
     keys: usize,
     unscheduled_keys: usize,
     objects: usize,
@@ -117,7 +93,9 @@ impl KeyScan {
         loop {
             let page = client.list_keys(request.clone()).await?;
             for key in &page.keys {
-                self.findings.extend(find_key_risks(key, aliases.of_key(&key.name), rules, now));
+                let short = describe_key(&key.name, aliases.of_key(&key.name));
+                self.findings.extend(find_key_risks(key, &short, rules, now));
+                self.destructions.extend(PendingDestruction::list_for_key(key, &short));
                 self.unscheduled_keys +=
                     usize::from(key.rotation_period.is_none() && rotation_age(key, rules, now).is_some());
             }
@@ -155,7 +133,7 @@ impl KeyScan {
         self.add_unreadable(tenant, live.unreadable, "object");
 
         let destroyed = fetch_restorable_objects(client, &format!("tenants/{tenant}")).await?;
-        self.findings.extend(destroyed.iter().map(|(object, due)| describe_pending_deletion(object, *due, now)));
+        self.destructions.extend(destroyed.iter().map(|(object, due)| PendingDestruction::for_object(object, *due)));
         Ok(())
     }
 
@@ -199,26 +177,17 @@ fn describe_violation(name: &str, violation: RuleViolation) -> CheckFinding {
     Warning.finding(format!("{name} breaks the rule {}: {}.", violation.rule, violation.problem), violation.fix)
 }
 
-fn find_key_risks(
+/// `short` is the key's name for people.
+pub(super) fn find_key_risks(
     key: &v1::Key,
-    aliases: &[String],
+    short: &str,
     rules: KeyRules,
     now: UnixMs,
 ) -> impl Iterator<Item = CheckFinding> {
-    let short = describe_key(&key.name, aliases);
+    let rules = key_rules::for_key(rules, key);
     let quoted = shell_quote(&key.name);
 
     let mut findings = Vec::new();
-    let is_scheduled = |version: &v1::KeyVersion| version_state_label(version) == "destroy_scheduled";
-    let is_deleted = crate::display::primary_version(key).is_some_and(is_scheduled);
-    for version in key.versions.iter().filter(|version| is_scheduled(version)) {
-        let due = to_unix_ms(version.destroy_time.as_ref());
-        let message =
-            format!("Version {} of {short} will be destroyed {}.", version.number, describe_due_time(due, now));
-        let selection = if is_deleted { "--all".to_owned() } else { format!("--version {}", version.number) };
-        findings.push(Note.finding(message, format!("claviger key restore {quoted} {selection} --enable")).due_at(due));
-    }
-
     let primary = crate::display::primary_version(key).filter(|primary| version_state_label(primary) == "enabled");
     if is_transit_cipher(key) && primary.is_some_and(|primary| primary.imported) {
         let message = format!(
@@ -237,9 +206,9 @@ fn find_key_risks(
 
     let violations = find_key_violations(key, rules, now);
     if violations.iter().all(|violation| violation.rule != "max_rotation_period") {
-        findings.extend(find_late_rotation(key, &short, rules, now));
+        findings.extend(find_late_rotation(key, short, rules, now));
     }
-    findings.extend(violations.into_iter().map(|violation| describe_violation(&short, violation)));
+    findings.extend(violations.into_iter().map(|violation| describe_violation(short, violation)));
 
     findings.into_iter().map(|finding| finding.about(FindingSubject::Key(key.name.clone())))
 }
@@ -256,10 +225,17 @@ fn find_late_rotation(key: &v1::Key, short: &str, rules: KeyRules, now: UnixMs) 
              max_rotation_period {}, unless you rotate it.",
             describe_due_time(due, now)
         );
-        return Some(Note.finding(message, suggest_rotation(key)).due_at(due));
+        return Some(
+            choose_severity_before_breach(due, max_ms, now).finding(message, suggest_rotation(key)).due_at(due),
+        );
     }
 
-    let message = format!("The newest version of {short} is {} old.", pluralize(age.ms / DAY_MS, "day"));
+    if age.version < key.primary_version {
+        let message = format!("{short} is not really rotated: {}.", describe_old_signer(&age));
+        return Some(Warning.finding(message, suggest_search_for_old_signers(key)));
+    }
+
+    let message = format!("The primary version of {short} is {} old.", pluralize(age.ms / DAY_MS, "day"));
     let rotate = format!("claviger key rotate {}", shell_quote(&key.name));
     age.is_overdue.then(|| match key.rotation_period {
         Some(_) => Warning.finding(message + " Its rotation is overdue.", rotate),

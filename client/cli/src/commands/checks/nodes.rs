@@ -53,10 +53,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
         let which = if status.is_serving() { "Not every" } else { "No" };
         findings.push(severity.finding(format!("{which} node serves calls ({reasons})."), fix));
     }
-    for node in status.diverged_members() {
-        let message = format!("Node {node} has missed changes, and may use disabled keys. Stop it, and replace it.");
-        findings.push(Critical.finding(message, on_host("sudo systemctl stop clavigerd", node)));
-    }
+    findings.extend(status.diverged_members().into_iter().map(describe_diverged_node));
     // A node with an expired certificate has its finding above.
     let has_expired = |node| {
         status.seal_statuses().any(|seal| seal.node == node && seal.not_serving_reason == "peer_certificate_expired")
@@ -92,8 +89,13 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
     CheckResult::new(findings, "Every node serves calls, and the cluster can lose one.")
 }
 
+pub(super) fn describe_diverged_node(node: u64) -> CheckFinding {
+    let message = format!("Node {node} has missed changes, and may use disabled keys. Stop it, and replace it.");
+    Critical.finding(message, on_host("sudo systemctl stop clavigerd", node))
+}
+
 /// Snapshots do not hold these keys, so they may be lost unless some voter has all of them.
-fn find_missing_hsm_keys(members: &[NodeStatus]) -> impl Iterator<Item = CheckFinding> {
+pub(super) fn find_missing_hsm_keys(members: &[NodeStatus]) -> impl Iterator<Item = CheckFinding> {
     let severity = Severity::critical_when(!members.iter().any(|node| node.votes && node.hsm_keys_missing == Some(0)));
     members.iter().filter_map(move |node| {
         Some(severity.finding(describe_missing_hsm_keys(node)?, on_host("sudo journalctl -u clavigerd", node.node)))

@@ -1,8 +1,10 @@
-//! Checks for old KMIP keys, and for destroyed objects whose material will be deleted.
+//! Checks for old KMIP keys.
 
 use super::finding::CheckFinding;
-use super::finding::Severity::Note;
-use super::keys::{UNSCHEDULED_MS, describe_due_time};
+use super::finding::Severity::{Note, Warning};
+use super::key_policy::choose_severity_before_breach;
+use super::keys::describe_due_time;
+use super::rotation_age::UNSCHEDULED_MS;
 use crate::commands::object::quote_names;
 use crate::display::{pluralize, shell_quote, to_unix_ms};
 use claviger_client::v1;
@@ -40,21 +42,29 @@ pub(super) fn describe_object(object: &v1::Object) -> String {
     }
 }
 
+/// For an object that does not break the rule `max_rotation_period`.
 pub fn find_old_object(object: &v1::Object, rules: KeyRules, now: UnixMs) -> Option<CheckFinding> {
-    // Under a rule, the object is reported as a violation.
-    (rules.rotation_period_max_ms == 0 && is_object_overdue(object, rules, now)).then(|| {
-        let age = pluralize(object_age_ms(object, now) / DAY_MS, "day");
-        let message =
-            format!("The KMIP key {} is {age} old. Rotate it in the product that uses it, and then revoke it if the product allows.", describe_object(object));
-        Note.finding(message, format!("claviger audit search --key {} --by caller", shell_quote(&object.name)))
-    })
-}
+    const ADVICE: &str = "Rotate it in the product that uses it, and then revoke it if the product allows.";
 
-pub fn describe_pending_deletion(object: &v1::Object, due: UnixMs, now: UnixMs) -> CheckFinding {
-    let message = format!(
-        "The destroyed KMIP object {} will be deleted {}.",
-        describe_object(object),
-        describe_due_time(due, now)
-    );
-    Note.finding(message, format!("claviger object restore {}", shell_quote(&object.name))).due_at(due)
+    let age_ms = object_age_ms(object, now);
+    let max_ms = rules.rotation_period_max_ms;
+    let find_users = || format!("claviger audit search --key {} --by caller", shell_quote(&object.name));
+
+    if max_ms == 0 {
+        let age = pluralize(age_ms / DAY_MS, "day");
+        return is_object_overdue(object, rules, now).then(|| {
+            Note.finding(format!("The KMIP key {} is {age} old. {ADVICE}", describe_object(object)), find_users())
+        });
+    }
+
+    let due = now.plus_ms(max_ms.checked_sub(age_ms)?);
+    let is_soon = choose_severity_before_breach(due, max_ms, now) == Warning;
+    (is_soon && is_secret_key_in_use(object)).then(|| {
+        let when = describe_due_time(due, now);
+        let message = format!(
+            "The KMIP key {} will break the rule max_rotation_period {when}. {ADVICE}",
+            describe_object(object)
+        );
+        Warning.finding(message, find_users()).due_at(due)
+    })
 }

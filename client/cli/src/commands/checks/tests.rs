@@ -3,6 +3,7 @@
 use super::Severity::{Critical, Note, Warning};
 use super::*;
 use crate::display::to_timestamp;
+use claviger_core::keys::rules::KeyRules;
 use claviger_core::time::{DAY_MS, UnixMs};
 
 const NOW: UnixMs = UnixMs(1_000 * DAY_MS);
@@ -141,4 +142,72 @@ fn replacement_counts_only_after_the_program_has_used_it() {
         severities(access::find_credential_risk(&old, &[new], NOW))
     };
     assert_eq!([None, day(999)].map(judge), [[Warning], [Note]]);
+}
+
+/// `versions`: for each, the day of its creation, and of its last signature while it was not primary.
+fn signing_key(versions: &[(u64, Option<u64>)], primary_version: u32, period_days: Option<u64>) -> v1::Key {
+    let to_version = |(number, (created, signed)): (u32, &(u64, Option<u64>))| v1::KeyVersion {
+        number,
+        state: v1::KeyVersionState::Enabled.into(),
+        create_time: day(*created),
+        last_old_signature_time: signed.and_then(day),
+        ..Default::default()
+    };
+    v1::Key {
+        algorithm: v1::Algorithm::EcSignP256Sha256.into(),
+        state: v1::KeyState::Enabled.into(),
+        versions: (1..).zip(versions).map(to_version).collect(),
+        primary_version,
+        rotation_period: period_days.map(|days| crate::period::from_ms(days * DAY_MS)),
+        ..Default::default()
+    }
+}
+
+fn rule_of_90_days() -> KeyRules {
+    KeyRules { rotation_period_max_ms: 90 * DAY_MS, ..Default::default() }
+}
+
+#[test]
+fn signing_key_is_judged_by_the_versions_that_sign() {
+    for (case, versions, primary, overdue_version) in [
+        ("rotated", &[(600, None), (850, None), (940, None)][..], 2, None),
+        ("only prepared", &[(900, None), (999, None)], 1, Some(1)),
+        ("a caller stays with version 1", &[(600, Some(999)), (850, None), (940, None)], 2, Some(1)),
+        ("that caller has moved", &[(600, Some(900)), (850, None), (940, None)], 2, None),
+        ("a caller was a day late", &[(600, None), (760, Some(941)), (850, None), (940, None)], 3, None),
+        ("the schedule is late", &[(600, None), (850, None), (900, None)], 2, Some(2)),
+    ] {
+        let age =
+            rotation_age::rotation_age(&signing_key(versions, primary, Some(90)), rule_of_90_days(), NOW).unwrap();
+        assert_eq!(age.is_overdue.then_some(age.version), overdue_version, "{case}");
+    }
+}
+
+#[test]
+fn doctor_warns_two_weeks_before_a_key_breaks_the_rule_unless_it_is_exempt() {
+    let judge = |key: &v1::Key| severities(keys::find_key_risks(key, "k", rule_of_90_days(), NOW));
+    let of_age = |days: u64| signing_key(&[(1_000 - days, None)], 1, None);
+    assert_eq!([75, 76, 91].map(|days| judge(&of_age(days))), [[Note], [Warning], [Warning]]);
+    assert_eq!(judge(&v1::Key { exempt_time: day(999), ..of_age(400) }), []);
+
+    let judge_object = |days: u64| {
+        let object = v1::Object {
+            kind: v1::ObjectKind::SymmetricKey.into(),
+            state: v1::ObjectState::Active.into(),
+            create_time: day(1_000 - days),
+            ..Default::default()
+        };
+        severities(objects::find_old_object(&object, rule_of_90_days(), NOW))
+    };
+    assert_eq!([75, 76].map(judge_object), [vec![], vec![Warning]]);
+}
+
+#[test]
+fn destruction_is_a_warning_in_its_last_two_days() {
+    let judge = |hours: u64| {
+        let pending =
+            destructions::PendingDestruction::for_object(&v1::Object::default(), NOW.plus_ms(hours * DAY_MS / 24));
+        pending.to_finding(&Default::default(), NOW).severity
+    };
+    assert_eq!([49, 48, 23].map(judge), [Note, Warning, Warning]);
 }

@@ -5,7 +5,7 @@ use super::layout::{
     Query, command_list, link, row_with_command, section_or_error, state_badge, table_or_empty_note, text_cells,
     text_input,
 };
-use crate::commands::checks::keys::rotation_age;
+use crate::commands::checks::rotation_age::rotation_age;
 use crate::commands::key::{TenantKeys, describe_unreadable};
 use crate::display::{
     algorithm_and_protection, format_timestamp_seconds, key_row, last_use_date, pluralize, shell_quote,

@@ -322,7 +322,7 @@ async fn check_shares_open_backup(client: &Client) -> Result<(), String> {
     let status = client.backup_status().await.map_err(|error| format!("the backups were not checked: {error}"))?;
     let status = status.ok_or("below feature level 9, the cluster does not know which shares open its backups")?;
     match BackupGap::find(&status) {
-        None | Some(BackupGap::NewMaterial) => Ok(()),
+        None | Some(BackupGap::NewMaterial | BackupGap::OldSlots) => Ok(()),
         Some(BackupGap::OldShares(epoch)) => {
             Err(format!("this share opens no backup yet, and the newest backup needs the shares of epoch {epoch}"))
         }

@@ -32,19 +32,25 @@ fn parse_command(text: &str) -> Result<String, &'static str> {
 }
 
 impl NotifyArgs {
-    /// Returns `result`, with the exit status that `doctor` then has.
+    pub fn command(&self) -> Option<&str> {
+        self.notify.as_deref()
+    }
+
+    /// Returns `result`, with the exit status that `doctor` then has. Calls `on_delivered` unless the notification was lost.
     pub fn deliver(
         &self,
         result: Result<CommandReport, Failure>,
         format: OutputFormat,
+        on_delivered: impl FnOnce(),
     ) -> Result<CommandReport, Failure> {
         let Some(command) = &self.notify else { return result };
         let exit = result.as_ref().map_or_else(|failure| failure.exit, |report| report.exit);
         if exit == 0 && !self.notify_test {
+            on_delivered();
             return result;
         }
 
-        let exit = match run_with_input(command, self.format_message(&result, format)) {
+        let exit = match run_with_input(command, self.format_message(&result, format)).inspect(|()| on_delivered()) {
             Ok(()) if self.notify_test => 0,
             Ok(()) => exit,
             // The command may hold the secret address of a webhook, so it is not repeated.

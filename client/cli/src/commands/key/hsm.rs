@@ -1,5 +1,6 @@
 //! Keys that stay in an HSM: `claviger key attach` and `key confirm-backup`, and what other commands say about such keys.
 
+use super::sample::SampleArgs;
 use super::{KeyNameArgs, algorithm_parser, collect_unique_labels, full_key_name, key_report, read_public_key};
 use crate::confirm::confirm_only_if_interactive;
 use crate::display::{is_in_hsm, shell_quote};
@@ -12,6 +13,7 @@ use clap::{Args, ValueEnum};
 use claviger_client::{message, v1};
 use claviger_core::algorithm::Algorithm;
 use claviger_core::crypto::hsm_key::HsmKeyType;
+use claviger_core::keys::ciphertext::CiphertextSample;
 use std::path::{Path, PathBuf};
 
 pub const ATTACH_EXAMPLES: &str = "\
@@ -20,13 +22,13 @@ must be sensitive and not extractable, and must not need the PIN for each use. M
 KEY is already a key in the HSM, the object becomes its next version, and `claviger key rotate` makes that primary.
 
 For aes_256_gcm, the object is a secret key of at least 32 bytes that can compute HMAC-SHA256. If a restore has lost a \
-version of such a key, `claviger inspect` shows the version of a ciphertext. Pass that number with --version. If the \
-whole key is lost, attach the object of version 1 first.
+version of such a key, pass one of its ciphertexts with --sample. The command then finds the object that the cluster \
+generated, and tests it before it changes anything.
 
 Examples:
   claviger key attach root-ca --hsm-id 0a1b2c --algorithm ec_sign_p384_sha384
   claviger key attach root-ca --hsm-id 0a1b2c -a ec_sign_p384_sha384 --public-key ca.crt
-  claviger key attach cards --hsm-id 5f0c9e41d27ab836 -a aes_256_gcm --version 2";
+  claviger key attach cards -a aes_256_gcm --sample card.clav";
 pub const CONFIRM_EXAMPLES: &str = "\
 Snapshots do not hold a key that is in an HSM. If you lose the HSM and its backups, you lose all data that the key has \
 encrypted. So first back up the HSM with the vendor's tools, and check that the backup holds the object that `claviger \
@@ -49,9 +51,9 @@ pub enum ProtectionLevel {
 pub struct KeyAttachArgs {
     #[command(flatten)]
     key: KeyNameArgs,
-    /// The CKA_ID of the private or secret key, in hexadecimal.
-    #[arg(long, value_name = "ID", value_parser = parse_object_id)]
-    hsm_id: ::std::vec::Vec<u8>,
+    /// The CKA_ID of the private or secret key, in hexadecimal [default: the material ID of --sample].
+    #[arg(long, value_name = "ID", required_unless_present = "sample", value_parser = parse_object_id)]
+    hsm_id: Option<::std::vec::Vec<u8>>,
     /// The key's algorithm: aes_256_gcm, or one of the ec_sign or rsa_sign algorithms.
     #[arg(long, short, value_name = "ALGORITHM", ignore_case = true, value_parser = algorithm_parser())]
     algorithm: Algorithm,
@@ -61,6 +63,8 @@ pub struct KeyAttachArgs {
     /// The number that this version had before a recovery lost it [default: the next number].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
+    #[command(flatten)]
+    sample: SampleArgs,
     /// Accept a key that the HSM can export under wrap. A YubiHSM can back up no other keys. If someone has the PIN and
     /// can use a wrap key of their own, they can copy such a key.
     #[arg(long)]
@@ -93,11 +97,16 @@ fn parse_object_id(text: &str) -> Result<Vec<u8>, &'static str> {
 pub async fn attach(args: KeyAttachArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let (client, name) = (settings.client_for_slow_calls()?, full_key_name(&args.key, settings)?);
     let public_key = args.public_key.map(|path| read_expected_key(&path, args.algorithm)).transpose()?;
+    let sample = args.sample.read(args.algorithm).await?.unwrap_or_default();
+    // The ID of an object that the cluster generated is its material ID.
+    let generated_id = CiphertextSample::parse(&sample).ok().map(|sample| sample.header.material.0.to_vec());
+
     let request = message!(v1::AttachKeyRequest {
         name: name.clone(),
         algorithm: args.algorithm as i32,
         labels: collect_unique_labels(args.labels)?,
-        hsm_id: args.hsm_id.into(),
+        hsm_id: args.hsm_id.or(generated_id).unwrap_or_default().into(),
+        sample: sample.into(),
         version: args.version.unwrap_or(0),
         public_key: public_key.unwrap_or_default(),
         exportable_under_wrap: args.exportable_under_wrap,

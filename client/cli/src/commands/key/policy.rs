@@ -1,7 +1,9 @@
 //! `claviger key policy`: the rules for the keys of the cluster, or of one tenant.
 
 use crate::backup_status::{BackupGap, rotates_after_backup};
+use crate::clock;
 use crate::confirm::confirm_only_if_interactive;
+use crate::display::{format_timestamp, format_timestamp_seconds, to_unix_ms};
 use crate::failure::Failure;
 use crate::key_rules::{self, fetch_tenant_rules};
 use crate::output::{CommandReport, format_table, warn};
@@ -9,7 +11,7 @@ use crate::period;
 use crate::settings::CliSettings;
 use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::Args;
-use claviger_client::Client;
+use claviger_client::{Client, message, v1};
 use claviger_core::algorithm::AlgorithmSet;
 use claviger_core::keys::rules::{KeyRules, KeyRulesChange};
 use prost_types::Duration;
@@ -27,12 +29,13 @@ Examples:
   claviger key policy --max-rotation-period 90 --min-destroy-wait 30 --forbid-exportable
   claviger key policy --tenant cards --allowed-algorithms aes_256_gcm,ec_sign_p384_sha384
   claviger key policy --rotate-after-backup
+  claviger key policy --exempt root-ca
   claviger key policy --forbid-exportable=false --max-rotation-period 0";
 
 /// The rules to change.
 #[derive(Args)]
 pub struct KeyPolicyArgs {
-    /// The longest rotation period, or 0 for no rule. The nodes also give this period to existing keys that can rotate safely.
+    /// The longest rotation period, or 0 for no rule. The nodes also give this period to existing AES keys that can rotate safely.
     #[arg(long, value_name = "DAYS", value_parser = period::parse_or_never)]
     max_rotation_period: Option<Duration>,
     /// The algorithms of new keys, separated by commas, or `any`.
@@ -50,9 +53,19 @@ pub struct KeyPolicyArgs {
     /// The shortest wait before a key version or a KMIP object is destroyed, or 0 for no rule.
     #[arg(long, value_name = "DAYS", value_parser = period::parse)]
     min_destroy_wait: Option<Duration>,
-    /// Make a new key version primary only after a verified backup holds it, and also the second region if there is one.
+    /// Make a new key version primary only after a verified backup holds it, and also the second region if there is one. Refuse new
+    /// KMIP keys while these copies are minutes behind.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     rotate_after_backup: Option<bool>,
+    /// Accept new KMIP keys for this long, such as 1h, even if the copies are behind. Up to 7 days; 0 ends this.
+    #[arg(long, value_name = "DAYS", value_parser = period::parse)]
+    allow_kmip_without_backup: Option<Duration>,
+    /// Exempt a key that must not rotate from --max-rotation-period, and end its schedule. Custodians must approve.
+    #[arg(long, value_name = "KEY", conflicts_with = "end_exemption")]
+    exempt: Option<String>,
+    /// Apply --max-rotation-period to this key again.
+    #[arg(long, value_name = "KEY")]
+    end_exemption: Option<String>,
 }
 
 impl KeyPolicyArgs {
@@ -82,6 +95,19 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
     let tenant = settings.tenant_option().map(|name| name.as_str());
     let change = args.to_change();
 
+    let sets_rule = args.rotate_after_backup.is_some()
+        || args.allow_kmip_without_backup.is_some()
+        || change != KeyRulesChange::default();
+
+    if let Some(key) = args.exempt.as_ref().or(args.end_exemption.as_ref()) {
+        if sets_rule {
+            return Err(
+                Failure::new("an exemption needs a command of its own").with_next_step("change the rules separately")
+            );
+        }
+        return change_exemption(&client, settings.to_full_key_name(key)?.to_string(), args.exempt.is_some()).await;
+    }
+
     if let Some(configured) =
         settings.configured_tenant()?.filter(|_| tenant.is_none() && change != KeyRulesChange::default())
     {
@@ -90,18 +116,33 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
         confirm_only_if_interactive(&warning, "go on")?;
     }
 
-    if args.rotate_after_backup.is_some() || change != KeyRulesChange::default() {
+    if sets_rule {
         let mut request = key_rules::to_request(tenant, &change);
         request.rotate_after_backup = args.rotate_after_backup;
+        request.allow_objects_without_backup = args.allow_kmip_without_backup;
         client.update_key_policy(request).await?;
     }
     if change.rotation_period_max_ms.is_some_and(|ms| ms > 0) {
         warn(
-            "within an hour, the nodes rotate the existing keys that are too old and can rotate safely; `claviger doctor` names the others",
+            "within an hour, the nodes rotate the existing AES keys that are too old and can rotate safely; `claviger doctor` names the others",
         );
     }
 
     show(&client, tenant).await
+}
+
+async fn change_exemption(client: &Client, name: String, is_exempt: bool) -> Result<CommandReport, Failure> {
+    let (request, text) = if is_exempt {
+        let text =
+            format!("{name} is exempt from max_rotation_period, and has no rotation schedule. The report lists it.");
+        (message!(v1::UpdateKeyPolicyRequest { exempt_key: name.clone() }), text)
+    } else {
+        let text = format!("{name} is not exempt from max_rotation_period.");
+        (message!(v1::UpdateKeyPolicyRequest { end_exemption: name.clone() }), text)
+    };
+
+    let revision = client.update_key_policy(request).await?.revision;
+    Ok(CommandReport::new(json!({ "key": name, "exempt": is_exempt, "revision": revision }), text))
 }
 
 async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Failure> {
@@ -112,7 +153,9 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
     })?;
     let is_on = rotates_after_backup(&status);
     if is_on && BackupGap::find(&status).is_some() {
-        warn("the backups are not up to date, and rotations will wait for them; start `claviger-backup run`");
+        warn(
+            "the backups are not up to date, so rotations will wait, and new KMIP keys will be refused; start `claviger-backup run`",
+        );
     }
 
     let cluster_rules = key_rules::from_proto(status.key_policy.as_ref().and_then(|policy| policy.rules.as_ref()));
@@ -137,7 +180,17 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
     };
     rows.push(vec!["rotate_after_backup".into(), waiting.into()]);
 
+    let override_end = status.key_policy.as_ref().and_then(|policy| policy.allow_objects_without_backup_until);
+    let override_end = override_end.filter(|end| to_unix_ms(Some(end)) > clock::now());
+    if let Some(end) = &override_end {
+        rows.push(vec![
+            "new KMIP keys".into(),
+            format!("need no backup until {}", format_timestamp_seconds(Some(end))),
+        ]);
+    }
+
     let mut json = json!({ "policy": key_rules::to_json(rules), "revision": status.revision });
+    json["allow_kmip_without_backup_until"] = json!(override_end.map(|end| format_timestamp(Some(&end))));
     json["policy"]["rotate_after_backup"] = is_on.into();
     if tenant.is_some() {
         json["tenant_rules"] = key_rules::to_json(own_rules);

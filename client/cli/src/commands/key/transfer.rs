@@ -1,6 +1,7 @@
 //! `claviger key import` and `key export`.
 
 use super::key_file::{read_key_to_import, read_rsa_key_of_export_recipient};
+use super::sample::SampleArgs;
 use super::secret_file::SecretFormat;
 use super::{KeyNameArgs, algorithm_parser, collect_unique_labels, full_key_name, key_report};
 use crate::failure::Failure;
@@ -27,11 +28,14 @@ JWK, or in the encoding set by --format. The command wraps the key on this machi
 If you import to the name of a previously imported key, the command adds a version to that key. It changes nothing if \
 the key already holds this secret.
 
+If a recovery has lost an imported AES key, import it again with --sample. It then decrypts its old ciphertexts.
+
 Examples:
   claviger key create wrapper --algorithm rsa_oaep_4096_sha256_aes_256
   claviger key import releases private.pem --algorithm ec_sign_p256_sha256 --wrapping-key wrapper
   claviger key import releases v7.pem --version 7 -a ec_sign_p256_sha256 --wrapping-key wrapper
-  claviger key import hooks key.hex --format hex -a hmac_sha256 --wrapping-key wrapper";
+  claviger key import hooks key.hex --format hex -a hmac_sha256 --wrapping-key wrapper
+  claviger key import wages wages.key --sample wages.clav -a aes_256_gcm --wrapping-key wrapper";
 pub const EXPORT_EXAMPLES: &str = "\
 Custodians must approve each export. To move a key to another cluster, create a wrapping key in that cluster, and pass \
 its public key with --to.
@@ -64,8 +68,10 @@ pub struct KeyImportArgs {
     #[arg(long, value_name = "N", conflicts_with = "version_id", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     /// The version ID that `key export` printed. An AES key needs this ID to decrypt its existing ciphertexts.
-    #[arg(long, value_name = "VERSION_ID")]
+    #[arg(long, value_name = "VERSION_ID", conflicts_with = "sample")]
     version_id: Option<String>,
+    #[command(flatten)]
+    sample: SampleArgs,
     /// A label for the key. Can be used up to 32 times.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
@@ -95,6 +101,10 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
     let (client, wrapping_key) = (settings.new_client()?, settings.to_full_key_name(&args.wrapping_key)?.to_string());
     let version_id = hex::decode(args.version_id.unwrap_or_default())
         .map_err(|_| Failure::new("--version-id must be the hexadecimal digits that `claviger key export` printed"))?;
+    let sample = args.sample.read(args.algorithm).await?;
+    let has_sample = sample.is_some();
+    let version_id = sample.unwrap_or(version_id);
+
     let wrapped_key = match args.wrapped {
         true => files::read_file_up_to(&args.file, VALUE_BYTES_MAX)?.to_vec(),
         false => {
@@ -124,15 +134,26 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
         Some(number) => {
             Failure { message: failure.message.replace("version_id", &format!("--version {number}")), ..failure }
         }
+        None if has_sample => explain_refused_sample(failure),
         None => failure,
     })?;
 
     let has_several = answer.key.as_ref().is_some_and(|key| key.versions.len() > 1);
-    let is_numbered = args.version.is_some() || answer.existing_version > 0;
+    let is_numbered = args.version.is_some() || has_sample || answer.existing_version > 0;
     if has_several && !is_numbered && client.cluster_status().await.is_ok_and(|status| status.feature_level < 9) {
         warn("nodes before 0.5.0 add a version even if the key has this secret already; use --version to prevent that");
     }
     import_report(answer)
+}
+
+/// The sample travels in the field `version_id`, so the node's message names that field.
+fn explain_refused_sample(failure: Failure) -> Failure {
+    if !failure.message.contains("version_id") {
+        return failure;
+    }
+    Failure { message: failure.message.replace("version_id", "--sample"), ..failure }.with_next_step(
+        "import to a new name, which decrypts the same ciphertexts; nodes before 0.6.0 accept no sample",
+    )
 }
 
 async fn choose_version_id(client: &Client, name: &KeyName, number: u32) -> Result<VersionId, Failure> {

@@ -3,7 +3,6 @@
 
 use super::activity::AuditActivity;
 use super::evidence_line::{EvidenceLine, EvidenceStatus};
-use crate::backup_status::rotates_after_backup;
 use crate::commands::approval::ApprovalRequestList;
 use crate::commands::audit::logs::{LogQuery, MergedLogs, SearchGaps};
 use crate::commands::audit::progress::ReadProgress;
@@ -14,7 +13,7 @@ use crate::commands::key::TenantKeys;
 use crate::commands::object::TenantObjects;
 use crate::display::{to_timestamp, to_unix_ms};
 use crate::failure::Failure;
-use crate::key_rules::{fetch_cluster_rules, fetch_tenant_rules};
+use crate::key_rules;
 use crate::rights::GranteeRights;
 use crate::rights::read::{OwnRights, fetch_denied_certificates, list_grantees};
 use crate::tenant_typo::list_all_tenants;
@@ -22,6 +21,7 @@ use claviger_client::{Client, v1};
 use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::keys::rules::KeyRules;
 use claviger_core::time::UnixMs;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[derive(Default)]
@@ -31,6 +31,8 @@ pub struct TenantInventory {
     pub objects: TenantObjects,
     /// Its own rules, combined with the cluster's.
     pub rules: KeyRules,
+    /// For its own rules, by name.
+    pub rule_change_times: BTreeMap<String, prost_types::Timestamp>,
 }
 
 pub struct ClusterFacts {
@@ -54,7 +56,8 @@ pub struct ClusterFacts {
     pub shares: Vec<v1::Share>,
     pub transcripts: TranscriptFile,
     pub key_rules: KeyRules,
-    pub rotates_after_backup: bool,
+    /// Empty below feature level 9.
+    pub key_policy: v1::KeyPolicy,
     pub tenants: Vec<TenantInventory>,
     /// The oldest record that each node keeps.
     pub oldest: Vec<v1::AuditPage>,
@@ -82,7 +85,8 @@ impl ClusterFacts {
         let shares = if seal.shares == 0 { Vec::new() } else { client.shares().await?.shares };
         let (approvals, transcripts) =
             (ApprovalRequestList::fetch(client).await?, transcripts::fetch_unverified(client).await?);
-        let key_rules = fetch_cluster_rules(client).await?;
+        let key_policy = client.backup_status().await?.and_then(|status| status.key_policy).unwrap_or_default();
+        let key_rules = key_rules::from_proto(key_policy.rules.as_ref());
         let mut tenants = Vec::new();
         for tenant in list_all_tenants(client).await? {
             let mut keys = TenantKeys::fetch(client, &tenant).await?;
@@ -92,8 +96,15 @@ impl ClusterFacts {
             }
 
             let objects = TenantObjects::fetch(client, &tenant).await?;
-            let rules = key_rules.combine(fetch_tenant_rules(client, &tenant).await?);
-            tenants.push(TenantInventory { name: tenant, keys, objects, rules });
+            let own = client.get_tenant(&format!("tenants/{tenant}")).await?.tenant.unwrap_or_default();
+            let rules = key_rules.combine(key_rules::from_proto(own.key_rules.as_ref()));
+            tenants.push(TenantInventory {
+                name: tenant,
+                keys,
+                objects,
+                rules,
+                rule_change_times: own.rule_change_times,
+            });
         }
         // After the lists, because a node counts an unreadable record when it skips it.
         let mut members = client.newest_cluster_status().await?.nodes;
@@ -118,7 +129,7 @@ impl ClusterFacts {
             shares,
             transcripts,
             key_rules,
-            rotates_after_backup: client.backup_status().await?.as_ref().is_some_and(rotates_after_backup),
+            key_policy,
             tenants,
             oldest,
             activity,

@@ -1,9 +1,9 @@
 //! Evidence of the key policy: which rules are set, and which keys break them.
 
 use super::evidence_line::EvidenceLine;
-use super::facts::ClusterFacts;
+use super::facts::{ClusterFacts, TenantInventory};
 use crate::commands::checks::key_policy::{RuleViolation, find_key_violations, find_object_violations};
-use crate::display::pluralize;
+use crate::display::{format_timestamp_seconds, pluralize, pluralize_with_is_or_are};
 use crate::key_rules::list_values;
 use claviger_core::keys::rules::KeyRules;
 use std::collections::BTreeSet;
@@ -11,20 +11,37 @@ use std::collections::BTreeSet;
 /// The finding names this many keys. The details name all.
 const NAMES_SHOWN_MAX: usize = 5;
 
-/// The second line is left out if no rule is set.
+/// The lines about violations and exemptions are left out if there is no rule, or no exempt key.
 pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
-    let policy = policy_evidence(facts);
-    let violations = (!policy.rows.is_empty()).then(|| violation_evidence(facts));
-    [policy].into_iter().chain(violations).collect()
+    let violations = has_rules(facts).then(|| violation_evidence(facts));
+    [policy_evidence(facts)].into_iter().chain(violations).chain(exemption_evidence(facts)).collect()
+}
+
+fn has_rules(facts: &ClusterFacts) -> bool {
+    facts.key_rules != KeyRules::default() || facts.tenants.iter().any(|tenant| tenant.rules != KeyRules::default())
+}
+
+/// A rule has no date if it has not changed since feature level 10.
+fn format_rule_date(time: Option<&prost_types::Timestamp>) -> String {
+    time.map_or("unknown".to_owned(), |time| format_timestamp_seconds(Some(time)))
+}
+
+/// The rules of the cluster, or those that hold in one tenant.
+fn list_rule_rows(facts: &ClusterFacts, tenant: Option<&TenantInventory>) -> Vec<Vec<String>> {
+    let scope = tenant.map_or("cluster".to_owned(), |tenant| format!("tenants/{}", tenant.name));
+    let values = list_values(tenant.map_or(facts.key_rules, |tenant| tenant.rules));
+
+    let mut rows = Vec::new();
+    for ((name, value), (_, of_cluster)) in values.into_iter().zip(list_values(facts.key_rules)) {
+        let stricter_tenant = tenant.filter(|_| value != of_cluster);
+        let times = stricter_tenant.map_or(&facts.key_policy.rule_change_times, |tenant| &tenant.rule_change_times);
+        rows.extend(value.map(|value| vec![scope.clone(), name.into(), value, format_rule_date(times.get(name))]));
+    }
+    rows
 }
 
 fn policy_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let list_rows = |scope: &str, rules: KeyRules| {
-        let set =
-            list_values(rules).into_iter().filter_map(|(name, value)| Some(vec![scope.into(), name.into(), value?]));
-        Vec::from_iter(set)
-    };
-    let mut rows: Vec<Vec<String>> = list_rows("cluster", facts.key_rules);
+    let mut rows = list_rule_rows(facts, None);
 
     let mut finding = match rows.is_empty() {
         true => "The cluster has no rules for the periods or kinds of its keys.".to_owned(),
@@ -34,22 +51,52 @@ fn policy_evidence(facts: &ClusterFacts) -> EvidenceLine {
         }
     };
 
-    if facts.rotates_after_backup {
+    if facts.key_policy.rotate_after_backup {
+        const RULE: &str = "rotate_after_backup";
+        let since = format_rule_date(facts.key_policy.rule_change_times.get(RULE));
+        rows.push(vec!["cluster".into(), RULE.into(), "on".into(), since]);
         finding += " A rotation waits for a backup.";
     }
 
     let stricter = Vec::from_iter(facts.tenants.iter().filter(|tenant| tenant.rules != facts.key_rules));
-    rows.extend(stricter.iter().flat_map(|tenant| list_rows(&format!("tenants/{}", tenant.name), tenant.rules)));
+    rows.extend(stricter.iter().flat_map(|tenant| list_rule_rows(facts, Some(tenant))));
     finding += &format!(" Tenants with stricter rules: {} of {}.", stricter.len(), facts.tenants.len());
     if facts.tenants.iter().any(|tenant| tenant.rules.forbid_exportable && !tenant.objects.objects.is_empty()) {
         finding += " KMIP clients with the right `export` can still fetch their objects.";
     }
 
-    let covers_all = !rows.is_empty() && facts.tenants.iter().all(|tenant| tenant.rules != KeyRules::default());
+    let covers_all = has_rules(facts) && facts.tenants.iter().all(|tenant| tenant.rules != KeyRules::default());
     EvidenceLine::new("key_policy", "A key policy is enforced", ["3.7.1 3.7.4", "A.8.24", "CC6.1", "", ""])
         .with_status_and_finding(covers_all, finding)
-        .with_details_table(&["scope", "rule", "value"], rows)
+        .with_details_table(&["scope", "rule", "value", "since"], rows)
         .with_command("claviger key policy")
+}
+
+fn exemption_evidence(facts: &ClusterFacts) -> Option<EvidenceLine> {
+    let rows = Vec::from_iter(
+        facts.keys().filter_map(|key| Some(vec![key.name.clone(), format_rule_date(Some(&key.exempt_time?))])),
+    );
+    if rows.is_empty() {
+        return None;
+    }
+
+    let names = Vec::from_iter(rows.iter().take(NAMES_SHOWN_MAX).map(|row| row[0].as_str())).join(", ");
+    let more = if rows.len() > NAMES_SHOWN_MAX { ", and others" } else { "" };
+    let finding = format!(
+        "There {} exempt from max_rotation_period: {names}{more}. Show why each must not rotate.",
+        pluralize_with_is_or_are(rows.len(), "key")
+    );
+
+    let line = EvidenceLine::new(
+        "rotation_exemptions",
+        "Each exemption from rotation has a reason",
+        ["3.7.4", "A.8.24", "CC6.1", "", ""],
+    );
+    Some(
+        EvidenceLine { finding, ..line }
+            .with_details_table(&["key", "since"], rows)
+            .with_command("claviger approval list"),
+    )
 }
 
 fn violation_evidence(facts: &ClusterFacts) -> EvidenceLine {

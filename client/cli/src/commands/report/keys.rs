@@ -4,8 +4,9 @@ use super::evidence_line::{EvidenceLine, EvidenceStatus};
 use super::facts::{ClusterFacts, TenantInventory};
 use super::key_policy;
 use crate::commands::checks::key_policy::is_rotated_by_rule;
-use crate::commands::checks::keys::{find_unreadable_records, rotation_age};
+use crate::commands::checks::keys::find_unreadable_records;
 use crate::commands::checks::objects::{is_object_overdue, is_secret_key_in_use, object_age_ms};
+use crate::commands::checks::rotation_age::rotation_age;
 use crate::commands::key::describe_unreadable;
 use crate::commands::object::{id_kind_and_state, quote_names};
 use crate::display::{
@@ -172,7 +173,9 @@ fn rotation_evidence(tenants: &[TenantInventory], now: UnixMs) -> EvidenceLine {
     let mut old_objects = Vec::new();
     for TenantInventory { keys, objects, rules, .. } in tenants {
         let with_age = |key| Some((rotation_age(key, *rules, now)?, key, keys.aliases.of_key(&key.name).join(" ")));
-        in_use.extend(keys.keys.iter().filter_map(with_age));
+        // The line `rotation_exemptions` lists the others.
+        let must_rotate = keys.keys.iter().filter(|key| key.exempt_time.is_none() || key.rotation_period.is_some());
+        in_use.extend(must_rotate.filter_map(with_age));
         old_objects.extend(objects.objects.iter().filter(|object| is_object_overdue(object, *rules, now)));
     }
     in_use.sort_by_key(|(age, key, _)| Reverse((age.is_overdue, key.rotation_period.is_none(), age.ms)));
@@ -325,7 +328,13 @@ mod tests {
         let key = v1::Key {
             algorithm: algorithm.into(),
             state: state.into(),
-            versions: vec![v1::KeyVersion { create_time: Some(to_timestamp(UnixMs(0))), ..Default::default() }],
+            primary_version: 1,
+            versions: vec![v1::KeyVersion {
+                number: 1,
+                state: v1::KeyVersionState::Enabled.into(),
+                create_time: Some(to_timestamp(UnixMs(0))),
+                ..Default::default()
+            }],
             rotation_period: schedule.map(|days| period::parse(days).unwrap()),
             ..Default::default()
         };

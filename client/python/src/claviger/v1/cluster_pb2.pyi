@@ -8,6 +8,9 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
+BACKUP_PROBLEM_EARLIER_BACKUPS_GONE: BackupProblem
+BACKUP_PROBLEM_LOST_CHANGES: BackupProblem
+BACKUP_PROBLEM_UNSPECIFIED: BackupProblem
 DESCRIPTOR: _descriptor.FileDescriptor
 MEMBER_ROLE_LEARNER: MemberRole
 MEMBER_ROLE_RETIRED: MemberRole
@@ -25,12 +28,14 @@ class BackupPoint(_message.Message):
     def __init__(self, generation: _Optional[int] = ..., revision: _Optional[int] = ..., share_epoch: _Optional[int] = ...) -> None: ...
 
 class ConfirmSnapshotRequest(_message.Message):
-    __slots__ = ["lineage", "point"]
+    __slots__ = ["lineage", "point", "problem"]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
     POINT_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
     lineage: bytes
     point: BackupPoint
-    def __init__(self, lineage: _Optional[bytes] = ..., point: _Optional[_Union[BackupPoint, _Mapping]] = ...) -> None: ...
+    problem: BackupProblem
+    def __init__(self, lineage: _Optional[bytes] = ..., point: _Optional[_Union[BackupPoint, _Mapping]] = ..., problem: _Optional[_Union[BackupProblem, str]] = ...) -> None: ...
 
 class ConfirmSnapshotResponse(_message.Message):
     __slots__ = ["recorded"]
@@ -89,20 +94,22 @@ class GetBackupStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetBackupStatusResponse(_message.Message):
-    __slots__ = ["confirmed", "generation", "key_policy", "material_revision", "revision", "share_epoch"]
+    __slots__ = ["confirmed", "generation", "key_policy", "material_revision", "revision", "share_epoch", "slots_revision"]
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     KEY_POLICY_FIELD_NUMBER: _ClassVar[int]
     MATERIAL_REVISION_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     SHARE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_REVISION_FIELD_NUMBER: _ClassVar[int]
     confirmed: BackupPoint
     generation: int
     key_policy: _keys_pb2.KeyPolicy
     material_revision: int
     revision: int
     share_epoch: int
-    def __init__(self, confirmed: _Optional[_Union[BackupPoint, _Mapping]] = ..., material_revision: _Optional[int] = ..., share_epoch: _Optional[int] = ..., generation: _Optional[int] = ..., key_policy: _Optional[_Union[_keys_pb2.KeyPolicy, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
+    slots_revision: int
+    def __init__(self, confirmed: _Optional[_Union[BackupPoint, _Mapping]] = ..., material_revision: _Optional[int] = ..., share_epoch: _Optional[int] = ..., generation: _Optional[int] = ..., key_policy: _Optional[_Union[_keys_pb2.KeyPolicy, _Mapping]] = ..., revision: _Optional[int] = ..., slots_revision: _Optional[int] = ...) -> None: ...
 
 class GetClusterStatusRequest(_message.Message):
     __slots__ = []
@@ -295,4 +302,7 @@ class TransferLeaderResponse(_message.Message):
     def __init__(self, node: _Optional[int] = ...) -> None: ...
 
 class MemberRole(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class BackupProblem(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

@@ -87,7 +87,7 @@ class Alias(_message.Message):
     def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class AttachKeyRequest(_message.Message):
-    __slots__ = ["algorithm", "exportable_under_wrap", "hsm_id", "labels", "name", "public_key", "request_id", "version"]
+    __slots__ = ["algorithm", "exportable_under_wrap", "hsm_id", "labels", "name", "public_key", "request_id", "sample", "version"]
     class LabelsEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -102,6 +102,7 @@ class AttachKeyRequest(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     PUBLIC_KEY_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    SAMPLE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     algorithm: Algorithm
     exportable_under_wrap: bool
@@ -110,8 +111,9 @@ class AttachKeyRequest(_message.Message):
     name: str
     public_key: str
     request_id: bytes
+    sample: bytes
     version: int
-    def __init__(self, name: _Optional[str] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., hsm_id: _Optional[bytes] = ..., public_key: _Optional[str] = ..., request_id: _Optional[bytes] = ..., version: _Optional[int] = ..., exportable_under_wrap: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., hsm_id: _Optional[bytes] = ..., public_key: _Optional[str] = ..., request_id: _Optional[bytes] = ..., version: _Optional[int] = ..., exportable_under_wrap: bool = ..., sample: _Optional[bytes] = ...) -> None: ...
 
 class AttachKeyResponse(_message.Message):
     __slots__ = ["key", "revision"]
@@ -475,7 +477,7 @@ class ImportKeyResponse(_message.Message):
     def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ..., existing_version: _Optional[int] = ...) -> None: ...
 
 class Key(_message.Message):
-    __slots__ = ["algorithm", "create_time", "deletion_protected", "destroy_scheduled_duration", "exportable", "hsm_objects", "id", "labels", "min_decrypt_version", "name", "next_rotation_time", "primary_version", "protection_level", "revision", "rotation_period", "state", "update_time", "versions"]
+    __slots__ = ["algorithm", "create_time", "deletion_protected", "destroy_scheduled_duration", "exempt_time", "exportable", "hsm_objects", "id", "labels", "min_decrypt_version", "name", "next_rotation_time", "primary_version", "protection_level", "revision", "rotation_period", "state", "update_time", "versions"]
     class LabelsEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -487,6 +489,7 @@ class Key(_message.Message):
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
     DELETION_PROTECTED_FIELD_NUMBER: _ClassVar[int]
     DESTROY_SCHEDULED_DURATION_FIELD_NUMBER: _ClassVar[int]
+    EXEMPT_TIME_FIELD_NUMBER: _ClassVar[int]
     EXPORTABLE_FIELD_NUMBER: _ClassVar[int]
     HSM_OBJECTS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -505,6 +508,7 @@ class Key(_message.Message):
     create_time: _timestamp_pb2.Timestamp
     deletion_protected: bool
     destroy_scheduled_duration: _duration_pb2.Duration
+    exempt_time: _timestamp_pb2.Timestamp
     exportable: bool
     hsm_objects: _containers.RepeatedCompositeFieldContainer[HsmObject]
     id: bytes
@@ -519,7 +523,7 @@ class Key(_message.Message):
     state: KeyState
     update_time: _timestamp_pb2.Timestamp
     versions: _containers.RepeatedCompositeFieldContainer[KeyVersion]
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[bytes] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., state: _Optional[_Union[KeyState, str]] = ..., primary_version: _Optional[int] = ..., min_decrypt_version: _Optional[int] = ..., versions: _Optional[_Iterable[_Union[KeyVersion, _Mapping]]] = ..., labels: _Optional[_Mapping[str, str]] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., revision: _Optional[int] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., next_rotation_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., deletion_protected: bool = ..., exportable: bool = ..., protection_level: _Optional[_Union[ProtectionLevel, str]] = ..., hsm_objects: _Optional[_Iterable[_Union[HsmObject, _Mapping]]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[bytes] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., state: _Optional[_Union[KeyState, str]] = ..., primary_version: _Optional[int] = ..., min_decrypt_version: _Optional[int] = ..., versions: _Optional[_Iterable[_Union[KeyVersion, _Mapping]]] = ..., labels: _Optional[_Mapping[str, str]] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., revision: _Optional[int] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., next_rotation_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., deletion_protected: bool = ..., exportable: bool = ..., protection_level: _Optional[_Union[ProtectionLevel, str]] = ..., hsm_objects: _Optional[_Iterable[_Union[HsmObject, _Mapping]]] = ..., exempt_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class KeyAnnotations(_message.Message):
     __slots__ = ["aliases", "description", "tags"]
@@ -539,12 +543,23 @@ class KeyAnnotations(_message.Message):
     def __init__(self, description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., aliases: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class KeyPolicy(_message.Message):
-    __slots__ = ["rotate_after_backup", "rules"]
+    __slots__ = ["allow_objects_without_backup_until", "rotate_after_backup", "rule_change_times", "rules"]
+    class RuleChangeTimesEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: _timestamp_pb2.Timestamp
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    ALLOW_OBJECTS_WITHOUT_BACKUP_UNTIL_FIELD_NUMBER: _ClassVar[int]
     ROTATE_AFTER_BACKUP_FIELD_NUMBER: _ClassVar[int]
     RULES_FIELD_NUMBER: _ClassVar[int]
+    RULE_CHANGE_TIMES_FIELD_NUMBER: _ClassVar[int]
+    allow_objects_without_backup_until: _timestamp_pb2.Timestamp
     rotate_after_backup: bool
+    rule_change_times: _containers.MessageMap[str, _timestamp_pb2.Timestamp]
     rules: KeyRules
-    def __init__(self, rotate_after_backup: bool = ..., rules: _Optional[_Union[KeyRules, _Mapping]] = ...) -> None: ...
+    def __init__(self, rotate_after_backup: bool = ..., rules: _Optional[_Union[KeyRules, _Mapping]] = ..., rule_change_times: _Optional[_Mapping[str, _timestamp_pb2.Timestamp]] = ..., allow_objects_without_backup_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class KeyRules(_message.Message):
     __slots__ = ["allowed_algorithms", "forbid_exportable", "forbid_import", "max_rotation_period", "min_destroy_wait", "require_hsm"]
@@ -563,20 +578,22 @@ class KeyRules(_message.Message):
     def __init__(self, max_rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allowed_algorithms: _Optional[_Iterable[_Union[Algorithm, str]]] = ..., forbid_exportable: bool = ..., forbid_import: bool = ..., require_hsm: bool = ..., min_destroy_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class KeyVersion(_message.Message):
-    __slots__ = ["create_time", "destroy_time", "imported", "last_use_time", "number", "state"]
+    __slots__ = ["create_time", "destroy_time", "imported", "last_old_signature_time", "last_use_time", "number", "state"]
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
     DESTROY_TIME_FIELD_NUMBER: _ClassVar[int]
     IMPORTED_FIELD_NUMBER: _ClassVar[int]
+    LAST_OLD_SIGNATURE_TIME_FIELD_NUMBER: _ClassVar[int]
     LAST_USE_TIME_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     create_time: _timestamp_pb2.Timestamp
     destroy_time: _timestamp_pb2.Timestamp
     imported: bool
+    last_old_signature_time: _timestamp_pb2.Timestamp
     last_use_time: _timestamp_pb2.Timestamp
     number: int
     state: KeyVersionState
-    def __init__(self, number: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., state: _Optional[_Union[KeyVersionState, str]] = ..., destroy_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., imported: bool = ..., last_use_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    def __init__(self, number: _Optional[int] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., state: _Optional[_Union[KeyVersionState, str]] = ..., destroy_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., imported: bool = ..., last_use_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_old_signature_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class Labels(_message.Message):
     __slots__ = ["labels"]
@@ -708,7 +725,14 @@ class RotateKeyResponse(_message.Message):
     def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Tenant(_message.Message):
-    __slots__ = ["destroy_scheduled_duration", "key_rules", "keys", "keys_max", "name", "objects", "objects_max", "rotation_period"]
+    __slots__ = ["destroy_scheduled_duration", "key_rules", "keys", "keys_max", "name", "objects", "objects_max", "rotation_period", "rule_change_times"]
+    class RuleChangeTimesEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: _timestamp_pb2.Timestamp
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
     DESTROY_SCHEDULED_DURATION_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     KEYS_MAX_FIELD_NUMBER: _ClassVar[int]
@@ -717,6 +741,7 @@ class Tenant(_message.Message):
     OBJECTS_FIELD_NUMBER: _ClassVar[int]
     OBJECTS_MAX_FIELD_NUMBER: _ClassVar[int]
     ROTATION_PERIOD_FIELD_NUMBER: _ClassVar[int]
+    RULE_CHANGE_TIMES_FIELD_NUMBER: _ClassVar[int]
     destroy_scheduled_duration: _duration_pb2.Duration
     key_rules: KeyRules
     keys: int
@@ -725,7 +750,8 @@ class Tenant(_message.Message):
     objects: int
     objects_max: int
     rotation_period: _duration_pb2.Duration
-    def __init__(self, name: _Optional[str] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keys_max: _Optional[int] = ..., keys: _Optional[int] = ..., objects_max: _Optional[int] = ..., objects: _Optional[int] = ..., key_rules: _Optional[_Union[KeyRules, _Mapping]] = ...) -> None: ...
+    rule_change_times: _containers.MessageMap[str, _timestamp_pb2.Timestamp]
+    def __init__(self, name: _Optional[str] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keys_max: _Optional[int] = ..., keys: _Optional[int] = ..., objects_max: _Optional[int] = ..., objects: _Optional[int] = ..., key_rules: _Optional[_Union[KeyRules, _Mapping]] = ..., rule_change_times: _Optional[_Mapping[str, _timestamp_pb2.Timestamp]] = ...) -> None: ...
 
 class UpdateAliasRequest(_message.Message):
     __slots__ = ["key", "name", "request_id"]
@@ -773,8 +799,11 @@ class UpdateKeyAnnotationsResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ...) -> None: ...
 
 class UpdateKeyPolicyRequest(_message.Message):
-    __slots__ = ["allowed_algorithms", "forbid_exportable", "forbid_import", "max_rotation_period", "min_destroy_wait", "request_id", "require_hsm", "rotate_after_backup", "tenant"]
+    __slots__ = ["allow_objects_without_backup", "allowed_algorithms", "end_exemption", "exempt_key", "forbid_exportable", "forbid_import", "max_rotation_period", "min_destroy_wait", "request_id", "require_hsm", "rotate_after_backup", "tenant"]
     ALLOWED_ALGORITHMS_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_OBJECTS_WITHOUT_BACKUP_FIELD_NUMBER: _ClassVar[int]
+    END_EXEMPTION_FIELD_NUMBER: _ClassVar[int]
+    EXEMPT_KEY_FIELD_NUMBER: _ClassVar[int]
     FORBID_EXPORTABLE_FIELD_NUMBER: _ClassVar[int]
     FORBID_IMPORT_FIELD_NUMBER: _ClassVar[int]
     MAX_ROTATION_PERIOD_FIELD_NUMBER: _ClassVar[int]
@@ -783,7 +812,10 @@ class UpdateKeyPolicyRequest(_message.Message):
     REQUIRE_HSM_FIELD_NUMBER: _ClassVar[int]
     ROTATE_AFTER_BACKUP_FIELD_NUMBER: _ClassVar[int]
     TENANT_FIELD_NUMBER: _ClassVar[int]
+    allow_objects_without_backup: _duration_pb2.Duration
     allowed_algorithms: AlgorithmList
+    end_exemption: str
+    exempt_key: str
     forbid_exportable: bool
     forbid_import: bool
     max_rotation_period: _duration_pb2.Duration
@@ -792,7 +824,7 @@ class UpdateKeyPolicyRequest(_message.Message):
     require_hsm: bool
     rotate_after_backup: bool
     tenant: str
-    def __init__(self, rotate_after_backup: bool = ..., request_id: _Optional[bytes] = ..., tenant: _Optional[str] = ..., max_rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allowed_algorithms: _Optional[_Union[AlgorithmList, _Mapping]] = ..., forbid_exportable: bool = ..., forbid_import: bool = ..., require_hsm: bool = ..., min_destroy_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    def __init__(self, rotate_after_backup: bool = ..., request_id: _Optional[bytes] = ..., tenant: _Optional[str] = ..., max_rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allowed_algorithms: _Optional[_Union[AlgorithmList, _Mapping]] = ..., forbid_exportable: bool = ..., forbid_import: bool = ..., require_hsm: bool = ..., min_destroy_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allow_objects_without_backup: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., exempt_key: _Optional[str] = ..., end_exemption: _Optional[str] = ...) -> None: ...
 
 class UpdateKeyPolicyResponse(_message.Message):
     __slots__ = ["policy", "revision"]

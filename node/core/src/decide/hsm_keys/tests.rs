@@ -55,7 +55,8 @@ fn create(
 }
 
 fn attach(cluster: &mut TestCluster, algorithm: Algorithm, tested: u8) -> Result<KeyRecord, Error> {
-    let req = AttachKeyRequest { version: None, algorithm, labels: Labels::new(), export: HsmExport::Never };
+    let req =
+        AttachKeyRequest { version: None, algorithm, labels: Labels::new(), export: HsmExport::Never, sample: None };
     change(cluster, Some(tested), |txn_ctx, permit, metadata, drbg| attach_key(txn_ctx, permit, &req, metadata, drbg))
 }
 
@@ -104,7 +105,7 @@ fn a_key_in_an_hsm_gets_no_schedule_and_no_import() {
         decide::update_key(ctx, permit, schedule, metadata, drbg)
     });
     assert_eq!(updated, Err(NO_SCHEDULE.into()));
-    let import = ImportKeyRequest { algorithm: ALGORITHM, labels: Labels::new(), version_id: None };
+    let import = ImportKeyRequest { algorithm: ALGORITHM, labels: Labels::new(), version_id: None, sample: None };
     let secret = SecretBytes::from_vec(vec![1; 32]);
     let imported = change(&mut cluster, None, |ctx, permit, metadata, drbg| {
         decide::import_key(ctx, permit, &import, &secret, metadata, drbg)
@@ -141,8 +142,13 @@ fn each_attachment_changes_the_mark_but_not_the_policy() {
 
 #[test]
 fn refuses_a_wrappable_object_until_every_member_reads_its_reference() {
-    let req =
-        AttachKeyRequest { version: None, algorithm: ALGORITHM, labels: Labels::new(), export: HsmExport::UnderWrap };
+    let req = AttachKeyRequest {
+        version: None,
+        algorithm: ALGORITHM,
+        labels: Labels::new(),
+        export: HsmExport::UnderWrap,
+        sample: None,
+    };
     let attached = change(&mut cluster_at(FeatureLevel::HSM_KEYS), Some(1), |txn_ctx, permit, metadata, drbg| {
         attach_key(txn_ctx, permit, &req, metadata, drbg)
     });
@@ -203,7 +209,13 @@ fn an_attached_object_gets_the_ids_that_its_ciphertexts_name() {
 
 fn attach_as(cluster: &mut TestCluster, version: u32, tested: u8) -> Result<KeyRecord, Error> {
     let algorithm = Algorithm::Aes256Gcm;
-    let req = AttachKeyRequest { version: Some(version), algorithm, labels: Labels::new(), export: HsmExport::Never };
+    let req = AttachKeyRequest {
+        version: Some(version),
+        algorithm,
+        labels: Labels::new(),
+        export: HsmExport::Never,
+        sample: None,
+    };
     change(cluster, Some(tested), |txn_ctx, permit, metadata, drbg| attach_key(txn_ctx, permit, &req, metadata, drbg))
 }
 

@@ -10,7 +10,7 @@ use crate::decide::{
 };
 use crate::keys::key::{KeyRecord, Labels, VersionState};
 use crate::name::{KeyName, MaterialId};
-use crate::policy::{Action, Cluster, DestroyKeyVersion, DisableKeyVersion};
+use crate::policy::{Action, Cluster, DestroyKeyVersion};
 use crate::secret::SecretBytes;
 use crate::time::DAY_MS;
 
@@ -18,7 +18,7 @@ const SIGNING: Algorithm = Algorithm::EcSignP256Sha256;
 
 fn new_cluster() -> TestCluster {
     let mut cluster = TestCluster::new();
-    cluster.put_clear(FeatureLevel::record_key(), FeatureLevel::KEY_POLICY.to_bytes());
+    cluster.put_clear(FeatureLevel::record_key(), FeatureLevel::SUPPORTED.to_bytes());
     cluster
 }
 
@@ -36,11 +36,20 @@ fn only(algorithms: &[Algorithm]) -> KeyRulesChange {
 
 /// True if the change loosens the policy. It is applied without approvals.
 fn set_rules(cluster: &mut TestCluster, tenant: Option<&str>, rules: KeyRulesChange) -> Result<bool, Error> {
-    let mut drbg = cluster.fork_drbg();
     let req = UpdateKeyPolicyRequest { tenant: tenant.map(|name| name.parse().unwrap()), rules, ..Default::default() };
+    change_policy(cluster, &req)
+}
+
+fn exempt(cluster: &mut TestCluster, name: &str, is_exempt: bool) -> Result<bool, Error> {
+    let exemption = Some(ExemptionChange { key: acme_key_name(name), is_exempt });
+    change_policy(cluster, &UpdateKeyPolicyRequest { exemption, ..Default::default() })
+}
+
+fn change_policy(cluster: &mut TestCluster, req: &UpdateKeyPolicyRequest) -> Result<bool, Error> {
+    let mut drbg = cluster.fork_drbg();
     let permit = cluster.admin_permit(Cluster);
 
-    let decision = update_key_policy(&cluster.txn_ctx(), permit, &req, TxnMetadata::default(), &mut drbg)?;
+    let decision = update_key_policy(&cluster.txn_ctx(), permit, req, TxnMetadata::default(), &mut drbg)?;
     cluster.apply(&decision.txn).unwrap();
     Ok(decision.loosens_key_policy)
 }
@@ -78,7 +87,7 @@ fn create_plain(cluster: &mut TestCluster, name: &str, algorithm: Algorithm) -> 
 }
 
 fn import(cluster: &mut TestCluster, name: &str, algorithm: Algorithm, byte: u8) -> Result<KeyRecord, Error> {
-    let req = ImportKeyRequest { algorithm, labels: Labels::new(), version_id: None };
+    let req = ImportKeyRequest { algorithm, labels: Labels::new(), version_id: None, sample: None };
     let secret = SecretBytes::from_vec(vec![byte; 32]);
     let imported = change_key(cluster, name, |txn_ctx, permit, metadata, drbg| {
         decide::import_key(txn_ctx, permit, &req, &secret, metadata, drbg)
@@ -179,10 +188,12 @@ fn the_rule_schedules_only_keys_whose_users_cannot_break() {
     assert_eq!(required_period_days(&cluster, "aes"), None, "no rule is set yet");
 
     set_rules(&mut cluster, Some("acme"), max_days(90)).unwrap();
-    for (name, days) in [("aes", 90), ("yearly", 90), ("late", 30), ("published", 90)] {
+    for (name, days) in [("aes", 90), ("yearly", 90), ("late", 30)] {
         assert_eq!(required_period_days(&cluster, name), Some(days), "{name}");
     }
-    for name in ["monthly", "disabled", "mac", "kem", "signing", "hsm", "exportable", "imported", "transit"] {
+    for name in
+        ["monthly", "disabled", "mac", "kem", "signing", "published", "hsm", "exportable", "imported", "transit"]
+    {
         assert_eq!(required_period_days(&cluster, name), None, "{name}");
     }
     assert_eq!(verdict(update(&mut cluster, "aes", period_days(0))), "max_rotation_period", "it would not last");
@@ -199,12 +210,7 @@ fn only_a_schedule_that_the_rule_would_not_set_can_be_ended() {
     create_plain(&mut cluster, "published", SIGNING);
     change_key(&mut cluster, "published", decide::prepare_next_signing_key_version).unwrap();
     update(&mut cluster, "published", period_days(90)).unwrap();
-    assert_eq!(verdict(update(&mut cluster, "published", period_days(0))), "max_rotation_period");
-
-    change_key::<DisableKeyVersion, _>(&mut cluster, "published", |txn_ctx, permit, metadata, drbg| {
-        decide::change_version_states(txn_ctx, permit, VersionChange::Disable, Some(2), metadata, drbg)
-    })
-    .unwrap();
+    assert_eq!(verdict(update(&mut cluster, "published", period_days(91))), "max_rotation_period");
     assert_eq!(verdict(update(&mut cluster, "published", period_days(0))), "ok");
     assert_eq!(required_period_days(&cluster, "published"), None);
 }
@@ -231,8 +237,13 @@ fn a_key_from_before_the_rules_is_still_changed_and_rotated_but_waits_longer() {
 #[test]
 fn refuses_outside_material_also_as_a_new_version() {
     let attach = |cluster: &mut TestCluster, name| {
-        let req =
-            AttachKeyRequest { version: None, algorithm: SIGNING, labels: Labels::new(), export: HsmExport::Never };
+        let req = AttachKeyRequest {
+            version: None,
+            algorithm: SIGNING,
+            labels: Labels::new(),
+            export: HsmExport::Never,
+            sample: None,
+        };
         change_key(cluster, name, |txn_ctx, permit, metadata, drbg| {
             decide::attach_key(txn_ctx, permit, &req, metadata, drbg)
         })
@@ -334,4 +345,49 @@ fn refuses_a_rule_until_all_members_read_it() {
     let mut cluster = TestCluster::new();
     cluster.put_clear(FeatureLevel::record_key(), FeatureLevel(8).to_bytes());
     assert_eq!(set_rules(&mut cluster, Some("acme"), max_days(90)), Err(InvalidRequest::NeedsUpgrade.into()));
+}
+
+#[test]
+fn an_exempt_key_has_no_schedule_until_its_exemption_ends() {
+    let mut cluster = new_cluster();
+    set_rules(&mut cluster, None, max_days(90)).unwrap();
+    create_plain(&mut cluster, "k", Algorithm::Aes256Gcm);
+
+    assert_eq!(exempt(&mut cluster, "k", true), Ok(true), "custodians must approve");
+    assert_eq!(change_key(&mut cluster, "k", decide::enable_key).unwrap().policy.rotation, None);
+    assert_eq!(required_period_days(&cluster, "k"), None);
+
+    assert_eq!(exempt(&mut cluster, "k", false), Ok(false));
+    assert_eq!(required_period_days(&cluster, "k"), Some(90));
+    assert_eq!(exempt(&mut cluster, "absent", true), Err(InvalidRequest::NotFound.into()));
+}
+
+#[test]
+fn a_rule_keeps_its_date_until_its_value_changes() {
+    let mut cluster = new_cluster();
+    let first = cluster.now;
+    set_rules(&mut cluster, None, max_days(90)).unwrap();
+
+    cluster.now = first.plus_ms(DAY_MS);
+    set_rules(&mut cluster, None, KeyRulesChange { forbid_import: Some(true), ..max_days(90) }).unwrap();
+
+    let dates = Vec::from_iter(ClusterKeyPolicy::from_view(cluster.txn_ctx().view).unwrap().rule_dates.by_name());
+    assert_eq!(dates, [("max_rotation_period", first), ("forbid_import", cluster.now)]);
+}
+
+#[test]
+fn writes_no_format_of_level_10_before_all_members_read_it() {
+    let mut cluster = TestCluster::new();
+    cluster.put_clear(FeatureLevel::record_key(), FeatureLevel::KEY_POLICY.to_bytes());
+    create_plain(&mut cluster, "k", Algorithm::Aes256Gcm);
+
+    set_rules(&mut cluster, None, max_days(90)).unwrap();
+    assert_eq!(
+        ClusterKeyPolicy::from_view(cluster.txn_ctx().view).unwrap().lowest_format_that_fits(),
+        FORMAT_WITH_RULES
+    );
+
+    let allow_objects = UpdateKeyPolicyRequest { objects_need_no_backup_ms: Some(DAY_MS), ..Default::default() };
+    assert_eq!(change_policy(&mut cluster, &allow_objects), Err(InvalidRequest::NeedsUpgrade.into()));
+    assert_eq!(exempt(&mut cluster, "k", true), Err(InvalidRequest::NeedsUpgrade.into()));
 }

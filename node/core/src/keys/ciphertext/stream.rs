@@ -46,7 +46,7 @@ pub enum StreamKeyBinding {
 }
 
 impl StreamKeyBinding {
-    fn context_digest(self, context: &EncryptionContext) -> Option<Digest> {
+    pub(super) fn context_digest(self, context: &EncryptionContext) -> Option<Digest> {
         (self == StreamKeyBinding::Context).then(|| sha256(&[context.encoded()]))
     }
 }
@@ -80,7 +80,7 @@ impl std::error::Error for ChunkSealError {}
 pub struct StreamHeader {
     header: CiphertextHeader,
     head: [u8; HEADER_BYTES],
-    binding: StreamKeyBinding,
+    pub(super) binding: StreamKeyBinding,
 }
 
 impl StreamHeader {

@@ -6,31 +6,54 @@ use crate::time::{DAY_MS, UnixMs};
 use std::collections::BTreeMap;
 
 const FORMAT: u16 = 1;
+/// Adds the old signatures. Written only if there is one.
+const FORMAT_WITH_OLD_SIGNATURES: u16 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UseKind {
+    Any,
+    /// A signature or a MAC by a version below the primary one. A rotation does not reach such a caller.
+    OldSignature,
+}
 
 /// Days since 1970 in UTC, by version.
+type DaysByVersion = BTreeMap<u32, u32>;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LastUse(BTreeMap<u32, u32>);
+pub struct LastUse {
+    any: DaysByVersion,
+    old_signatures: DaysByVersion,
+}
 
 impl LastUse {
     pub fn day_number(time: UnixMs) -> u32 {
         (time.0 / DAY_MS).try_into().unwrap_or(u32::MAX)
     }
 
-    /// The start of the day on which this version was last used.
-    pub fn last_used_day(&self, version: u32) -> Option<UnixMs> {
-        self.0.get(&version).map(|day| UnixMs(u64::from(*day) * DAY_MS))
+    /// The start of the day on which this version was last used in this way.
+    pub fn last_used_day(&self, version: u32, kind: UseKind) -> Option<UnixMs> {
+        let days = match kind {
+            UseKind::Any => &self.any,
+            UseKind::OldSignature => &self.old_signatures,
+        };
+        days.get(&version).map(|day| UnixMs(u64::from(*day) * DAY_MS))
     }
 
     /// True if the record has changed. Above the limit, it forgets the version that was not used for longest.
-    pub fn record_use(&mut self, version: u32, day: u32) -> bool {
-        if self.0.get(&version).is_some_and(|known| *known >= day) {
+    pub fn record_use(&mut self, version: u32, kind: UseKind, day: u32) -> bool {
+        let days = match kind {
+            UseKind::Any => &mut self.any,
+            UseKind::OldSignature => &mut self.old_signatures,
+        };
+        if days.get(&version).is_some_and(|known| *known >= day) {
             return false;
         }
-        self.0.insert(version, day);
-        if self.0.len() > VERSIONS_MAX
-            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, day)| **day)
+
+        days.insert(version, day);
+        if days.len() > VERSIONS_MAX
+            && let Some((&oldest, _)) = days.iter().min_by_key(|(_, day)| **day)
         {
-            self.0.remove(&oldest);
+            days.remove(&oldest);
         }
         true
     }
@@ -38,15 +61,29 @@ impl LastUse {
 
 impl Canonical for LastUse {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).u32(u32::try_from(self.0.len()).expect("versions are bounded"));
-        for (version, day) in &self.0 {
-            w.u32(*version).u32(*day);
+        let format = if self.old_signatures.is_empty() { FORMAT } else { FORMAT_WITH_OLD_SIGNATURES };
+        w.u16(format);
+        write_days(&self.any, w);
+        if format == FORMAT_WITH_OLD_SIGNATURES {
+            write_days(&self.old_signatures, w);
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown("the last use of a key has an unknown format"));
+        match r.u16()? {
+            FORMAT => Ok(LastUse { any: read_days(r)?, old_signatures: DaysByVersion::new() }),
+            FORMAT_WITH_OLD_SIGNATURES => Ok(LastUse { any: read_days(r)?, old_signatures: read_days(r)? }),
+            _ => Err(Malformed::Unknown("the last use of a key has an unknown format")),
         }
-        (0..r.u32()?).map(|_| Ok((r.u32()?, r.u32()?))).collect::<Result<_, _>>().map(LastUse)
     }
+}
+
+fn write_days(days: &DaysByVersion, w: &mut Writer) {
+    w.u32(u32::try_from(days.len()).expect("versions are bounded"));
+    for (version, day) in days {
+        w.u32(*version).u32(*day);
+    }
+}
+
+fn read_days(r: &mut Reader<'_>) -> Result<DaysByVersion, Malformed> {
+    (0..r.u32()?).map(|_| Ok((r.u32()?, r.u32()?))).collect()
 }

@@ -50,11 +50,19 @@ pub struct KeyPolicy {
     /// Never changes, so that an administrator cannot shorten it.
     pub destroy_wait_ms: u64,
     pub rotation: Option<RotationSchedule>,
+    /// When custodians exempted the key from the rule `max_rotation_period`. The key's record stores this after its versions.
+    pub exempt_since: Option<UnixMs>,
 }
 
 impl Default for KeyPolicy {
     fn default() -> Self {
-        KeyPolicy { exportable: false, protected: false, destroy_wait_ms: DESTROY_WAIT_MS, rotation: None }
+        KeyPolicy {
+            exportable: false,
+            protected: false,
+            destroy_wait_ms: DESTROY_WAIT_MS,
+            rotation: None,
+            exempt_since: None,
+        }
     }
 }
 
@@ -127,7 +135,13 @@ impl Canonical for KeyPolicy {
         w.bool(self.exportable).bool(self.protected).u64(self.destroy_wait_ms).option(self.rotation.as_ref());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(KeyPolicy { exportable: r.bool()?, protected: r.bool()?, destroy_wait_ms: r.u64()?, rotation: r.option()? })
+        Ok(KeyPolicy {
+            exportable: r.bool()?,
+            protected: r.bool()?,
+            destroy_wait_ms: r.u64()?,
+            rotation: r.option()?,
+            exempt_since: None,
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The policy of a tenant: defaults and rules for its keys, and its quota.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::keys::rules::KeyRules;
+use crate::keys::rules::{KeyRules, RuleDates};
 
 /// The highest quota. Setting one counts the tenant's keys, or its objects, in one step.
 pub const KEYS_MAX: u32 = 100_000;
@@ -12,6 +12,8 @@ const FORMAT_WITH_OBJECTS: u16 = 2;
 const FORMAT_WITH_COUNTS: u16 = 3;
 /// Adds the rules. Written only if there is one.
 const FORMAT_WITH_RULES: u16 = 4;
+/// Adds the dates of the rules. Written only if there is one.
+const FORMAT_WITH_DATES: u16 = 5;
 
 /// 0 means "not set" in every field. A tenant without a record has none set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,11 +35,14 @@ pub struct TenantPolicy {
     pub granted_names: u32,
     /// They hold in addition to the cluster's rules.
     pub rules: KeyRules,
+    pub rule_dates: RuleDates,
 }
 
 impl TenantPolicy {
     fn lowest_format_that_fits(&self) -> u16 {
-        if self.rules != KeyRules::default() {
+        if self.rule_dates != RuleDates::default() {
+            FORMAT_WITH_DATES
+        } else if self.rules != KeyRules::default() {
             FORMAT_WITH_RULES
         } else if self.restorable_objects.is_some() || self.granted_names > 0 {
             FORMAT_WITH_COUNTS
@@ -66,10 +71,13 @@ impl Canonical for TenantPolicy {
         if format >= FORMAT_WITH_RULES {
             self.rules.write(w);
         }
+        if format >= FORMAT_WITH_DATES {
+            self.rule_dates.write(w);
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
-        if !(FORMAT..=FORMAT_WITH_RULES).contains(&format) {
+        if !(FORMAT..=FORMAT_WITH_DATES).contains(&format) {
             return Err(Malformed::Unknown("a tenant record has an unknown format"));
         }
         let (rotation_period_ms, destroy_wait_ms, keys_max, keys) = (r.u64()?, r.u64()?, r.u32()?, r.u32()?);
@@ -84,6 +92,9 @@ impl Canonical for TenantPolicy {
         }
         if format >= FORMAT_WITH_RULES {
             policy.rules = KeyRules::read(r)?;
+        }
+        if format >= FORMAT_WITH_DATES {
+            policy.rule_dates = RuleDates::read(r)?;
         }
         if policy.lowest_format_that_fits() == format {
             Ok(policy)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use claviger_core::cluster::member_list::MemberRole;
 use claviger_core::cluster::ticket::JoinTicket;
 use claviger_core::crypto::sha256;
-use claviger_core::decide::{BackupPoint, JoinTicketRequest, MemberRoleRequest};
+use claviger_core::decide::{BackupPoint, BackupProblem, JoinTicketRequest, MemberRoleRequest};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Lineage, NodeId, Revision};
 use claviger_core::time::UnixMs;
@@ -58,7 +58,13 @@ pub(in crate::api) fn parse_confirm_snapshot(req: v1::ConfirmSnapshotRequest) ->
         revision: Revision(point.revision),
         share_epoch: point.share_epoch,
     });
-    Ok(SnapshotConfirmation { lineage, point })
+    let problem = match v1::BackupProblem::try_from(req.problem) {
+        Ok(v1::BackupProblem::Unspecified) => None,
+        Ok(v1::BackupProblem::LostChanges) => Some(BackupProblem::LostChanges),
+        Ok(v1::BackupProblem::EarlierBackupsGone) => Some(BackupProblem::EarlierBackupsGone),
+        Err(_) => return Err(bad_request("problem must be a known problem")),
+    };
+    Ok(SnapshotConfirmation { lineage, point, problem })
 }
 
 pub(in crate::api) fn confirm_snapshot_response(recorded: bool) -> v1::ConfirmSnapshotResponse {
@@ -72,6 +78,7 @@ pub(in crate::api) fn get_backup_status_response(status: BackupStatus) -> v1::Ge
     v1::GetBackupStatusResponse {
         confirmed: status.coverage.confirmed.map(to_proto),
         material_revision: status.coverage.material_revision.0,
+        slots_revision: status.coverage.slots_revision.0,
         share_epoch: status.coverage.share_epoch,
         generation: status.generation,
         key_policy: Some(super::key_policy::key_policy_to_proto(status.key_policy)),

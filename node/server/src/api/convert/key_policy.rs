@@ -1,12 +1,16 @@
 //! Requests and answers about the key policy.
 
-use super::{ConvertResult, bad_field, duration_to_proto, parse_duration_ms, parse_name, take_idempotency_key};
+use super::{
+    ConvertResult, bad_field, duration_to_proto, parse_duration_ms, parse_name, take_idempotency_key,
+    timestamp_to_proto,
+};
 use crate::service::UpdateKeyPolicyParams;
 use claviger_core::algorithm::{Algorithm, AlgorithmSet};
-use claviger_core::decide::{ClusterKeyPolicy, UpdateKeyPolicyRequest};
-use claviger_core::keys::rules::{KeyRules, KeyRulesChange};
+use claviger_core::decide::{ClusterKeyPolicy, ExemptionChange, UpdateKeyPolicyRequest};
+use claviger_core::keys::rules::{KeyRules, KeyRulesChange, RuleDates};
 use claviger_core::name::Revision;
 use claviger_proto::v1;
+use std::collections::BTreeMap;
 
 pub(in crate::api) fn parse_update_key_policy(
     mut req: v1::UpdateKeyPolicyRequest,
@@ -26,7 +30,20 @@ pub(in crate::api) fn parse_update_key_policy(
         destroy_wait_min_ms: parse_duration_ms("min_destroy_wait", req.min_destroy_wait)?,
     };
 
-    let change = UpdateKeyPolicyRequest { tenant, rotate_after_backup: req.rotate_after_backup, rules };
+    let exemption = match (req.exempt_key.as_str(), req.end_exemption.as_str()) {
+        ("", "") => None,
+        (name, "") => Some(ExemptionChange { key: parse_name("exempt_key", name)?, is_exempt: true }),
+        ("", name) => Some(ExemptionChange { key: parse_name("end_exemption", name)?, is_exempt: false }),
+        _ => return Err(bad_field("end_exemption", "must not be given together with exempt_key")),
+    };
+
+    let change = UpdateKeyPolicyRequest {
+        tenant,
+        rotate_after_backup: req.rotate_after_backup,
+        rules,
+        objects_need_no_backup_ms: parse_duration_ms("allow_objects_without_backup", req.allow_objects_without_backup)?,
+        exemption,
+    };
     Ok(UpdateKeyPolicyParams { change, idempotency_key })
 }
 
@@ -42,7 +59,16 @@ pub(in crate::api) fn update_key_policy_response(
 }
 
 pub(super) fn key_policy_to_proto(policy: ClusterKeyPolicy) -> v1::KeyPolicy {
-    v1::KeyPolicy { rotate_after_backup: policy.rotate_after_backup, rules: key_rules_to_proto(policy.rules) }
+    v1::KeyPolicy {
+        rotate_after_backup: policy.rotate_after_backup,
+        rules: key_rules_to_proto(policy.rules),
+        rule_change_times: rule_dates_to_proto(policy.rule_dates),
+        allow_objects_without_backup_until: policy.objects_need_no_backup_until.map(timestamp_to_proto),
+    }
+}
+
+pub(super) fn rule_dates_to_proto(dates: RuleDates) -> BTreeMap<String, prost_types::Timestamp> {
+    dates.by_name().map(|(name, date)| (name.to_owned(), timestamp_to_proto(date))).collect()
 }
 
 /// None if no rule is set.

@@ -8,11 +8,13 @@ use crate::key_cache::ExportedKeyVersion;
 use crate::service::{
     AttachKeyParams, ConfirmHsmBackupParams, ExportRequest, ImportRequest, KeyVersionRequest, KeyWithRevision,
 };
+use claviger_core::algorithm::Algorithm;
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::hsm_key::{HSM_ID_BYTES_MAX, HsmExport, HsmKeyType};
 use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
 use claviger_core::decide::{AttachKeyRequest, ImportKeyRequest, ImportOutcome, VersionId};
+use claviger_core::keys::ciphertext::CiphertextSample;
 use claviger_core::name::Revision;
 use claviger_proto::v1;
 
@@ -91,9 +93,14 @@ pub(in crate::api) fn restore_key_version_response(key: KeyWithRevision) -> v1::
 }
 
 pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> ConvertResult<ImportRequest> {
-    let version_id = (!req.version_id.is_empty()).then(|| VersionId::from_bytes(&req.version_id)).transpose();
+    let sample = CiphertextSample::parse(&req.version_id).ok();
+    let version_id =
+        (!req.version_id.is_empty() && sample.is_none()).then(|| VersionId::from_bytes(&req.version_id)).transpose();
     let version_id = version_id.map_err(|_| {
-        bad_field("version_id", "must be the 36 bytes from the export, or 28 bytes if release 0.2.0 made the export")
+        bad_field(
+            "version_id",
+            "must be the 36 bytes from the export, 28 bytes if release 0.2.0 made the export, or a sample",
+        )
     })?;
     Ok(ImportRequest {
         name: parse_key_name(&req.name)?,
@@ -101,6 +108,7 @@ pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> Convert
             algorithm: parse_algorithm(req.algorithm)?,
             labels: parse_labels(req.labels.clone())?,
             version_id,
+            sample,
         },
         wrapping_key: parse_name("wrapping_key", &req.wrapping_key)?,
         wrapped: parse_bounded_bytes("wrapped_key", req.wrapped_key.clone(), VALUE_BYTES_MAX)?,
@@ -131,10 +139,19 @@ pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> Convert
     if public_key.as_ref().is_some_and(|der| !key_type.is_type_of(der)) {
         return Err(bad_field("public_key", "is not a public key of this algorithm"));
     }
+
+    let sample = parse_sample(&req.sample, algorithm)?;
+    let version = (req.version > 0).then_some(req.version);
+    let sample_version = sample.map(|sample| sample.header.version);
+    if version.zip(sample_version).is_some_and(|(given, of_sample)| given != of_sample) {
+        return Err(bad_field("version", "differs from the version of the sample; leave it out"));
+    }
+
     Ok(AttachKeyParams {
         name: parse_key_name(&req.name)?,
         key: AttachKeyRequest {
-            version: (req.version > 0).then_some(req.version),
+            version: version.or(sample_version),
+            sample,
             algorithm,
             labels: parse_labels(req.labels)?,
             export: if req.exportable_under_wrap { HsmExport::UnderWrap } else { HsmExport::Never },
@@ -143,6 +160,16 @@ pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> Convert
         public_key,
         idempotency_key,
     })
+}
+
+fn parse_sample(bytes: &[u8], algorithm: Algorithm) -> ConvertResult<Option<CiphertextSample>> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    if algorithm != Algorithm::Aes256Gcm {
+        return Err(bad_field("sample", "is only for AES_256_GCM; test a signing key with public_key"));
+    }
+    CiphertextSample::parse(bytes).map(Some).map_err(|_| bad_field("sample", "must be the start of a ciphertext"))
 }
 
 pub(in crate::api) fn attach_key_response(key: KeyWithRevision) -> v1::AttachKeyResponse {

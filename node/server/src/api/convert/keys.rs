@@ -10,7 +10,7 @@ use crate::service::{
 };
 use claviger_core::crypto::hsm_key::{HsmExport, hsm_label};
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
-use claviger_core::keys::key::{Algorithm, KeyState, KeyVersion, VersionState};
+use claviger_core::keys::key::{Algorithm, KeyState, KeyVersion, LastUse, UseKind, VersionState};
 use claviger_core::keys::material::Origin;
 use claviger_core::name::KeyName;
 use claviger_proto::v1;
@@ -47,8 +47,9 @@ pub(in crate::api) fn get_key_response(details: KeyDetails) -> v1::GetKeyRespons
     let KeyDetails { key, key_revision, revision, last_use, annotations, mut attached } = details;
     let mut key = key_to_proto((key, key_revision));
     for version in &mut key.versions {
-        version.last_use_time = last_use.last_used_day(version.number).map(timestamp_to_proto);
+        version.last_use_time = last_use.last_used_day(version.number, UseKind::Any).map(timestamp_to_proto);
     }
+    add_old_signatures(&mut key, &last_use);
     for object in &mut key.hsm_objects {
         if let Some(reference) = attached.remove(&object.version) {
             object.id = reference.id.into();
@@ -59,6 +60,13 @@ pub(in crate::api) fn get_key_response(details: KeyDetails) -> v1::GetKeyRespons
         key: Some(key),
         revision: revision.0,
         annotations: Some(super::annotations::annotations_to_proto(annotations)),
+    }
+}
+
+fn add_old_signatures(key: &mut v1::Key, last_use: &LastUse) {
+    for version in &mut key.versions {
+        let day = last_use.last_used_day(version.number, UseKind::OldSignature);
+        version.last_old_signature_time = day.map(timestamp_to_proto);
     }
 }
 
@@ -81,8 +89,17 @@ pub(in crate::api) fn parse_list_keys(req: v1::ListKeysRequest) -> ConvertResult
 }
 
 pub(in crate::api) fn list_keys_response(page: KeyPage) -> v1::ListKeysResponse {
+    let to_proto = |(record, revision): KeyWithRevision| {
+        let last_use = page.last_uses.get(&record.name);
+        let mut key = key_to_proto((record, revision));
+        if let Some(last_use) = last_use {
+            add_old_signatures(&mut key, last_use);
+        }
+        key
+    };
+
     v1::ListKeysResponse {
-        keys: page.keys.into_iter().map(key_to_proto).collect(),
+        keys: page.keys.into_iter().map(to_proto).collect(),
         next_page_token: page.next.map_or_else(Vec::new, |n| n.to_vec()).into(),
         revision: page.revision.0,
         unreadable_keys: page.unreadable,
@@ -182,6 +199,7 @@ pub(super) fn key_to_proto((key, revision): KeyWithRevision) -> v1::Key {
         deletion_protected: key.policy.protected,
         exportable: key.policy.exportable,
         protection_level: protection_level.into(),
+        exempt_time: key.policy.exempt_since.map(timestamp_to_proto),
         hsm_objects: key
             .versions
             .iter()
@@ -205,6 +223,7 @@ fn key_version_to_proto(version: &KeyVersion) -> v1::KeyVersion {
         destroy_time,
         imported: version.origin == Origin::Imported,
         last_use_time: None,
+        last_old_signature_time: None,
     }
 }
 

@@ -82,5 +82,6 @@ fn tenant_to_proto(TenantWithRevision { tenant, policy, .. }: TenantWithRevision
         objects_max: policy.objects_max,
         objects: policy.objects,
         key_rules: super::key_policy::key_rules_to_proto(policy.rules),
+        rule_change_times: super::key_policy::rule_dates_to_proto(policy.rule_dates),
     }
 }

@@ -48,10 +48,9 @@ fn re_encrypt_moves_ciphertext_to_newest_version_or_another_key() {
         );
         let undecryptable = "InvalidArgument: refused: the ciphertext cannot be decrypted with this key and context";
         assert_eq!(test_node.decrypt_to_plaintext_or_error_text("b", &third.ciphertext, &[]).await, undecryptable);
-        assert_eq!(
-            test_node.decrypt_to_plaintext_or_error_text("a", &third.ciphertext, &[("year", "2026")]).await,
-            undecryptable
-        );
+        let with_other_key =
+            test_node.decrypt_to_plaintext_or_error_text("a", &third.ciphertext, &[("year", "2026")]).await;
+        assert!(with_other_key.contains("another key made this ciphertext"), "{with_other_key}");
         assert_eq!(
             test_node.decrypt_to_plaintext_or_error_text("a", &first.ciphertext, &[]).await,
             "in confidence",

@@ -193,7 +193,7 @@ fn truncated_reordered_duplicated_or_extended_stream_is_refused() {
         let mut flipped = stream.clone();
         flipped[90] ^= 1;
         assert_eq!(test_node.decrypt_in_pieces("a", &flipped, 70_000).await.1, UNDECRYPTABLE, "the commitment");
-        assert_eq!(test_node.decrypt_in_pieces("b", &stream, 70_000).await.1, UNDECRYPTABLE, "another key");
+        assert!(test_node.decrypt_in_pieces("b", &stream, 70_000).await.1.contains("another key made this ciphertext"));
         let elsewhere = vec![decrypt_start_frame("a", &[("file", "g")], head), ciphertext_frame(a)];
         assert_eq!(test_node.run_decrypt_stream_with_frames(elsewhere).await.1, UNDECRYPTABLE, "another context");
     });

@@ -2,7 +2,7 @@
 
 use crate::service::change::CHANGE_ATTEMPTS_MAX;
 use crate::service::{ReadOptions, RequestContext, Service};
-use claviger_core::decide::{self, BackupCoverage, BackupPoint, ClusterKeyPolicy};
+use claviger_core::decide::{self, BackupCoverage, BackupPoint, BackupProblem, ClusterKeyPolicy, subject};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Lineage, Revision};
@@ -14,6 +14,7 @@ pub struct SnapshotConfirmation {
     pub lineage: Lineage,
     /// None from the programs of 0.4.0.
     pub point: Option<BackupPoint>,
+    pub problem: Option<BackupProblem>,
 }
 
 pub struct BackupStatus {
@@ -27,6 +28,8 @@ impl Service {
     /// Accepts the caller's word that a snapshot was stored and read back. Returns true if the state records it, or a later one.
     /// A sealed node cannot change the state, so there the call only leaves its audit record.
     pub async fn confirm_snapshot(&self, ctx: &RequestContext, req: SnapshotConfirmation) -> Result<bool, Error> {
+        ctx.set_audit_details(Vec::from_iter(req.problem.map(subject::for_backup_problem).map(str::to_owned)));
+
         for _ in 0..CHANGE_ATTEMPTS_MAX {
             let txn = {
                 let read_view = ctx.await_read_view(ReadOptions::default()).await?;
@@ -41,6 +44,7 @@ impl Service {
                 }
                 let Some(point) = req.point else { return Ok(false) };
                 point.check_against_history(&read_view.ledger, read_view.revision())?;
+                self.copy_lag.note_confirmed_backup(self.boottime());
 
                 let has_level = read_view.ledger.feature_level() >= FeatureLevel::SAFE_ROTATION;
                 let Some(opened) = read_view.unsealed_keys().ok().filter(|_| has_level) else { return Ok(false) };
@@ -60,6 +64,7 @@ impl Service {
     pub async fn get_backup_status(&self, ctx: &RequestContext) -> Result<BackupStatus, Error> {
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let _permit = self.authorize::<GetBackupStatus>(ctx.caller()?, Cluster, &read_view)?;
+        self.copy_lag.note_status_call(self.boottime());
 
         Ok(BackupStatus {
             coverage: BackupCoverage::from_view(&read_view.ledger)?,

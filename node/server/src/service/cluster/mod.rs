@@ -2,6 +2,7 @@
 
 pub(super) mod backups;
 pub(super) mod certificates;
+pub(super) mod copy_lag;
 pub(super) mod feature_level;
 pub(super) mod health;
 pub(super) mod node_status;

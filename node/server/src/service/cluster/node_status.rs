@@ -162,6 +162,7 @@ impl Service {
             last_log_leader: end.map_or(0, |end| end.leader),
             feature_level: self.config.feature_level.0,
             disk_sync_us: self.ledger.disk_sync_time().map(|time| time.as_micros() as u64),
+            backup_program_silent_ms: Some(self.copy_lag.program_silent_ms(self.boottime())),
             feature_level_max: self.config.feature_level_max.map(|level| level.0),
             clock_ms: clock.now.0,
             clock_leapt: clock.since_jump.is_some(),

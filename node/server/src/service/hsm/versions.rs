@@ -13,6 +13,7 @@ use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType, hsm_label};
 use claviger_core::decide::{self, AttachKeyRequest, Decision, NEEDS_HSM_KEY, TestedHsmKey, TxnContext, TxnMetadata};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::keys::ciphertext::CiphertextSample;
 use claviger_core::keys::key::{KeyRecord, KeyVersion};
 use claviger_core::mutation;
 use claviger_core::name::{KeyName, MaterialId, NodeId};
@@ -37,6 +38,11 @@ const ANNOUNCE_GENERATION_EVERY: Duration = Duration::from_secs(1);
 
 const NO_HSM: InvalidRequest = InvalidRequest::FailedPrecondition(
     "this node has no HSM that can hold keys: name a PKCS #11 module under [hsm] on every node, with one token for all nodes",
+);
+
+const NOT_OBJECT_OF_SAMPLE: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "this object has not made the sample ciphertext, so nothing was changed; check the object's ID, the tenant, and the context of a \
+     large sample",
 );
 
 pub struct AttachKeyParams {
@@ -209,13 +215,19 @@ impl Service {
 
         let attach = async {
             let key = self.find_object(&wanted, id, public_key).await?;
+            if let Some(sample) = &wanted.sample {
+                self.check_object_made_sample(&key, &name, sample).await?;
+            }
             let tested = self.test_with_members(wanted.algorithm, self.new_material_id(), key).await?;
 
             let mark = decide::read_attachment_mark(&self.ledger.view());
             // Message keys depend on their version's number. So a lost version can get its object back even if that was first
             // attached under a wrong number.
             let may_renumber = wanted.algorithm == Algorithm::Aes256Gcm && wanted.version.is_some();
-            self.check_object_unused(&tested.key, may_renumber.then_some(&name)).await?;
+            // The decision refuses a sample that some version decrypts. Any other user of the object was attached by mistake.
+            if wanted.sample.is_none() {
+                self.check_object_unused(&tested.key, may_renumber.then_some(&name)).await?;
+            }
 
             let decide_if_still_unused = |txn_ctx: &TxnContext<'_>, permit, metadata, drbg: &mut Drbg| {
                 if decide::read_attachment_mark(txn_ctx.view) != mark {
@@ -277,6 +289,21 @@ impl Service {
             }
             result => result.map(|()| key).map_err(log_and_convert),
         }
+    }
+
+    async fn check_object_made_sample(
+        &self,
+        key: &HsmKey,
+        name: &KeyName,
+        sample: &CiphertextSample,
+    ) -> Result<(), Error> {
+        let signer = self.hsm_signer().ok_or(NO_HSM)?;
+        let tenant = self.seal.unsealed_keys()?.keyring.tenant_tag(&name.tenant);
+        let derivation = sample.derivation_for_hsm(tenant).map_err(|_| NOT_OBJECT_OF_SAMPLE)?;
+
+        let derived =
+            await_hsm(HSM_SIGN_WAIT, signer.derive(key.clone(), derivation)).await.map_err(log_and_convert)?;
+        derived.map(drop).ok_or(NOT_OBJECT_OF_SAMPLE.into())
     }
 
     /// If two keys shared an object, disabling one of them would not stop its signatures.

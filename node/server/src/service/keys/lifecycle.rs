@@ -3,6 +3,7 @@
 use crate::service::change::OptionalIdempotencyKey;
 use crate::service::hsm::versions::PendingChange;
 use crate::service::{ReadOptions, RequestContext, Service};
+use claviger_core::algorithm::Purpose;
 use claviger_core::crypto::hsm_key::HsmKey;
 use claviger_core::decide::{
     self, CreateKeyRequest, Decision, KeyOptions, NEEDS_HSM_KEY, NEEDS_RSA_KEY, TxnContext, TxnMetadata,
@@ -76,6 +77,8 @@ pub struct KeyPage {
     /// Keys that are left out, because their records cannot be read.
     pub unreadable: u32,
     pub waiting_rotations: Vec<KeyName>,
+    /// Only of the keys whose older versions can sign.
+    pub last_uses: BTreeMap<KeyName, LastUse>,
     /// The revision that it reflects.
     pub revision: Revision,
 }
@@ -328,11 +331,18 @@ impl Service {
             list.keys.iter().filter(|(key, _)| decide::has_waiting_rotation(&txn_ctx, key) || is_held_back(key));
         let waiting_rotations = waiting.map(|(key, _)| key.name.clone()).collect();
 
+        // A record that cannot be read must not hide the keys.
+        let read_last_use =
+            |key: &KeyRecord| Some((key.name.clone(), decide::read_last_use(&txn_ctx, &key.name).ok()?));
+        let has_old_signer = |key: &&KeyRecord| key.primary > 1 && key.algorithm.check_purpose(Purpose::Sign).is_ok();
+        let last_uses = list.keys.iter().map(|(key, _)| key).filter(has_old_signer).filter_map(read_last_use).collect();
+
         Ok(KeyPage {
             keys: list.keys.into_iter().map(|(key, version)| (key, Revision(version))).collect(),
             next: list.next,
             unreadable: list.unreadable,
             waiting_rotations,
+            last_uses,
             revision: read_view.revision(),
         })
     }

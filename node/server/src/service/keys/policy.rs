@@ -30,6 +30,9 @@ impl Service {
         if let Some(tenant) = &change.tenant {
             ctx.set_audit_subject(subject::for_tenant_keys(tenant));
         }
+        if let Some(exemption) = &change.exemption {
+            ctx.set_audited_key(&exemption.key);
+        }
         ctx.set_audit_details(subject::for_key_policy_update(&change));
 
         self.check_period("max_rotation_period", change.rules.rotation_period_max_ms.filter(|ms| *ms > 0))?;

@@ -13,6 +13,8 @@ use std::time::Duration;
 /// Half of the 30 seconds after which hvac gives up.
 const COPY_WAIT_MAX: Duration = Duration::from_secs(15);
 const POLL_EVERY: Duration = Duration::from_millis(200);
+/// A backup program polls once a second, so a shorter wait says nothing about it.
+const TELLING_WAIT_MIN: Duration = Duration::from_secs(2);
 
 impl Service {
     /// Succeeds only when a new version encrypts.
@@ -68,6 +70,9 @@ impl Service {
             if step == NEEDS_PREPARED_VERSION {
                 self.prepare_rotation(ctx, &req.name, old_primary).await?;
             } else if time_left.is_zero() {
+                if step == WAITS_FOR_BACKUP && wait_max >= TELLING_WAIT_MIN {
+                    self.copy_lag.doubt_backup_program(self.boottime());
+                }
                 return Err(step);
             } else {
                 runtime::sleep(POLL_EVERY.min(time_left)).await;

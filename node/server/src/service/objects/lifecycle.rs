@@ -6,7 +6,10 @@ use crate::service::{OptionalIdempotencyKey, ReadOptions, ReadView, RequestConte
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::raw::{self, CipherInput, MacInput, RawCiphertext};
 use claviger_core::crypto::sha256_of_secret;
-use claviger_core::decide::{self, NewObject, ObjectList, ObjectQuery, RestorableObjectList, TxnContext, subject};
+use claviger_core::decide::{
+    self, Decision, NewObject, ObjectList, ObjectQuery, RestorableObjectList, TxnContext, TxnMetadata, subject,
+};
+use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{Digest, ObjectId, Revision, Segment};
 use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectState};
@@ -104,7 +107,7 @@ impl Service {
     pub async fn create_object(&self, ctx: &RequestContext, req: NewObjectRequest) -> ResultWithRevision<ObjectRecord> {
         let id = self.draw_object_id_and_set_audit_subject(ctx, &req.tenant);
         let created =
-            self.commit_change(ctx, req.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            self.commit_new_object(ctx, &req.tenant, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 decide::generate_symmetric_key_object(txn_ctx, permit, id, &req.new, metadata, drbg)
             });
         correct_audit_subject_after_creation(ctx, &req.tenant, created.await)
@@ -118,10 +121,35 @@ impl Service {
     ) -> ResultWithRevision<ObjectRecord> {
         let id = self.draw_object_id_and_set_audit_subject(ctx, &req.tenant);
         let registered =
-            self.commit_change(ctx, req.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            self.commit_new_object(ctx, &req.tenant, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 decide::store_object_with_given_material(txn_ctx, permit, id, &req.new, &material, metadata, drbg)
             });
         correct_audit_subject_after_creation(ctx, &req.tenant, registered.await)
+    }
+
+    /// Every new object passes here. A repeated request gets its earlier object even while the copies are behind.
+    pub(super) async fn commit_new_object<A: Action<On = Segment>>(
+        &self,
+        ctx: &RequestContext,
+        tenant: &Segment,
+        idempotency_key: OptionalIdempotencyKey,
+        decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<ObjectRecord>, Error>,
+    ) -> ResultWithRevision<ObjectRecord> {
+        let decide_unless_behind = |txn_ctx: &TxnContext<'_>, permit, metadata, drbg: &mut Drbg| {
+            let decision = decide(txn_ctx, permit, metadata, drbg)?;
+            let is_public = matches!(decision.outcome.spec.kind, ObjectKind::Certificate | ObjectKind::PublicKey);
+
+            match self.find_copy_lag() {
+                Some(refusal) if decision.txn.adds_key_material() && !is_public => Err(refusal.into()),
+                _ => Ok(decision),
+            }
+        };
+
+        // The copies may have caught up since the last measurement.
+        if self.find_copy_lag().is_some() {
+            Box::pin(self.measure_copy_lag()).await;
+        }
+        self.commit_change(ctx, tenant.clone(), idempotency_key, decide_unless_behind).await
     }
 
     /// Draws the ID before the decision, so that the audit record inside the transaction names the object.

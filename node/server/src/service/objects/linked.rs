@@ -21,14 +21,14 @@ impl Service {
         };
 
         let create = async {
-            match self.commit_change(ctx, tenant.clone(), None, &decide).await {
+            match self.commit_new_object(ctx, &tenant, None, &decide).await {
                 Err(error) if error == NEEDS_RSA_KEY => {}
                 result => return result,
             }
             let key = self.workers.generate_rsa(&tenant, pair.algorithm()?, ctx.time_left()).await?;
 
             ctx.set_audit_details(vec![ObjectPath { tenant: tenant.clone(), id: pair.public_id }.to_string()]);
-            self.commit_change(ctx, tenant.clone(), None, |txn_ctx, permit, metadata, drbg| {
+            self.commit_new_object(ctx, &tenant, None, |txn_ctx, permit, metadata, drbg| {
                 decide(&TxnContext { rsa_key: Some(&key), ..*txn_ctx }, permit, metadata, drbg)
             })
             .await
@@ -46,7 +46,7 @@ impl Service {
         let new_id = self.draw_object_id_and_set_audit_subject(ctx, &old.tenant);
         ctx.set_audit_details(vec![old.to_string()]);
 
-        let replaced = self.commit_change(ctx, old.tenant.clone(), None, |txn_ctx, permit, metadata, drbg| {
+        let replaced = self.commit_new_object(ctx, &old.tenant, None, |txn_ctx, permit, metadata, drbg| {
             decide::replace_symmetric_key_object(txn_ctx, permit, old.id, new_id, request, metadata, drbg)
         });
         correct_audit_subject_after_creation(ctx, &old.tenant, replaced.await)

@@ -1,0 +1,11 @@
+//! Recognizes a node's data folder from outside.
+
+use std::path::{Path, PathBuf};
+
+/// The data folder of a node that holds `path`, at any depth. A backup there is lost together with that node.
+pub fn find_data_folder_above(path: &Path) -> Option<PathBuf> {
+    let real = path.canonicalize().ok()?;
+    let is_data_folder = |folder: &&Path| folder.join("lock").is_file() && folder.join("tables/CURRENT").is_file();
+
+    real.ancestors().find(is_data_folder).map(Path::to_owned)
+}
