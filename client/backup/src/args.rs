@@ -68,8 +68,8 @@ pub struct BackupLocation {
 /// When `run` makes backups.
 #[derive(Args)]
 pub struct RunArgs {
-    /// Limit the copies on change: up to N at once, and then N per hour. 0 turns them off [default: 30 if the destination keeps
-    /// versions or forbids deletion, otherwise no limit].
+    /// Limit the copies on change: up to N at once, and then N per hour. 0 turns them off [default: 1 GiB of copies, and at
+    /// least 30, if the destination keeps versions or forbids deletion; otherwise no limit].
     #[arg(long, env = "CLAVIGER_BACKUP_COPIES_PER_HOUR", hide_env_values = true, value_name = "N")]
     pub copies_per_hour: Option<u32>,
     /// Make only copies on change. Use this if a timer or a CronJob runs `once` for the same destination.

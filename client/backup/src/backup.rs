@@ -2,6 +2,7 @@
 
 use crate::destination::Destination;
 use crate::failure::{BackupFailure, local_write_failure};
+use crate::lost_changes::UnprovenBackup;
 use crate::name::BackupName;
 use crate::retention::Retention;
 use bytes::Bytes;
@@ -42,6 +43,8 @@ pub struct Backup {
     pub bytes: u64,
     /// An existing backup of a later state. Then the cluster went back in time, and nothing was deleted.
     pub later: Option<BackupName>,
+    /// An existing backup with changes that the cluster has lost. No rule deletes it.
+    pub with_lost_changes: Option<BackupName>,
     /// Number of deleted backups.
     pub deleted: usize,
     /// For each backup that is too old and could not be deleted, the reason.
@@ -55,6 +58,31 @@ pub struct Backup {
     pub recorded: bool,
     /// True if all copies on change that this backup replaces were deleted.
     pub replaced_copies: bool,
+}
+
+impl Backup {
+    pub fn went_back(&self) -> bool {
+        self.later.is_some() || self.with_lost_changes.is_some()
+    }
+
+    /// What the cluster should pass on to `doctor`. `later` proves nothing: another program's clock may be wrong.
+    pub fn problem(&self) -> v1::BackupProblem {
+        if self.with_lost_changes.is_some() {
+            v1::BackupProblem::LostChanges
+        } else if self.earlier_are_gone {
+            v1::BackupProblem::EarlierBackupsGone
+        } else {
+            v1::BackupProblem::Unspecified
+        }
+    }
+}
+
+/// The contents of a destination.
+struct StoredNames {
+    all: Vec<BackupName>,
+    /// Those that were not read back.
+    unchecked: BTreeSet<BackupName>,
+    with_lost_changes: BTreeSet<BackupName>,
 }
 
 /// The pieces of a snapshot as a node sends them. The request is sent when the first piece is wanted.
@@ -146,8 +174,9 @@ pub async fn store_verify_and_prune(
     lineage: Option<&LineageArg>,
     retention: &Retention,
     reason: BackupReason,
+    unproven: Option<UnprovenBackup>,
 ) -> Result<Backup, BackupFailure> {
-    let (before, unchecked) = list_names(destination).await?;
+    let StoredNames { all: before, unchecked, mut with_lost_changes } = list_names(destination).await?;
     let (spool, sent, mut name) = spool_snapshot(pieces).await?;
 
     check_lineage("the snapshot", &sent, lineage)?;
@@ -160,6 +189,14 @@ pub async fn store_verify_and_prune(
     if let Some(other) = before.iter().find(|other| other.cluster != name.cluster) {
         return Err(BackupFailure::new(destination.display_path(other), "this backup belongs to another cluster")
             .with_hint("give each cluster a folder of its own: --to"));
+    }
+
+    // Before the upload: afterwards, the new backup is the last one, and nothing would examine the old one again.
+    if let Some(old) = unproven
+        && old.has_lost_changes(destination, &name, &spool).await?
+    {
+        destination.mark_lost_changes(&old.name).await?;
+        with_lost_changes.extend(before.contains(&old.name).then_some(old.name));
     }
 
     let later = before.iter().filter(|other| other.generation_and_revision() > name.generation_and_revision());
@@ -179,6 +216,7 @@ pub async fn store_verify_and_prune(
         lineage: sent.header.lineage,
         bytes,
         later,
+        with_lost_changes: with_lost_changes.last().cloned(),
         deleted: 0,
         undeleted: Vec::new(),
         versioned,
@@ -189,7 +227,8 @@ pub async fn store_verify_and_prune(
     };
 
     if backup.later.is_none() && !backup.name.on_change {
-        for old in retention.deletable_backups(&backup.name, &before, &unchecked) {
+        let expired = retention.deletable_backups(&backup.name, &before, &unchecked);
+        for old in expired.into_iter().filter(|old| !with_lost_changes.contains(old)) {
             match destination.delete(old, unchecked.contains(old)).await {
                 Ok(()) => backup.deleted += 1,
                 Err(failure) => backup.undeleted.push(failure),
@@ -201,10 +240,12 @@ pub async fn store_verify_and_prune(
 
 /// Call this only after the cluster has recorded `backup`: until then, the cluster relies on an older copy.
 pub async fn delete_replaced_copies(destination: &Destination, retention: &Retention, backup: &mut Backup) {
-    let Ok((all, unchecked)) = list_names(destination).await else { return }; // the next backup tries again
+    // After a failure, the next backup tries again.
+    let Ok(StoredNames { all, unchecked, with_lost_changes }) = list_names(destination).await else { return };
+    let replaced = retention.replaced_copies(&backup.name, &all, &unchecked);
 
     let mut failures = Vec::new();
-    for old in retention.replaced_copies(&backup.name, &all, &unchecked) {
+    for old in replaced.into_iter().filter(|old| !with_lost_changes.contains(old)) {
         match destination.delete(old, unchecked.contains(old)).await {
             Ok(()) => backup.deleted += 1,
             Err(failure) => failures.push(failure),
@@ -221,11 +262,12 @@ pub async fn delete_replaced_copies(destination: &Destination, retention: &Reten
     }
 }
 
-/// All backups, and those that were not read back.
-async fn list_names(destination: &Destination) -> Result<(Vec<BackupName>, BTreeSet<BackupName>), BackupFailure> {
+async fn list_names(destination: &Destination) -> Result<StoredNames, BackupFailure> {
     let stored = destination.list().await?;
     let unchecked = stored.iter().filter(|old| old.unchecked).map(|old| old.name.clone()).collect();
-    Ok((stored.into_iter().map(|old| old.name).collect(), unchecked))
+    let with_lost_changes = stored.iter().filter(|old| old.has_lost_changes).map(|old| old.name.clone()).collect();
+
+    Ok(StoredNames { all: stored.into_iter().map(|old| old.name).collect(), unchecked, with_lost_changes })
 }
 
 /// Writes a snapshot to a temporary file: its name depends on its contents, and a slow upload must not hold up the node.

@@ -59,6 +59,8 @@ pub struct StoredBackup {
     pub bytes: u64,
     /// True if it was uploaded, but not read back.
     pub unchecked: bool,
+    /// True if the cluster has lost changes that it holds. Only a person may remove such a backup.
+    pub has_lost_changes: bool,
 }
 
 impl Destination {
@@ -111,6 +113,12 @@ impl Destination {
         Ok(())
     }
 
+    /// The data folder of a node, if this destination is inside one.
+    pub fn find_data_folder_above(&self) -> Option<PathBuf> {
+        let DestinationKind::Folder { path, .. } = &self.kind else { return None };
+        claviger_host::data_folder::find_data_folder_above(path)
+    }
+
     /// The place of a backup, for messages.
     pub fn display_path(&self, name: impl std::fmt::Display) -> String {
         format!("{}/{name}", self.given)
@@ -146,7 +154,9 @@ impl Destination {
         let files = self.list_file_sizes().await?;
         let backup = |(name, bytes): (&String, &u64)| {
             let name: BackupName = name.parse().ok()?;
-            Some(StoredBackup { unchecked: files.contains_key(&name.unchecked_marker()), name, bytes: *bytes })
+            let unchecked = files.contains_key(&name.unchecked_marker());
+            let has_lost_changes = files.contains_key(&name.lost_changes_marker());
+            Some(StoredBackup { name, bytes: *bytes, unchecked, has_lost_changes })
         };
         let mut backups: Vec<StoredBackup> = files.iter().filter_map(backup).collect();
         backups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -246,6 +256,12 @@ impl Destination {
     /// Notes beside a backup that it was not read back.
     pub async fn mark_unchecked(&self, name: &BackupName) -> Result<(), BackupFailure> {
         self.put_text(&name.unchecked_marker(), "The backup of this name was uploaded, but not read back.\n").await
+    }
+
+    pub async fn mark_lost_changes(&self, name: &BackupName) -> Result<(), BackupFailure> {
+        let text =
+            "The backup of this name holds changes that the cluster has lost. It may be the only copy of a key.\n";
+        self.put_text(&name.lost_changes_marker(), text).await
     }
 
     async fn put_text(&self, name: &str, text: &str) -> Result<(), BackupFailure> {

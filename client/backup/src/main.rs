@@ -12,6 +12,7 @@ mod failure;
 #[cfg(test)]
 mod fake_s3;
 mod history;
+mod lost_changes;
 mod metrics;
 mod name;
 mod output;
@@ -38,7 +39,6 @@ use watch::ChangeWatcher;
 
 /// Exit code if the new backup is good, but an older one has a later state.
 const EXIT_WENT_BACK: u8 = 4;
-const POLL_EVERY: Duration = Duration::from_secs(1);
 /// Longest wait of `run` after a scheduled backup has failed.
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
 
@@ -67,7 +67,7 @@ async fn run_verb(verb: Verb) -> Result<ExitCode, BackupFailure> {
         Verb::Once(args) => {
             let backup =
                 make_and_report_backup(&args, &open_destination(&args.place)?, None, BackupReason::Schedule).await?;
-            Ok(backup.later.map_or(ExitCode::SUCCESS, |_| ExitCode::from(EXIT_WENT_BACK)))
+            Ok(if backup.went_back() { ExitCode::from(EXIT_WENT_BACK) } else { ExitCode::SUCCESS })
         }
         Verb::List(location) => list_backups(&open_destination(&location)?).await,
         Verb::Fetch(args) => fetch_to_file(&args).await,
@@ -83,6 +83,9 @@ async fn list_backups(destination: &Destination) -> Result<ExitCode, BackupFailu
                 "warning: was never read back, and may be damaged",
             );
             print_failure(&warning.with_hint("`claviger-backup fetch` checks it"));
+        }
+        if backup.has_lost_changes {
+            print_failure(&report::describe_lost_changes(destination, &backup.name));
         }
     }
 
@@ -135,7 +138,7 @@ async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
     let mut waiting_since = Instant::now();
     loop {
         let poll = async {
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(watcher.poll_interval()).await;
             watcher.poll_cluster().await
         };
         tokio::select! {
@@ -159,6 +162,7 @@ async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
             }
             Err(failure) => {
                 print_failure(&failure);
+                watcher.note_failure();
                 waiting_since.elapsed() + every.min(RETRY_WAIT_MAX)
             }
         };

@@ -31,7 +31,12 @@ impl BackupMetrics {
             ("claviger_backup_last_success_revision", "gauge", "The revision of the state in it", &mut self.revision),
             ("claviger_backup_failures_total", "counter", "Backups that failed", &mut self.failures),
             ("claviger_backup_undeleted", "gauge", "Old backups whose deletion failed last time", &mut self.undeleted),
-            ("claviger_backup_went_back", "gauge", "1 if there is a backup of a later state", &mut self.went_back),
+            (
+                "claviger_backup_went_back",
+                "gauge",
+                "1 if a backup holds changes that the cluster lacks",
+                &mut self.went_back,
+            ),
             ("claviger_backup_gone_timestamp_seconds", "gauge", gone_help, &mut self.found_gone),
             ("claviger_backup_interval_seconds", "gauge", "How often a backup should be made", &mut self.interval),
         ]
@@ -61,7 +66,7 @@ impl BackupMetrics {
                 if !backup.name.on_change {
                     metrics.undeleted = backup.undeleted.len() as u64;
                 }
-                metrics.went_back = backup.later.is_some().into();
+                metrics.went_back = backup.went_back().into();
                 if backup.earlier_are_gone {
                     metrics.found_gone = backup.name.seconds;
                 }
@@ -113,6 +118,7 @@ mod tests {
             earlier_are_gone: true,
             bytes: 600,
             later: Some(name),
+            with_lost_changes: None,
             deleted: 0,
             undeleted: vec![BackupFailure::new("old", "denied")],
             versioned: false,

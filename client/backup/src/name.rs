@@ -58,6 +58,11 @@ impl BackupName {
         format!("{}unchecked", self.to_string().trim_end_matches(EXTENSION))
     }
 
+    /// The name of a file beside this backup, which exists if the cluster has lost changes that the backup holds.
+    pub fn lost_changes_marker(&self) -> String {
+        format!("{}keep", self.to_string().trim_end_matches(EXTENSION))
+    }
+
     /// Increases with every change and every recovery of a cluster.
     pub fn generation_and_revision(&self) -> (u64, u64) {
         (self.generation, self.revision)

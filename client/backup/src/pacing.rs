@@ -10,19 +10,25 @@ const TIME_PARTS: u32 = 10;
 const BURST: Duration = Duration::from_secs(2);
 /// A stalled upload must not stop the copies for nine times as long. Copies that always take over 30 seconds exceed their tenth.
 const CHARGE_MAX: Duration = Duration::from_secs(300);
+/// The default limit where deleting a copy frees no space.
+const KEPT_BYTES_PER_HOUR: u64 = 1 << 30;
+/// However large the copies are, the default limit allows one after this time.
+const KEPT_COPY_SPACING_MAX: Duration = Duration::from_secs(120);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Two leaky buckets: one for the time that copies take, and one for their number. Each is the instant at which it is empty.
+/// Two leaky buckets: one for the time that copies take, and one for their bytes or their number. Each is the instant at which it is empty.
 pub struct CopyBudget {
     time_repaid: Instant,
-    count_repaid: Instant,
-    /// One hour, divided by the copies per hour.
+    space_repaid: Instant,
+    /// None to count bytes.
+    copies_per_hour: Option<NonZeroU32>,
+    /// The last copy's part of an hour's allowance. The next copy will be about as large.
     spacing: Duration,
 }
 
 impl CopyBudget {
-    pub fn new(copies_per_hour: NonZeroU32, now: Instant) -> CopyBudget {
-        CopyBudget { time_repaid: now, count_repaid: now, spacing: HOUR / copies_per_hour.get() }
+    pub fn new(copies_per_hour: Option<NonZeroU32>, now: Instant) -> CopyBudget {
+        CopyBudget { time_repaid: now, space_repaid: now, copies_per_hour, spacing: Duration::ZERO }
     }
 
     pub fn spend_time(&mut self, started: Instant, took: Duration) {
@@ -33,13 +39,17 @@ impl CopyBudget {
         self.time_repaid <= now + BURST * TIME_PARTS
     }
 
-    pub fn spend_copy(&mut self, now: Instant) {
-        self.count_repaid = (self.count_repaid.max(now) + self.spacing).min(now + HOUR);
+    pub fn spend_copy(&mut self, now: Instant, bytes: u64) {
+        self.spacing = match self.copies_per_hour {
+            Some(count) => HOUR / count.get(),
+            None => HOUR.mul_f64(bytes as f64 / KEPT_BYTES_PER_HOUR as f64).min(KEPT_COPY_SPACING_MAX),
+        };
+        self.space_repaid = (self.space_repaid.max(now) + self.spacing).min(now + HOUR);
     }
 
-    /// Zero if the number of copies allows another one.
+    /// Zero if the limit allows another copy.
     pub fn wait_for_copy(&self, now: Instant) -> Duration {
-        (self.count_repaid + self.spacing).saturating_duration_since(now + HOUR)
+        (self.space_repaid + self.spacing).saturating_duration_since(now + HOUR)
     }
 }
 
@@ -70,14 +80,14 @@ mod tests {
     /// The seconds in which copies of one second start, if the cluster changes all the time after an idle day.
     fn start_seconds(copies_per_hour: u32, seconds: u32) -> Vec<u32> {
         let start = Instant::now();
-        let mut budget = CopyBudget::new(copies_per_hour.try_into().unwrap(), start);
+        let mut budget = CopyBudget::new(NonZeroU32::new(copies_per_hour), start);
 
         let mut starts = Vec::new();
         for second in 0..seconds {
             let now = start + 24 * HOUR + second * SECOND;
             if budget.has_time(now) && budget.wait_for_copy(now).is_zero() {
                 budget.spend_time(now, SECOND);
-                budget.spend_copy(now);
+                budget.spend_copy(now, 1);
                 starts.push(second);
             }
         }
@@ -92,9 +102,24 @@ mod tests {
     #[test]
     fn stalled_upload_does_not_delay_the_next_copy() {
         let start = Instant::now();
-        let mut budget = CopyBudget::new(NonZeroU32::MAX, start);
+        let mut budget = CopyBudget::new(None, start);
         budget.spend_time(start, 300 * SECOND);
         assert!(budget.has_time(start + 300 * SECOND));
+    }
+
+    #[test]
+    fn default_limit_counts_bytes_but_allows_30_copies_of_any_size() {
+        let count_burst = |bytes: u64| {
+            let now = Instant::now();
+            let mut budget = CopyBudget::new(None, now);
+            let mut copies = 0;
+            while budget.wait_for_copy(now).is_zero() {
+                budget.spend_copy(now, bytes);
+                copies += 1;
+            }
+            copies
+        };
+        assert_eq!([1 << 20, 16 << 20, 1 << 30, u64::MAX].map(count_burst), [1_024, 64, 30, 30]);
     }
 
     #[test]

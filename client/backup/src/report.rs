@@ -6,7 +6,9 @@ use crate::confirmation::confirm;
 use crate::destination::Destination;
 use crate::failure::BackupFailure;
 use crate::history::{self, EarlierBackups};
+use crate::lost_changes::UnprovenBackup;
 use crate::metrics::BackupMetrics;
+use crate::name::BackupName;
 use crate::output::{print_failure, print_line};
 use claviger_client::Client;
 
@@ -18,14 +20,20 @@ async fn make_backup(
 ) -> Result<Backup, BackupFailure> {
     let client = client.map_or_else(|| args.new_client(), Ok)?;
     let retention = args.retention();
-    let earlier_are_gone = warn_if_earlier_backups_are_gone(args, &client, destination).await?;
+
+    let stored = destination.list().await?;
+    let earlier_are_gone = stored.is_empty() && warn_if_earlier_backups_are_gone(args, &client, destination).await;
+    let status = if stored.is_empty() { None } else { client.backup_status().await? };
+    let unproven = status.and_then(|status| UnprovenBackup::find(&stored, &status));
 
     let pieces = backup::stream_snapshot(&client);
     let mut backup =
-        backup::store_verify_and_prune(pieces, destination, args.lineage.as_ref(), &retention, reason).await?;
+        backup::store_verify_and_prune(pieces, destination, args.lineage.as_ref(), &retention, reason, unproven)
+            .await?;
     backup.earlier_are_gone = earlier_are_gone;
 
-    backup.recorded = confirm(&client, &backup.lineage, &backup.name).await.inspect_err(print_failure).unwrap_or(false);
+    let confirmed = confirm(&client, destination, &backup.lineage, &backup.name, backup.problem()).await;
+    backup.recorded = confirmed.inspect_err(print_failure).unwrap_or(false);
     if backup.recorded && backup.later.is_none() {
         backup::delete_replaced_copies(destination, &retention, &mut backup).await;
     }
@@ -59,7 +67,10 @@ pub async fn make_and_report_backup(
         backup.bytes,
         backup.deleted
     ));
-    // The warnings come with each scheduled backup, which is often enough.
+    if let Some(name) = backup.with_lost_changes.as_ref().filter(|_| backup.later.is_none()) {
+        print_failure(&describe_lost_changes(destination, name));
+    }
+    // The other warnings come with each scheduled backup, which is often enough.
     if backup.name.on_change {
         return Ok(backup);
     }
@@ -88,19 +99,19 @@ pub async fn make_and_report_backup(
     Ok(backup)
 }
 
+pub fn describe_lost_changes(destination: &Destination, name: &BackupName) -> BackupFailure {
+    let reason =
+        "holds changes that the cluster has lost, perhaps keys. The cluster went back in time; this backup is kept";
+    BackupFailure::new(destination.display_path(name), reason)
+        .with_hint("follow the runbook lost-version; then move this backup to another folder")
+}
+
 /// Only warns: a new backup in the wrong place is better than none.
-async fn warn_if_earlier_backups_are_gone(
-    args: &BackupArgs,
-    client: &Client,
-    destination: &Destination,
-) -> Result<bool, BackupFailure> {
-    if !destination.list().await?.is_empty() {
-        return Ok(false);
-    }
+async fn warn_if_earlier_backups_are_gone(args: &BackupArgs, client: &Client, destination: &Destination) -> bool {
     let to = args.place.to.as_str();
     let earlier = history::find_sign_of_earlier_backups(client, destination, (args.metrics.as_deref(), to)).await;
     let warning = match &earlier {
-        EarlierBackups::NotFound => return Ok(false),
+        EarlierBackups::NotFound => return false,
         EarlierBackups::Gone(sign) => format!("warning: all earlier backups are gone; {sign}"),
         EarlierBackups::Unknown => {
             "warning: there are no earlier backups here. Ignore this if the destination is new".to_owned()
@@ -109,5 +120,5 @@ async fn warn_if_earlier_backups_are_gone(
     print_failure(
         &BackupFailure::new(to, warning).with_hint("check that the disk is mounted, or who has deleted the backups"),
     );
-    Ok(matches!(earlier, EarlierBackups::Gone(_)))
+    matches!(earlier, EarlierBackups::Gone(_))
 }

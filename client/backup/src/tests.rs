@@ -32,7 +32,7 @@ fn snapshot_stream(file: &[u8]) -> impl futures_util::Stream<Item = Result<Bytes
 
 async fn store_and_prune_after_an_hour(file: &[u8], to: &Destination) -> Result<Backup, BackupFailure> {
     let retention = Retention { every: Some(Duration::from_secs(3_600)), ..Retention::default() };
-    backup::store_verify_and_prune(snapshot_stream(file), to, None, &retention, BackupReason::Schedule).await
+    backup::store_verify_and_prune(snapshot_stream(file), to, None, &retention, BackupReason::Schedule, None).await
 }
 
 fn failure_text(failure: &BackupFailure) -> String {
@@ -80,6 +80,7 @@ async fn refuses_a_snapshot_that_is_cut_off_flipped_newer_or_of_another_cluster(
         Some(&other),
         &Retention::default(),
         BackupReason::Schedule,
+        None,
     )
     .await
     .unwrap_err();
@@ -418,7 +419,8 @@ async fn uploads_that_were_not_read_back_do_not_count_among_the_newest_seven() {
 
 async fn store_copy(to: &Destination, generation: u64, revision: u64) -> Result<Backup, BackupFailure> {
     let reason = BackupReason::Change { generation, revision };
-    backup::store_verify_and_prune(snapshot_stream(&released_snapshot()), to, None, &Retention::default(), reason).await
+    backup::store_verify_and_prune(snapshot_stream(&released_snapshot()), to, None, &Retention::default(), reason, None)
+        .await
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
 //! Keeps the destination up to date between scheduled backups: polls the cluster, and makes a copy when it has new key material, new
-//! shares or a new generation.
+//! shares, other slots or a new generation.
 //!
 //! The cluster's confirmed backup may be in another program's destination. So only a backup that this program has verified counts.
 
@@ -13,13 +13,15 @@ use crate::output::print_failure;
 use crate::pacing::{AttemptBackoff, CopyBudget, HOUR};
 use crate::report::make_and_report_backup;
 use claviger_client::Client;
-use claviger_client::v1::GetBackupStatusResponse;
+use claviger_client::v1::{BackupProblem, GetBackupStatusResponse};
 use claviger_core::name::Lineage;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-/// The default limit where deleting a copy frees no space.
-const KEPT_COPIES_PER_HOUR: NonZeroU32 = NonZeroU32::new(30).unwrap();
+/// This pace tells the nodes that a new key will be copied. Under `rotate_after_backup`, they accept KMIP keys only then.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+/// The pace of a program that cannot copy.
+const SLOW_POLL_EVERY: Duration = Duration::from_secs(3);
 /// How often a lasting problem is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(300);
 
@@ -27,6 +29,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(300);
 struct VerifiedBackup {
     name: BackupName,
     lineage: Lineage,
+    problem: BackupProblem,
     was_recorded: bool,
     /// Each confirmation leaves audit records, also in a sealed cluster.
     confirmation: AttemptBackoff,
@@ -42,7 +45,7 @@ impl VerifiedBackup {
 fn is_up_to_date(name: &BackupName, status: &GetBackupStatusResponse) -> bool {
     name.generation == status.generation
         && name.share_epoch == u64::from(status.share_epoch)
-        && name.revision >= status.material_revision
+        && name.revision >= status.material_revision.max(status.slots_revision)
 }
 
 pub struct ChangeWatcher<'a> {
@@ -51,6 +54,7 @@ pub struct ChangeWatcher<'a> {
     client: Option<Client>,
     newest: Option<VerifiedBackup>,
     has_read_destination: bool,
+    has_last_backup_failed: bool,
     budget: CopyBudget,
     retry: AttemptBackoff,
     last_report: Option<Instant>,
@@ -58,13 +62,14 @@ pub struct ChangeWatcher<'a> {
 
 impl<'a> ChangeWatcher<'a> {
     pub fn new(args: &'a RunArgs, destination: &'a Destination) -> ChangeWatcher<'a> {
-        let copies_per_hour = args.copies_per_hour.and_then(NonZeroU32::new).unwrap_or(KEPT_COPIES_PER_HOUR);
+        let copies_per_hour = args.copies_per_hour.and_then(NonZeroU32::new);
         ChangeWatcher {
             args,
             destination,
             client: None,
             newest: None,
             has_read_destination: false,
+            has_last_backup_failed: false,
             budget: CopyBudget::new(copies_per_hour, Instant::now()),
             retry: AttemptBackoff::default(),
             last_report: None,
@@ -72,11 +77,27 @@ impl<'a> ChangeWatcher<'a> {
     }
 
     pub fn note_backup(&mut self, backup: Backup) {
+        let problem = backup.problem();
         let Backup { name, lineage, recorded, .. } = backup;
-        self.newest =
-            Some(VerifiedBackup { name, lineage, was_recorded: recorded, confirmation: AttemptBackoff::default() });
+        self.newest = Some(VerifiedBackup {
+            name,
+            lineage,
+            problem,
+            was_recorded: recorded,
+            confirmation: AttemptBackoff::default(),
+        });
         self.retry = AttemptBackoff::default();
         self.last_report = None;
+        self.has_last_backup_failed = false;
+    }
+
+    pub fn note_failure(&mut self) {
+        self.has_last_backup_failed = true;
+    }
+
+    pub fn poll_interval(&self) -> Duration {
+        let can_copy = !self.has_last_backup_failed && self.args.copies_per_hour != Some(0);
+        if can_copy { POLL_EVERY } else { SLOW_POLL_EVERY }
     }
 
     /// None below feature level 9, and if the cluster does not answer.
@@ -117,7 +138,7 @@ impl<'a> ChangeWatcher<'a> {
         let stored = self.destination.list().await.unwrap_or_default();
         for backup in &stored {
             if backup.name.on_change && backup.name.time().elapsed().is_ok_and(|age| age < HOUR) {
-                self.budget.spend_copy(Instant::now());
+                self.budget.spend_copy(Instant::now(), backup.bytes);
             }
         }
         if self.newest.is_some() {
@@ -133,8 +154,13 @@ impl<'a> ChangeWatcher<'a> {
             .await
         {
             Ok(lineage) => {
-                self.newest =
-                    Some(VerifiedBackup { name, lineage, was_recorded: true, confirmation: AttemptBackoff::default() });
+                self.newest = Some(VerifiedBackup {
+                    name,
+                    lineage,
+                    problem: BackupProblem::Unspecified,
+                    was_recorded: true,
+                    confirmation: AttemptBackoff::default(),
+                });
             }
             Err(failure) => print_failure(&failure.with_hint("check that storage; the next backup replaces this one")),
         }
@@ -152,7 +178,7 @@ impl<'a> ChangeWatcher<'a> {
                 "warning: the copies of this hour are used up, so new keys and rotations wait {} s for a backup",
                 wait.as_secs() + 1
             );
-            let hint = "raise --copies-per-hour, or run `claviger-backup once`";
+            let hint = "set a higher --copies-per-hour, or run `claviger-backup once`";
             self.report(&BackupFailure::new(&self.args.backup.place.to, reason).with_hint(hint));
         }
         wait.is_zero() && self.budget.has_time(now) && self.retry.is_due(now)
@@ -171,13 +197,15 @@ impl<'a> ChangeWatcher<'a> {
 
             let frees_space = result.as_ref().is_ok_and(|backup| backup.replaced_copies && !backup.versioned);
             if !frees_space || self.destination.hides_versioning() || self.args.copies_per_hour.is_some() {
-                self.budget.spend_copy(Instant::now());
+                // An upload that has failed its check may have any size.
+                self.budget.spend_copy(Instant::now(), result.as_ref().map_or(u64::MAX, |backup| backup.bytes));
             }
         }
 
         match result {
             Ok(backup) => self.note_backup(backup),
             Err(failure) => {
+                self.note_failure();
                 self.client = None;
                 self.retry.record_failure(Instant::now());
                 self.report(&failure);
@@ -196,7 +224,7 @@ impl<'a> ChangeWatcher<'a> {
             return;
         }
 
-        let confirmed = confirm(client, &newest.lineage, &newest.name).await;
+        let confirmed = confirm(client, self.destination, &newest.lineage, &newest.name, newest.problem).await;
         newest.confirmation.record_failure(Instant::now()); // until a poll shows the record
         if let Err(failure) = confirmed {
             self.report(&failure);

@@ -11,7 +11,6 @@ use claviger_harness::recovery;
 use claviger_harness::s3::S3Bucket;
 use claviger_harness::tool::Tool;
 use std::fs;
-use std::time::Instant;
 
 const COPY: &str = ".change.snapshot";
 
@@ -218,40 +217,28 @@ fn a_failed_copy_is_repeated_when_the_destination_is_back() {
 
 #[test]
 #[ignore = "needs moto: make test-external"]
-fn only_a_bucket_with_versions_limits_the_copies() {
+fn a_bucket_with_versions_takes_many_small_copies_unless_their_number_is_limited() {
     block_on_test_with_timeout(async {
         let (cluster, mut tool) = start_cluster(1).await;
         let bucket = S3Bucket::start_server_and_create_bucket(&cluster.folder).unwrap();
+        bucket.enable_versioning().unwrap();
         for (name, value) in bucket.environment() {
             tool = tool.with(name, value);
         }
         let tool = tool.with("CLAVIGER_BACKUP_TO", bucket.url());
-        let program = start_program(&cluster, &tool, "backup", &[]).await;
 
-        let started = Instant::now();
-        for number in 0..32 {
-            if number == 2 {
-                bucket.enable_versioning().unwrap();
-            }
+        let mut program = start_program(&cluster, &tool, "by-bytes", &[]).await;
+        for number in 0..33 {
             create_key(&cluster, number).await;
             wait_for_confirmed_backup(&cluster).await.unwrap();
         }
         assert!(!read_log(&program).contains("--copies-per-hour"));
-
-        // The program earns another copy every two minutes, which a slow machine needs for the loop above.
-        let count_copies = || read_log(&program).matches(COPY).count();
-        let is_limited = || read_log(&program).contains("--copies-per-hour");
-        for number in 32.. {
-            create_key(&cluster, number).await;
-            wait_until("the key is copied, or the limit is reached", || {
-                is_limited() || count_copies() > number as usize
-            })
-            .unwrap();
-            if is_limited() {
-                break;
-            }
-            assert!(count_copies() <= 32 + started.elapsed().as_secs() as usize / 120, "{}", read_log(&program));
-        }
         assert_eq!(list_names(&tool).len(), 4);
+        program.stop(SETTLED_WITHIN).unwrap();
+
+        // The three copies in the bucket have used up this limit.
+        let program = spawn_backup_program(&cluster, &tool, "by-number", &["--copies-per-hour", "3"]).unwrap();
+        create_key(&cluster, 33).await;
+        wait_for_log(&program, "--copies-per-hour");
     });
 }
