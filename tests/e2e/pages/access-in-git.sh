@@ -22,6 +22,7 @@ claviger access diff access
 awk '/^```/ { code = ($1 == "```toml"); next } code' "$TOP/docs/access-in-git.md" > access/shop.toml
 git add access && git commit --message 'Add the shop'
 claviger access apply access
+claviger report --output json | jq --exit-status '[.lines[] | select(.id | test("^(key_rotation|key_policy_violations|other_tenants)$")) | .status] | all(. != "missing")'
 echo order | (as cart && claviger encrypt --tenant shop --key orders -o order.clav)
 (as reports && claviger decrypt --tenant shop --key orders order.clav) | grep -x order
 

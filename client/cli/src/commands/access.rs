@@ -39,8 +39,8 @@ One TOML file describes one tenant:
     \"spiffe://example.org/claviger/service/cart\" = [\"orders=encrypt,decrypt\"]
 
 The file owns all grants and administrators of its tenant, so `apply` revokes those that it does not list. Keys, \
-settings, JWT subjects and tenants that no file lists are reported, and stay as they are. docs/access-in-git.md \
-describes all fields.
+settings, JWT subjects and tenants that no file lists are reported, and stay as they are. If such a subject or tenant \
+has rights and no expiry, that is a difference. docs/access-in-git.md describes all fields.
 
 Examples:
   claviger access export --out access
@@ -116,7 +116,7 @@ async fn diff(args: &AccessFileArgs, settings: &CliSettings) -> Result<CommandRe
     let client = settings.new_client()?;
     let caller = OwnRights::fetch(&client).await?;
 
-    let plan = fetch_plan(&client, &caller, &files, settings).await?;
+    let plan = fetch_plan(&client, &caller, args, &files, settings).await?;
     let exit = if plan.steps.is_empty() { 0 } else { EXIT_DIFFERENT };
     Ok(CommandReport { exit, ..render::plan_report(&plan) })
 }
@@ -128,7 +128,7 @@ async fn apply(args: &AccessApplyArgs, settings: &CliSettings, out: &Printer) ->
     let caller = OwnRights::fetch(&client).await?;
     check_caller_may_apply(&caller, &files)?;
 
-    let plan = fetch_plan(&client, &caller, &files, settings).await?;
+    let plan = fetch_plan(&client, &caller, &args.files, &files, settings).await?;
     apply::refuse_to_revoke_own_rights(&plan.steps, client.identity())?;
     if plan.steps.is_empty() {
         return Ok(render::plan_report(&plan));
@@ -149,6 +149,7 @@ async fn apply(args: &AccessApplyArgs, settings: &CliSettings, out: &Printer) ->
 async fn fetch_plan(
     client: &Client,
     caller: &OwnRights,
+    args: &AccessFileArgs,
     files: &[AccessFile],
     settings: &CliSettings,
 ) -> Result<AccessPlan, Failure> {
@@ -157,7 +158,8 @@ async fn fetch_plan(
 
     let mut plan = AccessPlan::build(files, &state);
     if settings.tenant_option().is_none() {
-        plan.add_unlisted_tenants(&state);
+        let directory = args.paths.iter().find(|path| path.is_dir());
+        plan.add_unlisted_tenants(&state, directory.map(PathBuf::as_path));
     }
 
     plan.warnings.iter().for_each(|warning| warn(warning));

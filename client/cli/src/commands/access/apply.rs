@@ -6,6 +6,7 @@ use crate::failure::{Failure, find_approval_request};
 use crate::key_rules;
 use crate::rights::to_proto_grants;
 use claviger_client::{Client, Error, message, v1};
+use claviger_core::error::InvalidRequestKind;
 
 pub enum Outcome {
     Done,
@@ -41,6 +42,7 @@ pub async fn run_steps(
     let mut outcomes = Vec::new();
     let mut unfinished: Vec<&Step> = Vec::new();
     let mut is_cluster_away = false;
+    let mut lacks_security_key = false;
 
     for step in steps {
         let outcome = if is_cluster_away {
@@ -49,9 +51,8 @@ pub async fn run_steps(
             Outcome::Conflict
         } else if step.change.needs_cluster_administrator() && !is_cluster_administrator {
             Outcome::NeedsClusterAdministrator
-        } else if unfinished
-            .iter()
-            .any(|earlier| earlier.tenant == step.tenant && step.change.depends_on(&earlier.change))
+        } else if (lacks_security_key && matches!(step.change, Change::Revoke(_)))
+            || unfinished.iter().any(|earlier| earlier.tenant == step.tenant && step.change.depends_on(&earlier.change))
         {
             Outcome::HeldBack
         } else {
@@ -65,12 +66,18 @@ pub async fn run_steps(
         };
 
         is_cluster_away |= matches!(&outcome, Outcome::Failed(failure) if failure.is_transient);
+        // A revocation needs no security key. Without its grants, a file that moves a right to another identity would only revoke.
+        lacks_security_key |= matches!((&step.change, &outcome), (Change::Grant(_), Outcome::Failed(failure)) if needs_security_key(failure));
         if !matches!(outcome, Outcome::Done) {
             unfinished.push(step);
         }
         outcomes.push(outcome);
     }
     outcomes
+}
+
+fn needs_security_key(failure: &Failure) -> bool {
+    &*failure.reason == InvalidRequestKind::Unconfirmed.as_str()
 }
 
 pub async fn send(client: &Client, step: &Step) -> Result<(), Error> {

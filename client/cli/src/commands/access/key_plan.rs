@@ -4,7 +4,7 @@ use super::file::{KeyEntry, Protection};
 use super::step::Change;
 use crate::commands::checks::key_policy::is_rotated_by_rule;
 use crate::display::{algorithm_label, is_in_hsm, primary_version};
-use crate::period;
+use crate::{key_rules, period};
 use claviger_client::v1;
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::error::BrokenRule;
@@ -31,6 +31,7 @@ pub fn plan_key(
     current: Option<&v1::Key>,
     rules: KeyRules,
 ) -> Result<Vec<(Change, String)>, String> {
+    let rules = current.map_or(rules, |key| key_rules::for_key(rules, key));
     let short = name.rsplit('/').next().unwrap_or_default();
     let listed = entry.algorithm.as_ref().map(|name| name.value.0);
     let algorithm =

@@ -13,6 +13,7 @@ use crate::rights::{Right, resource_covers};
 use claviger_client::v1;
 use claviger_core::keys::rules::{KeyRules, KeyRulesChange};
 use std::collections::BTreeSet;
+use std::path::Path;
 
 #[derive(Default)]
 pub struct AccessPlan {
@@ -20,7 +21,7 @@ pub struct AccessPlan {
     pub steps: Vec<Step>,
     pub unlisted: Vec<Unlisted>,
     pub warnings: Vec<String>,
-    /// True if a file has subjects, and the caller may not list the cluster's subjects.
+    /// True if the caller may not list the cluster's subjects.
     pub has_unread_subjects: bool,
 }
 
@@ -43,14 +44,26 @@ impl AccessPlan {
             let own_rules = plan.add_policy(file, &tenant.policy, state.rules);
             plan.add_keys(file, tenant, state.rules.combine(own_rules));
             plan.add_subjects(file, state);
+            plan.add_unlisted_subjects(file, files, state);
             plan.add_grants(file, tenant);
         }
         plan
     }
 
-    pub fn add_unlisted_tenants(&mut self, state: &ClusterState) {
-        let names = state.grants_by_tenant.keys().filter(|name| !state.tenants.contains_key(*name));
-        self.unlisted.extend(names.map(|name| Unlisted { kind: "tenant", tenant: String::new(), name: name.clone() }));
+    /// A `directory` stands for all tenants. A tenant whose file was deleted from it must not keep its rights unnoticed.
+    pub fn add_unlisted_tenants(&mut self, state: &ClusterState, directory: Option<&Path>) {
+        for (name, grants) in state.grants_by_tenant.iter().filter(|(name, _)| !state.tenants.contains_key(*name)) {
+            self.unlisted.push(Unlisted { kind: "tenant", tenant: String::new(), name: name.clone() });
+
+            if let Some((directory, grantee)) = directory.zip(grants.keys().next()) {
+                let description = format!(
+                    "no file describes this tenant, but it has administrators or grants, such as {grantee}; export its file, or \
+                     close it with a file that has neither"
+                );
+                let location = directory.display().to_string();
+                self.steps.push(Step { tenant: name.clone(), location, description, change: Change::Conflict });
+            }
+        }
     }
 
     fn add_step(&mut self, file: &AccessFile, location: String, change: Change, description: String) {
@@ -136,8 +149,8 @@ impl AccessPlan {
 
     fn add_subjects(&mut self, file: &AccessFile, state: &ClusterState) {
         let Some(existing) = &state.subjects else {
+            self.has_unread_subjects = true;
             if !file.subjects.is_empty() {
-                self.has_unread_subjects = true;
                 let reason = "only cluster administrators and auditors can list them";
                 self.warnings.push(format!("{}: the JWT subjects were not compared, because {reason}", file.start()));
             }
@@ -170,13 +183,32 @@ impl AccessPlan {
                 self.add_step(file, location, change, format!("the subject ({text}): {problem}"));
             }
         }
+    }
+
+    /// A subject that no file lists is a difference if its identity keeps a right. `apply` never deletes a credential.
+    fn add_unlisted_subjects(&mut self, file: &AccessFile, all_files: &[AccessFile], state: &ClusterState) {
+        let lists = |file: &AccessFile, credential: &v1::Credential| {
+            file.subjects.iter().any(|entry| entry.value.subject == credential.subject)
+        };
 
         // The current grants count too, so that a plan names the subjects of the identities that it revokes.
         let current = state.tenants.get(&file.tenant).map(|tenant| tenant.grants.clone()).unwrap_or_default();
         let grants = current.into_iter().chain(file.grants.clone()).collect();
-        for credential in state.list_subjects(&file.tenant, &grants) {
-            if file.subjects.iter().all(|entry| entry.value.subject != credential.subject) {
-                self.add_unlisted(file, "subject", format!("{} for {}", credential.id, credential.identity));
+
+        for credential in state.list_subjects(&file.tenant, &grants).into_iter().filter(|one| !lists(file, one)) {
+            let v1::Credential { id, identity, .. } = credential;
+            self.add_unlisted(file, "subject", format!("{id} for {identity}"));
+
+            let keeps_right =
+                file.grants.iter().any(|(grantee, rights)| !rights.is_empty() && resource_covers(grantee, identity));
+            // A file cannot describe a subject that expires.
+            let is_permanent = credential.expire_time.is_none();
+            if keeps_right && is_permanent && !all_files.iter().any(|other| lists(other, credential)) {
+                let subject = describe_subject(&credential.subject.clone().unwrap_or_default());
+                let description = format!(
+                    "the subject ({subject}) is in no file, but still acts as {identity}; list it, or run `claviger credential delete {id}`"
+                );
+                self.add_step(file, file.start(), Change::Conflict, description);
             }
         }
     }

@@ -63,6 +63,11 @@ fn state_with(tenant: TenantState) -> ClusterState {
     ClusterState { tenants: [("shop".to_owned(), tenant)].into(), subjects: Some(Vec::new()), ..Default::default() }
 }
 
+fn enabled_key() -> v1::Key {
+    let version = v1::KeyVersion { number: 1, state: v1::KeyVersionState::Enabled.into(), ..Default::default() };
+    v1::Key { state: v1::KeyState::Enabled.into(), primary_version: 1, versions: vec![version], ..Default::default() }
+}
+
 fn parse(text: &str) -> AccessFile {
     AccessFile::parse(Path::new("shop.toml"), text).unwrap()
 }
@@ -195,6 +200,70 @@ fn a_renamed_identity_keeps_its_rights_while_its_subject_acts_as_it() {
     assert!(matches!((&outcomes[0], &outcomes[revocation]), (Outcome::Conflict, Outcome::HeldBack)));
 }
 
+fn list_conflicts(plan: &AccessPlan) -> Vec<&str> {
+    let conflicts = plan.steps.iter().filter(|step| matches!(step.change, Change::Conflict));
+    conflicts.map(|step| step.description.as_str()).collect()
+}
+
+#[test]
+fn a_subject_in_no_file_is_a_difference_while_its_identity_keeps_a_right() {
+    let identity = GRANTEES[1];
+    let grants = TenantGrants::from([(identity.into(), [right(GrantUse::Decrypt, "pay")].into())]);
+    let subject = v1::Subject { issuer: "ci".into(), value: "job".into(), ..Default::default() };
+    let mut state = state_with(TenantState { grants, ..Default::default() });
+    state.subjects =
+        Some(vec![v1::Credential { identity: identity.into(), subject: Some(subject), ..Default::default() }]);
+
+    let grant = format!("[grants]\n{:?} = [\"pay=decrypt\"]", GRANTEES[2]);
+    let entry = format!("[[subjects]]\nidentity = {identity:?}\nissuer = \"ci\"\nsubject = \"job\"");
+    let count_conflicts = |texts: &[String]| {
+        list_conflicts(&AccessPlan::build(&Vec::from_iter(texts.iter().map(|text| parse(text))), &state)).len()
+    };
+
+    assert_eq!(count_conflicts(&[file_with(&grant)]), 1);
+    assert_eq!(count_conflicts(&[file_with(&format!("{grant}\n{entry}"))]), 0);
+    assert_eq!(count_conflicts(&[file_with(&grant), format!("tenant = \"bank\"\n[grants]\n{entry}")]), 0);
+    assert_eq!(count_conflicts(&[file_with("[grants]")]), 0);
+}
+
+#[test]
+fn a_tenant_with_rights_but_without_a_file_differs_from_a_directory() {
+    let administrator = TenantGrants::from([(TINA.into(), [right(GrantUse::Administer, "*")].into())]);
+    let grants_by_tenant = [("closed".to_owned(), administrator), ("empty".to_owned(), TenantGrants::new())].into();
+    let state = ClusterState { grants_by_tenant, ..Default::default() };
+
+    for (directory, tenants) in [(Some(Path::new("access")), &["closed"][..]), (None, &[])] {
+        let mut plan = AccessPlan::default();
+        plan.add_unlisted_tenants(&state, directory);
+        assert_eq!(Vec::from_iter(plan.steps.iter().map(|step| step.tenant.as_str())), tenants);
+    }
+}
+
+#[test]
+fn a_disabled_key_with_a_long_schedule_matches_its_export() {
+    let key = v1::Key {
+        algorithm: v1::Algorithm::Aes256Gcm.into(),
+        state: v1::KeyState::Disabled.into(),
+        rotation_period: Some(crate::period::from_ms(365 * DAY_MS)),
+        destroy_scheduled_duration: Some(crate::period::from_ms(30 * DAY_MS)),
+        ..enabled_key()
+    };
+    let (file, mut state) = export(TenantState { keys: [("old".to_owned(), key)].into(), ..Default::default() });
+    state.rules.rotation_period_max_ms = 90 * DAY_MS;
+
+    assert!(AccessPlan::build(&[file], &state).steps.is_empty());
+}
+
+#[test]
+fn nothing_is_revoked_after_a_grant_that_needs_a_security_key() {
+    let grants = TenantGrants::from([(GRANTEES[1].into(), [right(GrantUse::Decrypt, "pay")].into())]);
+    let file = parse(&file_with(&format!("[grants]\n{:?} = [\"pay=decrypt\"]", GRANTEES[4])));
+    let steps = plan_steps(&file, &grants);
+
+    let outcomes = run_steps(&steps, true, async |_| Err(refusal("unconfirmed", ""))).now_or_never().unwrap();
+    assert!(matches!(outcomes[..], [Outcome::Failed(_), Outcome::HeldBack]));
+}
+
 #[test]
 fn a_new_key_waits_for_the_defaults_in_its_file() {
     let file = parse(&file_with("[policy]\ndestroy_after = 90\n[keys]\nk = {}\n[grants]"));
@@ -259,7 +328,7 @@ fn refuses_each_mistake_with_its_line() {
 fn a_difference_that_apply_cannot_resolve_is_a_conflict() {
     let key = v1::Key { algorithm: v1::Algorithm::HmacSha256.into(), ..Default::default() };
     let rotation_period = Some(crate::period::from_ms(90 * DAY_MS));
-    let aes = v1::Key { algorithm: v1::Algorithm::Aes256Gcm.into(), rotation_period, ..Default::default() };
+    let aes = v1::Key { algorithm: v1::Algorithm::Aes256Gcm.into(), rotation_period, ..enabled_key() };
     let keys = [("mac".to_owned(), key), ("aes".to_owned(), aes)].into();
 
     let mut state = state_with(TenantState { keys, ..Default::default() });
