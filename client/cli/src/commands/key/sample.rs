@@ -63,8 +63,26 @@ async fn read_ciphertext_start(path: &Path) -> Result<Vec<u8>, Failure> {
 /// `text` may end anywhere, so this decodes only whole groups of four characters.
 fn decode_base64_start(text: &[u8]) -> Vec<u8> {
     let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
-    let mut digits = Vec::from_iter(text.iter().copied().filter(is_digit));
+    let from_url_alphabet = |byte: &u8| match byte {
+        b'-' => b'+',
+        b'_' => b'/',
+        other => *other,
+    };
+
+    let mut digits = Vec::from_iter(text.iter().map(from_url_alphabet).filter(is_digit));
     digits.truncate(digits.len() / 4 * 4);
 
     data_encoding::BASE64.decode(&digits).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_base64_alphabets_are_read_across_lines() {
+        for text in ["+/+/\r\nAAAA\r\nAA", "-_-_AAAAA"] {
+            assert_eq!(decode_base64_start(text.as_bytes()), [0xfb, 0xff, 0xbf, 0, 0, 0]);
+        }
+    }
 }
