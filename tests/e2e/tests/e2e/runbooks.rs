@@ -457,7 +457,11 @@ fn every_runbook_is_in_the_list_and_followed_by_a_test() {
         include_str!("runbooks/appointment.rs"),
         include_str!("runbooks/certificates.rs")
     );
-    let scripts = concat!(include_str!("../../../years/appointment.py"), include_str!("../../pages/cluster/upkeep.sh"));
+    let scripts = concat!(
+        include_str!("../../../years/appointment.py"),
+        include_str!("../../../protocols/test_lost_keys.py"),
+        include_str!("../../pages/cluster/upkeep.sh")
+    );
     for entry in std::fs::read_dir(&folder).unwrap() {
         let file = entry.unwrap().file_name().into_string().unwrap();
         let name = file.trim_end_matches(".md");
