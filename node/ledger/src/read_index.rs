@@ -1,7 +1,7 @@
 //! Linearizable reads, as Raft's ReadIndex, shared by many requests: one round is in flight, and one is forming. A request joins
 //! only a round that has not begun, so that what it reads is no older than the request. A slow round does not hold up the next one.
 //!
-//! In a round, the leader asks just enough voters for a majority (or all, for a while after some did not confirm) whether their
+//! In a round, the leader asks the voters that answered first last time (and the others, if those are late) whether their
 //! stored vote is still for it. A voter that still follows this leader has not voted for a newer one, so no newer leader can have
 //! committed anything before the round began. This costs one round trip and bypasses Raft. If it fails for any reason, Raft's own
 //! ReadIndex follows, which sends heartbeats to all nodes.
@@ -30,14 +30,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// Longest wait for the voters' confirmations before Raft's own ReadIndex is used.
-const CONFIRMATION_WAIT: Duration = Duration::from_millis(30);
+/// How long the fastest voters have alone, before the others are asked too.
+const ASK_OTHERS_AFTER: Duration = Duration::from_millis(10);
 /// The next round may begin when a round has lasted this long. Otherwise a request in a far region would wait for two round trips.
 const OVERLAP_AFTER: Duration = Duration::from_millis(20);
-/// Number of rounds before another voter is asked first. A voter that was just asked answers faster and at less cost than an idle one.
-const ROUNDS_PER_FIRST_VOTER: usize = 256;
-/// Number of rounds in which all voters are asked, after a round in which too few voters confirmed.
-const ASK_ALL_ROUNDS: usize = 256;
+/// One of this many rounds asks all voters at once, to find the fastest ones again.
+const ROUNDS_PER_RACE: usize = 64;
 /// How often a round lets other tasks join it, at most. Later requests go into the next round.
 const GATHERS_MAX: usize = 4;
 /// Longest time that a round waits for more requests.
@@ -82,9 +80,8 @@ pub(crate) struct ReadIndex {
     wanted: AtomicUsize,
     /// Start of the last confirmed round that this node has caught up with.
     caught_up: Mutex<Option<Duration>>,
-    /// Remaining rounds in which all voters are asked, because too few have confirmed recently.
-    ask_all_rounds_left: AtomicUsize,
-    /// Number of rounds so far. It selects the voter that is asked first, so that all voters share the load.
+    /// The voters that made the last majority.
+    fastest_voters: Mutex<BTreeSet<NodeId>>,
     rounds: AtomicUsize,
     /// Whether the last round failed.
     last_round_failed: AtomicBool,
@@ -111,7 +108,7 @@ impl ReadIndex {
             round_notify: Notify::new(),
             wanted: AtomicUsize::new(0),
             caught_up: Mutex::default(),
-            ask_all_rounds_left: AtomicUsize::new(0),
+            fastest_voters: Mutex::default(),
             rounds: AtomicUsize::new(0),
             last_round_failed: AtomicBool::new(false),
         }
@@ -265,53 +262,26 @@ impl ReadIndex {
         let vote = self.own_leader_vote()?;
         let read = self.highest_visible_index(&vote)?;
         let me = self.peers.own_node_id();
-        let sets = self.voter_sets();
 
-        let followed = match &sets[..] {
-            [voters] if voters.contains(&me) => {
-                let others = voters.iter().copied().filter(|voter| *voter != me).collect();
-                self.do_enough_voters_follow(others, voters.len() / 2, vote).await
-            }
-            _ => self.is_followed_by_majority_of_each_set(&sets, vote).await,
-        };
-
+        let followed = run_unless_leader_changes(&self.raft, me, self.is_followed_by_majority(vote)).await?;
         (followed && self.own_leader_vote() == Some(vote)).then_some(read)
     }
 
-    /// True if `needed` of these voters follow this leader. Asks only that many, unless too few have confirmed recently.
-    async fn do_enough_voters_follow(&self, mut voters: Vec<NodeId>, needed: usize, vote: Vote) -> bool {
-        let ask_all_rounds_left = self.ask_all_rounds_left.load(Ordering::Relaxed);
-        let rounds = self.rounds.fetch_add(1, Ordering::Relaxed);
-
-        if ask_all_rounds_left == 0 && !voters.is_empty() {
-            let first = (rounds / ROUNDS_PER_FIRST_VOTER) % voters.len();
-            voters.rotate_left(first);
-            voters.truncate(needed);
-        }
-        self.ask_all_rounds_left.store(ask_all_rounds_left.saturating_sub(1), Ordering::Relaxed);
-
-        let mut asked: FuturesUnordered<_> =
-            voters.iter().map(|node| self.ask_if_node_follows(*node, vote, CONFIRMATION_WAIT)).collect();
-        let mut follow = 0;
-        while follow < needed {
-            match asked.next().await {
-                Some(follows) => follow += usize::from(follows),
-                None => break,
-            }
-        }
-
-        if follow < needed {
-            self.ask_all_rounds_left.store(ASK_ALL_ROUNDS, Ordering::Relaxed);
-        }
-        follow >= needed
-    }
-
-    /// True if a majority of each set follows this leader. For a change of voters, in which one set may be far away.
-    async fn is_followed_by_majority_of_each_set(&self, sets: &[BTreeSet<NodeId>], vote: Vote) -> bool {
+    /// During a change of voters, each set needs its majority.
+    async fn is_followed_by_majority(&self, vote: Vote) -> bool {
+        let sets = self.voter_sets();
         let mut following = BTreeSet::from([self.peers.own_node_id()]);
         let others: BTreeSet<NodeId> =
             sets.iter().flatten().copied().filter(|node| !following.contains(node)).collect();
-        let ask = async |node| self.ask_if_node_follows(node, vote, self.round_limit / 2).await.then_some(node);
+
+        let is_race = self.rounds.fetch_add(1, Ordering::Relaxed).is_multiple_of(ROUNDS_PER_RACE);
+        let first = if is_race { others.clone() } else { self.fastest_voters.lock().clone() };
+        let ask = async |node| {
+            if !first.contains(&node) {
+                runtime::sleep(ASK_OTHERS_AFTER).await;
+            }
+            self.ask_if_node_follows(node, vote).await.then_some(node)
+        };
         let mut answers: FuturesUnordered<_> = others.into_iter().map(ask).collect();
 
         while !sets.iter().all(|set| set.intersection(&following).count() > set.len() / 2) {
@@ -319,6 +289,7 @@ impl ReadIndex {
             following.extend(answer);
         }
 
+        *self.fastest_voters.lock() = following;
         !sets.is_empty()
     }
 
@@ -355,7 +326,9 @@ impl ReadIndex {
         sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect()
     }
 
-    async fn ask_if_node_follows(&self, node: NodeId, vote: Vote, limit: Duration) -> bool {
+    async fn ask_if_node_follows(&self, node: NodeId, vote: Vote) -> bool {
+        // The other half is for Raft's own ReadIndex.
+        let limit = self.round_limit / 2;
         let request = pb::BarrierRequest { envelope: None, leads: Some(vote.to_wire()) };
         let reply: Result<pb::BarrierReply, _> = self.peers.call_member(node, request, limit).await;
         reply.is_ok_and(|reply| reply.verdict() == barrier_reply::Verdict::Follows)

@@ -178,3 +178,29 @@ fn lead_settles_when_the_fault_follows_the_leader() {
         assert_eq!(leaders.len(), 3, "each of the two transfers the lead once: {leaders:?}");
     });
 }
+
+async fn time_reads_at(cluster: &LedgerTestCluster, node: u8, count: usize) -> Vec<Duration> {
+    let mut times = Vec::new();
+    for _ in 0..count {
+        let began = runtime::now();
+        cluster.node(node).wait_for_read_index(LIMIT).await.unwrap();
+        times.push(runtime::now() - began);
+    }
+    times
+}
+
+#[test]
+fn read_at_the_leader_takes_one_round_trip_to_the_nearest_voter() {
+    for near in 0..2 {
+        run_with_paused_time(async {
+            let (cluster, leader, followers) = start_stable_cluster().await;
+            cluster.network.far.lock().extend(followers);
+            let times = time_reads_at(&cluster, leader, 20).await;
+            assert_eq!(times.iter().find(|time| **time > FAR_ROUND_TRIP * 6 / 5), None);
+
+            cluster.network.far.lock().remove(&followers[near]);
+            let times = time_reads_at(&cluster, leader, 600).await;
+            assert_eq!(times[1..].iter().find(|time| **time > FAR_ROUND_TRIP / 10), None);
+        });
+    }
+}
