@@ -42,11 +42,11 @@ const SLOW_APPEND_WAIT: Duration = Duration::from_secs(3);
 const HEARTBEAT_CALL_INTERVALS: u32 = 2;
 /// Longest wait for a vote. A voter syncs its disk twice before it answers, and may have to store its own candidacy first.
 const VOTE_CALL_WAIT: Duration = Duration::from_secs(10);
-/// Throughput that a link needs for a node to follow the log, in bytes per millisecond: 4 Mbit/s.
+/// Throughput that a link needs, in bytes per millisecond: 4 Mbit/s. All other members may be behind the same link.
 const LINK_BYTES_PER_MS_MIN: u64 = 500;
 /// Longest wait for the answer to the end of a snapshot, in milliseconds. The other node verifies and installs the snapshot meanwhile.
 const SNAPSHOT_CALL_MS: u64 = 30_000;
-/// Longest wait until a chunk is durable on the other node, in milliseconds. After that, the transfer continues where it was interrupted.
+/// Longest wait until a chunk that has arrived is durable on the other node, in milliseconds. After that, the transfer continues where it was interrupted.
 const CHUNK_CALL_MS: u64 = 5_000;
 const UNREADABLE: &str = "the peer's answer cannot be read";
 
@@ -149,7 +149,7 @@ impl RaftClient {
     }
 
     async fn send_entries(&self, body: raft_request::Body, bytes: usize) -> Result<raft_reply::Body, RaftRpcError> {
-        let limit = append_timeout_for_size(bytes);
+        let limit = Duration::from_millis(APPEND_CALL_MS + self.transfer_ms_max(bytes));
         let missed_before = self.missed_heartbeats.load(Relaxed);
         let mut call = pin!(self.send_request_as_rpc(RPCTypes::AppendEntries, body, limit + SLOW_APPEND_WAIT));
 
@@ -158,6 +158,12 @@ impl RaftClient {
             Err(_) if bytes > 0 && self.missed_heartbeats.load(Relaxed) == missed_before => call.await,
             Err(_) => Err(self.to_rpc_error(RPCTypes::AppendEntries, limit, PeerCallFailed::TimedOut)),
         }
+    }
+
+    /// A call that ends before its bytes have arrived is repeated, and its bytes then delay the next call even more.
+    fn transfer_ms_max(&self, bytes: usize) -> u64 {
+        let alone = bytes as u64 / LINK_BYTES_PER_MS_MIN;
+        if alone == 0 { 0 } else { alone * self.peers.other_members().len().max(1) as u64 }
     }
 
     /// Records what the peer has acknowledged, and translates its reply for openraft.
@@ -265,7 +271,8 @@ impl RaftClient {
         let image = snapshot_sender.header().snapshot_id();
 
         while let Some((part, digest)) = chunker.next_part().map_err(|failed| to_unreachable_error(&failed))? {
-            let limit = if chunker.is_finished() { SNAPSHOT_CALL_MS } else { CHUNK_CALL_MS };
+            let work_ms = if chunker.is_finished() { SNAPSHOT_CALL_MS } else { CHUNK_CALL_MS };
+            let limit = work_ms + self.transfer_ms_max(part.len());
             let part = pb::SnapshotPart {
                 vote: Some(vote.to_wire()),
                 image: Bytes::copy_from_slice(&image.0),
@@ -449,11 +456,6 @@ impl RaftNetworkV2<Types> for RaftClient {
 /// The entry up to which a follower that accepts this request has the leader's log.
 pub(crate) fn last_log_id_of_request(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
-}
-
-/// Longest wait for the answer to an append of this size.
-fn append_timeout_for_size(bytes: usize) -> Duration {
-    Duration::from_millis(APPEND_CALL_MS + bytes as u64 / LINK_BYTES_PER_MS_MIN)
 }
 
 fn decode_reply_field<T: WireFormat>(field: Option<T::Message>) -> Result<T, RaftRpcError> {
