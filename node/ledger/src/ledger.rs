@@ -19,7 +19,7 @@ use crate::raft::log::RaftLog;
 use crate::raft::shared_state::SharedState;
 use crate::raft::snapshot_receiver::SnapshotReceiver;
 use crate::raft::{Raft, quorum_answer_age};
-use crate::read_index::ReadIndex;
+use crate::read_index::{ReadIndex, ReadScope};
 use crate::rollback_check::RollbackCheck;
 use crate::types::{
     AppliedPosition, ClusterTimeReading, InDoubtTxn, LedgerConfig, LedgerStatus, LedgerUnavailable, ProposeFailed,
@@ -170,13 +170,14 @@ impl Ledger {
     /// Waits until a majority has confirmed a leader after this call began, and until this node has applied everything that the
     /// leader had committed. A [`Ledger::view`] taken afterwards is no older than this call.
     pub async fn wait_for_read_index(&self, deadline: Duration) -> Result<AppliedPosition, LedgerUnavailable> {
-        self.wait_for_read_index_or_stall(deadline, deadline).await
+        self.wait_for_read_index_or_stall(ReadScope::Everything, deadline, deadline).await
     }
 
     /// As [`Ledger::wait_for_read_index`], but fails earlier if no leader is confirmed within `stall`, or if this node then applies nothing
     /// for that long. A slow disk gets up to three times as long.
     pub async fn wait_for_read_index_or_stall(
         &self,
+        scope: ReadScope,
         stall: Duration,
         deadline: Duration,
     ) -> Result<AppliedPosition, LedgerUnavailable> {
@@ -198,7 +199,7 @@ impl Ledger {
         };
 
         let mut position = *self.0.shared_state.applied_position.borrow();
-        while position.index < confirmed.index {
+        while !confirmed.end.is_reached(&position, scope) {
             let applied = position.index;
             let stalled_at = runtime::now() + stall + self.slow_disk_allowance().min(stall * 2);
             position = self.wait_for_position(deadline.min(stalled_at), |r| (r.index > applied).then_some(*r)).await?;
@@ -265,7 +266,7 @@ impl Ledger {
     }
 
     /// Start of the last read index round that was confirmed and that this node has caught up with, by `Clock::boottime`.
-    /// A view taken after this call is no older than that. `None` before the first such round, and while the state may be wrong:
+    /// A view taken after this call is no older than that, except for audit heads. `None` before the first such round, and while the state may be wrong:
     /// nothing counts as fresh then.
     pub fn last_confirmed_round_start(&self) -> Option<Duration> {
         let may_be_wrong = self.0.halt.is_halted() || self.0.shared_state.divergence.is_state_in_doubt();

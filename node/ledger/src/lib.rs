@@ -47,6 +47,7 @@ pub use ledger::{JoinableCluster, Ledger};
 pub use machine::LedgerView;
 pub use metrics::LedgerMetrics;
 pub use raft::restore::{RestoreFailed, RestoredSnapshot, SnapshotRestore};
+pub use read_index::ReadScope;
 pub use recovery_blocker::{MemberAnswer, MemberProbeResult, RecoveryBlocker};
 pub use rolled_back::{DiskRollback, RollbackLoss};
 pub use snapshot_export::SnapshotExport;

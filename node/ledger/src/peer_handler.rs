@@ -383,19 +383,21 @@ impl LedgerFrameHandler {
 
         self.discovery.shared_state.commit_delay.record_waiting_follower(from);
         let leader = self.read_index.leader();
-        let (verdict, index) = if leader != Some(self.peers.own_node_id()) {
-            (barrier_reply::Verdict::NotLeader, 0)
-        } else if self.discovery.shared_state.divergence.is_member_diverged(from) {
-            (barrier_reply::Verdict::NoQuorum, 0)
-        } else {
-            match self.read_index.join_and_await_next_round().await {
-                Ok(confirmed) => (barrier_reply::Verdict::Confirmed, confirmed.index),
-                Err(_) => (barrier_reply::Verdict::NoQuorum, 0),
-            }
-        };
+        let mut reply = pb::BarrierReply { leader: leader.map_or(0, |node| node.0), ..Default::default() };
 
-        let leader = leader.map_or(0, |node| node.0);
-        self.peers.encode_enveloped(from, pb::BarrierReply { envelope: None, verdict: verdict.into(), index, leader })
+        if leader != Some(self.peers.own_node_id()) {
+            reply.set_verdict(barrier_reply::Verdict::NotLeader);
+        } else if !self.discovery.shared_state.divergence.is_member_diverged(from)
+            && let Ok(confirmed) = self.read_index.join_and_await_next_round().await
+        {
+            reply.set_verdict(barrier_reply::Verdict::Confirmed);
+            reply.index = confirmed.end.index;
+            reply.audit_head_entries = confirmed.end.audit_head_entries;
+        } else {
+            reply.set_verdict(barrier_reply::Verdict::NoQuorum);
+        }
+
+        self.peers.encode_enveloped(from, reply)
     }
 
     /// Tells a leader whether this node still follows it, that is, has not voted for a newer one.

@@ -6,13 +6,17 @@
 //! committed anything before the round began. This costs one round trip and bypasses Raft. If it fails for any reason, Raft's own
 //! ReadIndex follows, which sends heartbeats to all nodes.
 
+mod audit_heads;
+
+use crate::AppliedPosition;
 use crate::peers::Peers;
 use crate::raft::log::RaftLog;
 use crate::raft::shared_state::SharedState;
 use crate::raft::wire::WireFormat;
 use crate::raft::{Raft, Types, Vote, run_unless_leader_changes};
+use audit_heads::AuditHeadCounter;
 use claviger_core::buggify;
-use claviger_core::name::NodeId;
+use claviger_core::name::{NodeId, Revision};
 use claviger_env::clock::Clock;
 use claviger_env::runtime;
 use claviger_proto::peer::v1 as pb;
@@ -45,11 +49,37 @@ const BATCHING_DIVISOR: usize = 4;
 /// A round waits only if the previous one ended less than this ago. After a longer pause, more requests are unlikely.
 const RECENT_ROUND_WINDOW: Duration = Duration::from_millis(5);
 
+/// The records that a reader needs to be current.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadScope {
+    Everything,
+    /// Leaves out the audit heads after this revision, and the audit records that they delete.
+    WithoutAuditHeadsAfter(Revision),
+}
+
+/// The end of the committed log, as a leader has confirmed it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CommittedEnd {
+    pub index: u64,
+    /// This many entries up to `index` change nothing but audit heads.
+    pub audit_head_entries: u64,
+}
+
+impl CommittedEnd {
+    /// True if a node at `position` shows no older state than that at the start of the round.
+    pub fn is_reached(self, position: &AppliedPosition, scope: ReadScope) -> bool {
+        let skipped = match scope {
+            ReadScope::WithoutAuditHeadsAfter(revision) if position.revision >= revision => self.audit_head_entries,
+            ReadScope::WithoutAuditHeadsAfter(_) | ReadScope::Everything => 0,
+        };
+        position.index >= self.index.saturating_sub(skipped)
+    }
+}
+
 /// A leader has confirmed, after the round began, that it still leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConfirmedRound {
-    /// A node that has applied this log index shows no older state than that at the start of the round.
-    pub index: u64,
+    pub end: CommittedEnd,
     /// By `Clock::boottime`.
     pub started_at: Duration,
 }
@@ -83,6 +113,7 @@ pub(crate) struct ReadIndex {
     /// The voters that made the last majority.
     fastest_voters: Mutex<BTreeSet<NodeId>>,
     rounds: AtomicUsize,
+    audit_heads: AuditHeadCounter,
     /// Whether the last round failed.
     last_round_failed: AtomicBool,
 }
@@ -110,6 +141,7 @@ impl ReadIndex {
             caught_up: Mutex::default(),
             fastest_voters: Mutex::default(),
             rounds: AtomicUsize::new(0),
+            audit_heads: AuditHeadCounter::default(),
             last_round_failed: AtomicBool::new(false),
         }
     }
@@ -220,12 +252,12 @@ impl ReadIndex {
     async fn run_round_and_notify(self: Arc<Self>, waiting: Vec<RoundWaiter>) {
         let leader_changes = self.subscribe_leader_changes();
         let started_at = self.clock.boottime();
-        let index = runtime::timeout(self.round_limit, self.fetch_read_index()).await.ok().flatten();
-        self.last_round_failed.store(index.is_none(), Ordering::Relaxed);
+        let end = runtime::timeout(self.round_limit, self.fetch_read_index()).await.ok().flatten();
+        self.last_round_failed.store(end.is_none(), Ordering::Relaxed);
 
         for waiter in waiting {
-            let result = match index {
-                Some(index) => Ok(ConfirmedRound { index, started_at }),
+            let result = match end {
+                Some(end) => Ok(ConfirmedRound { end, started_at }),
                 None => Err(leader_changes.clone()),
             };
             // Fails if the caller gave up meanwhile, which does not matter.
@@ -233,7 +265,7 @@ impl ReadIndex {
         }
     }
 
-    async fn fetch_read_index(&self) -> Option<u64> {
+    async fn fetch_read_index(&self) -> Option<CommittedEnd> {
         if buggify!("a barrier round fails") {
             return None;
         }
@@ -245,11 +277,15 @@ impl ReadIndex {
         }
 
         if let Some(index) = self.read_index_confirmed_by_voters().await {
-            return Some(index);
+            return Some(CommittedEnd {
+                index,
+                audit_head_entries: self.audit_heads.count_entries_up_to(index, &self.log),
+            });
         }
 
+        // This index may not be committed yet, so its entries can still be replaced.
         let (read, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
-        Some(read.index())
+        Some(CommittedEnd { index: read.index(), audit_head_entries: 0 })
     }
 
     /// The log index that a reader must have applied, if this node leads and a majority, itself included, has not voted for a newer
@@ -334,9 +370,11 @@ impl ReadIndex {
         reply.is_ok_and(|reply| reply.verdict() == barrier_reply::Verdict::Follows)
     }
 
-    async fn request_read_index_from_leader(&self, leader: NodeId) -> Option<u64> {
+    async fn request_read_index_from_leader(&self, leader: NodeId) -> Option<CommittedEnd> {
         let request = pb::BarrierRequest::default();
         let reply: pb::BarrierReply = self.peers.call_member(leader, request, self.round_limit).await.ok()?;
-        (reply.verdict() == barrier_reply::Verdict::Confirmed).then_some(reply.index)
+
+        let end = CommittedEnd { index: reply.index, audit_head_entries: reply.audit_head_entries };
+        (reply.verdict() == barrier_reply::Verdict::Confirmed).then_some(end)
     }
 }

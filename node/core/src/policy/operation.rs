@@ -161,6 +161,11 @@ macro_rules! operations {
                 match self { $(Operation::$name => AuditCategory::$category),+ }
             }
 
+            /// False for the services that programs call, whose answers do not depend on audit heads.
+            pub fn may_read_audit_heads(self) -> bool {
+                match self { $(Operation::$name => !matches!(stringify!($service), "Crypto" | "Keys" | "Objects")),+ }
+            }
+
             /// The reverse of [`Operation::as_str`].
             pub fn from_name(name: &str) -> Option<Operation> {
                 match name { $(stringify!($name) => Some(Operation::$name),)+ _ => None }

@@ -193,14 +193,16 @@ impl RaftLog {
             return false;
         }
 
-        self.read_entries_up_to_byte_limit(id.index, id.index + 1)
-            .is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == *id))
+        self.contains_entry(id)
     }
 
     /// True if the log contains exactly this entry. False if a snapshot has replaced it.
     pub fn contains_entry(&self, id: &LogId) -> bool {
-        let found = self.read_entries_up_to_byte_limit(id.index, id.index.saturating_add(1));
-        found.is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == *id))
+        self.read_entry(id.index).is_some_and(|entry| entry.log_id == *id)
+    }
+
+    pub fn read_entry(&self, index: u64) -> Option<Entry> {
+        self.read_entries_up_to_byte_limit(index, index.saturating_add(1)).ok()?.pop()
     }
 
     pub fn with_log_size<T>(&self, read: impl FnOnce(&LogSize) -> T) -> T {

@@ -3,15 +3,17 @@
 use super::leadership::{leader_seen_by, start_stable_cluster};
 use super::split_brain::LedgerTestCluster;
 use super::{LIMIT, MemoryDisk, TestSigner, empty_txn, run_with_paused_time};
-use crate::{InDoubtTxn, LedgerTimings, LedgerUnavailable, RaftRole};
-use claviger_core::name::TxnId;
-use claviger_core::txn::TxnOutcome;
+use crate::{InDoubtTxn, LedgerTimings, LedgerUnavailable, RaftRole, ReadScope};
+use claviger_core::name::{Revision, TxnId};
+use claviger_core::record::{RecordKey, Table};
+use claviger_core::txn::{Precondition, Put, Txn, TxnOutcome};
 use claviger_env::runtime;
 use futures_util::future::join;
 use std::sync::Arc;
 use std::time::Duration;
 
 const HANGS: Duration = Duration::MAX;
+const WITHOUT_HEADS: ReadScope = ReadScope::WithoutAuditHeadsAfter(Revision::ZERO);
 
 fn leaders_seen(cluster: &LedgerTestCluster) -> [u8; 3] {
     [1, 2, 3].map(|node| leader_seen_by(cluster, node))
@@ -276,5 +278,51 @@ fn only_voter_keeps_the_lead_while_its_disk_hangs() {
         rig.disk.set_sync_delay(Duration::ZERO);
         ledger.propose(empty_txn(&ledger, 9), LIMIT).await.unwrap();
         assert_eq!(ledger.status().term, term);
+    });
+}
+
+async fn put_record(cluster: &LedgerTestCluster, node: u8, table: Table, id: u8) {
+    let key = RecordKey::from_number(table, id.into());
+    let preconditions = vec![Precondition::Exact(key, 0)];
+    let puts = vec![Put { key, value: vec![id] }];
+    cluster.propose_via_node(node, Txn { preconditions, puts, ..empty_txn(&cluster.node(node), id) }).await;
+}
+
+async fn reads_without_disk(cluster: &LedgerTestCluster, node: u8, scope: ReadScope) -> bool {
+    let limit = Duration::from_millis(100);
+    cluster.node(node).wait_for_read_index_or_stall(scope, limit, limit).await.is_ok()
+}
+
+#[test]
+fn read_skips_audit_heads_but_no_change_before_them() {
+    run_with_paused_time(async {
+        let (cluster, leader, [hung, _]) = start_stable_cluster().await;
+        cluster.disks[&hung].set_sync_delay(HANGS);
+
+        put_record(&cluster, leader, Table::AuditHead, 10).await;
+        put_record(&cluster, leader, Table::AuditHead, 11).await;
+        assert!(reads_without_disk(&cluster, hung, WITHOUT_HEADS).await);
+        assert!(!reads_without_disk(&cluster, hung, ReadScope::Everything).await);
+
+        let of_head = cluster.node(leader).applied_position().revision;
+        assert!(!reads_without_disk(&cluster, hung, ReadScope::WithoutAuditHeadsAfter(of_head)).await);
+
+        put_record(&cluster, leader, Table::RoleBinding, 12).await;
+        put_record(&cluster, leader, Table::AuditHead, 13).await;
+        assert!(!reads_without_disk(&cluster, hung, WITHOUT_HEADS).await);
+    });
+}
+
+#[test]
+fn node_whose_disk_hangs_stops_reading_seconds_after_an_audit_head() {
+    run_with_paused_time(async {
+        let (cluster, leader, [hung, _]) = start_stable_cluster().await;
+        cluster.disks[&hung].set_sync_delay(HANGS);
+
+        put_record(&cluster, leader, Table::AuditHead, 10).await;
+        assert!(reads_without_disk(&cluster, hung, WITHOUT_HEADS).await);
+
+        runtime::sleep(Duration::from_secs(5)).await;
+        assert!(!reads_without_disk(&cluster, hung, WITHOUT_HEADS).await);
     });
 }

@@ -3,7 +3,7 @@
 use super::network::FAR_ROUND_TRIP;
 use super::split_brain::LedgerTestCluster;
 use super::{LIMIT, empty_txn, run_with_paused_time};
-use crate::LedgerUnavailable;
+use crate::{LedgerUnavailable, ReadScope};
 use claviger_env::runtime;
 use std::time::Duration;
 
@@ -135,7 +135,7 @@ fn follower_that_gets_no_entries_is_behind_before_the_deadline() {
         let began = runtime::now();
         let stall = Duration::from_secs(1);
         assert_eq!(
-            cluster.node(deaf).wait_for_read_index_or_stall(stall, stall * 30).await,
+            cluster.node(deaf).wait_for_read_index_or_stall(ReadScope::Everything, stall, stall * 30).await,
             Err(LedgerUnavailable::Behind)
         );
         assert!(runtime::now() - began < stall * 2);

@@ -1,13 +1,12 @@
 //! Waits until this node's records are fresh enough for an answer, and authorizes callers by those records.
 
-use super::request::overlapping_rounds::{OVERLAP_SYNC_TIME_MIN, await_overlapping_rounds};
 use super::{RequestContext, Service, to_unavailable_error};
 use crate::seal::UnsealedKeys;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
 use claviger_core::name::Revision;
 use claviger_core::policy::{Action, Caller, Cluster, Permit};
-use claviger_ledger::{AppliedPosition, LedgerUnavailable, LedgerView};
+use claviger_ledger::{AppliedPosition, LedgerUnavailable, LedgerView, ReadScope};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,7 +85,7 @@ impl Service {
     /// [`RequestContext::await_read_view`].
     pub(crate) async fn await_read_view(&self, read: ReadOptions) -> Result<ReadView, Error> {
         let total = self.config.request_wait;
-        let limit = self.await_freshness(read, ReadTimeouts { leader: total, total }).await?;
+        let limit = self.await_freshness_of(ReadScope::Everything, read, ReadTimeouts { leader: total, total }).await?;
         Ok(self.current_read_view(limit))
     }
 
@@ -95,8 +94,21 @@ impl Service {
         ReadTimeouts { leader: self.probe.limit_leader_wait(self.config.leader_wait), total: self.config.request_wait }
     }
 
-    /// Waits until this node's records are as fresh as `read` asks. Returns how old an answer made from them may become.
-    pub(crate) async fn await_freshness(&self, read: ReadOptions, timeouts: ReadTimeouts) -> Result<AgeLimit, Error> {
+    /// Waits until this node's keys and rights are as fresh as `read` asks. Returns how old an answer made from them may become.
+    pub(crate) fn await_freshness(
+        &self,
+        read: ReadOptions,
+        timeouts: ReadTimeouts,
+    ) -> impl Future<Output = Result<AgeLimit, Error>> {
+        self.await_freshness_of(ReadScope::WithoutAuditHeadsAfter(read.min_revision), read, timeouts)
+    }
+
+    pub(super) async fn await_freshness_of(
+        &self,
+        scope: ReadScope,
+        read: ReadOptions,
+        timeouts: ReadTimeouts,
+    ) -> Result<AgeLimit, Error> {
         let stale = Duration::from_millis(read.allow_stale_ms.min(STALE_MS_MAX).into());
         let recent = self.confirmed_round_start_within(stale.min(READ_VIEW_AGE_MAX - SEND_TIME));
         let position = match recent.filter(|_| self.has_applied_revision(read.min_revision)) {
@@ -107,13 +119,7 @@ impl Service {
                 AppliedPosition { started_at: self.env.clock.boottime(), ..self.ledger.applied_position() }
             }
             None => {
-                let ReadTimeouts { leader, total } = timeouts;
-                let start_round = || self.ledger.wait_for_read_index_or_stall(leader, total);
-                let reached = if self.ledger.disk_sync_time().is_some_and(|time| time > OVERLAP_SYNC_TIME_MIN) {
-                    Box::pin(await_overlapping_rounds(start_round)).await
-                } else {
-                    start_round().await
-                };
+                let reached = self.ledger.wait_for_read_index_or_stall(scope, timeouts.leader, timeouts.total).await;
                 reached.map_err(|error| self.read_index_error(error, timeouts))?
             }
         };

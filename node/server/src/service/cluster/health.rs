@@ -4,10 +4,11 @@ use crate::seal::Seal;
 use crate::service::read_view::READ_VIEW_AGE_MAX;
 use crate::service::{Service, to_unavailable_reason};
 use claviger_core::error::UnavailableReason;
+use claviger_core::name::Revision;
 use claviger_core::policy::NodeSealState;
 use claviger_env::clock::Clock;
 use claviger_env::runtime;
-use claviger_ledger::{Ledger, LedgerUnavailable};
+use claviger_ledger::{Ledger, LedgerUnavailable, ReadScope};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +83,13 @@ impl ClusterProbe {
     async fn read_fresh_state(&self) -> Result<(), LedgerUnavailable> {
         let deadline = runtime::now() + READ_VIEW_AGE_MAX + 2 * self.ledger.slow_disk_allowance();
         while !deadline.remaining().is_zero() {
-            self.ledger.wait_for_read_index_or_stall(READ_VIEW_AGE_MAX, deadline.remaining()).await?;
+            self.ledger
+                .wait_for_read_index_or_stall(
+                    ReadScope::WithoutAuditHeadsAfter(Revision::ZERO),
+                    READ_VIEW_AGE_MAX,
+                    deadline.remaining(),
+                )
+                .await?;
             if self.has_read_index_confirmed_within(READ_VIEW_AGE_MAX) {
                 return Ok(());
             }

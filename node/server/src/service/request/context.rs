@@ -20,6 +20,7 @@ use claviger_core::policy::{Caller, Operation};
 use claviger_core::record::TenantTag;
 use claviger_core::security_key::Confirmation;
 use claviger_env::runtime::{self, Instant};
+use claviger_ledger::ReadScope;
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -285,7 +286,12 @@ impl RequestContext {
         self.service.check_seal_state_permits_operation(self.operation)?;
 
         let timeouts = ReadTimeouts { total: self.time_left(), ..self.service.default_read_timeouts() };
-        let limit = self.service.await_freshness(read, timeouts).await?;
+        let scope = if self.operation.may_read_audit_heads() {
+            ReadScope::Everything
+        } else {
+            ReadScope::WithoutAuditHeadsAfter(read.min_revision)
+        };
+        let limit = self.service.await_freshness_of(scope, read, timeouts).await?;
 
         // `GenerateFileKey` also works at lower feature levels.
         if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE && self.operation != Operation::GenerateFileKey

@@ -2,6 +2,5 @@
 
 pub(super) mod caller_limit;
 pub(super) mod context;
-pub(super) mod overlapping_rounds;
 pub(super) mod priority;
 pub(super) mod stale_reads;

@@ -1,0 +1,58 @@
+//! Finds the entries at the end of the log that a call with a key need not wait for.
+//!
+//! Each busy node commits an audit head every second. If reads waited for these entries, they would wait for this node's disk all the
+//! time, although no key changes.
+
+use crate::raft::Entry;
+use crate::raft::log::RaftLog;
+use claviger_core::codec::Canonical;
+use claviger_core::record::Table;
+use claviger_core::txn::{Effect, SignedBatch, Txn};
+use openraft::entry::EntryPayload;
+use parking_lot::Mutex;
+use std::time::Duration;
+
+/// A node whose disk hangs cannot sync its audit log either, so it must soon stop serving. Applying an entry takes up to four syncs.
+const SKIPPED_AGE_MAX: Duration = Duration::from_secs(5);
+/// A longer batch is not worth decoding: one head with its closed records is shorter.
+const BATCH_BYTES_MAX: usize = 64 << 10;
+
+/// Remembers the last index and its count, because many rounds ask for the same index.
+#[derive(Default)]
+pub(super) struct AuditHeadCounter(Mutex<(u64, u64)>);
+
+impl AuditHeadCounter {
+    /// The number of recent entries up to `committed` that change nothing but audit heads.
+    pub fn count_entries_up_to(&self, committed: u64, log: &RaftLog) -> u64 {
+        let (last_index, last_count) = *self.0.lock();
+        let is_recent = |index: u64| log.entry_age(index) < SKIPPED_AGE_MAX;
+        if last_index == committed && (last_count == 0 || is_recent(committed + 1 - last_count)) {
+            return last_count;
+        }
+
+        let is_skipped = |index: &u64| {
+            is_recent(*index) && log.read_entry(*index).is_some_and(|entry| changes_only_audit_heads(&entry))
+        };
+        let count = (1..=committed).rev().take_while(is_skipped).count() as u64;
+
+        *self.0.lock() = (committed, count);
+        count
+    }
+}
+
+fn changes_only_audit_heads(entry: &Entry) -> bool {
+    match &entry.payload {
+        EntryPayload::Blank => true,
+        EntryPayload::Normal(proposal) if proposal.0.len() <= BATCH_BYTES_MAX => {
+            SignedBatch::from_bytes(&proposal.0).is_ok_and(|signed| signed.batch.txns.iter().all(is_audit_head))
+        }
+        EntryPayload::Normal(_) | EntryPayload::Membership(_) => false,
+    }
+}
+
+/// A head also deletes the audit records that it covers.
+fn is_audit_head(txn: &Txn) -> bool {
+    txn.effect == Effect::Records
+        && txn.puts.iter().all(|put| put.key.table == Table::AuditHead)
+        && txn.deletes.iter().all(|key| key.table == Table::AuditRecord)
+}
