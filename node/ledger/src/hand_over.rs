@@ -1,4 +1,4 @@
-//! Hands the lead to another voter: on request, and when the leader's disk hangs.
+//! Hands the lead to another voter: on request, and when the leader's disk hangs or is much slower than the others.
 //!
 //! Raft keeps a leader whose disk hangs, because heartbeats need no disk. But that leader applies nothing, so it answers no caller, and
 //! every change at another node waits for it in vain.
@@ -31,6 +31,13 @@ const HANGS_AFTER: Duration = Duration::from_secs(2);
 /// How fast other voters must store an entry to replace a leader whose disk hangs. Half of `HANGS_AFTER`, because a test write may
 /// have waited for one earlier sync.
 const SUCCESSOR_STORES_WITHIN: Duration = Duration::from_secs(1);
+/// A disk is slow if `SLOW_PROBES` test writes in a row take longer than this. Every change waits for the leader's disk.
+const SLOW_AFTER: Duration = Duration::from_millis(200);
+const SLOW_PROBES: usize = 5;
+/// How much faster than the best of these writes the others must store an entry. A test write may have taken two syncs.
+const SUCCESSOR_SPEEDUP: u32 = 4;
+/// Least time between two attempts to hand over for a slow disk. The successor may give the lead back for another reason.
+const SLOW_ATTEMPT_PAUSE: Duration = Duration::from_secs(120);
 /// Pause before a leader whose disk hangs looks for a successor again.
 const SEARCH_PAUSE: Duration = Duration::from_millis(250);
 /// How often a transfer checks for a new leader that Raft has not reported.
@@ -80,37 +87,59 @@ impl HandOver {
     }
 
     pub async fn watch_own_disk_forever(self: Arc<Self>) {
+        let mut slow_probes = Vec::new();
+        let mut next_attempt = runtime::now();
         loop {
             runtime::sleep(PROBE_EVERY).await;
-            if !self.leads() || !self.has_other_voters() {
+            let took = if self.leads() && self.has_other_voters() { self.probe_disk().await } else { Duration::ZERO };
+            if took <= SLOW_AFTER || runtime::now() < next_attempt {
+                slow_probes.clear();
                 continue;
             }
 
-            let mut batch = Batch::default();
-            batch.delete(Space::Node, PROBE_KEY);
-            // If this write fails, so does the next write to the log, which halts the node.
-            let began = runtime::now();
-            let mut probe = self.disk.write(batch);
-            if runtime::timeout(HANGS_AFTER, &mut probe).await.is_err() {
-                tracing::warn!("the disk of this leader has not completed a write for {HANGS_AFTER:?}");
-                select(probe, pin!(self.leave_lead_to_faster_voter())).await;
-                tracing::info!(seconds = (runtime::now() - began).as_secs(), "the disk of this node responds again");
+            slow_probes.push(took);
+            if slow_probes.len() == SLOW_PROBES {
+                let best = slow_probes.drain(..).fold(took, Duration::min);
+                self.transfer_to_voter_that_stores_within(best / SUCCESSOR_SPEEDUP).await;
+                next_attempt = runtime::now() + SLOW_ATTEMPT_PAUSE;
             }
         }
     }
 
+    /// Returns how long a test write has taken.
+    async fn probe_disk(&self) -> Duration {
+        let mut batch = Batch::default();
+        batch.delete(Space::Node, PROBE_KEY);
+        // If this write fails, so does the next write to the log, which halts the node.
+        let began = runtime::now();
+        let mut probe = self.disk.write(batch);
+        if runtime::timeout(HANGS_AFTER, &mut probe).await.is_err() {
+            tracing::warn!("the disk of this leader has not completed a write for {HANGS_AFTER:?}");
+            select(probe, pin!(self.leave_lead_to_faster_voter())).await;
+            tracing::info!(seconds = (runtime::now() - began).as_secs(), "the disk of this node responds again");
+        }
+        runtime::now() - began
+    }
+
     /// Never completes.
     async fn leave_lead_to_faster_voter(&self) {
-        while self.leads() && !mutation!(HungLeaderStays) {
-            if let Some(successor) = self.find_successor(SUCCESSOR_STORES_WITHIN).await {
-                tracing::warn!(successor, "the disk of this leader hangs: it transfers the lead");
-                // Fails only if Raft has stopped. If the message is lost, the others elect a leader, because the heartbeats end.
-                let _ = self.raft.trigger().transfer_leader(successor).await;
-                break;
-            }
+        while self.leads() && !self.transfer_to_voter_that_stores_within(SUCCESSOR_STORES_WITHIN).await {
             runtime::sleep(SEARCH_PAUSE).await;
         }
         pending().await
+    }
+
+    /// False if there is no such voter.
+    async fn transfer_to_voter_that_stores_within(&self, limit: Duration) -> bool {
+        if mutation!(HungLeaderStays) {
+            return false;
+        }
+        let Some(successor) = self.find_successor(limit).await else { return false };
+
+        tracing::warn!(successor, "the disk of this leader hangs or is slow: it transfers the lead");
+        // Fails only if Raft has stopped. If the message is lost, the others elect a leader, because the heartbeats end.
+        let _ = self.raft.trigger().transfer_leader(successor).await;
+        true
     }
 
     /// Appends a blank entry, and waits until a majority of voters has stored it. Returns one of them.

@@ -326,3 +326,18 @@ fn node_whose_disk_hangs_stops_reading_seconds_after_an_audit_head() {
         assert!(!reads_without_disk(&cluster, hung, WITHOUT_HEADS).await);
     });
 }
+
+#[test]
+fn leader_that_alone_is_slow_hands_over_once() {
+    run_with_paused_time(async {
+        let (cluster, old, [follower, _]) = start_stable_cluster().await;
+        let term = cluster.node(old).status().term;
+        cluster.disks[&old].set_sync_delay(Duration::from_millis(600));
+
+        runtime::sleep(Duration::from_secs(10)).await;
+        assert_ne!(leader_seen_by(&cluster, follower), old);
+
+        runtime::sleep(LIMIT * 12).await;
+        assert_eq!(cluster.node(follower).status().term, term + 1);
+    });
+}
