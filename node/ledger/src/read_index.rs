@@ -40,6 +40,8 @@ const ASK_OTHERS_AFTER: Duration = Duration::from_millis(10);
 const OVERLAP_AFTER: Duration = Duration::from_millis(20);
 /// One of this many rounds asks all voters at once, to find the fastest ones again.
 const ROUNDS_PER_RACE: usize = 64;
+/// The longest round trip to a learner. Its round lasts that much longer than a voter's.
+const LEARNER_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// How often a round lets other tasks join it, at most. Later requests go into the next round.
 const GATHERS_MAX: usize = 4;
 /// Longest time that a round waits for more requests.
@@ -252,7 +254,8 @@ impl ReadIndex {
     async fn run_round_and_notify(self: Arc<Self>, waiting: Vec<RoundWaiter>) {
         let leader_changes = self.subscribe_leader_changes();
         let started_at = self.clock.boottime();
-        let end = runtime::timeout(self.round_limit, self.fetch_read_index()).await.ok().flatten();
+        let limit = self.limit_of_own_round();
+        let end = runtime::timeout(limit, self.fetch_read_index(limit)).await.ok().flatten();
         self.last_round_failed.store(end.is_none(), Ordering::Relaxed);
 
         for waiter in waiting {
@@ -265,14 +268,19 @@ impl ReadIndex {
         }
     }
 
-    async fn fetch_read_index(&self) -> Option<CommittedEnd> {
+    fn limit_of_own_round(&self) -> Duration {
+        let is_learner = self.raft.server_metrics().borrow_watched().state.is_learner();
+        if is_learner { self.round_limit + LEARNER_ROUND_TRIP_MAX } else { self.round_limit }
+    }
+
+    async fn fetch_read_index(&self, limit: Duration) -> Option<CommittedEnd> {
         if buggify!("a barrier round fails") {
             return None;
         }
 
         let leader = self.leader()?;
         if leader != self.peers.own_node_id() {
-            let request = self.request_read_index_from_leader(leader);
+            let request = self.request_read_index_from_leader(leader, limit);
             return run_unless_leader_changes(&self.raft, leader, request).await.flatten();
         }
 
@@ -370,9 +378,9 @@ impl ReadIndex {
         reply.is_ok_and(|reply| reply.verdict() == barrier_reply::Verdict::Follows)
     }
 
-    async fn request_read_index_from_leader(&self, leader: NodeId) -> Option<CommittedEnd> {
+    async fn request_read_index_from_leader(&self, leader: NodeId, limit: Duration) -> Option<CommittedEnd> {
         let request = pb::BarrierRequest::default();
-        let reply: pb::BarrierReply = self.peers.call_member(leader, request, self.round_limit).await.ok()?;
+        let reply: pb::BarrierReply = self.peers.call_member(leader, request, limit).await.ok()?;
 
         let end = CommittedEnd { index: reply.index, audit_head_entries: reply.audit_head_entries };
         (reply.verdict() == barrier_reply::Verdict::Confirmed).then_some(end)

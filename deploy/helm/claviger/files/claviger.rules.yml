@@ -426,8 +426,8 @@ groups:
           summary: "The leader of Claviger cluster {{ $labels.cluster }} changed {{ $value | printf \"%.0f\" }} times in 15 minutes"
           description: >-
             Each change stops all callers for a moment. Nodes lose heartbeats: a slow network, a disk that hangs, or a starved processor.
-            `claviger operator status --watch` shows who leads. Where the network is slow, raise election_min_ms, election_max_ms
-            and heartbeat_ms of [raft] together.
+            `claviger operator status --watch` shows who leads. Where the network is slow, set round_trip_ms in [raft]
+            on every node.
       - alert: ClavigerElectionsFail
         expr: cluster:claviger_raft_term:growth15m > 10
         for: 1m

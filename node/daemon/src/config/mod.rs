@@ -525,9 +525,14 @@ fn read_unseal_by_peers(r: &mut ConfigReader) -> Option<bool> {
 
 fn read_raft_section(r: &mut ConfigReader) -> Option<RaftSection> {
     let defaults = RaftSection::default();
-    let heartbeat_ms = r.read_number("raft", "heartbeat_ms", Some(defaults.heartbeat_ms), 10..=10_000);
-    let election_min_ms = r.read_number("raft", "election_min_ms", Some(defaults.election_min_ms), 20..=60_000);
-    let election_max_ms = r.read_number("raft", "election_max_ms", Some(defaults.election_max_ms), 30..=120_000);
+    // 0 leaves the distance open, as in the configurations that have only the next three settings.
+    let round_trip_ms = r.read_number("raft", "round_trip_ms", Some(0), 0..=1_000);
+    let interval_ms = round_trip_ms.unwrap_or(0).max(defaults.heartbeat_ms);
+    let scale = |default_ms: u64| Some(default_ms * interval_ms / defaults.heartbeat_ms);
+
+    let heartbeat_ms = r.read_number("raft", "heartbeat_ms", scale(defaults.heartbeat_ms), 10..=10_000);
+    let election_min_ms = r.read_number("raft", "election_min_ms", scale(defaults.election_min_ms), 20..=60_000);
+    let election_max_ms = r.read_number("raft", "election_max_ms", scale(defaults.election_max_ms), 30..=120_000);
     let snapshot_entries = r.read_number("raft", "snapshot_entries", Some(defaults.snapshot_entries), 10..=10_000_000);
     let chunk_bytes = r.read_number("raft", "snapshot_chunk_bytes", Some(defaults.snapshot_chunk_bytes), CHUNK_BYTES);
     let keep_entries = r.read_number("raft", "keep_entries", Some(defaults.keep_entries), 0..=10_000_000);
@@ -545,6 +550,12 @@ fn read_raft_section(r: &mut ConfigReader) -> Option<RaftSection> {
         keep_entries_max: keep_entries_max?,
         keep_bytes_max: keep_bytes_max?,
     };
+    if raft.heartbeat_ms < round_trip_ms? {
+        let message = "must be at least round_trip_ms, or the voters elect no leader; remove heartbeat_ms, election_min_ms and \
+                       election_max_ms, which then become 1, 3 and 6 times round_trip_ms";
+        r.reject_value("raft", "heartbeat_ms", message);
+        return None;
+    }
     if raft.election_min_ms < 2 * raft.heartbeat_ms {
         r.reject_value(
             "raft",

@@ -228,6 +228,19 @@ fn refuses_wrong_values_with_their_line_and_never_echoes_them() {
 }
 
 #[test]
+fn the_round_trip_between_voters_sets_the_times_of_raft() {
+    let read_times = |lines: &str| {
+        let raft = parse_config(&format!("{GOOD}[raft]\n{lines}"), &[])?.raft;
+        Ok::<_, String>([raft.heartbeat_ms, raft.election_min_ms, raft.election_max_ms])
+    };
+
+    assert_eq!(read_times("round_trip_ms = 220"), Ok([220, 660, 1_320]));
+    assert_eq!(read_times("round_trip_ms = 5"), Ok([100, 300, 600]));
+    assert_eq!(read_times("round_trip_ms = 220\nelection_max_ms = 2000"), Ok([220, 660, 2_000]));
+    assert!(read_times("round_trip_ms = 220\nheartbeat_ms = 100").unwrap_err().contains("at least round_trip_ms"));
+}
+
+#[test]
 fn refuses_inconsistent_settings() {
     for (more, message) in [
         (

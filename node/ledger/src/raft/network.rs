@@ -400,7 +400,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         }
 
         let body = raft_request::Body::PreVote(request.to_wire());
-        match self.send_request_as_rpc(RPCTypes::Vote, body, option.soft_ttl()).await? {
+        match self.send_request_as_rpc(RPCTypes::Vote, body, option.hard_ttl()).await? {
             raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply)),
             _ => Err(unreadable_reply_error()),
         }

@@ -24,9 +24,8 @@ const REACH_WAIT: Duration = Duration::from_secs(3);
 const NO_MAJORITY: &str = "after this change no majority of the voters could be reached, and the cluster would stop: bring a lost node back \
                            first, or replace it";
 /// For a change after which most voters would answer more slowly than heartbeats need.
-const VOTERS_TOO_SLOW: &str = "after this change most voters would answer too late to keep a leader: first raise \
-     heartbeat_ms above their round-trip time, and election_min_ms and election_max_ms with it, in [raft] on every \
-     node";
+const VOTERS_TOO_SLOW: &str = "after this change most voters would answer too late to keep a leader: first set \
+     round_trip_ms in [raft] on every node, above their round-trip time";
 /// Pause before a node that has not confirmed is asked again.
 const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
 
