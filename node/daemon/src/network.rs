@@ -43,6 +43,9 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 const CONNECT_MS_MAX: u64 = 2_000;
 /// After a failure an address is not dialled again for this time, in milliseconds.
 const REDIAL_PAUSE_MS: u64 = 50;
+/// TCP doubles its pause after each lost packet, so an outage can last twice as long as its cause. A new connection tries every
+/// second. So new calls leave a connection that has answered nothing for this long, which is twice the longest round trip.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// The maximum number of addresses that are remembered. A cluster has fewer, so only a mistake can reach this limit.
 const CONNECTIONS_MAX: usize = 256;
 /// A longer frame, in bytes, uses the connection for long frames.
@@ -144,7 +147,11 @@ impl PeerConnectionPool {
         if let Some(last) = dials.get(pool_key) {
             match last.peek() {
                 None => return Ok(last.clone()),
-                Some(Ok(connection)) if connection.is_usable(self.clock.now()) => return Ok(last.clone()),
+                Some(Ok(connection)) if connection.is_usable(self.clock.now()) => {
+                    let Some(new) = self.replace_if_stalled(connection, pool_key) else { return Ok(last.clone()) };
+                    dials.insert(pool_key.clone(), new.clone());
+                    return Ok(new);
+                }
                 Some(Err(failed)) if failed.0.elapsed() < Duration::from_millis(REDIAL_PAUSE_MS) => {
                     return Err(PeerCallFailed::Unreachable);
                 }
@@ -157,6 +164,20 @@ impl PeerConnectionPool {
         let dial = self.clone().spawn_dial(pool_key.to.clone());
         dials.insert(pool_key.clone(), dial.clone());
         Ok(dial)
+    }
+
+    /// Returns a new connection only once that works, because the old one may just be congested.
+    fn replace_if_stalled(self: &Arc<Self>, old: &OutboundConnection, pool_key: &PoolKey) -> Option<SharedDial> {
+        let mut replacement = old.replacement.lock().unwrap_or_else(PoisonError::into_inner);
+        // A long frame may need that time on a narrow link.
+        if pool_key.long || !old.pending.is_stalled() {
+            *replacement = None;
+            return None;
+        }
+
+        let dial = replacement.get_or_insert_with(|| self.clone().spawn_dial(pool_key.to.clone()));
+        let is_connected = dial.clone().now_or_never()?.is_ok();
+        replacement.take().filter(|_| is_connected)
     }
 
     /// Connects in a task of its own: a call with a short deadline does not cancel the attempt for other calls.
@@ -198,6 +219,9 @@ struct OutboundConnection {
     requests: mpsc::Sender<QueuedRequest>,
     /// Closed when the connection's task ends.
     ended: watch::Receiver<()>,
+    pending: Arc<PendingRequests>,
+    /// The attempt to connect again, while this connection is stalled.
+    replacement: Arc<Mutex<Option<SharedDial>>>,
     from: PeerCertificate,
     chain: Arc<ProvenChain>,
     expires_at: UnixMs,
@@ -213,9 +237,18 @@ impl OutboundConnection {
     ) -> OutboundConnection {
         let (requests, queue) = mpsc::channel(peer_framing::QUEUED_MESSAGES_MAX);
         let (running, ended) = watch::channel(());
-        let connection = PendingRequests::new().run_connection(stream, queue, requests.downgrade());
+        let pending = Arc::new(PendingRequests::new());
+        let connection = pending.clone().run_connection(stream, queue, requests.downgrade());
         tokio::spawn(connection.map(move |()| drop(running)));
-        OutboundConnection { requests, ended, from, chain: Arc::new(chain), expires_at }
+        OutboundConnection {
+            requests,
+            ended,
+            pending,
+            replacement: Arc::default(),
+            from,
+            chain: Arc::new(chain),
+            expires_at,
+        }
     }
 
     fn is_usable(&self, now: UnixMs) -> bool {
@@ -248,6 +281,8 @@ struct PendingRequests {
     last_call_id: AtomicU64,
     /// When the peer last read or sent something.
     last_activity: Mutex<Instant>,
+    /// When the first request since the last answer was sent.
+    unanswered_since: Mutex<Option<Instant>>,
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<Option<WireResult>>>>,
 }
 
@@ -256,6 +291,7 @@ impl PendingRequests {
         PendingRequests {
             last_call_id: AtomicU64::new(0),
             last_activity: Mutex::new(Instant::now()),
+            unanswered_since: Mutex::default(),
             waiting: Mutex::default(),
         }
     }
@@ -270,8 +306,16 @@ impl PendingRequests {
         self.last_activity.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
     }
 
+    fn is_stalled(&self) -> bool {
+        self.lock_unanswered_since().is_some_and(|since| since.elapsed() > STALLED_AFTER)
+    }
+
+    fn lock_unanswered_since(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.unanswered_since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn run_connection(
-        self,
+        self: Arc<Self>,
         stream: TlsStream<TcpStream>,
         mut queue: mpsc::Receiver<QueuedRequest>,
         requests: mpsc::WeakSender<QueuedRequest>,
@@ -282,6 +326,8 @@ impl PendingRequests {
             written = peer_framing::write_queued_messages_in_batches(&mut out, &mut queue, |request| Some((self.register_and_build_wire_request(request)?, ())), || self.record_activity()) => written,
             heard = self.deliver_replies_and_keep_alive(replies, requests) => heard,
         };
+        self.lock_waiting().clear();
+
         if let Err(why) = ended {
             tracing::debug!(%why, "a connection to a peer ended");
         }
@@ -295,6 +341,7 @@ impl PendingRequests {
         if answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
             return None;
         }
+        self.lock_unanswered_since().get_or_insert_with(Instant::now);
         let call = self.last_call_id.fetch_add(1, Ordering::Relaxed) + 1;
         if let Some(answer) = answer {
             self.lock_waiting().insert(call, answer);
@@ -315,6 +362,7 @@ impl PendingRequests {
                 biased;
                 reply = replies.next() => {
                     self.record_activity();
+                    *self.lock_unanswered_since() = None;
                     self.deliver_reply(reply.ok_or(io::ErrorKind::UnexpectedEof)??)?;
                 }
                 _ = ticker.tick() => self.prune_callers_and_ping_or_time_out(&requests)?,

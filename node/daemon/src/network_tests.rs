@@ -294,6 +294,37 @@ async fn silent_connection_is_dropped_and_dialled_again() {
 }
 
 #[tokio::test]
+async fn new_calls_leave_a_stalled_connection_but_not_an_idle_one() {
+    let peers = TestAuthority::new();
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (to, _stop) = serve_echo(&two);
+    let network = new_peer_network(&one);
+    let pool_key = PoolKey { to: to.to_string(), long: false };
+    let find_connection = async || network.0.reuse_connection_or_dial(&pool_key).unwrap().await.ok().unwrap();
+    let pause = async || {
+        tokio::time::pause();
+        tokio::time::advance(STALLED_AFTER + Duration::from_millis(100)).await;
+        tokio::time::resume();
+    };
+
+    call_node_2_with_text(&network, to, "hello", 5_000).await.unwrap();
+    pause().await;
+    let old = find_connection().await;
+    assert!(old.replacement.lock().unwrap().is_none());
+
+    // Neither a ping nor the peer's own time-out may answer during the next pause.
+    call_node_2_with_text(&network, to, "hello", 5_000).await.unwrap();
+    let hanging = call_node_2_with_text(&network, to, "hang", 60_000);
+    assert!(tokio::time::timeout(Duration::from_millis(50), hanging).await.is_err());
+    pause().await;
+    assert!(Arc::ptr_eq(&find_connection().await.pending, &old.pending), "until the new one works");
+
+    let replacement = old.replacement.lock().unwrap().clone().unwrap();
+    let new = replacement.await.ok().unwrap();
+    assert!(Arc::ptr_eq(&find_connection().await.pending, &new.pending));
+}
+
+#[tokio::test]
 async fn a_long_frame_has_a_connection_of_its_own() {
     let peers = TestAuthority::new();
     let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
