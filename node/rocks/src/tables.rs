@@ -178,6 +178,8 @@ fn database_options() -> Options {
     o.set_atomic_flush(true);
     o.set_db_write_buffer_size(MEMTABLES_BYTES_MAX);
     o.set_max_total_wal_size(WAL_BYTES_MAX);
+    // By default, it grows to 1 GiB, which is more than the disk's reserve.
+    o.set_max_manifest_file_size(16 << 20);
     o.set_max_open_files(OPEN_FILES_MAX);
     o.set_max_background_jobs(2);
     o.set_skip_stats_update_on_db_open(true);
