@@ -264,7 +264,7 @@ impl RaftClient {
     async fn send_snapshot_parts(
         &self,
         vote: Vote,
-        snapshot_sender: &SnapshotSender,
+        snapshot_sender: &Arc<SnapshotSender>,
         mut chunker: SnapshotChunker,
     ) -> Result<Vote, RaftRpcError> {
         let mut theirs = vote;
@@ -282,7 +282,7 @@ impl RaftClient {
 
             let answer = self.send_snapshot_request(raft_request::Body::Snapshot(part), limit).await;
             if matches!(answer, Err(PeerCallFailed::Refused(_))) {
-                self.verify_own_snapshot_or_halt(snapshot_sender);
+                self.verify_own_snapshot_or_halt(snapshot_sender.clone()).await;
             }
 
             let reply = answer.map_err(|failed| self.snapshot_rpc_error(limit, failed))?;
@@ -297,10 +297,16 @@ impl RaftClient {
 
     /// The other node may have refused a part because this node's own state is damaged. This node then checks that, and halts if so. If it
     /// continued to lead, others would refuse its snapshots for ever.
-    fn verify_own_snapshot_or_halt(&self, snapshot_sender: &SnapshotSender) {
-        if let Err(failed) = snapshot_sender.verify_state_hashes_once(self.peers.lineage()) {
-            self.shared_state.halt.halt(failed.into());
-        }
+    async fn verify_own_snapshot_or_halt(&self, snapshot_sender: Arc<SnapshotSender>) {
+        let lineage = self.peers.lineage();
+        let halt = self.shared_state.halt.clone();
+
+        let verify = move || {
+            if let Err(failed) = snapshot_sender.verify_state_hashes_once(lineage) {
+                halt.halt(failed.into());
+            }
+        };
+        runtime::run_blocking(verify).await;
     }
 
     async fn send_snapshot_request(

@@ -306,7 +306,7 @@ impl SnapshotReceiver {
         let disk: Arc<dyn DiskReader> = self.0.disk.clone();
         let staged_state = self.unused_state_copy().reader(disk);
 
-        match verify_staged_snapshot(&staged_state, &staged, pinned) {
+        match runtime::run_blocking(move || verify_staged_snapshot(&staged_state, &staged, pinned)).await {
             Ok(VerifiedState { machine, meta }) => {
                 let image = SnapshotContent::Verified(Box::new(ReceivedSnapshot { machine, staging }));
                 Ok(ReceiveOutcome::Complete { vote, meta, image })
