@@ -9,6 +9,7 @@ use crate::unsealer::{Unsealer, auto_unseal_loop, maintain_barrier_terms_loop, m
 use claviger_core::decide;
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
+use claviger_core::time::UnixMs;
 use claviger_core::{buggify, mutation};
 use claviger_env::{entropy, runtime};
 use claviger_ledger::RaftRole;
@@ -31,6 +32,8 @@ const HEALTH_EVERY: Duration = Duration::from_millis(200);
 const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
 /// How often expired requests are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
+/// In cluster time. A search decrypts the request records of a whole day.
+const REQUEST_SEARCH_EVERY_MS: u64 = 15 * 60_000;
 /// How often a node with a static slot checks whether its state is confirmed.
 const STATIC_UNSEAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often first uses of keys and credentials are stored, and how many in one transaction.
@@ -94,11 +97,20 @@ async fn finish_resharing_loop(unsealer: Weak<Unsealer>) {
 }
 
 async fn expire_requests_and_approvals_loop(service: Weak<Service>) {
+    let mut next_search = UnixMs(0);
     loop {
         runtime::sleep(EXPIRE_EVERY).await;
         let Some(service) = service.upgrade() else { return };
-        if let Err(why) = service.delete_expired_requests_and_approvals().await {
-            tracing::debug!(%why, "expired requests wait");
+
+        let now = service.ledger.applied_position().cluster_time;
+        if now >= next_search {
+            match service.delete_expired_requests().await {
+                Ok(()) => next_search = now.plus_ms(REQUEST_SEARCH_EVERY_MS),
+                Err(why) => tracing::debug!(%why, "expired requests wait"),
+            }
+        }
+        if let Err(why) = service.delete_expired_approvals().await {
+            tracing::debug!(%why, "expired approvals wait");
         }
     }
 }
@@ -170,8 +182,8 @@ impl Service {
         Ok(uses.len() == USES_PER_TRANSACTION)
     }
 
-    /// Deletes all expired requests and approvals. Several nodes do this; one of them is accepted.
-    async fn delete_expired_requests_and_approvals(&self) -> Result<(), Error> {
+    /// Several nodes do this; one of them is accepted.
+    async fn delete_expired_requests(&self) -> Result<(), Error> {
         let (mut after, mut expired) = (None, Vec::new());
         let is_small = buggify!("requests expire in small steps") || mutation!(FewRequestsExpire);
         let step_size = if is_small { 4 } else { REQUESTS_PER_EXPIRY_STEP };
@@ -190,10 +202,13 @@ impl Service {
                 self.try_commit_once(txn).await?;
             }
             if after.is_none() || mutation!(FewRequestsExpire) {
-                break;
+                return Ok(());
             }
             runtime::sleep(EXPIRY_STEP_PAUSE).await;
         }
+    }
+
+    async fn delete_expired_approvals(&self) -> Result<(), Error> {
         let approvals_txn = {
             let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
             let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
