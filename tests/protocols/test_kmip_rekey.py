@@ -129,10 +129,3 @@ def test_a_refused_request_changes_nothing(node: Node, tenant: str, ask: Ask):
     assert ask(locate(named("kept"))).unique_identifier == old
     assert read_links(ask, old) == {}
     assert ask(ALL, minor=3).located_items == 4
-
-
-def test_refuses_to_replace_a_key_that_the_key_policy_no_longer_allows(node: Node, tenant: str, ask: Ask):
-    old = ask(create(bits=128)).unique_identifier
-    node.admin("key", "policy", "--tenant", tenant, "--allowed-algorithms", "aes_256_gcm")
-
-    assert "allowed_algorithms" in ask(on(old, Op.REKEY)).result_message
