@@ -102,6 +102,7 @@ def test_one_bad_file_stops_all_before_anything_changes(node: Node, tenant: str)
     done = access(node, "apply", folder)
     assert done.returncode == 0
     assert "c.toml.txt is skipped" in done.stderr
+    assert "no file describes this tenant" in access(node, "diff", folder).stdout
 
 
 def test_a_hundred_service_accounts_need_one_command_from_each_custodian(member: Member):

@@ -24,7 +24,7 @@ use cluster_state::ClusterState;
 use file::AccessFile;
 use plan::AccessPlan;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
 One TOML file describes one tenant:
@@ -116,7 +116,8 @@ async fn diff(args: &AccessFileArgs, settings: &CliSettings) -> Result<CommandRe
     let client = settings.new_client()?;
     let caller = OwnRights::fetch(&client).await?;
 
-    let plan = fetch_plan(&client, &caller, args, &files, settings).await?;
+    let directory = args.paths.iter().find(|path| path.is_dir()).map(PathBuf::as_path);
+    let plan = fetch_plan(&client, &caller, directory, &files, settings).await?;
     let exit = if plan.steps.is_empty() { 0 } else { EXIT_DIFFERENT };
     Ok(CommandReport { exit, ..render::plan_report(&plan) })
 }
@@ -128,7 +129,8 @@ async fn apply(args: &AccessApplyArgs, settings: &CliSettings, out: &Printer) ->
     let caller = OwnRights::fetch(&client).await?;
     check_caller_may_apply(&caller, &files)?;
 
-    let plan = fetch_plan(&client, &caller, &args.files, &files, settings).await?;
+    // A directory with only some tenants can be applied. Only `diff` counts the others.
+    let plan = fetch_plan(&client, &caller, None, &files, settings).await?;
     apply::refuse_to_revoke_own_rights(&plan.steps, client.identity())?;
     if plan.steps.is_empty() {
         return Ok(render::plan_report(&plan));
@@ -149,7 +151,7 @@ async fn apply(args: &AccessApplyArgs, settings: &CliSettings, out: &Printer) ->
 async fn fetch_plan(
     client: &Client,
     caller: &OwnRights,
-    args: &AccessFileArgs,
+    directory: Option<&Path>,
     files: &[AccessFile],
     settings: &CliSettings,
 ) -> Result<AccessPlan, Failure> {
@@ -158,8 +160,7 @@ async fn fetch_plan(
 
     let mut plan = AccessPlan::build(files, &state);
     if settings.tenant_option().is_none() {
-        let directory = args.paths.iter().find(|path| path.is_dir());
-        plan.add_unlisted_tenants(&state, directory.map(PathBuf::as_path));
+        plan.add_unlisted_tenants(&state, directory);
     }
 
     plan.warnings.iter().for_each(|warning| warn(warning));
