@@ -150,6 +150,15 @@ impl Upgrade {
         approve_as_custodians(&self.cluster, &self.cluster.custodians[..2], &number).unwrap();
     }
 
+    /// The old command line refuses to sign a call with a field that it cannot show.
+    fn ask_and_approve_with_new_cli(&self, tool: &Tool, args: &[&str]) {
+        let number = parse_approval_id(&tool.run(args).unwrap()).unwrap();
+        for custodian in &self.cluster.custodians[..2] {
+            let sign = ["approval", "sign", &number, "--identity", path(&custodian.private), "--yes"];
+            self.new_cli_as(&custodian.credentials).must(&sign).unwrap();
+        }
+    }
+
     /// Takes a new key `name` through its life.
     fn use_key_commands(&self, root: &Tool, name: &str) {
         let secret = self.cluster.folder.join("secret");
@@ -217,7 +226,7 @@ impl Upgrade {
         let root = self.new_cli_as(&self.cluster.administrator).in_folder(self.cluster.folder.path());
         self.use_key_commands(&root, "late");
 
-        self.ask_and_approve(&root, "key policy --exempt late");
+        self.ask_and_approve_with_new_cli(&root, &["key", "policy", "--exempt", "late"]);
         must(&root, "key policy --exempt late");
         must(&root, "key policy --tenant default --forbid-exportable");
         must(&root, "key policy --rotate-after-backup --allow-kmip-without-backup 1h");
