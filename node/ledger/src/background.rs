@@ -4,6 +4,7 @@ use crate::corruption_checker::{CorruptionChecker, StateVerdict};
 use crate::propose::Proposer;
 use crate::raft::Raft;
 use crate::raft::shared_state::SharedState;
+use crate::timers::{BACKGROUND_INTERVAL, SLOW_DISKS_WAIT};
 use crate::types::{ClusterTimeReading, LedgerEnv, LedgerTimings};
 use crate::{FatalError, ProposeFailed};
 use claviger_core::mutation;
@@ -16,10 +17,6 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often to check whether a checkpoint is due.
-const POLL_INTERVAL_MS: u64 = 1_000;
-/// Longest wait for the outcome of a proposal.
-const PROPOSAL_TIMEOUT_MS: u64 = 5_000;
 /// How far the mutation `TimeGoesBack` sets cluster time back, in milliseconds. Odd, so that the next tick advances it again.
 const TIME_GOES_BACK_MS: u64 = 45_001;
 
@@ -41,16 +38,15 @@ pub(crate) struct BackgroundTasks {
 impl BackgroundTasks {
     pub async fn propose_checkpoints_forever(self: Arc<Self>) {
         loop {
-            runtime::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
+            runtime::sleep(BACKGROUND_INTERVAL).await;
             if !self.proposer.can_sign() {
                 continue;
             }
 
-            let timeout = Duration::from_millis(PROPOSAL_TIMEOUT_MS);
             // Followers wait a little longer than the leader, because one proposal is enough.
             let lag = if self.raft.is_leader() { 0 } else { 1 };
             if self.is_checkpoint_due(self.timings.checkpoint_entries * (1 + lag)) {
-                let _ = self.propose_checkpoint(timeout).await;
+                let _ = self.propose_checkpoint(SLOW_DISKS_WAIT).await;
             }
         }
     }

@@ -6,9 +6,13 @@
 //! The leader judges its own connections leniently, and each voter its own strictly. So the lead does not move when a member stops or
 //! returns, although the nodes notice that at different times.
 
-use crate::membership_reconciler::CAUGHT_UP_WITHIN;
 use crate::peers::Peers;
 use crate::raft::Raft;
+use crate::successor::Replication;
+use crate::timers::{
+    CHECK_INTERVAL, LOST_AFTER, RECOVERED_AFTER, REPEATED_TRANSFER_PAUSE, STEADY_AFTER, STEADY_PAUSE_MAX,
+    TRANSFER_PAUSE, UNCALLED_AFTER,
+};
 use claviger_core::mutation;
 use claviger_core::name::NodeId;
 use claviger_env::network::PeerCallFailed;
@@ -19,24 +23,6 @@ use openraft_rt::WatchReceiver;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How often a node calls every other member, and how long it waits for the answers.
-const ROUND: Duration = Duration::from_millis(500);
-/// A connection is steady after it has worked for this long, without a pause of more than `STEADY_PAUSE_MAX`.
-const STEADY_AFTER: Duration = Duration::from_secs(3);
-const STEADY_PAUSE_MAX: Duration = Duration::from_millis(1_250);
-/// A connection is lost after this pause. It exceeds `STEADY_PAUSE_MAX` by more than two rounds, so no voter still reports a member
-/// that has stopped.
-const LOST_AFTER: Duration = Duration::from_millis(2_500);
-/// A leader that no member has called for this long has lost all connections. One connection may pause as long for lost packets.
-const UNCALLED_AFTER: Duration = Duration::from_millis(900);
-/// Least time between two transfers of the lead by one node.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
-/// Some faults hit only the leader's connections, wherever the lead goes: dropped long packets, for example. So a node that has
-/// transferred the lead does not do so again for this long, unless it has since led for `RECOVERED_AFTER` with those connections.
-const REPEAT_PAUSE: Duration = Duration::from_secs(600);
-const RECOVERED_AFTER: Duration = Duration::from_secs(4);
 
 /// The members that each answering node is steadily connected with.
 type Reports = BTreeMap<NodeId, BTreeSet<NodeId>>;
@@ -62,12 +48,6 @@ struct LeadHistory {
     transferred_at: Option<Instant>,
     /// The members that it had lost at its last transfer, until it has led with them again.
     lost: BTreeSet<NodeId>,
-}
-
-/// The voters, and the members that have nearly all of the log, as the leader sees them.
-struct SuccessorCandidates {
-    voters: BTreeSet<NodeId>,
-    caught_up: BTreeSet<NodeId>,
 }
 
 /// The first and the last call in a series without a long pause.
@@ -120,7 +100,7 @@ impl Connectivity {
     pub async fn ping_and_transfer_lead_forever(self: Arc<Self>) {
         let mut history = LeadHistory::default();
         loop {
-            let next_round = runtime::now() + ROUND;
+            let next_round = runtime::now() + CHECK_INTERVAL;
             let reports = self.ping_members().await;
             self.update_lead_history(&mut history);
             self.transfer_lead_if_poorly_connected(reports, &mut history).await;
@@ -134,7 +114,7 @@ impl Connectivity {
         self.sync_tracked_members(&members);
 
         let call = async |node: NodeId| {
-            let reply = self.peers.call_member(node, pb::ConnectivityRequest::default(), ROUND).await;
+            let reply = self.peers.call_member(node, pb::ConnectivityRequest::default(), CHECK_INTERVAL).await;
             if let Some(connection) = self.connections.lock().get_mut(&node) {
                 match reply {
                     Ok(_) => connection.outbound.record_call(runtime::now()),
@@ -190,8 +170,9 @@ impl Connectivity {
         let own = self.connected_members(|streak| is_called && (!streak.is_lost(now) || mutation!(CutLeaderStays)));
         let lost: BTreeSet<NodeId> = self.peers.other_members().difference(&own).copied().collect();
 
+        // Some faults hit only the leader's connections, wherever the lead goes: dropped long packets, for example.
         let is_repeat = is_called && !lost.is_disjoint(&history.lost);
-        let pause = if is_repeat { REPEAT_PAUSE } else { TRANSFER_PAUSE };
+        let pause = if is_repeat { REPEATED_TRANSFER_PAUSE } else { TRANSFER_PAUSE };
         if history.transferred_at.is_some_and(|at| now - at < pause) {
             return;
         }
@@ -201,8 +182,8 @@ impl Connectivity {
                 connected.remove(&self.peers.own_node_id());
             }
         }
-        let Some(SuccessorCandidates { voters, caught_up }) = self.successor_candidates() else { return };
-        let Some(successor) = choose_successor(own.len(), &reports, &voters, &caught_up) else { return };
+        let Some(replication) = self.settled_replication() else { return };
+        let Some(successor) = choose_better_connected_voter(&replication, own.len(), &reports) else { return };
 
         tracing::warn!(
             lost = ?lost.iter().map(|node| node.0).collect::<Vec<_>>(),
@@ -217,52 +198,34 @@ impl Connectivity {
     }
 
     /// `None` unless this node leads, and while the voters change.
-    fn successor_candidates(&self) -> Option<SuccessorCandidates> {
+    fn settled_replication(&self) -> Option<Replication> {
         let wanted = self.peers.member_list()?.voters();
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let last = metrics.last_log_index?;
-
-        let matched = metrics.replication.as_ref()?.iter();
-        let caught_up = matched.filter(|(_, at)| at.is_some_and(|at| at.index + CAUGHT_UP_WITHIN >= last));
-
-        let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else { return None };
-        let voters: BTreeSet<NodeId> = voters.iter().copied().map(NodeId).collect();
-        if voters != wanted {
-            return None;
-        }
-
-        Some(SuccessorCandidates { voters, caught_up: caught_up.map(|(node, _)| NodeId(*node)).collect() })
+        let replication = Replication::from_metrics(&self.raft.metrics().borrow_watched())?;
+        (replication.voter_sets == [wanted]).then_some(replication)
     }
 }
 
 /// The best connected voter that can win an election, if it is connected with more members than the leader's `own_count`.
-fn choose_successor(
-    own_count: usize,
-    reports: &Reports,
-    voters: &BTreeSet<NodeId>,
-    caught_up: &BTreeSet<NodeId>,
-) -> Option<NodeId> {
-    let can_win = |(node, connected): &(&NodeId, &BTreeSet<NodeId>)| {
-        voters.contains(node) && caught_up.contains(node) && connected.intersection(voters).count() >= voters.len() / 2
-    };
+fn choose_better_connected_voter(replication: &Replication, own_count: usize, reports: &Reports) -> Option<NodeId> {
+    let voters = replication.voter_sets.last()?;
 
-    let best = reports.iter().filter(can_win).max_by_key(|(_, connected)| connected.len());
-    best.filter(|(_, connected)| connected.len() > own_count).map(|(node, _)| *node)
+    replication.choose_successor(|voter| {
+        let connected = reports.get(&voter)?;
+        let can_win = connected.intersection(voters).count() >= voters.len() / 2;
+        (can_win && connected.len() > own_count).then_some(connected.len())
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn node_set(nodes: &[u64]) -> BTreeSet<NodeId> {
-        nodes.iter().copied().map(NodeId).collect()
-    }
+    use crate::successor::tests::{node_set, replication};
 
     /// Node 1 leads, nodes 1 to 3 vote.
     fn successor_for_reports(own_count: usize, reports: &[(u64, &[u64])], caught_up: &[u64]) -> Option<u64> {
         let reports = reports.iter().map(|(node, connected)| (NodeId(*node), node_set(connected))).collect();
-        choose_successor(own_count, &reports, &node_set(&[1, 2, 3]), &node_set(caught_up)).map(|node| node.0)
+        let replication = replication(&[&[1, 2, 3]], &[1, 2, 3, 4, 5, 6], caught_up);
+        choose_better_connected_voter(&replication, own_count, &reports).map(|node| node.0)
     }
 
     #[test]

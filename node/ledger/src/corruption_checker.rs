@@ -7,6 +7,7 @@ use crate::machine::{LoadFailed, RECENT_ENTRIES, StateMachine};
 use crate::peers::Peers;
 use crate::raft::Raft;
 use crate::raft::shared_state::SharedState;
+use crate::timers::APPLY_WAIT;
 use claviger_core::codec::Canonical;
 use claviger_core::name::NodeId;
 use claviger_core::txn::Checkpoint;
@@ -17,9 +18,6 @@ use openraft_rt::WatchReceiver;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Longest time that a voter waits until it has applied the requested entry.
-const APPLY_WAIT: Duration = Duration::from_secs(1);
 
 /// Result of comparing this node's state with that of the voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use crate::raft::Raft;
 use crate::raft::log::RaftLog;
 use crate::raft::shared_state::SharedState;
 use crate::raft::snapshot::log_id_to_header_form;
+use crate::timers::{ANSWER_WAIT, BACKGROUND_INTERVAL, CONFIG_SYNC_WAIT};
 use crate::{ClusterProof, FatalError, HaltHandle, LedgerView};
 use bytes::Bytes;
 use claviger_core::audit::SignedHead;
@@ -26,14 +27,7 @@ use claviger_proto::peer::v1 as pb;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How often this node asks one of the others.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait for an answer.
-pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// Longest time for learning from one node, however many configs it sends.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of configs in one answer.
 const CONFIGS_PER_PAGE: u64 = 256;
 /// Maximum number of answers that are requested in a row: enough for a million configs.
@@ -91,7 +85,7 @@ impl Discovery {
         let mut silent = BTreeSet::new();
 
         loop {
-            runtime::sleep(POLL_INTERVAL).await;
+            runtime::sleep(BACKGROUND_INTERVAL).await;
             if self.peers.lineage().is_none() {
                 continue;
             }
@@ -141,7 +135,7 @@ impl Discovery {
 
     /// Learns from one node what this node does not know yet.
     pub async fn sync_from_node(&self, to: NodeId) -> Result<(), PeerCallFailed> {
-        runtime::timeout(SYNC_TIMEOUT, self.sync_from_node_without_timeout(to))
+        runtime::timeout(CONFIG_SYNC_WAIT, self.sync_from_node_without_timeout(to))
             .await
             .unwrap_or(Err(PeerCallFailed::TimedOut))
     }
@@ -260,7 +254,7 @@ impl Discovery {
         let Ok(_guard) = self.split_check_lock.try_lock() else { return };
 
         // A slow node blocks other checks meanwhile, so there is a limit.
-        let result = runtime::timeout(SYNC_TIMEOUT, self.fetch_divergence_reason(&address, lineage)).await;
+        let result = runtime::timeout(CONFIG_SYNC_WAIT, self.fetch_divergence_reason(&address, lineage)).await;
         if let Ok(Ok(Some(fatal))) = result {
             self.halt.halt(fatal);
         }
@@ -288,7 +282,7 @@ impl Discovery {
     pub async fn sync_from_unknown_node(&self, address: &str) {
         if let Ok(_guard) = self.unknown_node_lock.try_lock() {
             // If this fails, the other node reports itself again.
-            let _ = runtime::timeout(SYNC_TIMEOUT, self.sync_from_address(address)).await;
+            let _ = runtime::timeout(CONFIG_SYNC_WAIT, self.sync_from_address(address)).await;
         }
     }
 

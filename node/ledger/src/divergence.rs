@@ -10,9 +10,10 @@
 
 use crate::FatalError;
 use crate::corruption_checker::{CorruptionChecker, StateVerdict};
-use crate::discovery::{ANSWER_WAIT, Discovery};
+use crate::discovery::Discovery;
 use crate::raft::LogId;
 use crate::raft::snapshot::log_id_to_header_form;
+use crate::timers::{ANSWER_WAIT, DIVERGED_MEMBER_EXPIRY, RETRY_PAUSE};
 use claviger_core::custody::mandate::{Mandate, RecoverySource};
 use claviger_core::mutation;
 use claviger_core::name::NodeId;
@@ -23,11 +24,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Pause before the voters are asked again.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a member counts as diverged after the last evidence. A snapshot may have replaced its state since.
-const DIVERGED_MEMBER_EXPIRY: Duration = Duration::from_secs(60);
 
 /// How far a node has applied the log. Every replica has the same revision at the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,11 @@
 use crate::LedgerUnavailable;
 use crate::install::SnapshotInstaller;
 use crate::raft::{Raft, Types, vote_to_ballot};
+use crate::successor::Replication;
+use crate::timers::{
+    CHECK_INTERVAL, HANGS_AFTER, LEADER_POLL_INTERVAL, RETRY_PAUSE, SLOW_AFTER, SLOW_ATTEMPT_PAUSE,
+    SUCCESSOR_STORES_WITHIN,
+};
 use crate::write_behind::WriteBehindDisk;
 use claviger_core::mutation;
 use claviger_core::name::NodeId;
@@ -22,26 +27,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause between two test writes of a leader. Without them, an idle leader would notice nothing until a caller waits for it.
-const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// A test write deletes this key, which never exists.
 const PROBE_KEY: &[u8] = b"probe";
-/// A disk hangs if a test write takes longer than this.
-const HANGS_AFTER: Duration = Duration::from_secs(2);
-/// How fast other voters must store an entry to replace a leader whose disk hangs. Half of `HANGS_AFTER`, because a test write may
-/// have waited for one earlier sync.
-const SUCCESSOR_STORES_WITHIN: Duration = Duration::from_secs(1);
-/// A disk is slow if `SLOW_PROBES` test writes in a row take longer than this. Every change waits for the leader's disk.
-const SLOW_AFTER: Duration = Duration::from_millis(200);
 const SLOW_PROBES: usize = 5;
 /// How much faster than the best of these writes the others must store an entry. A test write may have taken two syncs.
 const SUCCESSOR_SPEEDUP: u32 = 4;
-/// Least time between two attempts to hand over for a slow disk. The successor may give the lead back for another reason.
-const SLOW_ATTEMPT_PAUSE: Duration = Duration::from_secs(120);
-/// Pause before a leader whose disk hangs looks for a successor again.
-const SEARCH_PAUSE: Duration = Duration::from_millis(250);
-/// How often a transfer checks for a new leader that Raft has not reported.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct HandOver {
     pub raft: Raft,
@@ -78,7 +68,7 @@ impl HandOver {
                 self.raft.trigger().transfer_leader(successor).await.map_err(|_| LedgerUnavailable::Stopped)?;
                 has_begun = true;
             }
-            if let Ok(Err(_)) = runtime::timeout(POLL_INTERVAL, changes.changed()).await {
+            if let Ok(Err(_)) = runtime::timeout(LEADER_POLL_INTERVAL, changes.changed()).await {
                 return Err(LedgerUnavailable::Stopped);
             }
         }
@@ -90,7 +80,7 @@ impl HandOver {
         let mut slow_probes = Vec::new();
         let mut next_attempt = runtime::now();
         loop {
-            runtime::sleep(PROBE_EVERY).await;
+            runtime::sleep(CHECK_INTERVAL).await;
             let took = if self.leads() && self.has_other_voters() { self.probe_disk().await } else { Duration::ZERO };
             if took <= SLOW_AFTER || runtime::now() < next_attempt {
                 slow_probes.clear();
@@ -124,7 +114,7 @@ impl HandOver {
     /// Never completes.
     async fn leave_lead_to_faster_voter(&self) {
         while self.leads() && !self.transfer_to_voter_that_stores_within(SUCCESSOR_STORES_WITHIN).await {
-            runtime::sleep(SEARCH_PAUSE).await;
+            runtime::sleep(RETRY_PAUSE).await;
         }
         pending().await
     }
@@ -146,7 +136,8 @@ impl HandOver {
     async fn find_successor(&self, limit: Duration) -> Option<u64> {
         let mut metrics = self.raft.metrics();
         let index = metrics.borrow_watched().last_log_index? + 1;
-        let stored = metrics.wait_until(move |now| !now.state.is_leader() || choose_successor(now, index).is_some());
+        let stored =
+            metrics.wait_until(move |now| !now.state.is_leader() || choose_voter_that_stored(now, index).is_some());
 
         // Success would mean that this node has applied the entry, which a disk that hangs prevents. Only a refusal matters.
         let refused = async {
@@ -156,7 +147,7 @@ impl HandOver {
         };
 
         match runtime::timeout(limit, select(pin!(stored), pin!(refused))).await {
-            Ok(Either::Left((now, _))) => choose_successor(&now.ok()?, index),
+            Ok(Either::Left((now, _))) => choose_voter_that_stored(&now.ok()?, index).map(|voter| voter.0),
             Ok(Either::Right(_)) | Err(_) => None,
         }
     }
@@ -179,18 +170,13 @@ impl HandOver {
     }
 }
 
-/// The other voter with the longest log, if it and a majority have stored the entry at `index`. While the voters change, each set needs
-/// its majority, and the successor is one of the new set.
-fn choose_successor(metrics: &RaftMetrics<Types>, index: u64) -> Option<u64> {
-    let matched = metrics.replication.as_ref()?;
-    let log_end = |voter: u64| matched.get(&voter).copied().flatten().map(|last| last.index);
-    let has_stored = |voter: &u64| log_end(*voter) >= Some(index);
-
-    let sets = metrics.membership_config.membership().get_joint_config();
-    if !sets.iter().all(|set| set.iter().copied().filter(has_stored).count() > set.len() / 2) {
+/// A voter that has stored the entry at `index`, if a majority has. While the voters change, each set needs its majority.
+fn choose_voter_that_stored(metrics: &RaftMetrics<Types>, index: u64) -> Option<NodeId> {
+    let replication = Replication::from_metrics(metrics)?;
+    let has_stored = |voter: &&NodeId| replication.has_stored(**voter, index);
+    if !replication.voter_sets.iter().all(|set| set.iter().filter(has_stored).count() > set.len() / 2) {
         return None;
     }
 
-    let others = sets.last()?.iter().copied().filter(|voter| *voter != metrics.id);
-    others.filter(has_stored).max_by_key(|voter| log_end(*voter))
+    replication.choose_successor(|voter| replication.has_stored(voter, index).then_some(()))
 }

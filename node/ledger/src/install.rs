@@ -6,6 +6,7 @@
 use crate::peers::FrameRejection;
 use crate::raft::log::RaftLog;
 use crate::raft::{LogId, Raft, Snapshot, Types, Vote, vote_to_ballot};
+use crate::timers::SLOW_DISKS_WAIT;
 use claviger_core::cluster::watermark::Ballot;
 use claviger_env::runtime;
 use futures_util::future::{Either, select};
@@ -15,12 +16,8 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 use tokio::sync::{Mutex, RwLock};
 use tokio::task::unconstrained;
-
-/// Longest time that the answer to a snapshot waits for log entries that are being written to disk.
-const DURABLE_MS_MAX: u64 = 10_000;
 
 /// Hands appends and snapshots to Raft in their order of arrival, which Raft's own queues do not keep.
 #[derive(Clone)]
@@ -137,8 +134,9 @@ impl InstallerState {
     }
 
     async fn wait_until_durable(&self, last: LogId) -> Result<(), FrameRejection> {
-        let limit = Duration::from_millis(DURABLE_MS_MAX);
-        runtime::timeout(limit, self.log.wait_until_durable(last)).await.map_err(|_| FrameRejection::BusyWithSnapshot)
+        runtime::timeout(SLOW_DISKS_WAIT, self.log.wait_until_durable(last))
+            .await
+            .map_err(|_| FrameRejection::BusyWithSnapshot)
     }
 
     /// Hands a snapshot to Raft, unless the log already contains its last entry: Raft's progress would then fall behind what it has

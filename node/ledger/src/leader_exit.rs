@@ -11,6 +11,7 @@ use crate::raft::log::RaftLog;
 use crate::raft::wire::WireFormat;
 use crate::raft::{Raft, Types, Vote};
 use crate::rollback_check::RollbackCheck;
+use crate::timers::{CAMPAIGN_TURN, CHECK_INTERVAL, EXIT_CALL_WAIT, PROBE_PAUSES_MS};
 use claviger_core::mutation;
 use claviger_core::name::NodeId;
 use claviger_env::network::PortState;
@@ -27,16 +28,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pauses before each probe of the leader's port. The host may close a process's connections before its listener.
-const PROBE_PAUSES_MS: [u64; 4] = [0, 5, 20, 50];
-/// Longest wait for a probe or a pre-vote.
-const CALL_TIMEOUT: Duration = Duration::from_millis(150);
-/// Voters ask one after another, this far apart: about the time of an election within a region. Two candidates can depose each other.
-const TURN: Duration = Duration::from_millis(20);
 /// How often each voter asks. Its first request can arrive before the others have noticed the exit.
 const ROUNDS: u32 = 4;
-/// The pause before a leader is watched again that has not been replaced.
-const WATCH_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) struct LeaderExitWatch {
     pub peers: Arc<Peers>,
@@ -85,14 +78,14 @@ impl LeaderExitWatch {
                     *self.exited.lock() = None;
                 }
             }
-            runtime::sleep(WATCH_PAUSE).await;
+            runtime::sleep(CHECK_INTERVAL).await;
         }
     }
 
     async fn is_port_closed(&self, address: &str) -> bool {
         for pause_ms in PROBE_PAUSES_MS {
             runtime::sleep(Duration::from_millis(pause_ms)).await;
-            match self.peers.probe_port(address, CALL_TIMEOUT).await {
+            match self.peers.probe_port(address, EXIT_CALL_WAIT).await {
                 PortState::NoListener => return true,
                 PortState::Tls => return false,
                 PortState::Silent | PortState::NoTls => {}
@@ -111,7 +104,7 @@ impl LeaderExitWatch {
 
         // The highest number goes first: within one term, openraft prefers its vote.
         let Some(turn) = voters.iter().rev().position(|voter| *voter == me) else { return };
-        runtime::sleep(TURN * turn as u32).await;
+        runtime::sleep(CAMPAIGN_TURN * turn as u32).await;
 
         for _ in 0..ROUNDS {
             if self.rollback_check.may_stand_for_election()
@@ -122,7 +115,7 @@ impl LeaderExitWatch {
                 let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, me, None)).await;
                 return;
             }
-            runtime::sleep(TURN * voters.len() as u32).await;
+            runtime::sleep(CAMPAIGN_TURN * voters.len() as u32).await;
         }
     }
 
@@ -134,7 +127,7 @@ impl LeaderExitWatch {
 
         let ask = async |voter: u64| {
             let reply: pb::RaftReply =
-                self.peers.call_member(NodeId(voter), request.clone(), CALL_TIMEOUT).await.ok()?;
+                self.peers.call_member(NodeId(voter), request.clone(), EXIT_CALL_WAIT).await.ok()?;
             let Some(raft_reply::Body::Vote(reply)) = reply.body else { return None };
             VoteResponse::<Types>::from_wire(reply).ok()?.vote_granted.then_some(voter)
         };

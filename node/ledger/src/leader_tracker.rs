@@ -3,10 +3,6 @@
 use claviger_core::name::NodeId;
 use claviger_env::runtime::{self, Instant};
 use parking_lot::Mutex;
-use std::time::Duration;
-
-/// A leader that was heard less than this ago may still lead.
-pub const LEADER_SILENCE: Duration = Duration::from_secs(10);
 
 pub(crate) struct LeaderTracker(Mutex<LastHeardLeader>);
 

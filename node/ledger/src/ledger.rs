@@ -15,12 +15,13 @@ use crate::node_files::NodeFiles;
 use crate::peer_handler::LedgerFrameHandler;
 use crate::peers::Peers;
 use crate::propose::Proposer;
+use crate::raft::Raft;
 use crate::raft::log::RaftLog;
 use crate::raft::shared_state::SharedState;
 use crate::raft::snapshot_receiver::SnapshotReceiver;
-use crate::raft::{Raft, quorum_answer_age};
 use crate::read_index::{ReadIndex, ReadScope};
 use crate::rollback_check::RollbackCheck;
+use crate::timers::{LEADER_POLL_INTERVAL, RETRY_PAUSE, USABLE_SYNC_TIME_MAX};
 use crate::types::{
     AppliedPosition, ClusterTimeReading, InDoubtTxn, LedgerConfig, LedgerStatus, LedgerUnavailable, ProposeFailed,
     RaftRole, TxnSigner,
@@ -44,15 +45,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest wait for a leader change before the read index is requested again. It doubles while nothing changes.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Far less than an election takes, and more than a write takes on a fast disk.
-const JUST_CONFIRMED: Duration = Duration::from_millis(10);
 /// One in the log and one in the state, and each may wait for an earlier sync.
 const SYNCS_PER_ENTRY_MAX: u32 = 4;
-/// Callers should not wait for a node with a slower disk, but try another one.
-const USABLE_SYNC_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 /// A handle to this node's replica of the ledger. Cheap to clone.
 #[derive(Clone)]
@@ -184,7 +178,7 @@ impl Ledger {
         let leader = runtime::now() + stall.min(deadline);
         let deadline = runtime::now() + deadline;
 
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut pause = LEADER_POLL_INTERVAL;
         let confirmed = loop {
             let mut changes = match runtime::timeout_at(leader, self.0.read_index.join_and_await_next_round()).await {
                 Ok(Ok(confirmed)) => break confirmed,
@@ -192,9 +186,9 @@ impl Ledger {
                 Ok(Err(_)) | Err(_) => return Err(self.stopped_if_halted_or(self.reason_for_no_read_index())),
             };
             pause = match runtime::timeout(pause.min(leader.remaining()), changes.changed()).await {
-                Ok(Ok(())) => RETRY_PAUSE_MIN,
+                Ok(Ok(())) => LEADER_POLL_INTERVAL,
                 Ok(Err(_)) => return Err(LedgerUnavailable::Stopped),
-                Err(_) => (pause * 2).min(RETRY_PAUSE_MAX),
+                Err(_) => (pause * 2).min(RETRY_PAUSE),
             };
         };
 
@@ -229,22 +223,11 @@ impl Ledger {
         *self.0.disk_sync_time.lock()
     }
 
-    /// How long this node may need to apply a committed entry, only because its disk is slow.
+    /// How long this node may need to apply a committed change, only because its disk is slow. Without it, calls fail just after a
+    /// change when all disks are slow.
     pub fn slow_disk_allowance(&self) -> Duration {
         let sync_time = self.disk_sync_time().filter(|time| *time <= USABLE_SYNC_TIME_MAX);
         sync_time.unwrap_or_default() * SYNCS_PER_ENTRY_MAX
-    }
-
-    /// True if this node leads, a majority has followed it a moment ago, and no follower shows more than this node's view. This relies on
-    /// a clock, so it may save a round trip before a transaction, but never before an answer.
-    pub fn has_just_confirmed_lead(&self) -> bool {
-        let Some(announced) = self.0.shared_state.announced_commit.latest() else { return false };
-        let is_own_term = self.0.log.durable_vote().is_some_and(|vote| vote.leader_id == announced.leader_id);
-
-        is_own_term
-            && quorum_answer_age(&self.0.raft).is_some_and(|age| age <= JUST_CONFIRMED)
-            && self.view().applied_position().index >= announced.index
-            && self.last_confirmed_round_start().is_some()
     }
 
     /// True if the last read index round found no leader with a majority.

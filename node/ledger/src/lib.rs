@@ -35,14 +35,15 @@ mod rollback_check;
 mod rolled_back;
 mod snapshot_export;
 mod state_copy;
+mod successor;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod types;
 mod watermark;
 mod write_behind;
 
 pub use divergence::ReplicaProgress;
-pub use leader_tracker::LEADER_SILENCE;
 pub use ledger::{JoinableCluster, Ledger};
 pub use machine::LedgerView;
 pub use metrics::LedgerMetrics;
@@ -51,6 +52,7 @@ pub use read_index::ReadScope;
 pub use recovery_blocker::{MemberAnswer, MemberProbeResult, RecoveryBlocker};
 pub use rolled_back::{DiskRollback, RollbackLoss};
 pub use snapshot_export::SnapshotExport;
+pub use timers::LEADER_SILENCE;
 pub(crate) use types::HaltHandle;
 pub use types::{
     AppliedPosition, ClusterProof, ClusterTimeReading, FatalError, InDoubtTxn, InitializeFailed, LedgerConfig,

@@ -5,6 +5,9 @@
 use crate::raft::Raft;
 use crate::raft::log::RaftLog;
 use crate::raft::shared_state::SharedState;
+use crate::timers::{
+    BACKGROUND_INTERVAL, COMPACTION_RETRY_PAUSE_MAX, LAGGING_FOLLOWERS_WAIT, OLD_KEYS_WARNING_INTERVAL,
+};
 use crate::write_behind::WriteBehindDisk;
 use claviger_core::mutation;
 use claviger_core::record::{RecordKey, RecordView};
@@ -20,14 +23,6 @@ const REMOVED_UP_TO_CONFIG_KEY: &[u8] = b"old-keys-removed";
 /// Revision of the destruction up to which material was removed, in 8 bytes.
 const REMOVED_UP_TO_DESTRUCTION_KEY: &[u8] = b"destroyed-keys-removed";
 
-/// How long a leader waits for followers that lack some of the log. Otherwise a snapshot transfer to them would have to begin again.
-const FOLLOWERS_WAIT: Duration = Duration::from_secs(3_600);
-/// Pause between two checks for free space, and for pinned views.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed compaction doubles up to this. Each attempt rewrites all tables.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(900);
-/// How often a node repeats the warning that it cannot remove old keys. Also how long a view may stay pinned without one.
-const WARN_EVERY: Duration = Duration::from_secs(600);
 /// Members compact one after another: this many in each quiet period.
 const TURNS_PER_QUIET_PERIOD: u32 = 4;
 
@@ -115,12 +110,12 @@ impl OldKeyRemover {
         // The node's own view is replaced when it applies the next entry.
         position.changed().await?;
 
-        let mut next_warning = runtime::now() + WARN_EVERY;
+        let mut next_warning = runtime::now() + OLD_KEYS_WARNING_INTERVAL;
         while !views.are_released() {
             // A transfer that is in flight goes on. After an interruption it begins again with a new snapshot.
             *self.shared_state.outgoing_snapshot.lock() = None;
             self.warn_if_due(&mut next_warning, "a snapshot that contains them is still being sent or saved");
-            runtime::sleep(POLL_INTERVAL).await;
+            runtime::sleep(BACKGROUND_INTERVAL).await;
         }
         Ok(())
     }
@@ -143,10 +138,10 @@ impl OldKeyRemover {
 
             self.warn_if_due(&mut next_warning, &failed.to_string());
             match failed {
-                CompactionFailed::NoRoom { .. } => runtime::sleep(POLL_INTERVAL).await,
+                CompactionFailed::NoRoom { .. } => runtime::sleep(BACKGROUND_INTERVAL).await,
                 CompactionFailed::OldFilesRemain(_) | CompactionFailed::Disk(_) => {
                     runtime::sleep(retry_pause).await;
-                    retry_pause = (retry_pause * 2).min(RETRY_PAUSE_MAX);
+                    retry_pause = (retry_pause * 2).min(COMPACTION_RETRY_PAUSE_MAX);
                 }
             }
         }
@@ -154,7 +149,7 @@ impl OldKeyRemover {
 
     fn warn_if_due(&self, next_warning: &mut Instant, why: &str) {
         if runtime::now() >= *next_warning {
-            *next_warning = runtime::now() + WARN_EVERY;
+            *next_warning = runtime::now() + OLD_KEYS_WARNING_INTERVAL;
             self.shared_state.counters.set_old_keys_removal_blocked(true);
             tracing::warn!("old keys are still on this disk, and the node will try again to remove them: {why}");
         }
@@ -177,7 +172,7 @@ impl OldKeyRemover {
         let upto = self.shared_state.view.read().applied_position().index;
         let mut position = self.shared_state.applied_position.subscribe();
         let since = runtime::now();
-        while self.has_follower_behind(upto) && runtime::now() - since < FOLLOWERS_WAIT {
+        while self.has_follower_behind(upto) && runtime::now() - since < LAGGING_FOLLOWERS_WAIT {
             position.changed().await?;
         }
 

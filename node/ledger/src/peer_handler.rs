@@ -13,6 +13,7 @@ use crate::raft::wire::{AppendReply, InvalidMessage, WireFormat, decode_required
 use crate::raft::{LogId, Membership, Proposal, Raft, Snapshot, SnapshotMeta, Types, Vote, vote_to_ballot};
 use crate::read_index::ReadIndex;
 use crate::rollback_check::RollbackCheck;
+use crate::timers::SLOW_DISKS_WAIT;
 use bytes::Bytes;
 use claviger_core::codec::Canonical;
 use claviger_core::mutation;
@@ -31,8 +32,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tracing::Instrument;
 
-/// Longest time for a forwarded proposal to be applied here. After that, its sender is told that the outcome is unknown.
-const PROPOSAL_MS_MAX: u64 = 10_000;
 /// Number of Raft frames after which a node without a cluster logs an error. A node that is just joining receives some before it has the
 /// genesis.
 const UNINITIALIZED_FRAMES_BEFORE_ERROR: u64 = 100;
@@ -237,7 +236,13 @@ impl LedgerFrameHandler {
             // A transfer overrides the lease of this node's leader, unless that leader was elected after the transfer began.
             let earlier_vote = Some(self.own_vote()).filter(|own| own.leader_id.term < request.vote.leader_id.term);
             request.leadership_transfer_from = request.leadership_transfer_from.and(earlier_vote);
-            return Ok(self.raft.vote(request).await.map_err(to_stopped_rejection)?.to_wire());
+            let candidate = request.vote.leader_id;
+
+            let response = self.raft.vote(request).await.map_err(to_stopped_rejection)?;
+            if !response.vote_granted {
+                self.discovery.log.election_backoff().record_refusal(candidate);
+            }
+            return Ok(response.to_wire());
         }
 
         let mut response = self.raft.pre_vote(request.clone()).await.map_err(to_stopped_rejection)?;
@@ -345,8 +350,7 @@ impl LedgerFrameHandler {
             return Err(FrameRejection::Unsigned);
         }
 
-        self.discovery.shared_state.commit_delay.record_waiting_follower(from);
-        let limit = Duration::from_millis(PROPOSAL_MS_MAX);
+        let limit = SLOW_DISKS_WAIT + self.peers.transfer_time_max(request.batch.len());
         let (verdict, leader) = match propose_batch_to_local_raft(&self.raft, request.batch, limit).await {
             WriteOutcome::Applied => (propose_reply::Verdict::Applied, None),
             WriteOutcome::NotLeader(leader) => (propose_reply::Verdict::NotLeader, leader),
@@ -381,7 +385,6 @@ impl LedgerFrameHandler {
             return self.answer_whether_following_leader(from, leads);
         }
 
-        self.discovery.shared_state.commit_delay.record_waiting_follower(from);
         let leader = self.read_index.leader();
         let mut reply = pb::BarrierReply { leader: leader.map_or(0, |node| node.0), ..Default::default() };
 

@@ -25,6 +25,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Throughput that a link needs, in bytes per millisecond: 4 Mbit/s. All other members may be behind the same link.
+const LINK_BYTES_PER_MS_MIN: u64 = 500;
+
 /// Why a frame was refused. The sender may know the reason: it belongs to this cluster, or learns nothing from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameRejection {
@@ -326,6 +329,13 @@ impl Peers {
             .filter(|announcement| present.contains(&announcement.node))
             .cloned()
             .collect()
+    }
+
+    /// How much longer to wait for a call with this many bytes. A call that ends before its bytes have arrived is repeated, and its
+    /// bytes then delay the next call even more.
+    pub fn transfer_time_max(&self, bytes: usize) -> Duration {
+        let alone = Duration::from_millis(bytes as u64 / LINK_BYTES_PER_MS_MIN);
+        if alone.is_zero() { alone } else { alone * self.other_members().len().max(1) as u32 }
     }
 
     /// Nodes that this node could ask: the members, and configured nodes that are not retired.

@@ -5,6 +5,7 @@ use crate::peer_handler::{WriteOutcome, propose_batch_to_local_raft};
 use crate::peers::Peers;
 use crate::raft::shared_state::{ProposalResult, SharedState};
 use crate::raft::{Raft, run_unless_leader_changes};
+use crate::timers::{OFFER_PAUSE, OFFER_WAIT};
 use crate::{InDoubtTxn, ProposeFailed, TxnSigner};
 use bytes::Bytes;
 use claviger_core::buggify;
@@ -28,10 +29,6 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 const BATCHES_IN_FLIGHT: usize = 2;
 /// How often a batch waits for more transactions, at most. Later ones go into the next batch.
 const GATHERS_MAX: usize = 4;
-/// Longest wait for a leader change before the same batch is offered again.
-const RETRY_MS: u64 = 50;
-/// Longest that one offer to a leader may take.
-const OFFER_MS_MAX: u64 = 3_000;
 /// Maximum size of a batch without its transactions, in bytes.
 const BATCH_MARGIN_BYTES: usize = 512;
 
@@ -371,8 +368,8 @@ impl Proposer {
                 WriteOutcome::Unknown => may_be_in_log = true,
             }
 
-            // Try again when the leader changes, or after `RETRY_MS`.
-            if let Ok(Err(_)) = runtime::timeout(Duration::from_millis(RETRY_MS), metrics.changed()).await {
+            // Try again when the leader changes, or after a pause.
+            if let Ok(Err(_)) = runtime::timeout(OFFER_PAUSE, metrics.changed()).await {
                 return OfferOutcome::Finished;
             }
         }
@@ -381,7 +378,7 @@ impl Proposer {
     }
 
     async fn offer_to_leader_once(&self, leader: Option<NodeId>, batch: &Bytes, deadline: Instant) -> WriteOutcome {
-        let limit = deadline.remaining().min(Duration::from_millis(OFFER_MS_MAX));
+        let limit = deadline.remaining().min(OFFER_WAIT + self.peers.transfer_time_max(batch.len()));
         let Some(leader) = leader else { return WriteOutcome::NotLeader(None) };
 
         let offer = async {

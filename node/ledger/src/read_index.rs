@@ -14,6 +14,7 @@ use crate::raft::log::RaftLog;
 use crate::raft::shared_state::SharedState;
 use crate::raft::wire::WireFormat;
 use crate::raft::{Raft, Types, Vote, run_unless_leader_changes};
+use crate::timers::{ASK_OTHERS_AFTER, BATCHING_WAIT, LEARNER_ROUND_TRIP_MAX, NEXT_ROUND_AFTER, RECENT_ROUND_WINDOW};
 use audit_heads::AuditHeadCounter;
 use claviger_core::buggify;
 use claviger_core::name::{NodeId, Revision};
@@ -34,22 +35,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// How long the fastest voters have alone, before the others are asked too.
-const ASK_OTHERS_AFTER: Duration = Duration::from_millis(10);
-/// The next round may begin when a round has lasted this long. Otherwise a request in a far region would wait for two round trips.
-const OVERLAP_AFTER: Duration = Duration::from_millis(20);
 /// One of this many rounds asks all voters at once, to find the fastest ones again.
 const ROUNDS_PER_RACE: usize = 64;
-/// The longest round trip to a learner. Its round lasts that much longer than a voter's.
-const LEARNER_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// How often a round lets other tasks join it, at most. Later requests go into the next round.
 const GATHERS_MAX: usize = 4;
-/// Longest time that a round waits for more requests.
-const BATCHING_WAIT: Duration = Duration::from_millis(1);
 /// A round waits while it has fewer requests than the previous round had, divided by this.
 const BATCHING_DIVISOR: usize = 4;
-/// A round waits only if the previous one ended less than this ago. After a longer pause, more requests are unlikely.
-const RECENT_ROUND_WINDOW: Duration = Duration::from_millis(5);
 
 /// The records that a reader needs to be current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -242,7 +233,7 @@ impl ReadIndex {
             let waiting = std::mem::take(&mut *self.forming.lock());
             let count = waiting.len();
             let mut round = Box::pin(self.clone().run_round_and_notify(waiting));
-            if runtime::timeout(OVERLAP_AFTER, &mut round).await.is_err() {
+            if runtime::timeout(NEXT_ROUND_AFTER, &mut round).await.is_err() {
                 drop(runtime::spawn(round));
             }
 

@@ -2,10 +2,10 @@
 //! state of the cluster, even if it has no contact with others. The answers are not proven, but they can only prevent a
 //! recovery.
 
-use crate::discovery::{ANSWER_WAIT, Discovery, LeaderSighting, NodeStanding};
-use crate::leader_tracker::LEADER_SILENCE;
+use crate::discovery::{Discovery, LeaderSighting, NodeStanding};
 use crate::peers::PeerReply;
 use crate::raft::snapshot::log_id_from_header_form;
+use crate::timers::{ANSWER_WAIT, LEADER_SILENCE};
 use claviger_core::cluster::config_chain::ConfigChain;
 use claviger_core::cluster::member_list::{MemberList, MemberRole};
 use claviger_core::custody::mandate::{Mandate, RecoverySource, SnapshotLogId};

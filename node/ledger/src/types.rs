@@ -1,6 +1,7 @@
 //! Types that the ledger and its callers share.
 
 use crate::DiskRollback;
+use crate::timers::{DEFAULT_ELECTION_MAX_MS, DEFAULT_ELECTION_MIN_MS, DEFAULT_HEARTBEAT_MS};
 use claviger_core::audit::SignedHead;
 use claviger_core::cluster::config::SignedConfig;
 use claviger_core::cluster::member_list::{MemberList, SignedGenesis};
@@ -61,9 +62,9 @@ pub struct LedgerTimings {
 impl Default for LedgerTimings {
     fn default() -> Self {
         LedgerTimings {
-            heartbeat_ms: 100,
-            election_min_ms: 300,
-            election_max_ms: 600,
+            heartbeat_ms: DEFAULT_HEARTBEAT_MS,
+            election_min_ms: DEFAULT_ELECTION_MIN_MS,
+            election_max_ms: DEFAULT_ELECTION_MAX_MS,
             snapshot_entries: 5_000,
             snapshot_chunk_bytes: CHUNK_BYTES,
             log_entries_kept: 1_000,

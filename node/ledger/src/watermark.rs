@@ -1,7 +1,7 @@
 //! Durable watermarks, in a small file of their own: how far log and vote are durable. A watermark is written after
 //! them, so it never claims more than there is. A vote's watermark is durable before any other node learns of the vote.
 //! A truncation's watermark is durable before the log is truncated. An append's watermark follows within
-//! [`MARK_MS_MAX`], and no append waits for it.
+//! `WATERMARK_DELAY_MAX`, and no append waits for it.
 //!
 //! Only one watermark at a time is written and synced. So a crash can damage only the last one: if another one cannot
 //! be read, the file is damaged.
@@ -17,8 +17,6 @@ use claviger_env::disk::{AppendFile, Disk, DiskFailed};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// Longest delay of the watermark of an append, in milliseconds, if the disk is not slower than that.
-pub(crate) const MARK_MS_MAX: u64 = 250;
 /// Length at which the other file is used for the next watermark, in bytes.
 const FILE_BYTES_MAX: usize = 600 * WATERMARK_BYTES;
 /// One file holds the watermarks. The other one exists only during the change from one to the other.

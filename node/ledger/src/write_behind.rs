@@ -4,6 +4,7 @@
 //! A held batch is readable at once, and goes to the disk as the first part of the next write of any kind. So the disk still gets all
 //! changes in their order, in synced batches, and a crash loses only the newest held ones.
 
+use crate::timers::HELD_MAX;
 use crate::{FatalError, HaltHandle};
 use bytes::Bytes;
 use claviger_core::mutation;
@@ -17,8 +18,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A held batch is written alone if no other write comes within this time.
-const HELD_MAX: Duration = Duration::from_millis(20);
 /// Batches that may be in memory at once. Each read looks into all of them.
 const LAYERS_MAX: usize = 4;
 

@@ -6,6 +6,7 @@ use crate::machine::compute_lineage;
 use crate::raft::restore::{RestoreFailed, SnapshotRestore};
 use crate::raft::snapshot::log_id_to_header_form;
 use crate::recovery;
+use crate::timers::SLOW_DISKS_WAIT;
 use crate::types::{ClusterProof, FatalError, InitializeFailed, PinRefused};
 use crate::{MemberAnswer, RecoveryBlocker};
 use claviger_core::cluster::address::AddressAnnouncement;
@@ -19,10 +20,6 @@ use claviger_env::runtime;
 use openraft::EmptyNode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Longest wait for the rollback check before Raft is initialized.
-const ROLLBACK_CHECK_WAIT: Duration = Duration::from_secs(10);
 
 /// A cluster that this node may join, as another node has described and proven it.
 pub struct JoinableCluster(DiscoveredCluster);
@@ -141,7 +138,7 @@ impl Ledger {
     /// Waits for the rollback check, which also runs on a node that starts during an init.
     async fn wait_for_rollback_check(&self) -> Result<(), InitializeFailed> {
         let mut answered = self.0.rollback_check.passed.subscribe();
-        match runtime::timeout(ROLLBACK_CHECK_WAIT, answered.wait_for(|answered| answered.then_some(()))).await {
+        match runtime::timeout(SLOW_DISKS_WAIT, answered.wait_for(|answered| answered.then_some(()))).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(InitializeFailed::Stopped),
             Err(_) => Err(InitializeFailed::NotInitialized),

@@ -4,19 +4,16 @@
 //! election timeout, so each election would be cut short by the next one. After storing a vote, a node therefore pauses: it neither asks
 //! for pre-votes nor grants them. The pause grows with the time that the vote took to store, and with each election that has failed.
 //! It ends when the new leader has committed an entry, so the loss of a working leader is always noticed after the configured timeout.
+//! A node that has refused the candidate does not pause. So if the candidate cannot win, a majority is free to elect another one.
 
-use super::LogId;
+use super::{LeaderId, LogId, Vote};
+use crate::timers::{ELECTION_PAUSE_MAX, FAILED_ELECTION_PAUSE, SUCCESSOR_ELECTION_WAIT};
 use claviger_core::mutation;
 use claviger_env::runtime::{self, Instant};
 use std::time::Duration;
 
 /// Another node's vote takes up to four syncs, if both of its own wait for earlier ones. This node's vote may have taken only one.
 const PAUSE_PER_STORE_TIME: u32 = 5;
-/// The pause after one failed election. It doubles with each further one, and exceeds the default timeout after the second.
-const FIRST_FAILURE_PAUSE: Duration = Duration::from_millis(150);
-const PAUSE_MAX: Duration = Duration::from_secs(8);
-/// The longest vote on a disk with syncs of one second.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
 pub(crate) struct ElectionBackoff {
@@ -27,21 +24,31 @@ pub(crate) struct ElectionBackoff {
     /// Terms in a row before `term` that had none.
     failures: u32,
     pause_end: Option<Instant>,
+    /// The candidate of the last stored vote, unless it has won. A node also stores a vote that it has only seen in an answer.
+    candidate: Option<LeaderId>,
+    /// The newest candidate that this node has refused.
+    refused: Option<LeaderId>,
     /// Until when this node leaves the election to others, because it has given up the lead.
     transfer_end: Option<Instant>,
 }
 
 impl ElectionBackoff {
-    pub fn record_vote(&mut self, term: u64, store_time: Duration) {
+    pub fn record_vote(&mut self, vote: Vote, store_time: Duration) {
+        let term = vote.leader_id.term;
         if term > self.term {
             self.failures = if self.has_succeeded() { 0 } else { self.failures.saturating_add(1) };
             self.term = term;
         }
 
-        let for_failures = FIRST_FAILURE_PAUSE * (2_u32.saturating_pow(self.failures) / 2);
-        let pause = for_failures.max(store_time * PAUSE_PER_STORE_TIME).min(PAUSE_MAX);
+        let for_failures = FAILED_ELECTION_PAUSE * (2_u32.saturating_pow(self.failures) / 2);
+        let pause = for_failures.max(store_time * PAUSE_PER_STORE_TIME).min(ELECTION_PAUSE_MAX);
         self.pause_end = Some(runtime::now() + pause);
+        self.candidate = (!vote.committed).then_some(vote.leader_id);
         self.transfer_end = None;
+    }
+
+    pub fn record_refusal(&mut self, candidate: LeaderId) {
+        self.refused = self.refused.max(Some(candidate));
     }
 
     pub fn record_commit(&mut self, entry: LogId) {
@@ -50,7 +57,7 @@ impl ElectionBackoff {
 
     /// openraft would ask for the lead again after one election timeout, while the successor is still storing its vote.
     pub fn record_transfer(&mut self) {
-        self.transfer_end = Some(runtime::now() + TRANSFER_PAUSE);
+        self.transfer_end = Some(runtime::now() + SUCCESSOR_ELECTION_WAIT);
     }
 
     /// True while the election of this node's last vote may still succeed, and must not be disturbed.
@@ -63,7 +70,8 @@ impl ElectionBackoff {
     }
 
     fn remaining_pause(&self) -> Duration {
-        self.pause_end.filter(|_| !self.has_succeeded()).map_or(Duration::ZERO, Instant::remaining)
+        let has_refused = self.candidate.is_some() && self.candidate == self.refused;
+        self.pause_end.filter(|_| !self.has_succeeded() && !has_refused).map_or(Duration::ZERO, Instant::remaining)
     }
 
     fn has_succeeded(&self) -> bool {
@@ -74,7 +82,6 @@ impl ElectionBackoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::LeaderId;
     use crate::tests::run_with_paused_time;
 
     #[test]
@@ -84,7 +91,7 @@ mod tests {
 
             let mut pauses = Vec::new();
             for term in 2..=99 {
-                backoff.record_vote(term, Duration::from_millis(1));
+                backoff.record_vote(Vote::new(term, 1), Duration::from_millis(1));
                 pauses.push(backoff.remaining_pause().as_millis());
             }
             assert_eq!(pauses[..4], [5, 150, 300, 600]);
@@ -93,7 +100,7 @@ mod tests {
             backoff.record_commit(LogId::new(LeaderId { term: 99, node_id: 1 }, 7));
             assert!(backoff.may_campaign());
 
-            backoff.record_vote(100, Duration::from_millis(1));
+            backoff.record_vote(Vote::new(100, 1), Duration::from_millis(1));
             assert_eq!(backoff.remaining_pause().as_millis(), 5);
         });
     }

@@ -6,7 +6,8 @@ use super::log_cache::LogCache;
 use super::log_size::LogSize;
 use super::wire::{WireFormat, decode, encode};
 use super::{Entry, LeaderId, LogId, Membership, Types, Vote, log_id_to_watermark_position, vote_to_ballot};
-use crate::watermark::{LogProgress, MARK_MS_MAX, WatermarkUrgency, WatermarkWriter};
+use crate::timers::WATERMARK_DELAY_MAX;
+use crate::watermark::{LogProgress, WatermarkUrgency, WatermarkWriter};
 use crate::{FatalError, HaltHandle};
 use bytes::Bytes;
 use claviger_core::mutation;
@@ -139,14 +140,14 @@ impl RaftLog {
         batch.put(Space::Raft, VOTE_KEY, encode(&Vote { leader_id, committed: true }));
     }
 
-    /// Writes a watermark when more entries have become durable, at most every `MARK_MS_MAX`.
+    /// Writes a watermark when more entries have become durable, at most every `WATERMARK_DELAY_MAX`.
     pub async fn write_watermarks_forever(self) {
         loop {
             self.0.watermark_notify.notified().await;
             if self.write_watermark(WatermarkUrgency::Soon).await.is_err() {
                 return;
             }
-            runtime::sleep(Duration::from_millis(MARK_MS_MAX)).await;
+            runtime::sleep(WATERMARK_DELAY_MAX).await;
         }
     }
 
@@ -401,7 +402,7 @@ impl RaftLogStorage<Types> for RaftLog {
         self.0.cache.lock().vote = Some(*vote);
         self.write_watermark(WatermarkUrgency::Now).await?;
 
-        self.election_backoff().record_vote(vote.leader_id.term, runtime::now() - began);
+        self.election_backoff().record_vote(*vote, runtime::now() - began);
         Ok(())
     }
 

@@ -1,7 +1,6 @@
 //! openraft, and everything that depends on it: its types, runtime, log, state machine and network.
 
 mod append_times;
-pub(crate) mod commit_delay;
 pub(crate) mod election_backoff;
 pub(crate) mod log;
 mod log_cache;

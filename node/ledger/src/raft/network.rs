@@ -8,6 +8,7 @@ use super::wire::{AppendReply, InvalidMessage, WireFormat, decode_required};
 use super::{LogId, Snapshot, Types, Vote, log_id_to_watermark_position, vote_to_ballot};
 use crate::peers::{FrameRejection, Peers};
 use crate::rollback_check::DiskFactsStore;
+use crate::timers::{CALL_WAIT, CHUNK_WAIT, SLOW_APPEND_WAIT, SLOW_DISKS_WAIT, SNAPSHOT_INSTALL_WAIT};
 use bytes::Bytes;
 use claviger_core::codec::Canonical;
 use claviger_core::name::{Digest, NodeId};
@@ -16,11 +17,9 @@ use claviger_env::network::PeerCallFailed;
 use claviger_env::runtime;
 use claviger_proto::peer::v1 as pb;
 use claviger_proto::peer::v1::{raft_reply, raft_request};
-use futures_util::Stream;
 use futures_util::future::{Either, select};
-use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, RemoteError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -33,21 +32,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Longest wait for the answer to an append, in milliseconds, without the time to transfer its bytes. It allows for a round trip to another
-/// continent. openraft sends nothing else to that node meanwhile.
-const APPEND_CALL_MS: u64 = 1_000;
-/// How much longer an append waits for a node that keeps answering heartbeats, because only its disk can be slow.
-const SLOW_APPEND_WAIT: Duration = Duration::from_secs(3);
 /// Longest wait for the answer to a heartbeat, in heartbeat intervals. openraft sends that node no other heartbeat meanwhile.
 const HEARTBEAT_CALL_INTERVALS: u32 = 2;
-/// Longest wait for a vote. A voter syncs its disk twice before it answers, and may have to store its own candidacy first.
-const VOTE_CALL_WAIT: Duration = Duration::from_secs(10);
-/// Throughput that a link needs, in bytes per millisecond: 4 Mbit/s. All other members may be behind the same link.
-const LINK_BYTES_PER_MS_MIN: u64 = 500;
-/// Longest wait for the answer to the end of a snapshot, in milliseconds. The other node verifies and installs the snapshot meanwhile.
-const SNAPSHOT_CALL_MS: u64 = 30_000;
-/// Longest wait until a chunk that has arrived is durable on the other node, in milliseconds. After that, the transfer continues where it was interrupted.
-const CHUNK_CALL_MS: u64 = 5_000;
 const UNREADABLE: &str = "the peer's answer cannot be read";
 
 /// Creates Raft's clients for other nodes. Heartbeats and snapshots have clients of their own, so that none of them
@@ -149,7 +135,7 @@ impl RaftClient {
     }
 
     async fn send_entries(&self, body: raft_request::Body, bytes: usize) -> Result<raft_reply::Body, RaftRpcError> {
-        let limit = Duration::from_millis(APPEND_CALL_MS + self.transfer_ms_max(bytes));
+        let limit = CALL_WAIT + self.peers.transfer_time_max(bytes);
         let missed_before = self.missed_heartbeats.load(Relaxed);
         let mut call = pin!(self.send_request_as_rpc(RPCTypes::AppendEntries, body, limit + SLOW_APPEND_WAIT));
 
@@ -158,12 +144,6 @@ impl RaftClient {
             Err(_) if bytes > 0 && self.missed_heartbeats.load(Relaxed) == missed_before => call.await,
             Err(_) => Err(self.to_rpc_error(RPCTypes::AppendEntries, limit, PeerCallFailed::TimedOut)),
         }
-    }
-
-    /// A call that ends before its bytes have arrived is repeated, and its bytes then delay the next call even more.
-    fn transfer_ms_max(&self, bytes: usize) -> u64 {
-        let alone = bytes as u64 / LINK_BYTES_PER_MS_MIN;
-        if alone == 0 { 0 } else { alone * self.peers.other_members().len().max(1) as u64 }
     }
 
     /// Records what the peer has acknowledged, and translates its reply for openraft.
@@ -256,8 +236,8 @@ impl RaftClient {
     ) -> Result<pb::SnapshotReply, RaftRpcError> {
         let header = Bytes::from(snapshot_sender.header().to_bytes());
         let offer = pb::SnapshotOffer { vote: Some(vote.to_wire()), header, anew: restart };
-        let answer = self.send_snapshot_request(raft_request::Body::Offer(offer), CHUNK_CALL_MS).await;
-        answer.map_err(|failed| self.snapshot_rpc_error(CHUNK_CALL_MS, failed))
+        let answer = self.send_snapshot_request(raft_request::Body::Offer(offer), CHUNK_WAIT).await;
+        answer.map_err(|failed| self.snapshot_rpc_error(CHUNK_WAIT, failed))
     }
 
     /// Sends the chunks and the end, one after another. Each is durable on the other node before the next one is cut.
@@ -271,8 +251,8 @@ impl RaftClient {
         let image = snapshot_sender.header().snapshot_id();
 
         while let Some((part, digest)) = chunker.next_part().map_err(|failed| to_unreachable_error(&failed))? {
-            let work_ms = if chunker.is_finished() { SNAPSHOT_CALL_MS } else { CHUNK_CALL_MS };
-            let limit = work_ms + self.transfer_ms_max(part.len());
+            let work = if chunker.is_finished() { SNAPSHOT_INSTALL_WAIT } else { CHUNK_WAIT };
+            let limit = work + self.peers.transfer_time_max(part.len());
             let part = pb::SnapshotPart {
                 vote: Some(vote.to_wire()),
                 image: Bytes::copy_from_slice(&image.0),
@@ -312,16 +292,16 @@ impl RaftClient {
     async fn send_snapshot_request(
         &self,
         body: raft_request::Body,
-        limit_ms: u64,
+        limit: Duration,
     ) -> Result<pb::SnapshotReply, PeerCallFailed> {
-        match self.send_request(body, Duration::from_millis(limit_ms)).await? {
+        match self.send_request(body, limit).await? {
             raft_reply::Body::Snapshot(reply) => Ok(reply),
             _ => Err(PeerCallFailed::Refused(UNREADABLE.to_owned())),
         }
     }
 
-    fn snapshot_rpc_error(&self, limit_ms: u64, failed: PeerCallFailed) -> RaftRpcError {
-        self.to_rpc_error(RPCTypes::InstallSnapshot, Duration::from_millis(limit_ms), failed)
+    fn snapshot_rpc_error(&self, limit: Duration, failed: PeerCallFailed) -> RaftRpcError {
+        self.to_rpc_error(RPCTypes::InstallSnapshot, limit, failed)
     }
 
     /// Drops a snapshot that was sent, unless it is also being sent to another node. So the next node that needs one gets a newer one.
@@ -367,18 +347,6 @@ impl RaftNetworkV2<Types> for RaftClient {
         self.accept_append_reply(&request, decode_reply_field(Some(reply))?)
     }
 
-    fn stream_append<'s, S>(
-        &'s mut self,
-        requests: S,
-        option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RaftRpcError>>, RaftRpcError>>
-    where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
-    {
-        let requests = self.shared_state.commit_delay.merge_commits(self.target, requests);
-        stream_append_sequential(self, requests, option)
-    }
-
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
@@ -386,7 +354,7 @@ impl RaftNetworkV2<Types> for RaftClient {
     ) -> Result<VoteResponse<Types>, RaftRpcError> {
         let vote = request.vote;
         let body = raft_request::Body::Vote(request.to_wire());
-        let reply = self.send_request_as_rpc(RPCTypes::Vote, body, option.hard_ttl().max(VOTE_CALL_WAIT)).await?;
+        let reply = self.send_request_as_rpc(RPCTypes::Vote, body, option.hard_ttl().max(SLOW_DISKS_WAIT)).await?;
         let raft_reply::Body::Vote(reply) = reply else { return Err(unreadable_reply_error()) };
         let answer: VoteResponse<Types> = decode_reply_field(Some(reply))?;
 

@@ -1,7 +1,6 @@
 //! What the state machine shares with the rest of the ledger: its state, the view for readers, and the callers that wait for it.
 
 use super::LogId;
-use super::commit_delay::CommitDelay;
 use super::quorum_watch::QuorumWatch;
 use super::snapshot_sender::SnapshotSender;
 use crate::divergence::DivergenceSigns;
@@ -30,7 +29,6 @@ pub(crate) struct SharedState {
     /// The snapshot that is being sent. Kept between two attempts, so that the second one can continue where the first was interrupted.
     pub outgoing_snapshot: Mutex<Option<Arc<SnapshotSender>>>,
     pub announced_commit: AnnouncedCommit,
-    pub commit_delay: CommitDelay,
     pub quorum_watch: QuorumWatch,
     pub divergence: DivergenceSigns,
 }

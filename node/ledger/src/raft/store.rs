@@ -1,7 +1,6 @@
 //! The state machine as openraft sees it. It applies entries and stores their effects in one batch. After that, in this order: the
 //! view changes, caches drop changed records, waiting callers wake.
 
-use super::commit_delay::CommitDelay;
 use super::log::{RaftLog, entry_size_in_bytes};
 use super::quorum_watch::QuorumWatch;
 use super::shared_state::{AnnouncedCommit, OutcomeWaiters, SharedState};
@@ -167,7 +166,6 @@ impl StateMachineStore {
             state_copies: StateCopies::new(state_copy),
             outgoing_snapshot: Mutex::default(),
             announced_commit: AnnouncedCommit::default(),
-            commit_delay: CommitDelay::default(),
             quorum_watch: QuorumWatch::default(),
             divergence: DivergenceSigns::new(),
         };

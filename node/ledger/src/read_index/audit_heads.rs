@@ -5,15 +5,13 @@
 
 use crate::raft::Entry;
 use crate::raft::log::RaftLog;
+use crate::timers::SKIPPED_HEAD_AGE_MAX;
 use claviger_core::codec::Canonical;
 use claviger_core::record::Table;
 use claviger_core::txn::{Effect, SignedBatch, Txn};
 use openraft::entry::EntryPayload;
 use parking_lot::Mutex;
-use std::time::Duration;
 
-/// A node whose disk hangs cannot sync its audit log either, so it must soon stop serving. Applying an entry takes up to four syncs.
-const SKIPPED_AGE_MAX: Duration = Duration::from_secs(5);
 /// A longer batch is not worth decoding: one head with its closed records is shorter.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
@@ -25,7 +23,7 @@ impl AuditHeadCounter {
     /// The number of recent entries up to `committed` that change nothing but audit heads.
     pub fn count_entries_up_to(&self, committed: u64, log: &RaftLog) -> u64 {
         let (last_index, last_count) = *self.0.lock();
-        let is_recent = |index: u64| log.entry_age(index) < SKIPPED_AGE_MAX;
+        let is_recent = |index: u64| log.entry_age(index) < SKIPPED_HEAD_AGE_MAX;
         if last_index == committed && (last_count == 0 || is_recent(committed + 1 - last_count)) {
             return last_count;
         }

@@ -15,6 +15,7 @@ use crate::peers::{FrameRejection, Peers};
 use crate::raft::log::RaftLog;
 use crate::raft::wire::{WireFormat, decode_required};
 use crate::raft::{Raft, StoredMembership, Types, log_id_to_watermark_position, vote_to_ballot};
+use crate::timers::{BACKGROUND_INTERVAL, CALL_WAIT, RETRY_PAUSE, ROLLBACK_QUERY_INTERVAL};
 use crate::watermark::LogProgress;
 use crate::{DiskRollback, FatalError, HaltHandle};
 use claviger_core::cluster::member_list::{ACTIVE_MEMBERS_MAX, MemberList};
@@ -32,16 +33,6 @@ use openraft::RaftState;
 use openraft_rt::WatchReceiver;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How often a leader tells the others what it knows, and every node stores what it knows.
-const BROADCAST_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait for one answer, before all nodes that have not answered are asked again.
-const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// Pause between two rounds of asking.
-const QUERY_INTERVAL: Duration = Duration::from_millis(200);
-/// The same, after enough nodes have answered.
-const QUERY_INTERVAL_AFTER_PASS: Duration = Duration::from_secs(5);
 
 pub(crate) struct RollbackCheck {
     pub peers: Arc<Peers>,
@@ -111,7 +102,7 @@ impl RollbackCheck {
                 }
             }
 
-            runtime::sleep(if *self.passed.borrow() { QUERY_INTERVAL_AFTER_PASS } else { QUERY_INTERVAL }).await;
+            runtime::sleep(if *self.passed.borrow() { ROLLBACK_QUERY_INTERVAL } else { RETRY_PAUSE }).await;
         }
     }
 
@@ -137,7 +128,7 @@ impl RollbackCheck {
     /// Stores what is known every second, and tells it to the others while this node leads.
     pub async fn save_and_broadcast_facts_forever(self: Arc<Self>) {
         loop {
-            runtime::sleep(BROADCAST_INTERVAL).await;
+            runtime::sleep(BACKGROUND_INTERVAL).await;
             let leads = self.record_commits_if_leader();
             if let Err(failed) = self.memory.save_changed_facts().await {
                 return self.halt.halt(FatalError::Disk(failed));
@@ -176,7 +167,7 @@ impl RollbackCheck {
 
     async fn send_request_to_member(&self, to: NodeId, body: recall_request::Body) -> Option<pb::RecallReply> {
         let request = pb::RecallRequest { envelope: None, body: Some(body) };
-        self.peers.call_member(to, request, ANSWER_WAIT).await.ok()
+        self.peers.call_member(to, request, CALL_WAIT).await.ok()
     }
 
     async fn ask_member_about_own_disk(&self, node: NodeId) -> Option<DiskReport> {

@@ -76,13 +76,6 @@ impl Service {
 
         let _admission = self.admit_change(ctx).await?;
 
-        if let Some(decision) = self.decide_without_read_index(ctx, on.clone(), &idempotency_key, &decide)
-            && let ProposalOutcome::Accepted(revision) = propose_in_detached_task(ctx, decision.txn).await?
-        {
-            ctx.set_answer_revision(revision);
-            return Ok((decision.outcome, revision));
-        }
-
         let mut clocks_compared = false;
         for _ in 0..CHANGE_ATTEMPTS_MAX {
             let read_view = ctx.await_read_view(ReadOptions::default()).await?;
@@ -141,39 +134,6 @@ impl Service {
 
         let admitted = runtime::timeout(ctx.time_left(), self.limits.changes.await_admission(ctx.caller()?)).await;
         Ok(Some(admitted.map_err(|_| UnavailableReason::Overloaded)??))
-    }
-
-    /// Saves a round trip when keys are created one after another at the leader. The transaction applies only if the records that it has
-    /// read are still current. Only the feature level and the first verification of the shares are not compared, and neither goes back.
-    /// Nothing checks a refusal or a stored result in that way, so those give `None`, and need a read index.
-    fn decide_without_read_index<A: Action, T: ReplayableResult>(
-        &self,
-        ctx: &RequestContext,
-        on: A::On,
-        idempotency_key: &OptionalIdempotencyKey,
-        decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<T>, Error>,
-    ) -> Option<Decision<T>> {
-        let creates_key = matches!(A::OPERATION, Operation::CreateKey | Operation::CreateKeyWithOptions);
-        if !creates_key || !self.ledger.has_just_confirmed_lead() || self.ledger.is_restore_rehearsal() {
-            return None;
-        }
-
-        let read_view = self.local_view();
-        if read_view.ledger.feature_level() < ctx.operation().feature_level()
-            || self.must_compare_clocks(&read_view.ledger)
-        {
-            return None;
-        }
-
-        let permit = self.authorize::<A>(ctx.caller().ok()?, on, &read_view).ok()?;
-        if read_result_stored_for_idempotency_key::<A, T>(&permit, &read_view, idempotency_key).ok()?.is_some() {
-            return None;
-        }
-
-        match self.decide_change(ctx, &read_view, permit, idempotency_key, decide).ok()? {
-            ApprovalVerdict::Proceed(decision) => Some(decision),
-            ApprovalVerdict::NeedsApproval(..) => None,
-        }
     }
 
     fn decide_change<A: Action, T>(
