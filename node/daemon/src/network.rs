@@ -46,6 +46,9 @@ const REDIAL_PAUSE_MS: u64 = 50;
 /// TCP doubles its pause after each lost packet, so an outage can last twice as long as its cause. A new connection tries every
 /// second. So new calls leave a connection that has answered nothing for this long, which is twice the longest round trip.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// A connection that is silent for this long is dropped.
+const DROPPED_AFTER: Duration =
+    Duration::from_millis(peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP_ALIVE_ANSWER_MS_MAX);
 /// The maximum number of addresses that are remembered. A cluster has fewer, so only a mistake can reach this limit.
 const CONNECTIONS_MAX: usize = 256;
 /// A longer frame, in bytes, uses the connection for long frames.
@@ -283,6 +286,8 @@ struct PendingRequests {
     last_activity: Mutex<Instant>,
     /// When the first request since the last answer was sent.
     unanswered_since: Mutex<Option<Instant>>,
+    /// Until when a long frame may be under way. Buffers and proxies take it at once, long before a narrow link has carried it.
+    transfer_until: Mutex<Instant>,
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<Option<WireResult>>>>,
 }
 
@@ -292,6 +297,7 @@ impl PendingRequests {
             last_call_id: AtomicU64::new(0),
             last_activity: Mutex::new(Instant::now()),
             unanswered_since: Mutex::default(),
+            transfer_until: Mutex::new(Instant::now()),
             waiting: Mutex::default(),
         }
     }
@@ -312,6 +318,10 @@ impl PendingRequests {
 
     fn lock_unanswered_since(&self) -> MutexGuard<'_, Option<Instant>> {
         self.unanswered_since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock_transfer_until(&self) -> MutexGuard<'_, Instant> {
+        self.transfer_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn run_connection(
@@ -341,7 +351,14 @@ impl PendingRequests {
         if answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
             return None;
         }
+
         self.lock_unanswered_since().get_or_insert_with(Instant::now);
+        // Repeated frames must not keep a dead connection for ever.
+        if body.len() > SHORT_BYTES_MAX && self.idle_time() <= DROPPED_AFTER {
+            let mut transfer_until = self.lock_transfer_until();
+            *transfer_until = (*transfer_until).max(Instant::now() + deadline);
+        }
+
         let call = self.last_call_id.fetch_add(1, Ordering::Relaxed) + 1;
         if let Some(answer) = answer {
             self.lock_waiting().insert(call, answer);
@@ -384,12 +401,12 @@ impl PendingRequests {
     fn prune_callers_and_ping_or_time_out(&self, requests: &mpsc::WeakSender<QueuedRequest>) -> io::Result<()> {
         let silent = self.idle_time();
         self.lock_waiting().retain(|_, waiting| !waiting.is_closed());
-        let (ping_after_ms, drop_after_ms) =
-            (peer_framing::KEEP_ALIVE_MS, peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP_ALIVE_ANSWER_MS_MAX);
-        if silent > Duration::from_millis(drop_after_ms) {
+        if silent > DROPPED_AFTER && Instant::now() > *self.lock_transfer_until() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        if let Some(requests) = requests.upgrade().filter(|_| silent > Duration::from_millis(ping_after_ms)) {
+        if let Some(requests) =
+            requests.upgrade().filter(|_| silent > Duration::from_millis(peer_framing::KEEP_ALIVE_MS))
+        {
             let ping =
                 QueuedRequest { kind: peer_framing::PING, body: Bytes::new(), deadline: Duration::ZERO, answer: None };
             // If the queue is full, the frames in it serve as a ping.

@@ -294,6 +294,22 @@ async fn silent_connection_is_dropped_and_dialled_again() {
 }
 
 #[tokio::test]
+async fn silent_connection_stays_until_the_deadline_of_a_long_frame() {
+    let peers = TestAuthority::new();
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (to, _stop) = serve_echo(&two);
+    let (network, proxy) = (new_peer_network(&one), TestProxy::start(to).await);
+    let long = "x".repeat(SHORT_BYTES_MAX + 1);
+    call_node_2_with_text(&network, proxy.address, &long, 5_000).await.unwrap();
+
+    proxy.open.send_replace(false);
+    tokio::time::pause();
+    assert_eq!(call_node_2_with_text(&network, proxy.address, &long, 20_000).await, Err(PeerCallFailed::TimedOut));
+    let repeated = call_node_2_with_text(&network, proxy.address, &long, 20_000).await;
+    assert_eq!(repeated, Err(PeerCallFailed::Unreachable), "the next frame does not keep it");
+}
+
+#[tokio::test]
 async fn new_calls_leave_a_stalled_connection_but_not_an_idle_one() {
     let peers = TestAuthority::new();
     let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));

@@ -35,8 +35,8 @@ const SHORT_BYTES_MAX: usize = 4 << 10;
 /// A connection is dropped if the peer reads nothing of an answer for this time, in milliseconds.
 const WRITE_STALL_MS_MAX: u64 = peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP_ALIVE_ANSWER_MS_MAX;
 /// A connection without requests and answers is dropped after this time, in milliseconds: a living peer would have sent
-/// a ping.
-const SILENCE_MS_MAX: u64 = 30_000;
+/// a ping. On a narrow link, the ping may wait behind a long frame.
+const SILENCE_MS_MAX: u64 = peer_framing::KEEP_ALIVE_MS + PEER_CALL_MS_MAX;
 
 /// Serves peers until `stop`, then finishes the frames in flight.
 pub async fn serve_peer_connections(
