@@ -2,6 +2,7 @@
 
 mod disks;
 mod hsm_keys;
+mod links;
 mod snapshots;
 
 use crate::api::ApiCall;
@@ -84,6 +85,8 @@ impl ActiveFault {
             FaultKind::OneWayPartition => self.partition_one_way().await,
             FaultKind::ChainPartition => self.partition_into_chain().await,
             FaultKind::SlowLink => self.slow_random_link_for_duration().await,
+            FaultKind::NarrowLink => self.narrow_link_of_leader().await,
+            FaultKind::DistantVoters => self.move_voters_apart().await,
             FaultKind::LossyNetwork => self.degrade_network().await,
             FaultKind::IsolateRegion => {
                 self.isolate_nodes_for_duration(self.sim.cluster.remote_region_node_ids()).await

@@ -22,6 +22,10 @@ pub enum FaultKind {
     RaftBlocked,
     /// One link is slow in one direction.
     SlowLink,
+    /// All frames of the leader share one link of 4 Mbit/s.
+    NarrowLink,
+    /// Some voters are as far from the others as the heartbeat interval allows.
+    DistantVoters,
     /// Many frames are lost, delayed and duplicated.
     LossyNetwork,
     /// The remote region is partitioned from all other nodes.
@@ -81,7 +85,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// All kinds that any run can have. Plans are drawn in this order, so reordering changes the run of every seed.
+    /// The kinds that a schedule begins with. Plans are drawn in this order, so reordering changes the run of every seed.
     pub const ALL: [FaultKind; 29] = [
         FaultKind::IsolateLeader,
         FaultKind::IsolateMinority,
@@ -336,7 +340,12 @@ impl RunPlan {
             120_000,
             &region,
         );
-        for (kind, purpose) in [(FaultKind::DiskHangs, "disk hangs"), (FaultKind::CompactionFails, "compactions")] {
+        for (kind, purpose) in [
+            (FaultKind::DiskHangs, "disk hangs"),
+            (FaultKind::CompactionFails, "compactions"),
+            (FaultKind::NarrowLink, "narrow link"),
+            (FaultKind::DistantVoters, "distant voters"),
+        ] {
             let prng = Prng::new(seed, purpose);
             let count = if prng.is_true_once_in(3) { prng.in_range(1..4) } else { 0 };
             plan.schedule_extra_faults_of_kind(kind, count, 40_000, &prng);

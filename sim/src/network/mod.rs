@@ -157,7 +157,12 @@ impl SimNetwork {
         self.packets.add_link_latency(from, to, us);
     }
 
-    /// Removes the added latency from all slow links.
+    /// Makes all frames of `from` share one link with this bandwidth.
+    pub fn share_narrow_link(&self, from: NodeId, bytes_per_ms: u64) {
+        self.packets.share_narrow_link(from, bytes_per_ms);
+    }
+
+    /// Removes the added latency from all slow links, and widens the shared ones.
     pub fn heal_slow_links(&self) {
         self.packets.heal_slow_links();
     }

@@ -62,6 +62,8 @@ struct PacketSimulatorState {
     remote: (BTreeSet<NodeId>, u64),
     /// The bandwidth of each link. 0 means unlimited.
     bytes_per_ms: u64,
+    /// Nodes whose frames all share one link, and its bytes per millisecond.
+    narrow_senders: BTreeMap<NodeId, u64>,
     /// When each connection finishes sending its earlier frames.
     busy_until: BTreeMap<LinkConnection, Instant>,
     /// Nodes whose Raft frames are dropped, in both directions.
@@ -114,6 +116,7 @@ impl PacketSimulator {
             slow_us: BTreeMap::new(),
             remote: (BTreeSet::new(), 0),
             bytes_per_ms: 0,
+            narrow_senders: BTreeMap::new(),
             busy_until: BTreeMap::new(),
             raft_blocked: BTreeSet::new(),
             snapshot_cuts: (0, 0),
@@ -143,8 +146,14 @@ impl PacketSimulator {
         self.0.lock().slow_us.insert((from, to), us);
     }
 
+    pub(super) fn share_narrow_link(&self, from: NodeId, bytes_per_ms: u64) {
+        self.0.lock().narrow_senders.insert(from, bytes_per_ms);
+    }
+
     pub(super) fn heal_slow_links(&self) {
-        self.0.lock().slow_us.clear();
+        let mut state = self.0.lock();
+        state.slow_us.clear();
+        state.narrow_senders.clear();
     }
 
     pub(super) fn set_remote_region(&self, remote: BTreeSet<NodeId>, us: u64) {
@@ -259,10 +268,17 @@ impl PacketSimulatorState {
     /// Queues `bytes` behind earlier frames, and returns the microseconds until they are sent. Earlier frames use
     /// bandwidth even if their sender has timed out.
     fn reserve_bandwidth_and_get_delay_us(&mut self, link: Option<DirectedLink>, bytes: u64) -> u64 {
-        let Some(link) = link.filter(|_| self.bytes_per_ms > 0) else { return 0 };
+        let Some((from, to)) = link else { return 0 };
+        // A shared link has one queue for all receivers.
+        let (link, bytes_per_ms) = match self.narrow_senders.get(&from) {
+            Some(shared_bytes_per_ms) => ((from, from), *shared_bytes_per_ms),
+            None if self.bytes_per_ms > 0 => ((from, to), self.bytes_per_ms),
+            None => return 0,
+        };
+
         let now = Instant::now();
         let free = self.busy_until.entry((link, bytes > LARGE_FRAME_BYTES)).or_insert(now);
-        *free = now.max(*free) + Duration::from_micros(bytes * 1_000 / self.bytes_per_ms);
+        *free = now.max(*free) + Duration::from_micros(bytes * 1_000 / bytes_per_ms);
         (*free - now).as_micros() as u64
     }
 

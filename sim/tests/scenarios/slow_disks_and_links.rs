@@ -1,9 +1,9 @@
 //! Slow syncs, links with little bandwidth, and a node in another region, also behind a lossy link.
 
-use claviger_core::name::{NodeId, TxnId};
+use claviger_core::name::{NodeId, Revision, TxnId};
 use claviger_core::record::RecordView;
 use claviger_core::txn::{Effect, Precondition, Put, Txn, TxnOutcome};
-use claviger_ledger::{Ledger, LedgerTimings};
+use claviger_ledger::{Ledger, LedgerTimings, ReadScope};
 use claviger_sim::disk::DiskDurability;
 use claviger_sim::ledger_only::cluster::{LedgerCluster, NODES, record_key_of_register};
 use claviger_sim::network::NetworkFaultOptions;
@@ -115,6 +115,22 @@ fn largest_batch_and_catch_up_work_over_a_narrow_link() {
         let leader = cluster.leader().and_then(|leader| cluster.ledger_of_node(leader)).expect("it has one");
         measure_wait_until(|| behind.status().applied_index >= leader.status().applied_index).await;
         assert_eq!(behind.status().installed_index, None, "by the log");
+    });
+}
+
+#[test]
+fn largest_batches_reach_both_followers_over_one_shared_link() {
+    block_on_with_simulated_time(async {
+        let cluster = start_cluster_with_io_limits(2, 0, 0).await;
+        let leader = cluster.leader().unwrap();
+        cluster.network.share_narrow_link(leader, 500);
+
+        // Sending 3 MB to each follower once takes 12 s.
+        for number in 1..=3 {
+            let took = timed_large_write(&cluster, number).await;
+            assert!(took < Duration::from_secs(13), "{took:?}");
+        }
+        assert_eq!(cluster.leader(), Some(leader));
     });
 }
 
@@ -244,4 +260,45 @@ fn leader_that_pauses_for_less_than_the_election_timeout_stays() {
 
         assert_eq!(ledger.status().term, term);
     });
+}
+
+/// Pauses the leader of a cluster on slow disks. Returns the time until a read succeeds at a leader again.
+async fn time_outage_after_pause(seed: u64, pause: Duration) -> Duration {
+    let cluster = start_cluster_with_io_limits(seed, 300_000, 0).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let context = cluster.runtime_context_of_node(cluster.leader().unwrap()).unwrap();
+
+    let began = tokio::time::Instant::now();
+    context.suspend();
+    tokio::time::sleep(pause).await;
+    context.resume();
+
+    let mut last_failure = tokio::time::Instant::now();
+    while began.elapsed() < Duration::from_secs(8) {
+        if !can_read_at_leader(&cluster).await {
+            last_failure = tokio::time::Instant::now();
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    last_failure - began
+}
+
+async fn can_read_at_leader(cluster: &LedgerCluster) -> bool {
+    let Some(leader) = cluster.leader() else { return false };
+    let ledger = cluster.ledger_of_node(leader).unwrap();
+    let limit = Duration::from_millis(50);
+    let scope = ReadScope::WithoutAuditHeadsAfter(Revision::ZERO);
+
+    let read = async move { ledger.wait_for_read_index_or_stall(scope, limit, limit).await };
+    matches!(cluster.run_on_node(leader, read).await, Some(Ok(_)))
+}
+
+/// The leader resumes while a candidate stores its vote. It renews its lease at the third node, which then refuses the candidate.
+#[test]
+fn election_that_cannot_succeed_does_not_delay_the_next_one() {
+    for seed in 1..=8 {
+        let outage = block_on_with_simulated_time(time_outage_after_pause(seed, Duration::from_millis(900)));
+        // One election takes 2.5 s on these disks, and the pause after a vote 3 s.
+        assert!(outage < Duration::from_millis(4_500), "seed {seed}: {outage:?}");
+    }
 }
