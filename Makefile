@@ -308,7 +308,7 @@ BENCH_PROGRAMS = $(RELEASE_BUILD) $(RELEASE_CRATES) -p claviger-test-nodes -p cl
 
 .PHONY: bench
 ## ONLY=calls,bulk,algorithms,pkcs11,hsm,protocols,file,writes,failover,openbao,
-## import,access,overload,growth,backups,libraries
+## import,access,overload,growth,backups,disks,links,libraries
 ## not in the whole run: ONLY=teams, ONLY=audit, ONLY=builds AGAINST=another clavigerd
 bench: setup-bench release ## What operations cost, beside etcd and OpenBao; 30 minutes
 	$(BENCH_PROGRAMS)
@@ -319,9 +319,11 @@ bench-chart: ## Redraw the manual's chart from the last `make bench`
 	/usr/bin/python3 tools/bench/chart.py $(TARGET)/bench.json docs/speed-openbao.svg
 
 .PHONY: bench-scale
+## AGAINST=another clavigerd, to compare the start times
 bench-scale: release ## A node with 100, 100,000 and a million keys
 	$(BENCH_PROGRAMS)
-	$(TARGET)/release/bench --out $(TARGET)/bench-scale.json --only growth --keys 100,100000,1000000 --rounds 91
+	$(TARGET)/release/bench --out $(TARGET)/bench-scale.json --only growth --keys 100,100000,1000000 --rounds 91 \
+		$(if $(AGAINST),--against "$(AGAINST)")
 
 .PHONY: bench-region
 bench-region: release ## A second region 0, 20 and 80 ms away, and a restore of 100,000 keys

@@ -233,6 +233,8 @@ pub enum FaultClass {
     DayPasses,
     /// The syncs of one node do not return.
     DiskHangs,
+    /// The syncs of one node take up to a second.
+    OneSlowDisk,
     /// The syncs of all nodes take up to a second.
     SlowDisks,
     /// As `SlowDisks`, and `nodes` are killed.
@@ -245,8 +247,8 @@ pub enum FaultClass {
 
 impl FaultClass {
     /// True if a node that works may take longer than the probes and the pinned clients wait.
-    pub fn slows_all_disks(self) -> bool {
-        matches!(self, FaultClass::SlowDisks | FaultClass::SlowElection)
+    pub fn slows_disks(self) -> bool {
+        matches!(self, FaultClass::OneSlowDisk | FaultClass::SlowDisks | FaultClass::SlowElection)
     }
 
     pub fn breaks_links_between_nodes(self) -> bool {

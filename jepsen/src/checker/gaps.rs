@@ -250,7 +250,7 @@ fn classify_fault(history: &History, fault: &Fault, host: &str, region: Option<R
         FaultClass::DegradedLinks => Situation::DegradedLinks,
         FaultClass::WrongClock => Situation::WrongClock,
         FaultClass::DayPasses => Situation::TimeSkipped,
-        FaultClass::DiskHangs => Situation::DiskHangs,
+        FaultClass::DiskHangs | FaultClass::OneSlowDisk => Situation::DiskHangs,
         FaultClass::SlowDisks => Situation::SlowDisks,
         FaultClass::SlowElection => Situation::SlowElection,
         FaultClass::LittleSpace => Situation::LittleSpace,

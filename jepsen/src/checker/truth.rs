@@ -59,7 +59,7 @@ fn follows_skipped_day(history: &History, seen: &Observation) -> bool {
 
 /// A probe gives up after two seconds. On slow disks, that does not show that the encryption would have failed.
 fn is_on_slow_disks(history: &History, seen: &Observation) -> bool {
-    let mut faults = history.faults.iter().filter(|fault| fault.class.slows_all_disks());
+    let mut faults = history.faults.iter().filter(|fault| fault.class.slows_disks());
     faults.any(|fault| fault.began <= seen.ended && seen.began <= fault.healed)
 }
 

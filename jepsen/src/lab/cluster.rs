@@ -10,7 +10,7 @@ use crate::nemesis::clock::Clocks;
 use crate::power::volume::{VOLUME_MB, Volume};
 use crate::run_folder::{LabNode, Members, NodeId, NodeRole, Run};
 use crate::workload::Workload;
-use claviger_harness::disk::compile_preload_library;
+use claviger_harness::disk::{DELAYED_SYNC_SOURCE, compile_preload_library};
 use claviger_harness::folder::Folder;
 use claviger_harness::pki::identity_uri;
 use claviger_harness::process::Process;
@@ -54,7 +54,7 @@ impl<'a> LabCluster<'a> {
         let with_role = |role| run.nodes.iter().filter(move |node| node.initial_role == role).map(|node| node.id);
         let needs_clocks =
             nemeses.iter().any(|nemesis| nemesis.needs_clock()) || run.workloads.contains(&Workload::Irreversible);
-        let compile_hanging_sync = || compile_preload_library(home, "hang", include_str!("../nemesis/hanging_sync.c"));
+        let compile_hanging_sync = || compile_preload_library(home, "hang", DELAYED_SYNC_SOURCE);
         let is_old = |node: &&LabNode| node.initial_role != NodeRole::Spare && nemeses.contains(&Nemesis::Upgrade);
         let mut cluster = LabCluster {
             run,
@@ -180,7 +180,7 @@ impl<'a> LabCluster<'a> {
         let mut command = host.command("env");
         command.arg(format!("LD_PRELOAD={}", libraries.collect::<Vec<_>>().join(":")));
         command.envs(self.clocks.iter().map(|clocks| ("JEPSEN_CLOCK_FILE", clocks.clock_file(id))));
-        command.env("JEPSEN_HANG_FILE", self.hang_file(id));
+        command.env("CLAVIGER_SYNC_FILE", self.hang_file(id));
         command.arg(old_program.unwrap_or(&programs.clavigerd)).args(["run", "--config"]).arg(config);
         if let Some(ticket) = ticket {
             command.arg("--join").arg(ticket);

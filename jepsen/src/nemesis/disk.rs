@@ -8,7 +8,8 @@ use crate::power::damage::{DamageTarget, flip_bit_at, random_early_offset};
 use crate::power::prng::Prng;
 use crate::power::testbed::find_disk_fault_line;
 use crate::power::volume;
-use crate::run_folder::FaultClass;
+use crate::run_folder::{FaultClass, NodeId};
+use claviger_harness::disk::SlowDisk;
 use claviger_harness::{ErrorContext, Result};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -136,24 +137,37 @@ pub(super) fn slow_down_all_and_kill_leader(runner: &mut FaultRunner) -> Result<
     runner.end_fault(took_effect)
 }
 
+/// The syncs of one voter, in half of the cases the leader, are slow.
+pub(super) fn slow_down_one(runner: &mut FaultRunner) -> Result<()> {
+    let sync_ms = *SLOW_SYNC_MS.choose(&mut runner.prng).context("no sync time")?;
+    let victim = if runner.prng.random() { runner.leader } else { runner.pick_follower() };
+    let description = format!("the syncs of node {victim} take {sync_ms} ms; the leader is {}", runner.leader);
+    runner.begin_fault(FaultClass::OneSlowDisk, &[victim], description);
+
+    let disk = disk_of(runner, victim);
+    disk.set_sync_ms(sync_ms)?;
+    interrupt::sleep(SLOW_TIME)?;
+
+    let took_effect = disk.has_delayed_a_sync()?;
+    disk.repair()?;
+    runner.end_fault(took_effect)
+}
+
+fn disk_of(runner: &FaultRunner, node: NodeId) -> SlowDisk {
+    SlowDisk::controlled_by(runner.cluster.hang_file(node))
+}
+
 fn delay_syncs(runner: &FaultRunner, sync_ms: u32) -> Result<()> {
-    for node in runner.members() {
-        // A sync that found the file empty would hang.
-        let file = runner.cluster.hang_file(node);
-        let draft = file.with_extension("new");
-        fs::write(&draft, sync_ms.to_string())?;
-        fs::rename(draft, file)?;
-    }
-    Ok(())
+    runner.members().into_iter().try_for_each(|node| disk_of(runner, node).set_sync_ms(sync_ms))
 }
 
 /// True if most members had a sync delayed.
 fn end_sync_delay(runner: &FaultRunner) -> Result<bool> {
     let mut delayed = 0;
     for node in runner.members() {
-        let file = runner.cluster.hang_file(node);
-        delayed += usize::from(fs::read(&file)?.ends_with(b"s"));
-        fs::remove_file(file)?;
+        let disk = disk_of(runner, node);
+        delayed += usize::from(disk.has_delayed_a_sync()?);
+        disk.repair()?;
     }
     Ok(delayed > runner.members().len() / 2)
 }

@@ -37,6 +37,7 @@ pub enum Nemesis {
     PacketLoss,
     PacketReset,
     PacketDelay,
+    PacketNarrow,
     KillLeader,
     KillMinority,
     KillAll,
@@ -50,6 +51,7 @@ pub enum Nemesis {
     DiskLow,
     DiskHang,
     DiskSlow,
+    DiskSlowOne,
     DiskSlowKill,
     ClockOne,
     ClockMost,
@@ -83,7 +85,7 @@ impl Nemesis {
     }
 
     pub fn delays_syncs(self) -> bool {
-        matches!(self, Nemesis::DiskHang | Nemesis::DiskSlow | Nemesis::DiskSlowKill)
+        matches!(self, Nemesis::DiskHang | Nemesis::DiskSlow | Nemesis::DiskSlowOne | Nemesis::DiskSlowKill)
     }
 
     pub fn needs_clock(self) -> bool {
@@ -114,6 +116,7 @@ impl Nemesis {
                 network::break_links(runner)
             }
             PacketDelay => network::delay_links(runner),
+            PacketNarrow => network::narrow_link(runner),
             KillLeader | KillMinority | KillAll => process::kill_and_restart(runner),
             KillAcknowledged => acknowledgement::kill_all_and_run_one_alone(runner),
             PauseLeader | PauseMinority | PauseAll => process::pause_and_resume(runner),
@@ -123,6 +126,7 @@ impl Nemesis {
             DiskLow => disk::leave_little_space(runner),
             DiskHang => disk::hang_syncs(runner),
             DiskSlow => disk::slow_down_all(runner),
+            DiskSlowOne => disk::slow_down_one(runner),
             DiskSlowKill => disk::slow_down_all_and_kill_leader(runner),
             ClockOne | ClockMost | ClockLong => clock::jump_clocks(runner),
             ClockDay => clock::skip_a_day(runner),

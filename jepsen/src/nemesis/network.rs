@@ -18,6 +18,10 @@ const LOSS_PERCENT: u32 = 5;
 const RESET_PERCENT: u32 = 1;
 /// How long after an operator's procedure the fault that disturbs it may begin.
 pub(super) const DISTURBANCE_DELAY_MAX: Duration = Duration::from_millis(500);
+/// 4 Mbit/s, the least that `docs/regions.md` asks for.
+const NARROW_RATE: &str = "500000 bytes/second";
+/// How long the nodes behind a narrow link are cut off first, so that they have to catch up.
+const BACKLOG_TIME: Duration = Duration::from_secs(5);
 const DROP: &str = "counter drop";
 
 /// A fault of the network, as nftables rules.
@@ -67,6 +71,26 @@ pub(super) fn delay_links(runner: &mut FaultRunner) -> Result<()> {
     runner.hold_fault()?;
     set_delay(false)?;
     let packets = network.remove_rules(table)?;
+    runner.end_fault(packets > 0)
+}
+
+/// Puts the learners, or else one follower, behind one narrow link.
+pub(super) fn narrow_link(runner: &mut FaultRunner) -> Result<()> {
+    let run = runner.cluster.run;
+    let learners = ids_except(&runner.members(), &runner.voters());
+    let far = if learners.is_empty() { vec![runner.pick_follower()] } else { learners };
+    let near = ids_except(&runner.members(), &far);
+    let description = format!("{} must catch up at {NARROW_RATE}", format_nodes(&far));
+    runner.begin_fault(FaultClass::DegradedLinks, &far, description);
+
+    let cut = runner.network.add_rules(&partition_rules(run, &near, &far))?;
+    interrupt::sleep(BACKLOG_TIME)?;
+    let limit = format!("limit rate over {NARROW_RATE} counter drop");
+    let narrow = runner.network.add_rules(&[nft_rule(&hosts_of(run, &near), &hosts_of(run, &far), &limit)])?;
+    runner.network.remove_rules(cut)?;
+
+    runner.hold_fault()?;
+    let packets = runner.network.remove_rules(narrow)?;
     runner.end_fault(packets > 0)
 }
 

@@ -4,7 +4,7 @@
 use super::meter::process_cpu_us;
 use super::table::BenchResults;
 use super::target::BenchTarget;
-use super::{BenchCase, BenchPlan, measure_alternately};
+use super::{BenchCase, BenchPlan, measure_alternately, prepare_cluster};
 use claviger_client::v1;
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN, THRESHOLD};
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
@@ -36,11 +36,12 @@ pub async fn measure_cost_of_many_keys(plan: &BenchPlan, results: &mut BenchResu
     measure_restart_and_first_use(&mut small, few, results).await?;
 
     let mut created = 0;
+    let mut start_seconds = 0.0;
     let mut worst = [0.0_f64; 2];
     for &keys in steps {
         create_numbered_keys(&large, created, keys).await?;
         created = keys;
-        measure_restart_and_first_use(&mut large, keys, results).await?;
+        start_seconds = measure_restart_and_first_use(&mut large, keys, results).await?;
 
         let names = [
             format!("encrypt 32 B, {few} keys beside {keys}, {IN_FLIGHT}"),
@@ -67,7 +68,25 @@ pub async fn measure_cost_of_many_keys(plan: &BenchPlan, results: &mut BenchResu
 
     results.add_ratio("many_keys_cpu_vs_few", Some(worst[0]), Some(1.0), 1.2, 1.5);
     results.add_ratio("many_keys_p99_vs_few", Some(worst[1]), Some(1.0), 1.2, 2.0);
+    drop(large);
+
+    if let Some(program) = &plan.other_clavigerd {
+        let mut other = prepare_cluster(1, program, plan.threads)?;
+        other.start_open_and_grant_roles().await?;
+        create_numbered_keys(&other, 0, created).await?;
+        results.add_ratio("start_vs_other_build", Some(start_seconds), Some(time_restart(&mut other).await?), 0.5, 1.2);
+    }
     Ok(())
+}
+
+/// The seconds from the node's start until it takes shares.
+async fn time_restart(cluster: &mut ProcessCluster) -> Result<f64> {
+    cluster.node_mut(1)?.stop_gracefully(READY_WITHIN)?;
+    cluster.node_mut(1)?.ready_within = STORED_WITHIN;
+
+    let began = Instant::now();
+    cluster.start_stopped_node(1).await?;
+    Ok(began.elapsed().as_secs_f64())
 }
 
 async fn start_single_node(plan: &BenchPlan, purpose: &str) -> Result<ProcessCluster> {
@@ -75,19 +94,17 @@ async fn start_single_node(plan: &BenchPlan, purpose: &str) -> Result<ProcessClu
 }
 
 /// Restarts the node, so that only its keys take memory. Then uses each key once, and waits until that is stored.
+/// Returns the seconds that the restart took.
 async fn measure_restart_and_first_use(
     cluster: &mut ProcessCluster,
     keys: u64,
     results: &mut BenchResults,
-) -> Result<()> {
+) -> Result<f64> {
     let mut figure = |what: &str, value, unit| results.add_figure(format!("{keys} keys: {what}"), value, unit);
     cluster.wait_for_newest_feature_level().await?;
-    cluster.node_mut(1)?.stop_gracefully(READY_WITHIN)?;
 
-    let began = Instant::now();
-    cluster.node_mut(1)?.ready_within = STORED_WITHIN;
-    cluster.start_stopped_node(1).await?;
-    figure("from the start until it takes shares", began.elapsed().as_secs_f64(), "s");
+    let start_seconds = time_restart(cluster).await?;
+    figure("from the start until it takes shares", start_seconds, "s");
     figure("from the last share to the first answer", measure_unseal_to_first_answer_ms(cluster, 1).await?, "ms");
 
     let pid = cluster.node(1)?.pid().context("a process")?;
@@ -109,7 +126,7 @@ async fn measure_restart_and_first_use(
 
     figure("CPU time of a key's first use", (process_cpu_us(pid)? - before_us) as f64 / keys as f64, "us");
     figure("resident with all keys in use", resident_mib()?, "MiB");
-    Ok(())
+    Ok(start_seconds)
 }
 
 fn encrypt_request(key: u64) -> v1::EncryptRequest {

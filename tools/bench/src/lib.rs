@@ -20,11 +20,14 @@ mod import;
 pub mod meter;
 pub mod openbao;
 pub mod overload;
+mod paced;
 pub mod pkcs11;
 pub mod pkcs11_host;
 pub mod protocols;
 pub mod regions;
 pub mod restore;
+mod slow_disks;
+mod slow_links;
 pub mod table;
 pub mod target;
 pub mod teams;
@@ -79,6 +82,10 @@ pub enum BenchPart {
     Growth,
     /// How long a new key is in no backup.
     Backups,
+    /// Slow syncs on all nodes, on a follower and on the leader, against fast disks.
+    Disks,
+    /// A distant voter, a narrow link, and a network outage.
+    Links,
     /// A second region, and a restore.
     Regions,
     /// Fifty tenants: lists of keys and grants, and an encryption through a pattern.
@@ -115,7 +122,7 @@ pub struct BenchPlan {
     pub openbao_threads: usize,
     /// The node that the parts `openbao`, `overload`, `teams` and `builds` measure: a name beside this program, or an absolute path.
     pub clavigerd: String,
-    /// The node that the part `builds` compares it with.
+    /// The node that the parts `builds` and `growth` compare it with.
     pub other_clavigerd: Option<String>,
 }
 
@@ -240,6 +247,14 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
     if has(BenchPart::Backups) {
         print_line(format_args!("bench: the time until a new key is in a backup"));
         backups::measure_backup_window(plan, results).await?;
+    }
+    if has(BenchPart::Disks) {
+        print_line(format_args!("bench: slow disks, against fast ones"));
+        slow_disks::measure_slow_disks(plan, results).await?;
+    }
+    if has(BenchPart::Links) {
+        print_line(format_args!("bench: a distant voter, a narrow link, and an outage"));
+        slow_links::measure_slow_links(plan, results).await?;
     }
     if has(BenchPart::Regions) {
         regions::measure_remote_nodes(plan, results).await?;

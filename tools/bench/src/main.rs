@@ -46,7 +46,7 @@ struct BenchArgs {
     /// The node that `openbao`, `overload`, `teams` and `builds` measure [default: the one beside this program].
     #[arg(long, value_name = "FILE", value_parser = resolve_program)]
     clavigerd: Option<String>,
-    /// The other build of the node, for `builds`.
+    /// The other build of the node, for `builds`, and for the start time in `growth`.
     #[arg(long, value_name = "FILE", value_parser = resolve_program, required_if_eq("only", "builds"))]
     against: Option<String>,
     /// The parts `pkcs11` and `hsm` pass this to the copy of this program that loads a module.

@@ -250,7 +250,7 @@ impl<'a> RevisionTimeline<'a> {
         }
         let late = faults.map(|fault| match !fault.clients.is_empty() || fault.class == FaultClass::DegradedLinks {
             true => (call.began, end(fault).saturating_add(RETRANSMISSION_MAX)),
-            false if fault.class.slows_all_disks() => (call.began, end(fault).saturating_add(LATE_ARRIVAL_MAX)),
+            false if fault.class.slows_disks() => (call.began, end(fault).saturating_add(LATE_ARRIVAL_MAX)),
             false => (fault.healed.saturating_sub(SECOND), end(fault).saturating_add(LATE_ARRIVAL_MAX)),
         });
         late.chain([own]).collect::<Vec<_>>().repeat(if call.node.is_some() { 1 } else { ATTEMPTS_MAX })

@@ -1,6 +1,6 @@
 /* A disk that fails when told to. Loaded into clavigerd by LD_PRELOAD: while the file that CLAVIGER_SHIM_EIO names
  * exists, every sync answers EIO; while the one that CLAVIGER_SHIM_ENOSPC names exists, every write to a file of the data
- * folder answers ENOSPC; while the one that CLAVIGER_SHIM_SLOW names exists, every sync takes a second. */
+ * folder answers ENOSPC. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -28,13 +28,11 @@ static int full(int fd) { return is_file(fd) && told("CLAVIGER_SHIM_ENOSPC"); }
 #define REAL(type, name) ((type)dlsym(RTLD_NEXT, name))
 
 int fsync(int fd) {
-    if (told("CLAVIGER_SHIM_SLOW")) sleep(1);
     if (is_file(fd) && told("CLAVIGER_SHIM_EIO")) { errno = EIO; return -1; }
     return REAL(int (*)(int), "fsync")(fd);
 }
 
 int fdatasync(int fd) {
-    if (told("CLAVIGER_SHIM_SLOW")) sleep(1);
     if (is_file(fd) && told("CLAVIGER_SHIM_EIO")) { errno = EIO; return -1; }
     return REAL(int (*)(int), "fdatasync")(fd);
 }

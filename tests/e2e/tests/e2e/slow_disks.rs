@@ -1,16 +1,14 @@
 //! Three nodes with default settings, whose syncs all take a second.
 
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::disk::{DiskFault, FaultyDisk};
+use claviger_harness::disk::SlowDisk;
 use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, encrypt_as_service, ensure_key};
 use claviger_harness::metrics::read_metric;
 use claviger_harness::process::LOOK_EVERY;
 use futures_util::future::join_all;
 use std::cell::Cell;
-use std::path::Path;
 use std::time::Duration;
 
-const SHIM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/shim.c");
 /// Longer than a node's own limit of 30 s. A change, or a call to a follower that has fallen behind, can take over 10 s here.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
@@ -48,8 +46,7 @@ async fn assert_slow_disks_are_reported(cluster: &ProcessCluster) {
 fn cluster_keeps_and_finds_a_leader_and_names_the_slow_disks() {
     block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::prepare_without_starting(3, "slow-disks").unwrap();
-        let install = |node| FaultyDisk::install(node, &cluster.folder, Path::new(SHIM), DiskFault::Slow).unwrap();
-        // One flag controls all three.
+        let install = |node| SlowDisk::install(node, &cluster.folder).unwrap();
         let disks: Vec<_> = cluster.nodes.iter_mut().map(install).collect();
         cluster.nodes.iter_mut().for_each(|node| node.answer_within = ANSWER_WITHIN);
         cluster.start_open_and_grant_roles().await.unwrap();
@@ -57,7 +54,7 @@ fn cluster_keeps_and_finds_a_leader_and_names_the_slow_disks() {
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         let (leader, term) = cluster.wait_for_leader(None).await.unwrap();
 
-        disks[0].start_failing().unwrap();
+        disks.iter().for_each(|disk| disk.set_sync_ms(1_000).unwrap());
         assert_encryptions_succeed_beside_changes(&cluster, &[1, 2, 3], "kept").await;
         assert_slow_disks_are_reported(&cluster).await;
         assert_eq!(cluster.wait_for_leader(None).await.unwrap(), (leader, term));
@@ -69,7 +66,7 @@ fn cluster_keeps_and_finds_a_leader_and_names_the_slow_disks() {
         }
         assert_encryptions_succeed_beside_changes(&cluster, &survivors, "found").await;
 
-        disks[0].repair().unwrap();
+        disks.iter().for_each(|disk| disk.repair().unwrap());
         assert_encryptions_succeed_beside_changes(&cluster, &survivors, "fast").await;
         cluster.node(survivors[0]).unwrap().wait_for_log("the disk is fast again", 1).await.unwrap();
     });

@@ -1,4 +1,4 @@
-//! Faulty disks: a shim that makes syncs or writes fail on demand, and a small file system that can be filled.
+//! Faulty disks: shims that make syncs slow, or syncs or writes fail, and a small file system that can be filled.
 
 use crate::error::{ErrorContext, Result};
 use crate::folder::Folder;
@@ -14,8 +14,6 @@ pub enum DiskFault {
     SyncFails,
     /// Every write fails with ENOSPC.
     Full,
-    /// Every sync takes a second.
-    Slow,
 }
 
 /// A disk that works until it is told to fail.
@@ -30,7 +28,6 @@ impl FaultyDisk {
         let library = compile_preload_library(folder, "shim", &source)?;
         let (variable, flag) = match fault {
             DiskFault::SyncFails => ("CLAVIGER_SHIM_EIO", folder.join("sync-fails")),
-            DiskFault::Slow => ("CLAVIGER_SHIM_SLOW", folder.join("disk-slow")),
             DiskFault::Full => ("CLAVIGER_SHIM_ENOSPC", folder.join("disk-full")),
         };
         node.environment.push(("LD_PRELOAD".into(), library));
@@ -46,6 +43,49 @@ impl FaultyDisk {
     /// Makes the disk work again.
     pub fn repair(&self) -> Result<()> {
         std::fs::remove_file(&self.flag).context("flag")
+    }
+}
+
+/// A library for LD_PRELOAD that delays syncs, or makes them hang. Its first lines say how to control it.
+pub const DELAYED_SYNC_SOURCE: &str = include_str!("delayed_sync.c");
+
+/// A disk whose syncs can be made slow.
+pub struct SlowDisk {
+    file: PathBuf,
+}
+
+impl SlowDisk {
+    /// Installs the shim for a node that is not running yet.
+    pub fn install(node: &mut NodeProcess, folder: &Folder) -> Result<SlowDisk> {
+        let library = compile_preload_library(folder, "delayed-sync", DELAYED_SYNC_SOURCE)?;
+        let file = folder.join(format!("sync-ms-{}", node.id()));
+
+        node.environment.push(("LD_PRELOAD".into(), library));
+        node.environment.push(("CLAVIGER_SYNC_FILE".into(), path(&file).into()));
+        Ok(SlowDisk { file })
+    }
+
+    /// Controls the shim of a process that the caller starts.
+    pub fn controlled_by(file: PathBuf) -> SlowDisk {
+        SlowDisk { file }
+    }
+
+    /// Makes every sync take this much longer.
+    pub fn set_sync_ms(&self, ms: u32) -> Result<()> {
+        // A sync that found the file empty would hang.
+        let draft = self.file.with_extension("new");
+        std::fs::write(&draft, ms.to_string())?;
+        std::fs::rename(draft, &self.file).context(self.file.display())
+    }
+
+    /// True if a sync was delayed since the last `set_sync_ms`.
+    pub fn has_delayed_a_sync(&self) -> Result<bool> {
+        Ok(std::fs::read(&self.file)?.ends_with(b"s"))
+    }
+
+    /// Makes the disk fast again.
+    pub fn repair(&self) -> Result<()> {
+        std::fs::remove_file(&self.file).context(self.file.display())
     }
 }
 

@@ -62,14 +62,30 @@ impl Regions {
     /// including those that join later.
     pub async fn start_cluster_in_first_region(
         purpose: &str,
+        environment: Vec<(String, String)>,
+    ) -> Result<(ProcessCluster, Regions)> {
+        Regions::start_cluster(purpose, environment, [SimulatedRegion::First; 3]).await
+    }
+
+    /// The same, with the three voters in these regions.
+    pub async fn start_cluster(
+        purpose: &str,
         mut environment: Vec<(String, String)>,
+        places: [SimulatedRegion; 3],
     ) -> Result<(ProcessCluster, Regions)> {
         let mut cluster = ProcessCluster::prepare_without_starting(3, purpose)?;
         environment.push(("LD_PRELOAD".into(), compile_preload_library(&cluster.folder, "detour", DETOUR_SOURCE)?));
         let mut regions = Regions { link: Arc::default(), environment, relays: Vec::new() };
-        for node in &mut cluster.nodes {
-            regions.assign_region(node, SimulatedRegion::First).await?;
+        for (node, region) in cluster.nodes.iter_mut().zip(places) {
+            regions.assign_region(node, region).await?;
         }
+
+        let members: Vec<_> = cluster.nodes.iter().map(|node| (node.id(), node.settings.listen.peers)).collect();
+        for node in &mut cluster.nodes {
+            node.settings.members = members.clone();
+            node.write_config()?;
+        }
+
         cluster.start_nodes().await?;
         cluster.initialize()?;
         cluster.open_with_shares().await?;

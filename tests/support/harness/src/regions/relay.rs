@@ -1,14 +1,15 @@
-//! A relay between two regions. It forwards every byte after the one-way delay.
+//! A relay between two regions. It forwards every byte after the one-way delay, and can be narrow or out of order.
 
 use crate::error::{ErrorContext, Result};
+use socket2::{SockFilter, SockRef, Socket};
 use std::net::SocketAddrV4;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
@@ -16,18 +17,37 @@ use tokio::time::{Instant, sleep_until};
 const PIECE_BYTES: usize = 64 << 10;
 /// Pieces in flight in one direction of a connection. Beyond that, the sender has to wait.
 const PIECES_MAX: usize = 1_024;
+/// Connections take turns on a narrow link, each with this many bytes.
+const PACKET_BYTES: usize = 1_500;
+/// A program of classic BPF: `ret #0`.
+const DROP_EVERY_PACKET: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
 
-/// The latency between the regions, and a count of the bytes relayed.
+/// The link between the regions.
 #[derive(Default)]
 pub struct RegionLink {
     round_trip_ms: AtomicU64,
     relayed_bytes: AtomicU64,
+    /// 0 means unlimited.
+    bytes_per_second: AtomicU64,
+    /// When a narrow link has sent the bytes that wait for it.
+    busy_until: Mutex<Option<Instant>>,
+    outage: watch::Sender<bool>,
 }
 
 impl RegionLink {
     /// Sets the round-trip time, in milliseconds. Existing connections stay open.
     pub fn set_round_trip_ms(&self, ms: u64) {
         self.round_trip_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// Limits the bandwidth that all connections share, in both directions together.
+    pub fn set_bytes_per_second(&self, bytes: u64) {
+        self.bytes_per_second.store(bytes, Ordering::Relaxed);
+    }
+
+    /// During an outage, the kernel drops every packet for a relay. The nodes' TCP then backs off as on a real link.
+    pub fn set_outage(&self, is_out: bool) {
+        self.outage.send_replace(is_out);
     }
 
     /// Bytes that the relays have passed on so far.
@@ -37,6 +57,37 @@ impl RegionLink {
 
     fn one_way_delay(&self) -> Duration {
         Duration::from_millis(self.round_trip_ms.load(Ordering::Relaxed)) / 2
+    }
+
+    fn piece_bytes(&self) -> usize {
+        if self.bytes_per_second.load(Ordering::Relaxed) == 0 { PIECE_BYTES } else { PACKET_BYTES }
+    }
+
+    async fn wait_for_bandwidth(&self, bytes: usize) {
+        let rate = self.bytes_per_second.load(Ordering::Relaxed);
+        if rate == 0 {
+            return;
+        }
+
+        let now = Instant::now();
+        let begins = {
+            let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let begins = busy_until.map_or(now, |until| until.max(now));
+            *busy_until = Some(begins + Duration::from_secs_f64(bytes as f64 / rate as f64));
+            begins
+        };
+        sleep_until(begins).await;
+    }
+
+    /// Completes only if the kernel refuses a filter.
+    async fn drop_packets_during_outages(&self, sockets: &[Socket]) -> std::io::Result<()> {
+        let mut outage = self.outage.subscribe();
+        while outage.wait_for(|is_out| *is_out).await.is_ok() {
+            sockets.iter().try_for_each(|socket| socket.attach_filter(&DROP_EVERY_PACKET))?;
+            drop(outage.wait_for(|is_out| !*is_out).await);
+            sockets.iter().try_for_each(Socket::detach_filter)?;
+        }
+        Ok(())
     }
 }
 
@@ -49,9 +100,17 @@ impl Relay {
     /// Listens on `listen`, and relays to `node`.
     pub async fn start(listen: SocketAddrV4, node: SocketAddrV4, link: Arc<RegionLink>) -> Result<Relay> {
         let listener = TcpListener::bind(listen).await.context(listen)?;
+        let sockets = [SockRef::from(&listener).try_clone()?];
+
         let task = tokio::spawn(async move {
-            while let Ok((caller, _)) = listener.accept().await {
-                tokio::spawn(relay_connection(caller, node, link.clone()));
+            let accept = async {
+                while let Ok((caller, _)) = listener.accept().await {
+                    tokio::spawn(relay_connection(caller, node, link.clone()));
+                }
+            };
+            tokio::select! {
+                () = accept => {}
+                _ = link.drop_packets_during_outages(&sockets) => {}
             }
         });
         Ok(Relay { task })
@@ -65,20 +124,29 @@ impl Drop for Relay {
 }
 
 /// Relays both directions of one connection. If the node is not listening, closes the caller's connection at once.
-async fn relay_connection(caller: TcpStream, node: SocketAddrV4, link: Arc<RegionLink>) {
-    let Ok(node) = TcpStream::connect(node).await else { return };
-    if caller.set_nodelay(true).and(node.set_nodelay(true)).is_err() {
-        return;
+async fn relay_connection(caller: TcpStream, node: SocketAddrV4, link: Arc<RegionLink>) -> std::io::Result<()> {
+    let node = TcpStream::connect(node).await?;
+    caller.set_nodelay(true)?;
+    node.set_nodelay(true)?;
+    let sockets = [SockRef::from(&caller).try_clone()?, SockRef::from(&node).try_clone()?];
+
+    let (from_caller, to_caller) = caller.into_split();
+    let (from_node, to_node) = node.into_split();
+    let forward = async {
+        tokio::join!(forward_with_delay(from_caller, to_node, &link), forward_with_delay(from_node, to_caller, &link))
+    };
+    tokio::select! {
+        _ = forward => Ok(()),
+        failed = link.drop_packets_during_outages(&sockets) => failed,
     }
-    let ((from_caller, to_caller), (from_node, to_node)) = (caller.into_split(), node.into_split());
-    tokio::join!(forward_with_delay(from_caller, to_node, &link), forward_with_delay(from_node, to_caller, &link));
 }
 
 async fn forward_with_delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: &RegionLink) {
     let (under_way, mut arriving) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES_MAX);
     let departures = async move {
         let mut bytes = vec![0; PIECE_BYTES];
-        while let Ok(count @ 1..) = from.read(&mut bytes).await {
+        while let Ok(count @ 1..) = from.read(&mut bytes[..link.piece_bytes()]).await {
+            link.wait_for_bandwidth(count).await;
             link.relayed_bytes.fetch_add(count as u64, Ordering::Relaxed);
             let due = Instant::now() + link.one_way_delay();
             if under_way.send((due, bytes[..count].to_vec())).await.is_err() {

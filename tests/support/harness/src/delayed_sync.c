@@ -1,4 +1,4 @@
-/* Makes every sync of one process hang (LD_PRELOAD) while the file that JEPSEN_HANG_FILE names exists. Each sync that hangs appends
+/* Makes every sync of one process hang (LD_PRELOAD) while the file that CLAVIGER_SYNC_FILE names exists. Each sync that hangs appends
  * a byte to that file, as evidence. If the file begins with a number, each sync goes on after that many milliseconds. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -7,7 +7,7 @@
 #include <unistd.h>
 
 static void wait_while_hanging(void) {
-    const char *path = getenv("JEPSEN_HANG_FILE");
+    const char *path = getenv("CLAVIGER_SYNC_FILE");
     int file = open(path, O_RDWR | O_APPEND | O_CLOEXEC);
     if (file < 0) return;
     char start[8] = {0};
