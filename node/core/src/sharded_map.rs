@@ -54,6 +54,13 @@ impl<T: Keyed> ShardedMap<T> {
         }
     }
 
+    /// Makes room for about this many more entries. Growing reads every entry again, which is slow if the entries are pointers.
+    pub fn reserve(&mut self, count: usize) {
+        for shard in &mut self.shards {
+            shard.reserve(count / SHARDS, |entry| self.hasher.hash_one(entry.key()));
+        }
+    }
+
     pub fn remove(&mut self, key: &T::Key) -> Option<T> {
         let (shard, hash) = self.shard_and_hash(key);
         Some(self.shards[shard].find_entry(hash, |entry| entry.key() == key).ok()?.remove().0)

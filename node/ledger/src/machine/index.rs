@@ -65,6 +65,17 @@ impl PackedSlot {
     }
 }
 
+/// Slots that one thread has collected for [`VersionIndex::add_all`].
+#[derive(Default)]
+#[allow(clippy::vec_box, reason = "the index takes over the boxes")]
+pub(super) struct NewSlots(Vec<Box<(RecordKey, PackedSlot)>>);
+
+impl NewSlots {
+    pub fn push(&mut self, key: RecordKey, slot: IndexSlot) {
+        self.0.push(Box::new((key, PackedSlot::pack(slot))));
+    }
+}
+
 /// What the index knows of a key, for a reader at an earlier state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IndexLookup {
@@ -101,10 +112,10 @@ impl VersionIndex {
     }
 
     /// False if one of the keys had a slot.
-    pub(super) fn add_all(&self, new: Vec<(RecordKey, IndexSlot)>) -> bool {
-        let entries: Vec<_> = new.into_iter().map(|(key, slot)| Box::new((key, PackedSlot::pack(slot)))).collect();
+    pub(super) fn add_all(&self, parts: Vec<NewSlots>) -> bool {
         let mut slots = self.0.write();
-        entries.into_iter().all(|entry| slots.by_key.insert(entry).is_none())
+        slots.by_key.reserve(parts.iter().map(|part| part.0.len()).sum());
+        parts.into_iter().flat_map(|part| part.0).all(|entry| slots.by_key.insert(entry).is_none())
     }
 
     pub(super) fn remove_tombstone(&self, key: &RecordKey, txn_count: u64) {

@@ -1,6 +1,6 @@
 //! The format of the state on disk and in snapshots. A state that is read back is hashed again, and the hashes are compared.
 
-use super::index::{IndexSlot, SlotContent, VersionIndex};
+use super::index::{IndexSlot, NewSlots, SlotContent, VersionIndex};
 use super::outcomes::TxnOutcomes;
 use super::{ConfigChain, StateMachine, StateVerification};
 use crate::FatalError;
@@ -31,7 +31,7 @@ const BESIDE_DOMAIN: &[u8] = b"claviger/v1/beside\0";
 const COUNT_MAX: u64 = 1 << 62;
 /// Pairs read at a time.
 const SCAN_PAIRS: usize = 1_024;
-/// Threads that hash records at once. They read and index in turns, which takes about a third of the time, so more would only wait.
+/// Threads that hash records at once. They read in turns, so more would only wait.
 const LOAD_THREADS_MAX: usize = 4;
 const RECORD_AT_TOMBSTONE: &str = "a record is stored both as present and as deleted";
 
@@ -122,7 +122,6 @@ impl StateMachine {
             StateLoader { feature_level: read_supported_feature_level(disk_reader)?, ..StateLoader::default() };
         loader.load_config_chain(disk_reader)?;
 
-        let index = loader.index.clone();
         let pages = Mutex::new(Pages::of_space(disk_reader, Space::Records));
         // The machine's own entries must be loaded in order, so the first thread takes all of them.
         let untaken = Mutex::new(Some(&mut loader));
@@ -133,10 +132,17 @@ impl StateMachine {
                     loader.load_machine_entry(&key, &stored)
                 })?;
             }
-            index_and_hash_records(&pages, &index)
+            index_and_hash_records(&pages)
         };
-        for hashes in runtime::run_on_all_processors(LOAD_THREADS_MAX, load) {
-            loader.hashes.merge(hashes?);
+
+        let mut new_slots = Vec::new();
+        for loaded in runtime::run_on_all_processors(LOAD_THREADS_MAX, load) {
+            let (slots, hashes) = loaded?;
+            new_slots.push(slots);
+            loader.hashes.merge(hashes);
+        }
+        if !loader.index.add_all(new_slots) {
+            return Err(LoadFailed::Damaged(RECORD_AT_TOMBSTONE.into()));
         }
 
         let machine = loader.verify_chain_and_build_machine(pinned)?;
@@ -205,24 +211,19 @@ struct StateLoader {
     member_list: Option<MemberList>,
 }
 
-/// Takes pages until none is left. Returns the hashes of their records.
-fn index_and_hash_records(pages: &Mutex<Pages<'_>>, index: &VersionIndex) -> Result<StateHashes, LoadFailed> {
-    let mut hashes = StateHashes::default();
+/// Takes pages until none is left. Returns the slots and the hashes of their records.
+fn index_and_hash_records(pages: &Mutex<Pages<'_>>) -> Result<(NewSlots, StateHashes), LoadFailed> {
+    let (mut slots, mut hashes) = (NewSlots::default(), StateHashes::default());
     loop {
-        let Some(page) = pages.lock().next() else { return Ok(hashes) };
+        let Some(page) = pages.lock().next() else { return Ok((slots, hashes)) };
 
-        let mut slots = Vec::with_capacity(SCAN_PAIRS);
         for (key, stored) in page? {
             let damaged = |cause| LoadFailed::Damaged(describe_undecodable_entry(&key, cause));
             let (version, value) = split_version_and_value(&stored).map_err(damaged)?;
             let key = RecordKey::from_bytes(&key).map_err(damaged)?;
             let digest = crypto::sha256(&[value]);
             hashes.add(HashElement::Record { key: &key, version, digest: &digest });
-            slots.push((key, IndexSlot { version, content: SlotContent::Record(digest) }));
-        }
-
-        if !index.add_all(slots) {
-            return Err(LoadFailed::Damaged(RECORD_AT_TOMBSTONE.into()));
+            slots.push(key, IndexSlot { version, content: SlotContent::Record(digest) });
         }
     }
 }
