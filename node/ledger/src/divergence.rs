@@ -151,8 +151,8 @@ impl DivergenceCheck {
     /// Returns true if the voters have confirmed this node's state.
     async fn explain_sign(&self, sign: DivergenceSign) -> Result<bool, FatalError> {
         let shared_state = &self.discovery.shared_state;
-        if sign.suggests_later_generation {
-            self.check_generation(sign.witness).await?;
+        if sign.suggests_later_generation && !self.check_generation(sign.witness).await? {
+            return Ok(false);
         }
 
         let Some(own) = self.corruption_checker.checkpoint_of_applied_state().filter(|own| own.index >= sign.index)
@@ -178,7 +178,8 @@ impl DivergenceCheck {
     }
 
     /// Fails if the config chain proves a recovery that this node has not applied, and this node has applied more than the survivor had.
-    async fn check_generation(&self, witness: Option<NodeId>) -> Result<(), FatalError> {
+    /// False if this node is just applying that recovery: the check must then be repeated.
+    async fn check_generation(&self, witness: Option<NodeId>) -> Result<bool, FatalError> {
         let discovery = &self.discovery;
         if let Some(witness) = witness {
             // If this fails, the next attempt or the regular discovery brings the chain.
@@ -190,16 +191,17 @@ impl DivergenceCheck {
         let applied = discovery.log.last_applied().as_ref().map(log_id_to_header_form);
 
         // A node that only lags, or that replays the log after it has joined, must not halt because of a false sign.
-        let is_missed = |mandate: &Mandate| {
-            let is_ahead = matches!(mandate.source, RecoverySource::Survivor(end) if applied > Some(end));
-            mandate.generation == generation && mandate.stay.contains(&discovery.peers.own_node_id()) && is_ahead
+        let passed_end = |mandate: &Mandate| {
+            let RecoverySource::Survivor(end) = mandate.source else { return None };
+            let stays = mandate.generation == generation && mandate.stay.contains(&discovery.peers.own_node_id());
+            (stays && applied > Some(end)).then_some((end.index, mandate.survivor.node))
         };
         let mut mandates = configs.iter().filter_map(|signed| signed.config.mandate.as_ref());
-        if mandates.any(|signed| is_missed(&signed.mandate)) {
-            return Err(FatalError::MissedRecovery { generation });
+        match mandates.find_map(|signed| passed_end(&signed.mandate)) {
+            None => Ok(true),
+            Some((end, survivor)) if discovery.log.makes_single_voter(end + 1, survivor) => Ok(false),
+            Some(_) => Err(FatalError::MissedRecovery { generation }),
         }
-
-        Ok(())
     }
 }
 

@@ -140,6 +140,13 @@ impl RaftLog {
         batch.put(Space::Raft, VOTE_KEY, encode(&Vote { leader_id, committed: true }));
     }
 
+    /// True if the entry at `index` is one that [`RaftLog::force_single_voter`] writes for `node`.
+    pub fn makes_single_voter(&self, index: u64, node: NodeId) -> bool {
+        self.read_entry(index).is_some_and(
+            |entry| matches!(&entry.payload, EntryPayload::Membership(members) if members.voter_ids().eq([node.0])),
+        )
+    }
+
     /// Writes a watermark when more entries have become durable, at most every `WATERMARK_DELAY_MAX`.
     pub async fn write_watermarks_forever(self) {
         loop {
