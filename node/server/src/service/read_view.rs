@@ -1,5 +1,6 @@
 //! Waits until this node's records are fresh enough for an answer, and authorizes callers by those records.
 
+use super::request::overlapping_rounds::{OVERLAP_SYNC_TIME_MIN, await_overlapping_rounds};
 use super::{RequestContext, Service, to_unavailable_error};
 use crate::seal::UnsealedKeys;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
@@ -119,7 +120,12 @@ impl Service {
                 AppliedPosition { started_at: self.env.clock.boottime(), ..self.ledger.applied_position() }
             }
             None => {
-                let reached = self.ledger.wait_for_read_index_or_stall(scope, timeouts.leader, timeouts.total).await;
+                let start_round = || self.ledger.wait_for_read_index_or_stall(scope, timeouts.leader, timeouts.total);
+                let reached = if self.ledger.disk_sync_time().is_some_and(|time| time > OVERLAP_SYNC_TIME_MIN) {
+                    Box::pin(await_overlapping_rounds(start_round)).await
+                } else {
+                    start_round().await
+                };
                 reached.map_err(|error| self.read_index_error(error, timeouts))?
             }
         };

@@ -2,5 +2,6 @@
 
 pub(super) mod caller_limit;
 pub(super) mod context;
+pub(super) mod overlapping_rounds;
 pub(super) mod priority;
 pub(super) mod stale_reads;
