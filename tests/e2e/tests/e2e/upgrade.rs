@@ -5,7 +5,7 @@ mod mixed_raft;
 use crate::feature_level::set_hold;
 use claviger_harness::approval::{approve_as_custodians, parse_approval_id};
 use claviger_harness::audit_log::{verify_audit_log_in_folder, verify_audit_log_of_node};
-use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::cluster::{ProcessCluster, THRESHOLD};
 use claviger_harness::fixture::{
     TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service, ensure_key,
 };
@@ -153,7 +153,7 @@ impl Upgrade {
     /// The old command line refuses to sign a call with a field that it cannot show.
     fn ask_and_approve_with_new_cli(&self, tool: &Tool, args: &[&str]) {
         let number = parse_approval_id(&tool.run(args).unwrap()).unwrap();
-        for custodian in &self.cluster.custodians[..2] {
+        for custodian in &self.cluster.custodians[..THRESHOLD] {
             let sign = ["approval", "sign", &number, "--identity", path(&custodian.private), "--yes"];
             self.new_cli_as(&custodian.credentials).must(&sign).unwrap();
         }
