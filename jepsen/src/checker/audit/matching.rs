@@ -16,6 +16,8 @@ const UNSYNCED_MAX: Nanos = 100 * MILLISECOND;
 const ONSET_MAX: Nanos = SECOND;
 /// `allow_stale_ms`, and a margin.
 const STALE_MAX: Nanos = 3 * SECOND;
+/// A read may skip the audit heads of this long, so its revision can be lower than that of an earlier answer from another node.
+const SKIPPED_HEADS_MAX: Nanos = 5 * SECOND;
 /// How long after the end of a fault a node may still carry out a call whose caller has given up.
 const LATE_ARRIVAL_MAX: Nanos = 2 * SECOND;
 /// The same if the caller's packets were lost: TCP retransmits them after growing pauses.
@@ -183,6 +185,8 @@ struct RevisionTimeline<'a> {
     reached: Vec<(Nanos, u64)>,
     /// When a linearizable read began, and its revision.
     read: Vec<(Nanos, u64)>,
+    /// When a change began, and its revision.
+    written: Vec<(Nanos, u64)>,
 }
 
 impl<'a> RevisionTimeline<'a> {
@@ -193,8 +197,13 @@ impl<'a> RevisionTimeline<'a> {
         let mut reached: Vec<_> = answers.clone().map(|call| (call.ended, call.revision)).collect();
         reached.sort_unstable();
         (1..reached.len()).for_each(|at| reached[at].1 = reached[at].1.max(reached[at - 1].1));
-        let reads = answers.filter(|call| matches!(call.client, ClientKind::Probe | ClientKind::LibraryEncrypt));
-        RevisionTimeline { history, reached, read: reads.map(|call| (call.began, call.revision)).collect() }
+
+        let begun_by = |clients: &[ClientKind]| {
+            let calls = answers.clone().filter(|call| clients.contains(&call.client));
+            calls.map(|call| (call.began, call.revision)).collect()
+        };
+        let read = begun_by(&[ClientKind::Probe, ClientKind::LibraryEncrypt]);
+        RevisionTimeline { history, reached, read, written: begun_by(&[ClientKind::LibraryWrite]) }
     }
 
     /// The revisions of a successful record that a node wrote in this period.
@@ -203,8 +212,12 @@ impl<'a> RevisionTimeline<'a> {
         let lowest = earlier.checked_sub(1).map_or(0, |at| self.reached[at].1);
         let recovery = self.history.recovery().filter(|(fault, _)| until >= fault.began);
         let lowest = recovery.map_or(lowest, |(_, recovery)| lowest.min(recovery.revision));
-        let later = self.read.get(self.read.partition_point(|(began, _)| *began <= until));
-        lowest..=later.map_or(u64::MAX, |(_, revision)| *revision)
+
+        let first_after = |calls: &[(Nanos, u64)], time: Nanos| {
+            let later = calls.get(calls.partition_point(|(began, _)| *began <= time));
+            later.map_or(u64::MAX, |(_, revision)| *revision)
+        };
+        lowest..=first_after(&self.written, until).min(first_after(&self.read, until.saturating_add(SKIPPED_HEADS_MAX)))
     }
 
     fn range_of_answer(&self, call: &Call) -> Revisions {

@@ -59,6 +59,17 @@ fn unanswered_call_explains_only_a_record_of_its_own_time() {
 }
 
 #[test]
+fn record_may_be_ahead_of_later_reads_for_five_seconds() {
+    let check_with_revision = |revision| {
+        let mut history = history_with_records(|records| records[9].revision = revision);
+        history.calls[9].revision = 0;
+        check(&history)
+    };
+    assert_valid(&check_with_revision(15));
+    assert_violation(&check_with_revision(17), "no record");
+}
+
+#[test]
 fn calls_around_a_recovery_explain_no_earlier_record() {
     let mut history = history_with_records(|records| records[2].count = 2);
     history.calls.push(Call { outcome: Outcome::Failed, revision: 0, ..history.calls[59].clone() });
