@@ -18,8 +18,8 @@ const LOSS_PERCENT: u32 = 5;
 const RESET_PERCENT: u32 = 1;
 /// How long after an operator's procedure the fault that disturbs it may begin.
 pub(super) const DISTURBANCE_DELAY_MAX: Duration = Duration::from_millis(500);
-/// 4 Mbit/s, the least that `docs/regions.md` asks for.
-const NARROW_RATE: &str = "500000 bytes/second";
+/// 4 Mbit/s, the least that `docs/regions.md` asks for, in long packets. A limit in bytes would let the first 500 kB pass at once.
+const NARROW_LIMIT: &str = "ip length > 1000 limit rate over 333/second burst 4 packets";
 /// How long the nodes behind a narrow link are cut off first, so that they have to catch up.
 const BACKLOG_TIME: Duration = Duration::from_secs(5);
 const DROP: &str = "counter drop";
@@ -80,12 +80,12 @@ pub(super) fn narrow_link(runner: &mut FaultRunner) -> Result<()> {
     let learners = ids_except(&runner.members(), &runner.voters());
     let far = if learners.is_empty() { vec![runner.pick_follower()] } else { learners };
     let near = ids_except(&runner.members(), &far);
-    let description = format!("{} must catch up at {NARROW_RATE}", format_nodes(&far));
+    let description = format!("{} must catch up at 4 Mbit/s", format_nodes(&far));
     runner.begin_fault(FaultClass::DegradedLinks, &far, description);
 
     let cut = runner.network.add_rules(&partition_rules(run, &near, &far))?;
     interrupt::sleep(BACKLOG_TIME)?;
-    let limit = format!("limit rate over {NARROW_RATE} counter drop");
+    let limit = format!("{NARROW_LIMIT} {DROP}");
     let narrow = runner.network.add_rules(&[nft_rule(&hosts_of(run, &near), &hosts_of(run, &far), &limit)])?;
     runner.network.remove_rules(cut)?;
 
