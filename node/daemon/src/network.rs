@@ -286,7 +286,7 @@ struct PendingRequests {
     last_activity: Mutex<Instant>,
     /// When the first request since the last answer was sent.
     unanswered_since: Mutex<Option<Instant>>,
-    /// Until when a long frame may be under way. Buffers and proxies take it at once, long before a narrow link has carried it.
+    /// The latest deadline of a long frame. Until then the peer may be silent, because the frame may still be in a buffer or proxy.
     transfer_until: Mutex<Instant>,
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<Option<WireResult>>>>,
 }

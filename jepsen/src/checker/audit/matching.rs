@@ -16,7 +16,7 @@ const UNSYNCED_MAX: Nanos = 100 * MILLISECOND;
 const ONSET_MAX: Nanos = SECOND;
 /// `allow_stale_ms`, and a margin.
 const STALE_MAX: Nanos = 3 * SECOND;
-/// A read may skip the audit heads of this long, so its revision can be lower than that of an earlier answer from another node.
+/// A read may skip audit heads up to this age. It can then return a lower revision than another node has already returned.
 const SKIPPED_HEADS_MAX: Nanos = 5 * SECOND;
 /// How long after the end of a fault a node may still carry out a call whose caller has given up.
 const LATE_ARRIVAL_MAX: Nanos = 2 * SECOND;
