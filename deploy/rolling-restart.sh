@@ -84,12 +84,12 @@ restart() {
   target=$(ask '[.cluster.nodes[] | select(.reachable) | .applied_index] | max')
   await "$WAIT_CAUGHT_UP_S" has_applied "$node" "$target" ||
     stop "node $node has not caught up to entry $target; \`claviger operator status\` shows its progress"
-  if [ "$(node_says "$node" .state)" = sealed ] && ! opens_itself "$node" "$hsm_before"; then
+  if [ "$(node_says "$node" '.state == "sealed" and (.witness | not)')" = true ] && ! opens_itself "$node" "$hsm_before"; then
     call_custodians "$node"
   fi
   await "$WAIT_OPEN_S" whole ||
     stop "node $node was restarted, but the cluster is not healthy: $(trouble)"
-  say "node $node is open and has caught up"
+  say "node $node is $(node_says "$node" 'if .witness then "a witness" else "open" end') and has caught up"
 }
 
 # A stopping node transfers leadership by itself. Asking first means that the cluster never waits for the transfer.
@@ -156,11 +156,12 @@ trouble() {
   ask 'if .cluster == null then "no node reports the status of the cluster"
     elif .cluster.leader == 0 then "there is no leader"
     else [ (.cluster.nodes[] | select(.wanted != "retired") | if .reachable | not then "node \(.node) is unreachable"
+                               elif .witness and .state == "sealed" then empty
                                elif .state != "open" then "node \(.node) is \(.state)"
                                elif .serving == false then "node \(.node) cannot answer (\(.not_serving_reason))"
                                else empty end),
            (.endpoints[] | select(.no_member | not) | if .error then "\(.endpoint): \(.error)"
-                           elif .seal.serving == false then "node \(.seal.node) cannot answer (\(.seal.not_serving_reason))"
+                           elif .seal.serving == false and (.seal.witness | not) then "node \(.seal.node) cannot answer (\(.seal.not_serving_reason))"
                            elif .cannot_reach | length > 0 then "node \(.seal.node) cannot reach node \(.cannot_reach[0])"
                            else empty end) ] | first // empty
     end'

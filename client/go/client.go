@@ -20,9 +20,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 )
 
-// While a far node answers, the client checks this often whether a near one can answer again.
+// While a far or cut-off node answers, the client checks this often whether a better one can answer again.
 const nearProbeInterval = 10 * time.Second
 
 // Client is a client of one cluster. It is safe for concurrent use: make one, and share it.
@@ -35,7 +36,7 @@ type Client struct {
 	crypto    pb.CryptoClient
 	keys      pb.KeysClient
 
-	revision  atomic.Uint64
+	floor     revisionFloor
 	order     atomic.Pointer[[]*node] // the node that answered last, the others of its region, then the other region
 	nextProbe atomic.Pointer[time.Time]
 }
@@ -100,14 +101,13 @@ func (c *Client) Close() error {
 }
 
 // Revision returns the newest revision in any answer to this client.
-func (c *Client) Revision() uint64 { return c.revision.Load() }
+func (c *Client) Revision() uint64 { return c.floor.newestSeen.Load() }
 
 // AtLeast makes every later answer reflect at least this revision, which another program got from [Client.Revision].
 // If the cluster never had that revision, later reads are refused.
 func (c *Client) AtLeast(revision uint64) {
-	for seen := c.revision.Load(); seen < revision && !c.revision.CompareAndSwap(seen, revision); {
-		seen = c.revision.Load()
-	}
+	raise(&c.floor.required, revision)
+	raise(&c.floor.newestSeen, revision)
 }
 
 func fullTenantName(tenant string) string { return "tenants/" + strings.TrimPrefix(tenant, "tenants/") }
@@ -167,30 +167,41 @@ func (c *Client) callWithFailover(ctx context.Context, policy retryPolicy, sendF
 			c.prefer(result.node)
 		}
 		if result.node.isFar {
-			c.probeNearNodes()
+			c.preferNodeThatServes(c.near)
 		}
 	}
 	return result.answer, err
 }
 
-// probeNearNodes works in the background, so that a silent node does not delay calls.
-func (c *Client) probeNearNodes() {
+// preferNodeThatServes looks for a current node in the background, so that a silent node does not delay calls.
+func (c *Client) preferNodeThatServes(regions ...[]*node) {
 	due, next := c.nextProbe.Load(), time.Now().Add(nearProbeInterval)
 	if due != nil && time.Now().Before(*due) || !c.nextProbe.CompareAndSwap(due, &next) {
 		return
 	}
 	check := func(ctx context.Context, c *connection) (any, error) {
-		health, err := grpc_health_v1.NewHealthClient(c.conn).Check(ctx, &grpc_health_v1.HealthCheckRequest{Service: pb.Crypto_ServiceDesc.ServiceName})
+		var headers metadata.MD
+		request := &grpc_health_v1.HealthCheckRequest{Service: pb.Crypto_ServiceDesc.ServiceName}
+		health, err := grpc_health_v1.NewHealthClient(c.conn).Check(ctx, request, grpc.Header(&headers))
+		if len(headers[cutOffHeader]) > 0 {
+			return grpc_health_v1.HealthCheckResponse_UNKNOWN, err
+		}
 		return health.GetStatus(), err
 	}
-	for _, n := range c.near {
+	var nearNodeServes atomic.Bool
+	for _, n := range slices.Concat(regions...) {
 		go func() {
 			ctx, cancel := context.WithTimeout(c.closed, nearProbeInterval)
 			defer cancel()
 			connection := n.acquire(false)
 			switch connection.attempt(ctx, check).answer {
 			case grpc_health_v1.HealthCheckResponse_SERVING:
-				c.prefer(n)
+				if !n.isFar {
+					nearNodeServes.Store(true)
+				}
+				if !n.isFar || !nearNodeServes.Load() {
+					c.prefer(n)
+				}
 			case grpc_health_v1.HealthCheckResponse_NOT_SERVING:
 				n.leave(connection)
 			}

@@ -28,7 +28,11 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	if !message.IsValid() {
 		return newError(codes.InvalidArgument, reasonBadRequest, "the request is nil")
 	}
-	c.setMinRevision(message)
+	read := readOptions(message)
+	ownMinRevision := read.GetMinRevision()
+	if read != nil {
+		read.MinRevision = max(ownMinRevision, c.Revision())
+	}
 	if id := message.Descriptor().Fields().ByName("request_id"); id != nil && !message.Has(id) {
 		random := make([]byte, 16)
 		rand.Read(random)
@@ -39,12 +43,27 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	if len(options) > 1 {
 		policy = min(policy, sequential)
 	}
-	send := func(ctx context.Context, c *connection, into proto.Message) (any, error) {
+	send := func(ctx context.Context, connection *connection, into proto.Message) (any, error) {
 		if isSigning(method) {
 			// The call cancels ctx when this attempt ends.
-			defer time.AfterFunc(askAboutHSMEvery, func() { c.watchHSMWait(ctx) }).Stop()
+			defer time.AfterFunc(askAboutHSMEvery, func() { connection.watchHSMWait(ctx) }).Stop()
 		}
-		err := c.conn.Invoke(ctx, method, request, into, options...)
+		request := request
+		if read != nil && c.floor.isGivenUp() {
+			request = proto.Clone(request)
+			readOptions(request.ProtoReflect()).MinRevision = max(ownMinRevision, c.floor.required.Load())
+		}
+
+		var headers metadata.MD
+		err := connection.conn.Invoke(ctx, method, request, into, append(slices.Clip(options), grpc.Header(&headers))...)
+		switch {
+		case err != nil && errorInfo(status.Convert(err)).GetMetadata()[cutOffMetadata] != "":
+			c.floor.recordRefusal()
+		case err == nil && len(headers[cutOffHeader]) > 0:
+			c.preferNodeThatServes(c.near, c.far)
+		case read != nil && (err == nil || isRefusalOfCurrentNode(err)):
+			c.floor.restore()
+		}
 		// This counts as an answer, since an older call can replace this one. During an upgrade the newer nodes may all be sealed.
 		if method == pb.Crypto_GenerateFileKey_FullMethodName && status.Code(err) == codes.Unimplemented {
 			return nil, nil
@@ -71,20 +90,21 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	}
 	// A node reports its status without a quorum. That revision may be ahead of other nodes, so later reads must not wait for it.
 	if r, ok := reply.(interface{ GetRevision() uint64 }); ok && method != pb.Cluster_GetClusterStatus_FullMethodName {
-		c.AtLeast(r.GetRevision())
+		c.floor.observe(r.GetRevision())
 	}
 	return nil
 }
 
-// setMinRevision also looks into a request that wraps another, such as SignWithOptionsRequest.
-func (c *Client) setMinRevision(message protoreflect.Message) {
+// readOptions also looks into a request that wraps another, such as SignWithOptionsRequest. It returns nil if there are none.
+func readOptions(message protoreflect.Message) *pb.ReadOptions {
 	fields := message.Descriptor().Fields()
 	if read := fields.ByName("read"); read != nil {
-		freshness := message.Mutable(read).Message().Interface().(*pb.ReadOptions)
-		freshness.MinRevision = max(freshness.MinRevision, c.Revision())
-	} else if inner := fields.ByName("request"); inner != nil && inner.Message() != nil && message.Has(inner) {
-		c.setMinRevision(message.Mutable(inner).Message())
+		return message.Mutable(read).Message().Interface().(*pb.ReadOptions)
 	}
+	if inner := fields.ByName("request"); inner != nil && inner.Message() != nil && message.Has(inner) {
+		return readOptions(message.Mutable(inner).Message())
+	}
+	return nil
 }
 
 // NewStream is for the stubs. The stream stays with the first node that accepts a connection, has no deadline but that of its

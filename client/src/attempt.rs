@@ -9,12 +9,16 @@ use tonic::{Request, Response, Status, transport::Channel};
 pub(crate) type SendAttempt<'a> =
     dyn Fn(Channel, Request<()>) -> BoxFuture<'a, Result<AnyAnswer, Status>> + Send + Sync + 'a;
 
-pub(crate) struct AnyAnswer(Box<dyn Any + Send>);
+pub(crate) struct AnyAnswer {
+    message: Box<dyn Any + Send>,
+    /// The node has answered without a leader.
+    pub(crate) is_cut_off: bool,
+}
 
 impl AnyAnswer {
     /// `Resp` must be the type that [`erase_types`] has hidden.
     pub(crate) fn into_typed<Resp: 'static>(self) -> Resp {
-        *self.0.downcast().expect("an answer has the type that its call sends")
+        *self.message.downcast().expect("an answer has the type that its call sends")
     }
 }
 
@@ -27,6 +31,14 @@ where
 {
     Box::new(move |channel, empty| {
         let answer = send(channel, empty.map(|()| request.clone()));
-        answer.map_ok(|response| AnyAnswer(Box::new(response.into_inner()))).boxed()
+        let erase = |response: Response<Resp>| AnyAnswer {
+            is_cut_off: is_from_cut_off_node(&response),
+            message: Box::new(response.into_inner()),
+        };
+        answer.map_ok(erase).boxed()
     })
+}
+
+pub(crate) fn is_from_cut_off_node<T>(response: &Response<T>) -> bool {
+    response.metadata().contains_key(claviger_proto::headers::CUT_OFF)
 }

@@ -5,9 +5,11 @@ use crate::channel::{NodeChannel, OpenChannel};
 use crate::config::{Config, Endpoint, Endpoints, TokenConfig};
 use crate::confirmation::{ConfirmationSigner, Unconfirmed};
 use crate::error::{AttemptFailure, Error, Why};
+use crate::error_details;
 use crate::hsm_wait::wait_for_end_of_attempt;
 use crate::renewal::ReloadingCredentials;
 use crate::retry_state::RetryState;
+use crate::revision_floor::RevisionFloor;
 use crate::shared_stream::SharedStream;
 use crate::tls::TlsFiles;
 use crate::token_file::{BearerToken, TokenFile};
@@ -17,18 +19,22 @@ use claviger_proto::v1::{
 };
 use std::future::Future;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status, transport::Channel};
-use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
+use tonic_health::pb::HealthCheckRequest;
 
 /// The server's deadline is this much longer than ours, in milliseconds, so that ours ends first.
 const GRACE_MS: u64 = 100;
 
-/// While a far node answers, the client checks this often whether a near one can answer again, in milliseconds.
+/// While a far or cut-off node answers, the client checks this often whether a better one can answer again, in milliseconds.
 const NEAR_PROBE_INTERVAL_MS: u64 = 10_000;
+
+/// Marks the error of a cut-off node that lacks the requested revision.
+const CUT_OFF_METADATA_KEY: &str = "cut_off";
 
 /// A client of a cluster. Cheap to clone: clones share connections and the newest revision seen.
 #[derive(Clone)]
@@ -39,6 +45,8 @@ pub struct Client {
     signer: Option<ConfirmationSigner>,
     /// Set in the copy that makes one signing call, which may wait for an HSM until then.
     signing_ends_at: Option<Instant>,
+    /// One of `claviger_proto::headers`, which this copy adds to its calls.
+    header: Option<(&'static str, AsciiMetadataValue)>,
 }
 
 struct ClientState {
@@ -55,8 +63,7 @@ struct ClientState {
     identity: String,
     deadline: Duration,
     connect_timeout: Duration,
-    /// The newest revision in any answer.
-    newest_revision: AtomicU64,
+    floor: RevisionFloor,
     /// The node to ask first, usually the one that answered last.
     preferred: AtomicUsize,
     /// Random, so that many clients spread over the nodes.
@@ -116,12 +123,12 @@ impl Client {
             token_file,
             deadline,
             connect_timeout,
-            newest_revision: AtomicU64::new(0),
+            floor: RevisionFloor::default(),
             preferred: AtomicUsize::new(random_offset % near),
             random_offset,
             shared_stream: SharedStream::new(),
         };
-        Client { shared: Arc::new(shared), only: None, signer: None, signing_ends_at: None }
+        Client { shared: Arc::new(shared), only: None, signer: None, signing_ends_at: None, header: None }
     }
 
     /// Confirms dangerous calls where the cluster requires a security key. Without this they are refused as `unconfirmed`.
@@ -140,6 +147,17 @@ impl Client {
         Client { signing_ends_at: Some(Instant::now() + self.deadline()), ..self.clone() }
     }
 
+    /// A copy that retires and destroys key versions even if a cut-off learner may still encrypt with them. Such data can become
+    /// unreadable, so use this only for a version that has leaked.
+    #[must_use]
+    pub fn for_leaked_versions(&self) -> Client {
+        self.with_header(claviger_proto::headers::LEAKED, AsciiMetadataValue::from_static("true"))
+    }
+
+    pub(crate) fn with_header(&self, name: &'static str, value: AsciiMetadataValue) -> Client {
+        Client { header: Some((name, value)), ..self.clone() }
+    }
+
     pub(crate) fn confirmation_signer(&self) -> Option<ConfirmationSigner> {
         self.signer.clone()
     }
@@ -156,13 +174,13 @@ impl Client {
 
     /// The newest revision in any answer to this client or its clones.
     pub fn revision(&self) -> u64 {
-        self.shared.newest_revision.load(Ordering::Acquire)
+        self.shared.floor.newest_seen()
     }
 
     /// From now on, every answer reflects at least `revision`. Use this for a revision that another program has seen.
     /// If the cluster never had that revision, calls fail with `INVALID_ARGUMENT`.
     pub fn at_least(&self, revision: u64) {
-        self.observe_revision(revision);
+        self.shared.floor.require(revision);
     }
 
     /// One client for each node that this client may ask, in the order of the configuration: for calls that concern a
@@ -235,6 +253,9 @@ impl Client {
         match self.race_attempts(RetryState::new(choices, deadline, retry_policy), retry_policy, send).await {
             Ok((index, answer)) => {
                 self.record_preferred_node(first, index);
+                if answer.is_cut_off {
+                    self.look_for_current_node();
+                }
                 Ok(answer)
             }
             Err(error) => {
@@ -282,6 +303,9 @@ impl Client {
         if let Some(token) = &token {
             token.add_to(&mut request);
         }
+        if let Some((name, value)) = &self.header {
+            request.metadata_mut().insert(*name, value.clone());
+        }
 
         let answer = send(connection.channel.clone(), request);
         let answer = match self.signing_ends_at {
@@ -293,6 +317,12 @@ impl Client {
                 () = Box::pin(wait_for_end_of_attempt(node, connection, token.as_ref(), sent + limit, call_end)) => None,
             },
         };
+
+        if let Some(Err(status)) = &answer
+            && error_details::decode_error_info(status).metadata.contains_key(CUT_OFF_METADATA_KEY)
+        {
+            self.shared.floor.record_refusal_by_cut_off_node();
+        }
 
         let outcome = match answer {
             Some(Ok(answer)) => {
@@ -358,21 +388,36 @@ impl Client {
             self.shared.preferred.store(index, Ordering::Relaxed);
         }
         if self.is_far(index) && self.only.is_none() {
-            self.probe_near_nodes();
+            self.prefer_node_that_serves(0..self.shared.near);
         }
     }
 
-    /// Checks the near nodes in the background, so that a silent one does not delay calls.
-    fn probe_near_nodes(&self) {
+    /// For an answer of a cut-off node. A current node is better, even a far one.
+    pub(crate) fn look_for_current_node(&self) {
+        if self.only.is_none() {
+            self.prefer_node_that_serves(0..self.shared.nodes.len());
+        }
+    }
+
+    /// Checks these nodes in the background, so that a silent one does not delay calls.
+    fn prefer_node_that_serves(&self, indexes: Range<usize>) {
         let mut last_probe = self.shared.last_near_probe.lock().unwrap_or_else(PoisonError::into_inner);
         if last_probe.is_some_and(|at| at.elapsed() < Duration::from_millis(NEAR_PROBE_INTERVAL_MS)) {
             return;
         }
         *last_probe = Some(Instant::now());
-        for index in 0..self.shared.near {
+        let near_node_serves = Arc::new(AtomicBool::new(false));
+
+        for index in indexes {
             let client = self.clone();
+            let near_node_serves = near_node_serves.clone();
             tokio::spawn(async move {
-                if client.ask_once_if_serving(index).await {
+                if !client.ask_once_if_serving(index).await {
+                    return;
+                }
+
+                let is_near = !client.is_far(index);
+                if !near_node_serves.fetch_or(is_near, Ordering::Relaxed) || is_near {
                     client.shared.preferred.store(index, Ordering::Relaxed);
                 }
             });
@@ -383,10 +428,9 @@ impl Client {
     async fn ask_once_if_serving(&self, index: usize) -> bool {
         let (limit, policy) = (self.deadline(), RetryPolicy::Always);
         if self.shared.token_file.is_some() {
-            let send = |channel, request| async move { HealthClient::new(channel).check(request).await };
+            let send = crate::cluster::check_health_with_current_data;
             let request = HealthCheckRequest { service: crypto_server::SERVICE_NAME.into() };
-            let health = self.connect_and_send_once(index, limit, policy, &request, &send).await;
-            return health.is_ok_and(|health| health.status() == ServingStatus::Serving);
+            return self.connect_and_send_once(index, limit, policy, &request, &send).await.unwrap_or(false);
         }
         let send = |channel, request| async move { ClusterClient::new(channel).get_cluster_status(request).await };
         let status = self.connect_and_send_once(index, limit, policy, &GetClusterStatusRequest {}, &send).await;
@@ -423,7 +467,11 @@ impl Client {
 
     /// Records a revision that an answer reflected.
     pub(crate) fn observe_revision(&self, revision: u64) {
-        self.shared.newest_revision.fetch_max(revision, Ordering::AcqRel);
+        self.shared.floor.observe(revision);
+    }
+
+    pub(crate) fn floor(&self) -> &RevisionFloor {
+        &self.shared.floor
     }
 
     pub(crate) fn deadline(&self) -> Duration {
@@ -454,7 +502,7 @@ impl Client {
     /// Read options that require at least the newest revision that this client has seen.
     pub(crate) fn read_options_with_seen_revision(&self, options: Option<ReadOptions>) -> Option<ReadOptions> {
         let mut read = options.unwrap_or_default();
-        read.min_revision = read.min_revision.max(self.revision());
+        read.min_revision = read.min_revision.max(self.shared.floor.min_revision());
         Some(read)
     }
 }

@@ -1,10 +1,13 @@
 //! Status and members of the cluster: `claviger.v1.Cluster`.
 
+use crate::attempt::is_from_cut_off_node;
 use crate::call::Client;
 use crate::error::Error;
+use claviger_proto::headers;
 use claviger_proto::v1::RetryPolicy;
 use claviger_proto::{rpc, v1};
 use std::time::Duration;
+use tonic::{Request, Response, Status, transport::Channel};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
 /// Longest wait for the other nodes after the first one has answered.
@@ -23,6 +26,12 @@ impl Client {
         let request = HealthCheckRequest { service: v1::crypto_server::SERVICE_NAME.into() };
         let send = |channel, request| async move { HealthClient::new(channel).check(request).await };
         Ok(self.call_with_failover(RetryPolicy::Always, request, send).await?.status() == ServingStatus::Serving)
+    }
+
+    /// As [`Client::is_serving`], but false for a node that uses keys without a leader.
+    pub async fn is_serving_current_data(&self) -> Result<bool, Error> {
+        let request = HealthCheckRequest { service: v1::crypto_server::SERVICE_NAME.into() };
+        self.call_with_failover(RetryPolicy::Always, request, check_health_with_current_data).await
     }
 
     /// The status of every node, as the answering node sees it.
@@ -52,6 +61,22 @@ impl Client {
     /// could reach the new leader.
     pub async fn transfer_leader(&self) -> Result<v1::TransferLeaderResponse, Error> {
         self.call(rpc::TransferLeader, v1::TransferLeaderRequest {}).await
+    }
+
+    /// As [`Client::transfer_leader`], but to this voter. Nodes before 0.6.0 ignore the choice, so check who leads afterwards.
+    pub async fn transfer_leader_to(&self, successor: u64) -> Result<v1::TransferLeaderResponse, Error> {
+        self.with_header(headers::SUCCESSOR, successor.into()).transfer_leader().await
+    }
+
+    /// As [`Client::create_join_ticket`], for a node that never gets the root key. Nodes before 0.6.0 return an ordinary ticket, so
+    /// check the cluster's feature level first: it must be 10 or more.
+    pub async fn create_witness_ticket(
+        &self,
+        node: u64,
+        good_for_seconds: u32,
+    ) -> Result<v1::CreateJoinTicketResponse, Error> {
+        let client = self.with_header(headers::WITNESS, tonic::metadata::AsciiMetadataValue::from_static("true"));
+        client.create_join_ticket(node, good_for_seconds).await
     }
 
     /// Creates a ticket with which one node can join, under a number that no node ever had.
@@ -88,9 +113,25 @@ impl Client {
         self.call(rpc::SetMemberRole, request).await
     }
 
+    /// Makes these voters learners, in one step.
+    pub async fn demote_voters(&self, nodes: &[u64]) -> Result<v1::SetMemberRoleResponse, Error> {
+        let role = v1::MemberRole::Learner.into();
+        self.call(rpc::SetMemberRole, v1::SetMemberRoleRequest { role, nodes: nodes.to_vec(), ..Default::default() })
+            .await
+    }
+
     /// Retires a learner for ever. If another node is away, the answer takes about fifteen seconds. One node gets a
     /// third of the client's deadline to answer, so that third must be longer.
     pub async fn retire_member(&self, node: u64) -> Result<v1::RetireMemberResponse, Error> {
         self.call(rpc::RetireMember, v1::RetireMemberRequest { node, ..Default::default() }).await
     }
+}
+
+pub(crate) async fn check_health_with_current_data(
+    channel: Channel,
+    request: Request<HealthCheckRequest>,
+) -> Result<Response<bool>, Status> {
+    let health = HealthClient::new(channel).check(request).await?;
+    let is_current = !is_from_cut_off_node(&health);
+    Ok(health.map(|health| is_current && health.status() == ServingStatus::Serving))
 }

@@ -54,6 +54,7 @@ mod pipeline;
 mod reconnect;
 mod renewal;
 mod retry_state;
+mod revision_floor;
 mod roles;
 mod seal;
 mod security_keys;

@@ -127,6 +127,16 @@ impl PipelineAnswers {
     pub async fn next(&mut self) -> Result<Option<PipelineAnswer>, Error> {
         let answer =
             self.answers.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())?;
+        match &answer {
+            Some(v1::PipelineResponse { cut_off: true, outcome: Some(Outcome::Error(error)), .. })
+                if error.reason == "behind" =>
+            {
+                self.client.floor().record_refusal_by_cut_off_node();
+            }
+            Some(v1::PipelineResponse { cut_off: true, .. }) => self.client.look_for_current_node(),
+            _ => {}
+        }
+
         Ok(answer.map(|answer| PipelineAnswer {
             id: answer.id,
             outcome: self.decode_outcome_and_record_revision(answer.outcome),

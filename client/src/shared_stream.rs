@@ -13,7 +13,7 @@ use crate::token_file::BearerToken;
 use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1::{self, pipeline_request::Ask, pipeline_response::Outcome};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -64,6 +64,8 @@ struct OpenSharedStream {
 struct PendingCalls {
     capacity: Semaphore,
     calls: Mutex<PendingCallTable>,
+    /// True if the node was cut off at its last answer.
+    is_cut_off: AtomicBool,
 }
 
 #[derive(Default)]
@@ -93,7 +95,6 @@ impl Client {
         _: R,
         request: R::Request,
     ) -> Result<R::Response, Error> {
-        let request = self.complete_request::<R>(request);
         let ends = Instant::now() + self.deadline();
         let (_in_flight, many) = self.shared_stream().count_call_and_check_if_many();
         if many
@@ -109,23 +110,30 @@ impl Client {
     async fn try_shared_stream<R: PipelinedRpc>(&self, request: &R::Request) -> Option<Result<R::Response, Error>> {
         let open_stream = self.stream_if_open_else_schedule_reopen()?;
         let sent = Instant::now();
-        let answer =
-            match self.send_and_wait_unless_node_is_silent(&open_stream, R::into_frame(request.clone()), sent).await {
-                Some(Outcome::Error(item)) => match AttemptFailure::from_item_error(&item) {
-                    // This node may never have had a revision that the client has seen. A call of its own finds that out.
-                    AttemptFailure::Final(Error::Refused { reason, .. }) if reason == BAD_REQUEST => return None,
-                    // The file may have a new token.
-                    AttemptFailure::Final(Error::Denied { .. }) if open_stream.token.is_some() => return None,
-                    AttemptFailure::Final(error) => Some(Err(error)),
-                    AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. } => None,
-                },
-                Some(outcome) => R::from_outcome(outcome).map(Ok),
-                None => None,
-            };
+        let mut request = request.clone();
+        self.add_seen_revision::<R>(&mut request);
+
+        let answer = match self.send_and_wait_unless_node_is_silent(&open_stream, R::into_frame(request), sent).await {
+            Some(Outcome::Error(item)) => match AttemptFailure::from_item_error(&item) {
+                // This node may never have had a revision that the client has seen. A call of its own finds that out.
+                AttemptFailure::Final(Error::Refused { reason, .. }) if reason == BAD_REQUEST => return None,
+                // The file may have a new token.
+                AttemptFailure::Final(Error::Denied { .. }) if open_stream.token.is_some() => return None,
+                AttemptFailure::Final(error) => Some(Err(error)),
+                AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. } => None,
+            },
+            Some(outcome) => R::from_outcome(outcome).map(Ok),
+            None => None,
+        };
         match &answer {
             Some(Ok(answer)) => {
                 self.node_channel(open_stream.index).record_answer_latency(sent);
                 self.observe_revision(R::revision(answer));
+                if open_stream.waiting.is_cut_off.load(Ordering::Relaxed) {
+                    self.look_for_current_node();
+                } else {
+                    self.floor().record_read_at_current_node();
+                }
             }
             Some(Err(_)) => {}
             None => self.shared_stream().stop_using(&open_stream),
@@ -237,7 +245,11 @@ impl OpenSharedStream {
         frames: mpsc::Sender<v1::PipelineRequest>,
         answers: Streaming<v1::PipelineResponse>,
     ) -> Arc<Self> {
-        let waiting = Arc::new(PendingCalls { capacity: Semaphore::new(STREAM_CALLS_MAX), calls: Mutex::default() });
+        let waiting = Arc::new(PendingCalls {
+            capacity: Semaphore::new(STREAM_CALLS_MAX),
+            calls: Mutex::default(),
+            is_cut_off: false.into(),
+        });
         tokio::spawn(ResponseReader(waiting.clone()).dispatch_responses_to_callers(answers));
         Arc::new(OpenSharedStream { index, token, frames, waiting })
     }
@@ -288,7 +300,8 @@ impl Drop for PendingCallGuard<'_> {
 impl ResponseReader {
     async fn dispatch_responses_to_callers(self, mut answers: Streaming<v1::PipelineResponse>) {
         // An answer that this release cannot read ends the stream too.
-        while let Ok(Some(v1::PipelineResponse { id, outcome: Some(outcome) })) = answers.message().await {
+        while let Ok(Some(v1::PipelineResponse { id, outcome: Some(outcome), cut_off })) = answers.message().await {
+            self.0.is_cut_off.store(cut_off, Ordering::Relaxed);
             self.0.complete_call(id, outcome);
         }
     }

@@ -3,7 +3,9 @@
 use crate::call::Client;
 use crate::error::Error;
 use bytes::Bytes;
-use claviger_proto::{rpc, v1};
+use claviger_proto::rpc::{self, Rpc};
+use claviger_proto::v1;
+use tonic::Request;
 
 impl Client {
     /// Signs up to 64 KiB with the key's primary version, or computes their HMAC. Keep the answer's version beside the signature.
@@ -39,18 +41,28 @@ impl Client {
     }
 
     /// As [`Client::sign_version`], with a choice of hash and padding.
-    pub async fn sign_with_options(&self, mut request: v1::SignWithOptionsRequest) -> Result<v1::SignResponse, Error> {
-        request.request = request.request.map(|inner| self.complete_request::<rpc::SignVersion>(inner));
-        self.for_one_signature().call(rpc::SignWithOptions, request).await
+    pub async fn sign_with_options(&self, request: v1::SignWithOptionsRequest) -> Result<v1::SignResponse, Error> {
+        let send = |channel, mut request: Request<v1::SignWithOptionsRequest>| {
+            if let Some(inner) = &mut request.get_mut().request {
+                self.add_seen_revision::<rpc::SignVersion>(inner);
+            }
+            self.send_unary::<rpc::SignWithOptions>(channel, request)
+        };
+        self.for_one_signature().call_with_failover(rpc::SignWithOptions::RETRY, request, send).await
     }
 
     /// As [`Client::verify_with`], with a choice of hash and padding.
     pub async fn verify_with_options(
         &self,
-        mut request: v1::VerifyWithOptionsRequest,
+        request: v1::VerifyWithOptionsRequest,
     ) -> Result<v1::VerifyResponse, Error> {
-        request.request = request.request.map(|inner| self.complete_request::<rpc::Verify>(inner));
-        self.call(rpc::VerifyWithOptions, request).await
+        let send = |channel, mut request: Request<v1::VerifyWithOptionsRequest>| {
+            if let Some(inner) = &mut request.get_mut().request {
+                self.add_seen_revision::<rpc::Verify>(inner);
+            }
+            self.send_unary::<rpc::VerifyWithOptions>(channel, request)
+        };
+        self.call_with_failover(rpc::VerifyWithOptions::RETRY, request, send).await
     }
 
     /// The shared secret of an encapsulation, or for ECDH of the other party's public key. Version 0 is the primary one.

@@ -124,7 +124,7 @@ impl Client {
         let start = v1::EncryptStreamStart {
             name: name.into(),
             context: to_context_pairs(context),
-            min_revision: self.revision(),
+            min_revision: self.floor().min_revision(),
         };
         let part = Some(to_seal::Part::Start(start));
         let request = v1::EncryptStreamRequest { part };
@@ -154,10 +154,14 @@ impl Client {
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
         let header = read_up_to(&mut from, STREAM_HEADER_BYTES).await.map_err(StreamError::Read)?;
-        let (name, context, read) =
-            (name.to_owned(), to_context_pairs(context), self.read_options_with_seen_revision(None));
-        let request =
-            v1::OpenMessageKeyRequest { name: name.clone(), context: context.clone(), header: header.clone(), read };
+        let name = name.to_owned();
+        let context = to_context_pairs(context);
+        let request = v1::OpenMessageKeyRequest {
+            name: name.clone(),
+            context: context.clone(),
+            header: header.clone(),
+            read: None,
+        };
         // A node may know newer formats, and says best what is wrong with others.
         let key = match is_known_format(&header) {
             true => self.call_if_implemented(rpc::OpenMessageKey, request).await.map_err(StreamError::NotBegun)?,
@@ -170,7 +174,7 @@ impl Client {
                 .decrypt_stream_after_header(key.version, from, to)
                 .await;
         }
-        let start = v1::DecryptStreamStart { name, context, header, min_revision: self.revision() };
+        let start = v1::DecryptStreamStart { name, context, header, min_revision: self.floor().min_revision() };
         let request = v1::DecryptStreamRequest { part: Some(to_open::Part::Start(start)) };
         let open = |channel, request: Request<v1::DecryptStreamRequest>| async move {
             open_with_first_frame(

@@ -1,5 +1,6 @@
 //! Sends any unary RPC as the `.proto` files declare it.
 
+use crate::attempt::is_from_cut_off_node;
 use crate::call::{Client, random_bytes};
 use crate::error::Error;
 use bytes::Bytes;
@@ -35,7 +36,7 @@ impl Client {
         self.call_with_failover(R::RETRY, self.complete_request::<R>(request), send).await
     }
 
-    /// Makes a call without adding anything to its request.
+    /// Makes a call without adding a request id.
     pub(crate) async fn call_unchanged<R: Rpc>(
         &self,
         deadline: Duration,
@@ -46,32 +47,47 @@ impl Client {
         self.call_with_deadline(deadline, retry_policy, request, send).await
     }
 
-    /// Adds the newest revision seen, and a request id unless the caller has set one. All attempts of a call share that id.
+    /// Adds a request id unless the caller has set one. All attempts of a call share that id.
     pub(crate) fn complete_request<R: Rpc>(&self, mut request: R::Request) -> R::Request {
         if let Some(id) = R::request_id(&mut request).filter(|id| id.is_empty()) {
             *id = Bytes::copy_from_slice(&random_bytes::<16>());
         }
-        if let Some(read) = R::read(&mut request) {
-            *read = self.read_options_with_seen_revision(*read);
-        }
         request
     }
 
-    /// Sends a request once, and records the revision of its answer.
+    /// False if the RPC has no read options. Each attempt gets the revision again, because the client may have given it up meanwhile.
+    pub(crate) fn add_seen_revision<R: Rpc>(&self, request: &mut R::Request) -> bool {
+        let Some(read) = R::read(request) else { return false };
+        *read = self.read_options_with_seen_revision(*read);
+        true
+    }
+
+    /// Sends a request once with the newest revision seen, and records the revision of its answer.
     pub(crate) async fn send_unary<R: Rpc>(
         &self,
         channel: Channel,
-        request: Request<R::Request>,
+        mut request: Request<R::Request>,
     ) -> Result<Response<R::Response>, Status> {
+        let is_read = self.add_seen_revision::<R>(request.get_mut());
         let mut grpc = Grpc::new(channel);
         if R::PATH.starts_with("/claviger.v1.Seal/") || R::PATH == rpc::ListApprovals::PATH {
             grpc = grpc.max_decoding_message_size(PROOF_BYTES_MAX);
         }
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-        let response = grpc.unary(request, PathAndQuery::from_static(R::PATH), ProstCodec::default()).await?;
+        let response = grpc.unary(request, PathAndQuery::from_static(R::PATH), ProstCodec::default()).await;
+        // A cut-off node never refuses for good.
+        let response = response.inspect_err(|status| {
+            if is_read && matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied | Code::NotFound) {
+                self.floor().record_read_at_current_node();
+            }
+        })?;
+
         // A node reports its status without a quorum. Its revision may be ahead of other nodes, so later reads must not wait for it.
         if R::PATH != rpc::GetClusterStatus::PATH {
             self.observe_revision(R::revision(response.get_ref()));
+        }
+        if is_read && !is_from_cut_off_node(&response) {
+            self.floor().record_read_at_current_node();
         }
         Ok(response)
     }

@@ -315,6 +315,27 @@ tests:
         eval_time: 12m
         exp_samples: []
 
+  - name: a witness wakes no one, and a cut-off learner does
+    interval: 1m
+    input_series:
+      - { series: 'up{job="claviger", cluster="acme", instance="node-4"}', values: "1+0x20" }
+      - { series: 'claviger_serving{job="claviger", cluster="acme", instance="node-4"}', values: "1+0x20" }
+      - { series: 'claviger_seal_open{job="claviger", cluster="acme", instance="node-4"}', values: "1+0x20" }
+      - { series: 'claviger_cut_off_time_left_seconds{job="claviger", cluster="acme", instance="node-4"}', values: "_x14 3600-60x5" }
+      - { series: 'up{job="claviger", cluster="acme", instance="node-7"}', values: "1+0x20" }
+      - { series: 'claviger_serving{job="claviger", cluster="acme", instance="node-7"}', values: "0+0x20" }
+      - { series: 'claviger_seal_open{job="claviger", cluster="acme", instance="node-7"}', values: "0+0x20" }
+      - { series: 'claviger_witness{job="claviger", cluster="acme", instance="node-7"}', values: "1+0x20" }
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"ClavigerNodeSealed|ClavigerNodeNotServing|ClavigerCutOff"}
+        eval_time: 13m
+        exp_samples: []
+      - expr: ALERTS{alertname=~"ClavigerNodeSealed|ClavigerNodeNotServing|ClavigerCutOff"}
+        eval_time: 16m
+        exp_samples:
+          - labels: ALERTS{alertname="ClavigerCutOff", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-4"}
+            value: 1
+
   - name: no leader, and one too many
     interval: 1m
     input_series:

@@ -7,6 +7,7 @@
 #![allow(clippy::all, reason = "generated code")]
 
 pub mod extensible;
+pub mod headers;
 pub mod rpc;
 
 /// The API for callers.

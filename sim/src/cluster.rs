@@ -501,6 +501,7 @@ impl SimCluster {
             cluster: "sim".parse().expect("a good name"),
             region: "here".parse().expect("a good name"),
             location: None,
+            is_witness: false,
             addresses,
             identity,
             founders: vec![self.founder.clone()],

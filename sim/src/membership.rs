@@ -185,7 +185,7 @@ impl MembershipChange<'_> {
 
     /// Requests join tickets until a response arrives. A ticket whose response was lost is never used.
     async fn create_join_ticket_with_retries(&self, node: NodeId, good_for_ms: u64) -> Option<String> {
-        let request = JoinTicketRequest { node, good_for_ms };
+        let request = JoinTicketRequest { node, good_for_ms, is_for_witness: false };
         while !self.sim.is_load_over() {
             let request = request.clone();
             let call = ApiCall::as_root(self.sim, Operation::CreateJoinTicket, self.prng);

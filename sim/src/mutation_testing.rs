@@ -40,6 +40,8 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         }
         Mutant::LocalRefusalFinal => Invariant::Linearizable,
         Mutant::LocalAnswerNeverExpires => Invariant::Revocation,
+        Mutant::CutOffWithoutRule | Mutant::CutOffNeverEnds | Mutant::LeaseNotReported => Invariant::Revocation,
+        Mutant::WitnessOpens => Invariant::Sealed,
         Mutant::SummaryIndexWrong => Invariant::Audit,
         Mutant::GrantTenantNotChecked => Invariant::Tenants,
         Mutant::RevisionNotAwaited | Mutant::TimeGoesBack => Invariant::MonotonicTime,

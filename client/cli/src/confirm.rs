@@ -19,7 +19,7 @@ pub fn confirm_only_if_interactive(warning: &str, action: &str) -> Result<(), Fa
     if is_interactive() { prompt_for_yes(warning, action) } else { Ok(()) }
 }
 
-fn is_interactive() -> bool {
+pub fn is_interactive() -> bool {
     stdin().is_terminal() && stderr().is_terminal()
 }
 

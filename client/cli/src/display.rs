@@ -59,6 +59,11 @@ pub fn pluralize<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> Str
     format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
+/// As commands take a list of nodes: `4,5,6`.
+pub fn join_with_commas(nodes: &[u64]) -> String {
+    Vec::from_iter(nodes.iter().map(u64::to_string)).join(",")
+}
+
 /// What follows "There": `is 1 key`, `are 2 keys`.
 pub fn pluralize_with_is_or_are(count: usize, noun: &str) -> String {
     format!("{} {}", if count == 1 { "is" } else { "are" }, pluralize(count, noun))

@@ -179,6 +179,9 @@ impl From<Error> for Failure {
             }
             Error::Denied { .. } => Failure::new(message)
                 .with_next_step("ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours"),
+            Error::Unavailable { why: Why::Sealed, message, .. } if message.contains("is a witness") => {
+                Failure::sealed(message, "name the other nodes in --addr")
+            }
             Error::Unavailable { why, tried, .. } => Failure { is_transient: true, ..unavailable_failure(message, why, &tried) },
             Error::Broken { .. } => Failure::new(message).with_next_step("an operator should read the node's log"),
             Error::Config(cause) => cause.into(),

@@ -127,5 +127,14 @@ pub fn explain_request(request: &v1::UpdateKeyPolicyRequest) -> String {
     let scope = if request.tenant.is_empty() { "the whole cluster" } else { "this tenant" };
     let values =
         if change == KeyRulesChange::default() { String::new() } else { format!(" {}.", describe_change(&change)) };
-    format!("The call changes the rules for the keys of {scope}, and may loosen them.{values}")
+    let cut_off = request.serve_cut_off.filter(|time| time.seconds > 0).map(|time| {
+        format!(
+            " Learners that are cut off from the voters will keep using keys for up to {}. No revocation reaches them meanwhile.",
+            period::to_text(time)
+        )
+    });
+    format!(
+        "The call changes the rules for the keys of {scope}, and may loosen them.{values}{}",
+        cut_off.unwrap_or_default()
+    )
 }

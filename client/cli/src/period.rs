@@ -29,6 +29,25 @@ pub fn to_text(period: Duration) -> String {
     format!("{} {word}{}", period.seconds / unit, if period.seconds == unit { "" } else { "s" })
 }
 
+/// Rounded up to a unit that people read at a glance.
+pub fn to_rounded_text(period: Duration) -> String {
+    let seconds = period.seconds.unsigned_abs() + u64::from(period.nanos > 0);
+    let unit = match seconds {
+        0..120 => 1,
+        120..7_200 => 60,
+        _ => 3_600,
+    };
+    to_text(from_ms(seconds.max(1).next_multiple_of(unit).saturating_mul(1_000)))
+}
+
+/// Reads `12` and `12h` as hours, also `30m` and `10s`.
+pub fn parse_hours(text: &str) -> Result<Duration, String> {
+    let with_unit = UNITS[1..].iter().find_map(|(letter, _, seconds)| Some((text.strip_suffix(*letter)?, *seconds)));
+    let (count, unit) = with_unit.unwrap_or((text, UNITS[1].2));
+    let count: u32 = count.parse().map_err(|_| "write a whole number of hours, such as 12, or minutes, such as 30m")?;
+    Ok(Duration { seconds: i64::from(count) * unit, nanos: 0 })
+}
+
 pub fn to_seconds(period: Option<Duration>) -> Option<i64> {
     period.map(|period| period.seconds)
 }
@@ -86,5 +105,12 @@ mod tests {
         let shown = ["90", "90d", "24h", "36h", "5s", "never"].map(|typed| to_text(parse_or_never(typed).unwrap()));
         assert_eq!(shown, ["90 days", "90 days", "1 day", "36 hours", "5 seconds", "0 days"]);
         assert!(["", "d", "-1", "1.5", "3m", "never", "99999999999"].iter().all(|typed| parse(typed).is_err()));
+    }
+
+    #[test]
+    fn time_without_a_leader_is_typed_in_hours_and_shown_rounded_up() {
+        let shown = ["12", "12h", "30m", "10s", "7201s"].map(|typed| to_rounded_text(parse_hours(typed).unwrap()));
+        assert_eq!(shown, ["12 hours", "12 hours", "30 minutes", "10 seconds", "3 hours"]);
+        assert!(["", "1d", "-1", "1.5"].iter().all(|typed| parse_hours(typed).is_err()));
     }
 }

@@ -31,6 +31,8 @@ pub struct CliSettings {
     key_file: Option<PathBuf>,
     token_file: Option<PathBuf>,
     security_key: Option<PathBuf>,
+    share_file: Option<PathBuf>,
+    private_file: Option<PathBuf>,
     domain: Option<String>,
     deadline_ms: Option<u64>,
     /// From the option, the variable or the file. It is checked when it is used.
@@ -51,6 +53,8 @@ struct CliConfigFile {
     key_file: Option<PathBuf>,
     token_file: Option<PathBuf>,
     security_key: Option<PathBuf>,
+    share_file: Option<PathBuf>,
+    private_file: Option<PathBuf>,
     domain: Option<String>,
     tenant: Option<String>,
     key: Option<String>,
@@ -87,6 +91,8 @@ impl CliSettings {
             security_key: expand_home(&global.security_key)?
                 .or(stored.security_key)
                 .or_else(|| home::resolve_against_home_or_base(Path::new(""), "~/.ssh/claviger")),
+            share_file: stored.share_file,
+            private_file: stored.private_file,
             domain: stored.domain,
             deadline_ms,
             tenant: global.tenant.clone().or(stored.tenant),
@@ -115,9 +121,23 @@ impl CliSettings {
         self.security_key.as_deref()
     }
 
+    /// A custodian's share file: the given one, or else the one in the configuration file.
+    pub fn share_file(&self, given: Option<&Path>) -> Result<PathBuf, Failure> {
+        choose_custodian_file(given, self.share_file.as_deref(), "SHARE_FILE", "share_file")
+    }
+
+    pub fn private_file(&self, given: Option<&Path>) -> Result<PathBuf, Failure> {
+        choose_custodian_file(given, self.private_file.as_deref(), "--private-file FILE", "private_file")
+    }
+
+    /// As the user wrote them.
+    pub fn addresses(&self) -> &str {
+        self.addr.as_deref().unwrap_or_default()
+    }
+
     /// True if an address is set.
     pub fn has_addresses(&self) -> bool {
-        self.addr.as_ref().is_some_and(|addr| !addr.is_empty())
+        !self.addresses().is_empty()
     }
 
     pub fn new_client(&self) -> Result<Client, Failure> {
@@ -131,7 +151,7 @@ impl CliSettings {
     }
 
     fn client_with_default_deadline(&self, default_deadline: Option<Duration>) -> Result<Client, Failure> {
-        let addr = self.addr.as_deref().unwrap_or_default();
+        let addr = self.addresses();
         let endpoints = addr.parse().map_err(|bad| match bad {
             ConfigError::BadAddress => {
                 let next = Failure::from(bad).next.unwrap_or_default();
@@ -214,6 +234,23 @@ fn require_path(path: &Option<PathBuf>, option: &str, variable: &str, key: &str)
     })
 }
 
+/// The plan guesses where custodians keep their files, so a file of the same name in the current directory counts too.
+fn choose_custodian_file(
+    given: Option<&Path>,
+    stored: Option<&Path>,
+    argument: &str,
+    key: &str,
+) -> Result<PathBuf, Failure> {
+    let nearby =
+        stored.filter(|path| !path.exists()).and_then(Path::file_name).map(Path::new).filter(|path| path.exists());
+
+    given.or(nearby).or(stored).map(Path::to_owned).ok_or_else(|| {
+        Failure::new(format!("{argument} is not given"))
+            .with_reason("usage")
+            .with_next_step(format!("give {argument}, or write `{key}` into the configuration file"))
+    })
+}
+
 fn default_config_path() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
     let folder = set("XDG_CONFIG_HOME").or_else(|| home::find_home_folder().map(|home| home.join(".config")))?;
@@ -234,8 +271,8 @@ fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
     let text = files::read_text(path, CONFIG_BYTES_MAX)?;
     let mut stored: CliConfigFile = toml::from_str(&text).map_err(|e| toml_error_with_location(path, &text, &e))?;
     let folder = path.parent().unwrap_or(Path::new(""));
-    let CliConfigFile { ca, cert, key_file, token_file, security_key, .. } = &mut stored;
-    for file in [ca, cert, key_file, token_file, security_key].into_iter().flatten() {
+    let CliConfigFile { ca, cert, key_file, token_file, security_key, share_file, private_file, .. } = &mut stored;
+    for file in [ca, cert, key_file, token_file, security_key, share_file, private_file].into_iter().flatten() {
         let homeless = || files::file_error(path, format!("{}: {NO_HOME_MESSAGE}", file.display()));
         *file = home::resolve_against_home_or_base(folder, &file.to_string_lossy()).ok_or_else(homeless)?;
     }

@@ -516,7 +516,10 @@ type AuditPage struct {
 	// ends with "…".
 	Context []*ContextPair `protobuf:"bytes,19,rep,name=context,proto3" json:"context,omitempty"`
 	// The tenant of the key, object or grant.
-	Tenant        string `protobuf:"bytes,20,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Tenant string `protobuf:"bytes,20,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// True if the node was cut off from the leader, and answered from its own records. If `outcome` is a refusal, the caller got
+	// UNAVAILABLE.
+	CutOff        bool `protobuf:"varint,21,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -689,6 +692,13 @@ func (x *AuditPage) GetTenant() string {
 		return x.Tenant
 	}
 	return ""
+}
+
+func (x *AuditPage) GetCutOff() bool {
+	if x != nil {
+		return x.CutOff
+	}
+	return false
 }
 
 type ReadAuditRequest struct {
@@ -1081,7 +1091,7 @@ const file_claviger_v1_audit_proto_rawDesc = "" +
 	"\tlog_start\x18\x04 \x01(\v2\x1a.claviger.v1.AuditLogStartR\blogStart\"W\n" +
 	"\rAuditLogStart\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12.\n" +
-	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc4\x05\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xdd\x05\n" +
 	"\tAuditPage\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
@@ -1105,7 +1115,8 @@ const file_claviger_v1_audit_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x12 \x01(\tR\trequestId\x122\n" +
 	"\acontext\x18\x13 \x03(\v2\x18.claviger.v1.ContextPairR\acontext\x12\x16\n" +
-	"\x06tenant\x18\x14 \x01(\tR\x06tenant\"\xae\x01\n" +
+	"\x06tenant\x18\x14 \x01(\tR\x06tenant\x12\x17\n" +
+	"\acut_off\x18\x15 \x01(\bR\x06cutOff\"\xae\x01\n" +
 	"\x10ReadAuditRequest\x120\n" +
 	"\x06filter\x18\x01 \x01(\v2\x18.claviger.v1.AuditSearchR\x06filter\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x16\n" +

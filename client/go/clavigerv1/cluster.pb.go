@@ -11,6 +11,7 @@ package clavigerv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -186,7 +187,9 @@ type GetClusterStatusResponse struct {
 	// Unset if the cluster has only one region.
 	SecondRegion *SecondRegion `protobuf:"bytes,10,opt,name=second_region,json=secondRegion,proto3" json:"second_region,omitempty"`
 	// Unset if the caller has no cluster role.
-	DiskBudget    *DiskBudget `protobuf:"bytes,11,opt,name=disk_budget,json=diskBudget,proto3" json:"disk_budget,omitempty"`
+	DiskBudget *DiskBudget `protobuf:"bytes,11,opt,name=disk_budget,json=diskBudget,proto3" json:"disk_budget,omitempty"`
+	// The key policy's rule `serve_cut_off`, by the responding node's records. Unset if the rule is off.
+	ServeCutOff   *durationpb.Duration `protobuf:"bytes,12,opt,name=serve_cut_off,json=serveCutOff,proto3" json:"serve_cut_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,6 +297,13 @@ func (x *GetClusterStatusResponse) GetSecondRegion() *SecondRegion {
 func (x *GetClusterStatusResponse) GetDiskBudget() *DiskBudget {
 	if x != nil {
 		return x.DiskBudget
+	}
+	return nil
+}
+
+func (x *GetClusterStatusResponse) GetServeCutOff() *durationpb.Duration {
+	if x != nil {
+		return x.ServeCutOff
 	}
 	return nil
 }
@@ -552,7 +562,12 @@ type NodeStatus struct {
 	// The node's setting `[node] feature_level_max`, above which the cluster's feature level does not rise. 0 if it is not set.
 	FeatureLevelMax uint32 `protobuf:"varint,36,opt,name=feature_level_max,json=featureLevelMax,proto3" json:"feature_level_max,omitempty"`
 	// How long the node's disk has recently taken for a sync, in microseconds. Unset if the node is unreachable, or older than 0.5.0.
-	DiskSyncUs    *uint64 `protobuf:"varint,37,opt,name=disk_sync_us,json=diskSyncUs,proto3,oneof" json:"disk_sync_us,omitempty"`
+	DiskSyncUs *uint64 `protobuf:"varint,37,opt,name=disk_sync_us,json=diskSyncUs,proto3,oneof" json:"disk_sync_us,omitempty"`
+	// How long the node may use keys without a leader, from now on. Set for a learner that holds a lease under the rule
+	// `serve_cut_off`, also if the learner is unreachable or retired.
+	CutOffTimeLeft *durationpb.Duration `protobuf:"bytes,38,opt,name=cut_off_time_left,json=cutOffTimeLeft,proto3" json:"cut_off_time_left,omitempty"`
+	// True if the node never gets the root key.
+	Witness       bool `protobuf:"varint,39,opt,name=witness,proto3" json:"witness,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -816,6 +831,20 @@ func (x *NodeStatus) GetDiskSyncUs() uint64 {
 		return *x.DiskSyncUs
 	}
 	return 0
+}
+
+func (x *NodeStatus) GetCutOffTimeLeft() *durationpb.Duration {
+	if x != nil {
+		return x.CutOffTimeLeft
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetWitness() bool {
+	if x != nil {
+		return x.Witness
+	}
+	return false
 }
 
 type TransferLeaderRequest struct {
@@ -1791,8 +1820,8 @@ var File_claviger_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19claviger/v1/cluster.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x16claviger/v1/keys.proto\x1a\x16claviger/v1/seal.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n" +
-	"\x17GetClusterStatusRequest\"\x99\x03\n" +
+	"\x19claviger/v1/cluster.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x16claviger/v1/keys.proto\x1a\x16claviger/v1/seal.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n" +
+	"\x17GetClusterStatusRequest\"\xd8\x03\n" +
 	"\x18GetClusterStatusResponse\x12\x18\n" +
 	"\alineage\x18\x01 \x01(\fR\alineage\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x16\n" +
@@ -1806,7 +1835,8 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\rsecond_region\x18\n" +
 	" \x01(\v2\x19.claviger.v1.SecondRegionR\fsecondRegion\x128\n" +
 	"\vdisk_budget\x18\v \x01(\v2\x17.claviger.v1.DiskBudgetR\n" +
-	"diskBudget\"\xb4\x03\n" +
+	"diskBudget\x12=\n" +
+	"\rserve_cut_off\x18\f \x01(\v2\x19.google.protobuf.DurationR\vserveCutOff\"\xb4\x03\n" +
 	"\n" +
 	"DiskBudget\x12#\n" +
 	"\rreserve_bytes\x18\x01 \x01(\x04R\freserveBytes\x12$\n" +
@@ -1827,7 +1857,7 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\x10_days_until_full\"@\n" +
 	"\fSecondRegion\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xfb\b\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xdb\t\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
@@ -1866,7 +1896,9 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\x12unreadable_records\x18# \x01(\x04R\x11unreadableRecords\x12*\n" +
 	"\x11feature_level_max\x18$ \x01(\rR\x0ffeatureLevelMax\x12%\n" +
 	"\fdisk_sync_us\x18% \x01(\x04H\x02R\n" +
-	"diskSyncUs\x88\x01\x01B\x13\n" +
+	"diskSyncUs\x88\x01\x01\x12D\n" +
+	"\x11cut_off_time_left\x18& \x01(\v2\x19.google.protobuf.DurationR\x0ecutOffTimeLeft\x12\x18\n" +
+	"\awitness\x18' \x01(\bR\awitnessB\x13\n" +
 	"\x11_hsm_keys_missingB\n" +
 	"\n" +
 	"\b_servingB\x0f\n" +
@@ -2002,45 +2034,48 @@ var file_claviger_v1_cluster_proto_goTypes = []any{
 	(*GetBackupStatusResponse)(nil),  // 21: claviger.v1.GetBackupStatusResponse
 	(*RestoreSnapshotRequest)(nil),   // 22: claviger.v1.RestoreSnapshotRequest
 	(*RestoreSnapshotResponse)(nil),  // 23: claviger.v1.RestoreSnapshotResponse
-	(SealState)(0),                   // 24: claviger.v1.SealState
-	(*timestamppb.Timestamp)(nil),    // 25: google.protobuf.Timestamp
-	(*KeyPolicy)(nil),                // 26: claviger.v1.KeyPolicy
+	(*durationpb.Duration)(nil),      // 24: google.protobuf.Duration
+	(SealState)(0),                   // 25: claviger.v1.SealState
+	(*timestamppb.Timestamp)(nil),    // 26: google.protobuf.Timestamp
+	(*KeyPolicy)(nil),                // 27: claviger.v1.KeyPolicy
 }
 var file_claviger_v1_cluster_proto_depIdxs = []int32{
 	6,  // 0: claviger.v1.GetClusterStatusResponse.nodes:type_name -> claviger.v1.NodeStatus
 	5,  // 1: claviger.v1.GetClusterStatusResponse.second_region:type_name -> claviger.v1.SecondRegion
 	4,  // 2: claviger.v1.GetClusterStatusResponse.disk_budget:type_name -> claviger.v1.DiskBudget
-	24, // 3: claviger.v1.NodeStatus.state:type_name -> claviger.v1.SealState
-	0,  // 4: claviger.v1.NodeStatus.wanted:type_name -> claviger.v1.MemberRole
-	25, // 5: claviger.v1.NodeStatus.clock_time:type_name -> google.protobuf.Timestamp
-	0,  // 6: claviger.v1.SetMemberRoleRequest.role:type_name -> claviger.v1.MemberRole
-	19, // 7: claviger.v1.ConfirmSnapshotRequest.point:type_name -> claviger.v1.BackupPoint
-	1,  // 8: claviger.v1.ConfirmSnapshotRequest.problem:type_name -> claviger.v1.BackupProblem
-	19, // 9: claviger.v1.GetBackupStatusResponse.confirmed:type_name -> claviger.v1.BackupPoint
-	26, // 10: claviger.v1.GetBackupStatusResponse.key_policy:type_name -> claviger.v1.KeyPolicy
-	2,  // 11: claviger.v1.Cluster.GetClusterStatus:input_type -> claviger.v1.GetClusterStatusRequest
-	7,  // 12: claviger.v1.Cluster.TransferLeader:input_type -> claviger.v1.TransferLeaderRequest
-	9,  // 13: claviger.v1.Cluster.CreateJoinTicket:input_type -> claviger.v1.CreateJoinTicketRequest
-	11, // 14: claviger.v1.Cluster.SetMemberRole:input_type -> claviger.v1.SetMemberRoleRequest
-	13, // 15: claviger.v1.Cluster.RetireMember:input_type -> claviger.v1.RetireMemberRequest
-	15, // 16: claviger.v1.Cluster.SaveSnapshot:input_type -> claviger.v1.SaveSnapshotRequest
-	17, // 17: claviger.v1.Cluster.ConfirmSnapshot:input_type -> claviger.v1.ConfirmSnapshotRequest
-	20, // 18: claviger.v1.Cluster.GetBackupStatus:input_type -> claviger.v1.GetBackupStatusRequest
-	22, // 19: claviger.v1.Cluster.RestoreSnapshot:input_type -> claviger.v1.RestoreSnapshotRequest
-	3,  // 20: claviger.v1.Cluster.GetClusterStatus:output_type -> claviger.v1.GetClusterStatusResponse
-	8,  // 21: claviger.v1.Cluster.TransferLeader:output_type -> claviger.v1.TransferLeaderResponse
-	10, // 22: claviger.v1.Cluster.CreateJoinTicket:output_type -> claviger.v1.CreateJoinTicketResponse
-	12, // 23: claviger.v1.Cluster.SetMemberRole:output_type -> claviger.v1.SetMemberRoleResponse
-	14, // 24: claviger.v1.Cluster.RetireMember:output_type -> claviger.v1.RetireMemberResponse
-	16, // 25: claviger.v1.Cluster.SaveSnapshot:output_type -> claviger.v1.SaveSnapshotResponse
-	18, // 26: claviger.v1.Cluster.ConfirmSnapshot:output_type -> claviger.v1.ConfirmSnapshotResponse
-	21, // 27: claviger.v1.Cluster.GetBackupStatus:output_type -> claviger.v1.GetBackupStatusResponse
-	23, // 28: claviger.v1.Cluster.RestoreSnapshot:output_type -> claviger.v1.RestoreSnapshotResponse
-	20, // [20:29] is the sub-list for method output_type
-	11, // [11:20] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	24, // 3: claviger.v1.GetClusterStatusResponse.serve_cut_off:type_name -> google.protobuf.Duration
+	25, // 4: claviger.v1.NodeStatus.state:type_name -> claviger.v1.SealState
+	0,  // 5: claviger.v1.NodeStatus.wanted:type_name -> claviger.v1.MemberRole
+	26, // 6: claviger.v1.NodeStatus.clock_time:type_name -> google.protobuf.Timestamp
+	24, // 7: claviger.v1.NodeStatus.cut_off_time_left:type_name -> google.protobuf.Duration
+	0,  // 8: claviger.v1.SetMemberRoleRequest.role:type_name -> claviger.v1.MemberRole
+	19, // 9: claviger.v1.ConfirmSnapshotRequest.point:type_name -> claviger.v1.BackupPoint
+	1,  // 10: claviger.v1.ConfirmSnapshotRequest.problem:type_name -> claviger.v1.BackupProblem
+	19, // 11: claviger.v1.GetBackupStatusResponse.confirmed:type_name -> claviger.v1.BackupPoint
+	27, // 12: claviger.v1.GetBackupStatusResponse.key_policy:type_name -> claviger.v1.KeyPolicy
+	2,  // 13: claviger.v1.Cluster.GetClusterStatus:input_type -> claviger.v1.GetClusterStatusRequest
+	7,  // 14: claviger.v1.Cluster.TransferLeader:input_type -> claviger.v1.TransferLeaderRequest
+	9,  // 15: claviger.v1.Cluster.CreateJoinTicket:input_type -> claviger.v1.CreateJoinTicketRequest
+	11, // 16: claviger.v1.Cluster.SetMemberRole:input_type -> claviger.v1.SetMemberRoleRequest
+	13, // 17: claviger.v1.Cluster.RetireMember:input_type -> claviger.v1.RetireMemberRequest
+	15, // 18: claviger.v1.Cluster.SaveSnapshot:input_type -> claviger.v1.SaveSnapshotRequest
+	17, // 19: claviger.v1.Cluster.ConfirmSnapshot:input_type -> claviger.v1.ConfirmSnapshotRequest
+	20, // 20: claviger.v1.Cluster.GetBackupStatus:input_type -> claviger.v1.GetBackupStatusRequest
+	22, // 21: claviger.v1.Cluster.RestoreSnapshot:input_type -> claviger.v1.RestoreSnapshotRequest
+	3,  // 22: claviger.v1.Cluster.GetClusterStatus:output_type -> claviger.v1.GetClusterStatusResponse
+	8,  // 23: claviger.v1.Cluster.TransferLeader:output_type -> claviger.v1.TransferLeaderResponse
+	10, // 24: claviger.v1.Cluster.CreateJoinTicket:output_type -> claviger.v1.CreateJoinTicketResponse
+	12, // 25: claviger.v1.Cluster.SetMemberRole:output_type -> claviger.v1.SetMemberRoleResponse
+	14, // 26: claviger.v1.Cluster.RetireMember:output_type -> claviger.v1.RetireMemberResponse
+	16, // 27: claviger.v1.Cluster.SaveSnapshot:output_type -> claviger.v1.SaveSnapshotResponse
+	18, // 28: claviger.v1.Cluster.ConfirmSnapshot:output_type -> claviger.v1.ConfirmSnapshotResponse
+	21, // 29: claviger.v1.Cluster.GetBackupStatus:output_type -> claviger.v1.GetBackupStatusResponse
+	23, // 30: claviger.v1.Cluster.RestoreSnapshot:output_type -> claviger.v1.RestoreSnapshotResponse
+	22, // [22:31] is the sub-list for method output_type
+	13, // [13:22] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_cluster_proto_init() }

@@ -1351,7 +1351,9 @@ type PipelineResponse struct {
 	//	*PipelineResponse_Decrypt
 	//	*PipelineResponse_ReEncrypt
 	//	*PipelineResponse_Error
-	Outcome       isPipelineResponse_Outcome `protobuf_oneof:"outcome"`
+	Outcome isPipelineResponse_Outcome `protobuf_oneof:"outcome"`
+	// True if the node is cut off from the leader. Other calls report this with the header `claviger-cut-off`.
+	CutOff        bool `protobuf:"varint,6,opt,name=cut_off,json=cutOff,proto3" json:"cut_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1434,6 +1436,13 @@ func (x *PipelineResponse) GetError() *ItemError {
 		}
 	}
 	return nil
+}
+
+func (x *PipelineResponse) GetCutOff() bool {
+	if x != nil {
+		return x.CutOff
+	}
+	return false
 }
 
 type isPipelineResponse_Outcome interface {
@@ -3434,14 +3443,15 @@ const file_claviger_v1_crypto_proto_rawDesc = "" +
 	"\adecrypt\x18\x03 \x01(\v2\x1b.claviger.v1.DecryptRequestH\x00R\adecrypt\x12>\n" +
 	"\n" +
 	"re_encrypt\x18\x04 \x01(\v2\x1d.claviger.v1.ReEncryptRequestH\x00R\treEncryptB\x05\n" +
-	"\x03ask\"\x92\x02\n" +
+	"\x03ask\"\xab\x02\n" +
 	"\x10PipelineResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x128\n" +
 	"\aencrypt\x18\x02 \x01(\v2\x1c.claviger.v1.EncryptResponseH\x00R\aencrypt\x128\n" +
 	"\adecrypt\x18\x03 \x01(\v2\x1c.claviger.v1.DecryptResponseH\x00R\adecrypt\x12?\n" +
 	"\n" +
 	"re_encrypt\x18\x04 \x01(\v2\x1e.claviger.v1.ReEncryptResponseH\x00R\treEncrypt\x12.\n" +
-	"\x05error\x18\x05 \x01(\v2\x16.claviger.v1.ItemErrorH\x00R\x05errorB\t\n" +
+	"\x05error\x18\x05 \x01(\v2\x16.claviger.v1.ItemErrorH\x00R\x05error\x12\x17\n" +
+	"\acut_off\x18\x06 \x01(\bR\x06cutOffB\t\n" +
 	"\aoutcome\"w\n" +
 	"\x14EncryptStreamRequest\x127\n" +
 	"\x05start\x18\x01 \x01(\v2\x1f.claviger.v1.EncryptStreamStartH\x00R\x05start\x12\x1e\n" +

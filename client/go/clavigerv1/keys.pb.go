@@ -3160,6 +3160,8 @@ type Tenant struct {
 	KeyRules *KeyRules `protobuf:"bytes,8,opt,name=key_rules,json=keyRules,proto3" json:"key_rules,omitempty"`
 	// For the tenant's own rules: see KeyPolicy.
 	RuleChangeTimes map[string]*timestamppb.Timestamp `protobuf:"bytes,9,rep,name=rule_change_times,json=ruleChangeTimes,proto3" json:"rule_change_times,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// True if the tenant has opted out of the rule `serve_cut_off`.
+	StopsWhenCutOff bool `protobuf:"varint,10,opt,name=stops_when_cut_off,json=stopsWhenCutOff,proto3" json:"stops_when_cut_off,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -3255,6 +3257,13 @@ func (x *Tenant) GetRuleChangeTimes() map[string]*timestamppb.Timestamp {
 		return x.RuleChangeTimes
 	}
 	return nil
+}
+
+func (x *Tenant) GetStopsWhenCutOff() bool {
+	if x != nil {
+		return x.StopsWhenCutOff
+	}
+	return false
 }
 
 type ListTenantsRequest struct {
@@ -3619,8 +3628,10 @@ type KeyPolicy struct {
 	RuleChangeTimes map[string]*timestamppb.Timestamp `protobuf:"bytes,3,rep,name=rule_change_times,json=ruleChangeTimes,proto3" json:"rule_change_times,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Until this time, `rotate_after_backup` refuses no new object.
 	AllowObjectsWithoutBackupUntil *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=allow_objects_without_backup_until,json=allowObjectsWithoutBackupUntil,proto3" json:"allow_objects_without_backup_until,omitempty"`
-	unknownFields                  protoimpl.UnknownFields
-	sizeCache                      protoimpl.SizeCache
+	// How long an open learner keeps using keys after it has lost the leader. Unset if it stops at once.
+	ServeCutOff   *durationpb.Duration `protobuf:"bytes,5,opt,name=serve_cut_off,json=serveCutOff,proto3" json:"serve_cut_off,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeyPolicy) Reset() {
@@ -3677,6 +3688,13 @@ func (x *KeyPolicy) GetRuleChangeTimes() map[string]*timestamppb.Timestamp {
 func (x *KeyPolicy) GetAllowObjectsWithoutBackupUntil() *timestamppb.Timestamp {
 	if x != nil {
 		return x.AllowObjectsWithoutBackupUntil
+	}
+	return nil
+}
+
+func (x *KeyPolicy) GetServeCutOff() *durationpb.Duration {
+	if x != nil {
+		return x.ServeCutOff
 	}
 	return nil
 }
@@ -3795,7 +3813,10 @@ type UpdateKeyPolicyRequest struct {
 	// approve. Set no other field but `request_id`.
 	ExemptKey string `protobuf:"bytes,11,opt,name=exempt_key,json=exemptKey,proto3" json:"exempt_key,omitempty"`
 	// The name of a key whose exemption ends. Set no other field but `request_id`.
-	EndExemption  string `protobuf:"bytes,12,opt,name=end_exemption,json=endExemption,proto3" json:"end_exemption,omitempty"`
+	EndExemption string `protobuf:"bytes,12,opt,name=end_exemption,json=endExemption,proto3" json:"end_exemption,omitempty"`
+	// Up to 12 hours. Custodians must approve a longer time. A tenant opts out with 0, and opts in again with the cluster's value.
+	// Needs feature level 10.
+	ServeCutOff   *durationpb.Duration `protobuf:"bytes,13,opt,name=serve_cut_off,json=serveCutOff,proto3" json:"serve_cut_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3912,6 +3933,13 @@ func (x *UpdateKeyPolicyRequest) GetEndExemption() string {
 		return x.EndExemption
 	}
 	return ""
+}
+
+func (x *UpdateKeyPolicyRequest) GetServeCutOff() *durationpb.Duration {
+	if x != nil {
+		return x.ServeCutOff
+	}
+	return nil
 }
 
 type AlgorithmList struct {
@@ -5054,7 +5082,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x16.claviger.v1.AlgorithmR\talgorithm\x12\x1d\n" +
 	"\n" +
 	"version_id\x18\x03 \x01(\fR\tversionId\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\x8d\x04\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xba\x04\n" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12B\n" +
 	"\x0frotation_period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x0erotationPeriod\x12W\n" +
@@ -5065,7 +5093,9 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"objectsMax\x12\x18\n" +
 	"\aobjects\x18\a \x01(\rR\aobjects\x122\n" +
 	"\tkey_rules\x18\b \x01(\v2\x15.claviger.v1.KeyRulesR\bkeyRules\x12T\n" +
-	"\x11rule_change_times\x18\t \x03(\v2(.claviger.v1.Tenant.RuleChangeTimesEntryR\x0fruleChangeTimes\x1a^\n" +
+	"\x11rule_change_times\x18\t \x03(\v2(.claviger.v1.Tenant.RuleChangeTimesEntryR\x0fruleChangeTimes\x12+\n" +
+	"\x12stops_when_cut_off\x18\n" +
+	" \x01(\bR\x0fstopsWhenCutOff\x1a^\n" +
 	"\x14RuleChangeTimesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
 	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"3\n" +
@@ -5093,12 +5123,13 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\t_keys_max\"_\n" +
 	"\x14UpdateTenantResponse\x12+\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x13.claviger.v1.TenantR\x06tenant\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\x89\x03\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc8\x03\n" +
 	"\tKeyPolicy\x12.\n" +
 	"\x13rotate_after_backup\x18\x01 \x01(\bR\x11rotateAfterBackup\x12+\n" +
 	"\x05rules\x18\x02 \x01(\v2\x15.claviger.v1.KeyRulesR\x05rules\x12W\n" +
 	"\x11rule_change_times\x18\x03 \x03(\v2+.claviger.v1.KeyPolicy.RuleChangeTimesEntryR\x0fruleChangeTimes\x12f\n" +
-	"\"allow_objects_without_backup_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x1eallowObjectsWithoutBackupUntil\x1a^\n" +
+	"\"allow_objects_without_backup_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x1eallowObjectsWithoutBackupUntil\x12=\n" +
+	"\rserve_cut_off\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vserveCutOff\x1a^\n" +
 	"\x14RuleChangeTimesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
 	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"\xd4\x02\n" +
@@ -5109,7 +5140,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\rforbid_import\x18\x04 \x01(\bR\fforbidImport\x12\x1f\n" +
 	"\vrequire_hsm\x18\x05 \x01(\bR\n" +
 	"requireHsm\x12C\n" +
-	"\x10min_destroy_wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x0eminDestroyWait\"\xd1\x05\n" +
+	"\x10min_destroy_wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x0eminDestroyWait\"\x90\x06\n" +
 	"\x16UpdateKeyPolicyRequest\x123\n" +
 	"\x13rotate_after_backup\x18\x01 \x01(\bH\x00R\x11rotateAfterBackup\x88\x01\x01\x12\x1d\n" +
 	"\n" +
@@ -5126,7 +5157,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x19allowObjectsWithoutBackup\x12\x1d\n" +
 	"\n" +
 	"exempt_key\x18\v \x01(\tR\texemptKey\x12#\n" +
-	"\rend_exemption\x18\f \x01(\tR\fendExemptionB\x16\n" +
+	"\rend_exemption\x18\f \x01(\tR\fendExemption\x12=\n" +
+	"\rserve_cut_off\x18\r \x01(\v2\x19.google.protobuf.DurationR\vserveCutOffB\x16\n" +
 	"\x14_rotate_after_backupB\x14\n" +
 	"\x12_forbid_exportableB\x10\n" +
 	"\x0e_forbid_importB\x0e\n" +
@@ -5466,91 +5498,93 @@ var file_claviger_v1_keys_proto_depIdxs = []int32{
 	53,  // 59: claviger.v1.KeyPolicy.rules:type_name -> claviger.v1.KeyRules
 	76,  // 60: claviger.v1.KeyPolicy.rule_change_times:type_name -> claviger.v1.KeyPolicy.RuleChangeTimesEntry
 	80,  // 61: claviger.v1.KeyPolicy.allow_objects_without_backup_until:type_name -> google.protobuf.Timestamp
-	81,  // 62: claviger.v1.KeyRules.max_rotation_period:type_name -> google.protobuf.Duration
-	0,   // 63: claviger.v1.KeyRules.allowed_algorithms:type_name -> claviger.v1.Algorithm
-	81,  // 64: claviger.v1.KeyRules.min_destroy_wait:type_name -> google.protobuf.Duration
-	81,  // 65: claviger.v1.UpdateKeyPolicyRequest.max_rotation_period:type_name -> google.protobuf.Duration
-	55,  // 66: claviger.v1.UpdateKeyPolicyRequest.allowed_algorithms:type_name -> claviger.v1.AlgorithmList
-	81,  // 67: claviger.v1.UpdateKeyPolicyRequest.min_destroy_wait:type_name -> google.protobuf.Duration
-	81,  // 68: claviger.v1.UpdateKeyPolicyRequest.allow_objects_without_backup:type_name -> google.protobuf.Duration
-	0,   // 69: claviger.v1.AlgorithmList.algorithms:type_name -> claviger.v1.Algorithm
-	52,  // 70: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
-	77,  // 71: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
-	7,   // 72: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
-	78,  // 73: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	1,   // 74: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
-	79,  // 75: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	80,  // 76: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	80,  // 77: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	61,  // 78: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 79: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 80: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 81: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
-	80,  // 82: claviger.v1.Tenant.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
-	80,  // 83: claviger.v1.KeyPolicy.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
-	7,   // 84: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
-	9,   // 85: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
-	11,  // 86: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
-	13,  // 87: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
-	16,  // 88: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
-	18,  // 89: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
-	20,  // 90: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
-	21,  // 91: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
-	23,  // 92: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
-	25,  // 93: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
-	27,  // 94: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
-	58,  // 95: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
-	59,  // 96: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
-	62,  // 97: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
-	64,  // 98: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
-	66,  // 99: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
-	68,  // 100: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
-	29,  // 101: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
-	31,  // 102: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
-	33,  // 103: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
-	35,  // 104: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
-	37,  // 105: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
-	39,  // 106: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
-	41,  // 107: claviger.v1.Keys.ConfirmHsmBackup:input_type -> claviger.v1.ConfirmHsmBackupRequest
-	43,  // 108: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
-	46,  // 109: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
-	48,  // 110: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
-	50,  // 111: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
-	54,  // 112: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
-	8,   // 113: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
-	10,  // 114: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
-	12,  // 115: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
-	15,  // 116: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
-	17,  // 117: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
-	19,  // 118: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
-	22,  // 119: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
-	22,  // 120: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
-	24,  // 121: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
-	26,  // 122: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
-	28,  // 123: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
-	8,   // 124: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
-	60,  // 125: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
-	63,  // 126: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
-	65,  // 127: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
-	67,  // 128: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
-	69,  // 129: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
-	30,  // 130: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
-	32,  // 131: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
-	34,  // 132: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
-	36,  // 133: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
-	38,  // 134: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
-	40,  // 135: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
-	42,  // 136: claviger.v1.Keys.ConfirmHsmBackup:output_type -> claviger.v1.ConfirmHsmBackupResponse
-	44,  // 137: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
-	47,  // 138: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
-	49,  // 139: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
-	51,  // 140: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
-	56,  // 141: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
-	113, // [113:142] is the sub-list for method output_type
-	84,  // [84:113] is the sub-list for method input_type
-	84,  // [84:84] is the sub-list for extension type_name
-	84,  // [84:84] is the sub-list for extension extendee
-	0,   // [0:84] is the sub-list for field type_name
+	81,  // 62: claviger.v1.KeyPolicy.serve_cut_off:type_name -> google.protobuf.Duration
+	81,  // 63: claviger.v1.KeyRules.max_rotation_period:type_name -> google.protobuf.Duration
+	0,   // 64: claviger.v1.KeyRules.allowed_algorithms:type_name -> claviger.v1.Algorithm
+	81,  // 65: claviger.v1.KeyRules.min_destroy_wait:type_name -> google.protobuf.Duration
+	81,  // 66: claviger.v1.UpdateKeyPolicyRequest.max_rotation_period:type_name -> google.protobuf.Duration
+	55,  // 67: claviger.v1.UpdateKeyPolicyRequest.allowed_algorithms:type_name -> claviger.v1.AlgorithmList
+	81,  // 68: claviger.v1.UpdateKeyPolicyRequest.min_destroy_wait:type_name -> google.protobuf.Duration
+	81,  // 69: claviger.v1.UpdateKeyPolicyRequest.allow_objects_without_backup:type_name -> google.protobuf.Duration
+	81,  // 70: claviger.v1.UpdateKeyPolicyRequest.serve_cut_off:type_name -> google.protobuf.Duration
+	0,   // 71: claviger.v1.AlgorithmList.algorithms:type_name -> claviger.v1.Algorithm
+	52,  // 72: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
+	77,  // 73: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
+	7,   // 74: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
+	78,  // 75: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	1,   // 76: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
+	79,  // 77: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	80,  // 78: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	80,  // 79: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	61,  // 80: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 81: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 82: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 83: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
+	80,  // 84: claviger.v1.Tenant.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
+	80,  // 85: claviger.v1.KeyPolicy.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
+	7,   // 86: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
+	9,   // 87: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
+	11,  // 88: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
+	13,  // 89: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
+	16,  // 90: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
+	18,  // 91: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
+	20,  // 92: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
+	21,  // 93: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
+	23,  // 94: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
+	25,  // 95: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
+	27,  // 96: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
+	58,  // 97: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
+	59,  // 98: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
+	62,  // 99: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
+	64,  // 100: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
+	66,  // 101: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
+	68,  // 102: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
+	29,  // 103: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
+	31,  // 104: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
+	33,  // 105: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
+	35,  // 106: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
+	37,  // 107: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
+	39,  // 108: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
+	41,  // 109: claviger.v1.Keys.ConfirmHsmBackup:input_type -> claviger.v1.ConfirmHsmBackupRequest
+	43,  // 110: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
+	46,  // 111: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
+	48,  // 112: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
+	50,  // 113: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
+	54,  // 114: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
+	8,   // 115: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
+	10,  // 116: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
+	12,  // 117: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
+	15,  // 118: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
+	17,  // 119: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
+	19,  // 120: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
+	22,  // 121: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
+	22,  // 122: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
+	24,  // 123: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
+	26,  // 124: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
+	28,  // 125: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
+	8,   // 126: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
+	60,  // 127: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
+	63,  // 128: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
+	65,  // 129: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
+	67,  // 130: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
+	69,  // 131: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
+	30,  // 132: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
+	32,  // 133: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
+	34,  // 134: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
+	36,  // 135: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
+	38,  // 136: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
+	40,  // 137: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
+	42,  // 138: claviger.v1.Keys.ConfirmHsmBackup:output_type -> claviger.v1.ConfirmHsmBackupResponse
+	44,  // 139: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
+	47,  // 140: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
+	49,  // 141: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
+	51,  // 142: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
+	56,  // 143: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
+	115, // [115:144] is the sub-list for method output_type
+	86,  // [86:115] is the sub-list for method input_type
+	86,  // [86:86] is the sub-list for extension type_name
+	86,  // [86:86] is the sub-list for extension extendee
+	0,   // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_keys_proto_init() }

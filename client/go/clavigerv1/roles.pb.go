@@ -11,6 +11,7 @@ package clavigerv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -1671,10 +1672,12 @@ type GetCallerResponse struct {
 	// The caller's roles. This list never contains ROLE_KIND_KEY_USER. See `grantees` for the rights to keys.
 	Kinds []RoleKind `protobuf:"varint,3,rep,packed,name=kinds,proto3,enum=claviger.v1.RoleKind" json:"kinds,omitempty"`
 	// The caller's own grants, followed by the grants of the patterns that match the caller.
-	Grantees      []*GranteeGrants `protobuf:"bytes,4,rep,name=grantees,proto3" json:"grantees,omitempty"`
-	Revision      uint64           `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Grantees []*GranteeGrants `protobuf:"bytes,4,rep,name=grantees,proto3" json:"grantees,omitempty"`
+	Revision uint64           `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The longest time that a learner would keep using keys if it were cut off now. Unset if no learner would.
+	CutOffTimeLeft *durationpb.Duration `protobuf:"bytes,6,opt,name=cut_off_time_left,json=cutOffTimeLeft,proto3" json:"cut_off_time_left,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetCallerResponse) Reset() {
@@ -1742,11 +1745,18 @@ func (x *GetCallerResponse) GetRevision() uint64 {
 	return 0
 }
 
+func (x *GetCallerResponse) GetCutOffTimeLeft() *durationpb.Duration {
+	if x != nil {
+		return x.CutOffTimeLeft
+	}
+	return nil
+}
+
 var File_claviger_v1_roles_proto protoreflect.FileDescriptor
 
 const file_claviger_v1_roles_proto_rawDesc = "" +
 	"\n" +
-	"\x17claviger/v1/roles.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x96\x01\n" +
+	"\x17claviger/v1/roles.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x96\x01\n" +
 	"\x04Role\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12+\n" +
 	"\x05kinds\x18\x02 \x03(\x0e2\x15.claviger.v1.RoleKindR\x05kinds\x12)\n" +
@@ -1851,13 +1861,14 @@ const file_claviger_v1_roles_proto_rawDesc = "" +
 	"\bgrantees\x18\x01 \x03(\v2\x1a.claviger.v1.GranteeGrantsR\bgrantees\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\fR\rnextPageToken\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\"\x12\n" +
-	"\x10GetCallerRequest\"\xcb\x01\n" +
+	"\x10GetCallerRequest\"\x91\x02\n" +
 	"\x11GetCallerResponse\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x19\n" +
 	"\bkey_hash\x18\x02 \x01(\fR\akeyHash\x12+\n" +
 	"\x05kinds\x18\x03 \x03(\x0e2\x15.claviger.v1.RoleKindR\x05kinds\x126\n" +
 	"\bgrantees\x18\x04 \x03(\v2\x1a.claviger.v1.GranteeGrantsR\bgrantees\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x04R\brevision*\xa2\x01\n" +
+	"\brevision\x18\x05 \x01(\x04R\brevision\x12D\n" +
+	"\x11cut_off_time_left\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x0ecutOffTimeLeft*\xa2\x01\n" +
 	"\bRoleKind\x12\x19\n" +
 	"\x15ROLE_KIND_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17ROLE_KIND_ADMINISTRATOR\x10\x01\x12\x16\n" +
@@ -1940,6 +1951,7 @@ var file_claviger_v1_roles_proto_goTypes = []any{
 	(*GetCallerRequest)(nil),               // 27: claviger.v1.GetCallerRequest
 	(*GetCallerResponse)(nil),              // 28: claviger.v1.GetCallerResponse
 	(*timestamppb.Timestamp)(nil),          // 29: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),            // 30: google.protobuf.Duration
 }
 var file_claviger_v1_roles_proto_depIdxs = []int32{
 	0,  // 0: claviger.v1.Role.kinds:type_name -> claviger.v1.RoleKind
@@ -1959,33 +1971,34 @@ var file_claviger_v1_roles_proto_depIdxs = []int32{
 	20, // 14: claviger.v1.ListGrantsResponse.grantees:type_name -> claviger.v1.GranteeGrants
 	0,  // 15: claviger.v1.GetCallerResponse.kinds:type_name -> claviger.v1.RoleKind
 	20, // 16: claviger.v1.GetCallerResponse.grantees:type_name -> claviger.v1.GranteeGrants
-	4,  // 17: claviger.v1.Roles.SetRole:input_type -> claviger.v1.SetRoleRequest
-	6,  // 18: claviger.v1.Roles.GetRole:input_type -> claviger.v1.GetRoleRequest
-	8,  // 19: claviger.v1.Roles.ListRoles:input_type -> claviger.v1.ListRolesRequest
-	10, // 20: claviger.v1.Roles.DeleteRole:input_type -> claviger.v1.DeleteRoleRequest
-	12, // 21: claviger.v1.Roles.DenyCertificate:input_type -> claviger.v1.DenyCertificateRequest
-	14, // 22: claviger.v1.Roles.AllowCertificate:input_type -> claviger.v1.AllowCertificateRequest
-	16, // 23: claviger.v1.Roles.ListDeniedCertificates:input_type -> claviger.v1.ListDeniedCertificatesRequest
-	21, // 24: claviger.v1.Roles.AddGrants:input_type -> claviger.v1.AddGrantsRequest
-	23, // 25: claviger.v1.Roles.RemoveGrants:input_type -> claviger.v1.RemoveGrantsRequest
-	25, // 26: claviger.v1.Roles.ListGrants:input_type -> claviger.v1.ListGrantsRequest
-	27, // 27: claviger.v1.Roles.GetCaller:input_type -> claviger.v1.GetCallerRequest
-	5,  // 28: claviger.v1.Roles.SetRole:output_type -> claviger.v1.SetRoleResponse
-	7,  // 29: claviger.v1.Roles.GetRole:output_type -> claviger.v1.GetRoleResponse
-	9,  // 30: claviger.v1.Roles.ListRoles:output_type -> claviger.v1.ListRolesResponse
-	11, // 31: claviger.v1.Roles.DeleteRole:output_type -> claviger.v1.DeleteRoleResponse
-	13, // 32: claviger.v1.Roles.DenyCertificate:output_type -> claviger.v1.DenyCertificateResponse
-	15, // 33: claviger.v1.Roles.AllowCertificate:output_type -> claviger.v1.AllowCertificateResponse
-	17, // 34: claviger.v1.Roles.ListDeniedCertificates:output_type -> claviger.v1.ListDeniedCertificatesResponse
-	22, // 35: claviger.v1.Roles.AddGrants:output_type -> claviger.v1.AddGrantsResponse
-	24, // 36: claviger.v1.Roles.RemoveGrants:output_type -> claviger.v1.RemoveGrantsResponse
-	26, // 37: claviger.v1.Roles.ListGrants:output_type -> claviger.v1.ListGrantsResponse
-	28, // 38: claviger.v1.Roles.GetCaller:output_type -> claviger.v1.GetCallerResponse
-	28, // [28:39] is the sub-list for method output_type
-	17, // [17:28] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	30, // 17: claviger.v1.GetCallerResponse.cut_off_time_left:type_name -> google.protobuf.Duration
+	4,  // 18: claviger.v1.Roles.SetRole:input_type -> claviger.v1.SetRoleRequest
+	6,  // 19: claviger.v1.Roles.GetRole:input_type -> claviger.v1.GetRoleRequest
+	8,  // 20: claviger.v1.Roles.ListRoles:input_type -> claviger.v1.ListRolesRequest
+	10, // 21: claviger.v1.Roles.DeleteRole:input_type -> claviger.v1.DeleteRoleRequest
+	12, // 22: claviger.v1.Roles.DenyCertificate:input_type -> claviger.v1.DenyCertificateRequest
+	14, // 23: claviger.v1.Roles.AllowCertificate:input_type -> claviger.v1.AllowCertificateRequest
+	16, // 24: claviger.v1.Roles.ListDeniedCertificates:input_type -> claviger.v1.ListDeniedCertificatesRequest
+	21, // 25: claviger.v1.Roles.AddGrants:input_type -> claviger.v1.AddGrantsRequest
+	23, // 26: claviger.v1.Roles.RemoveGrants:input_type -> claviger.v1.RemoveGrantsRequest
+	25, // 27: claviger.v1.Roles.ListGrants:input_type -> claviger.v1.ListGrantsRequest
+	27, // 28: claviger.v1.Roles.GetCaller:input_type -> claviger.v1.GetCallerRequest
+	5,  // 29: claviger.v1.Roles.SetRole:output_type -> claviger.v1.SetRoleResponse
+	7,  // 30: claviger.v1.Roles.GetRole:output_type -> claviger.v1.GetRoleResponse
+	9,  // 31: claviger.v1.Roles.ListRoles:output_type -> claviger.v1.ListRolesResponse
+	11, // 32: claviger.v1.Roles.DeleteRole:output_type -> claviger.v1.DeleteRoleResponse
+	13, // 33: claviger.v1.Roles.DenyCertificate:output_type -> claviger.v1.DenyCertificateResponse
+	15, // 34: claviger.v1.Roles.AllowCertificate:output_type -> claviger.v1.AllowCertificateResponse
+	17, // 35: claviger.v1.Roles.ListDeniedCertificates:output_type -> claviger.v1.ListDeniedCertificatesResponse
+	22, // 36: claviger.v1.Roles.AddGrants:output_type -> claviger.v1.AddGrantsResponse
+	24, // 37: claviger.v1.Roles.RemoveGrants:output_type -> claviger.v1.RemoveGrantsResponse
+	26, // 38: claviger.v1.Roles.ListGrants:output_type -> claviger.v1.ListGrantsResponse
+	28, // 39: claviger.v1.Roles.GetCaller:output_type -> claviger.v1.GetCallerResponse
+	29, // [29:40] is the sub-list for method output_type
+	18, // [18:29] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_roles_proto_init() }

@@ -212,7 +212,8 @@ type GetSealStatusResponse struct {
 	Commit string `protobuf:"bytes,18,opt,name=commit,proto3" json:"commit,omitempty"`
 	// True if the node is only rehearsing a restore.
 	Rehearsal bool `protobuf:"varint,19,opt,name=rehearsal,proto3" json:"rehearsal,omitempty"`
-	// True if the node can serve calls that use keys. `grpc.health.v1` reports the same status.
+	// True if the node can serve calls that use keys. A cut-off node reports false, with the reason `cut_off`, although it
+	// uses keys and passes `grpc.health.v1`.
 	Serving *bool `protobuf:"varint,20,opt,name=serving,proto3,oneof" json:"serving,omitempty"`
 	// If the node is not serving, the error reason that calls would get. docs/errors.md lists the reasons.
 	NotServingReason string `protobuf:"bytes,21,opt,name=not_serving_reason,json=notServingReason,proto3" json:"not_serving_reason,omitempty"`
@@ -231,8 +232,14 @@ type GetSealStatusResponse struct {
 	// The newest certificates of up to 1,024 callers that have connected since the node started, if they last less than 360 days or
 	// belong to a custodian. Workloads are left out. Only administrators and auditors get this list.
 	CallerCertificates []*CertificateValidity `protobuf:"bytes,41,rep,name=caller_certificates,json=callerCertificates,proto3" json:"caller_certificates,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// True if the node never gets the root key.
+	Witness bool `protobuf:"varint,42,opt,name=witness,proto3" json:"witness,omitempty"`
+	// True if the node is sealed because an operator has sealed it. A ceremony for a restarted node does not open it.
+	SealedByOperator bool `protobuf:"varint,43,opt,name=sealed_by_operator,json=sealedByOperator,proto3" json:"sealed_by_operator,omitempty"`
+	// How long the HSM took to answer its last probe, in microseconds. Set only if the node seals itself without its HSM.
+	NeededHsmProbeUs *uint64 `protobuf:"varint,44,opt,name=needed_hsm_probe_us,json=neededHsmProbeUs,proto3,oneof" json:"needed_hsm_probe_us,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GetSealStatusResponse) Reset() {
@@ -466,6 +473,27 @@ func (x *GetSealStatusResponse) GetCallerCertificates() []*CertificateValidity {
 		return x.CallerCertificates
 	}
 	return nil
+}
+
+func (x *GetSealStatusResponse) GetWitness() bool {
+	if x != nil {
+		return x.Witness
+	}
+	return false
+}
+
+func (x *GetSealStatusResponse) GetSealedByOperator() bool {
+	if x != nil {
+		return x.SealedByOperator
+	}
+	return false
+}
+
+func (x *GetSealStatusResponse) GetNeededHsmProbeUs() uint64 {
+	if x != nil && x.NeededHsmProbeUs != nil {
+		return *x.NeededHsmProbeUs
+	}
+	return 0
 }
 
 type CertificateValidity struct {
@@ -3820,7 +3848,8 @@ var File_claviger_v1_seal_proto protoreflect.FileDescriptor
 const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\n" +
 	"\x16claviger/v1/seal.proto\x12\vclaviger.v1\x1a\x1bclaviger/v1/approvals.proto\x1a\x18claviger/v1/common.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x16\n" +
-	"\x14GetSealStatusRequest\"\xb5\t\n" +
+	"\x14GetSealStatusRequest\"\xc9\n" +
+	"\n" +
 	"\x15GetSealStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.claviger.v1.SealStateR\x05state\x12\x18\n" +
@@ -3856,13 +3885,17 @@ const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\fhas_recovery\x18\x1c \x01(\bH\x03R\vhasRecovery\x88\x01\x01\x12(\n" +
 	"\rhas_resharing\x18\x1d \x01(\bH\x04R\fhasResharing\x88\x01\x01\x12D\n" +
 	"\fcertificates\x18( \x03(\v2 .claviger.v1.CertificateValidityR\fcertificates\x12Q\n" +
-	"\x13caller_certificates\x18) \x03(\v2 .claviger.v1.CertificateValidityR\x12callerCertificatesB\n" +
+	"\x13caller_certificates\x18) \x03(\v2 .claviger.v1.CertificateValidityR\x12callerCertificates\x12\x18\n" +
+	"\awitness\x18* \x01(\bR\awitness\x12,\n" +
+	"\x12sealed_by_operator\x18+ \x01(\bR\x10sealedByOperator\x122\n" +
+	"\x13needed_hsm_probe_us\x18, \x01(\x04H\x05R\x10neededHsmProbeUs\x88\x01\x01B\n" +
 	"\n" +
 	"\b_servingB\x12\n" +
 	"\x10_disk_free_bytesB\x11\n" +
 	"\x0f_database_bytesB\x0f\n" +
 	"\r_has_recoveryB\x10\n" +
-	"\x0e_has_resharing\"\xa1\x01\n" +
+	"\x0e_has_resharingB\x16\n" +
+	"\x14_needed_hsm_probe_us\"\xa1\x01\n" +
 	"\x13CertificateValidity\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x129\n" +
 	"\n" +

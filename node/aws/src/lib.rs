@@ -152,7 +152,17 @@ async fn answer_kms_call(
         },
         answer => answer,
     };
-    answer.map_err(|refusal| scope.add_alias_hint(refusal))
+    answer.map_err(|refusal| match refusal.code {
+        ErrorCode::AccessDeniedException
+        | ErrorCode::DisabledException
+        | ErrorCode::KMSInvalidStateException
+        | ErrorCode::NotFoundException
+            if session.is_cut_off() =>
+        {
+            claviger_core::error::Error::from(claviger_core::error::UnavailableReason::CutOff).into()
+        }
+        _ => scope.add_alias_hint(refusal),
+    })
 }
 
 async fn dispatch_kms_call(

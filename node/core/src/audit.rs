@@ -31,6 +31,8 @@ const FORMAT: u16 = 1;
 const FORMAT_TWO_KEYS: u16 = 2;
 /// Format of a record with [`CallDetails`], or of a workload's call.
 const FORMAT_WITH_DETAILS: u16 = 3;
+/// The same fields, for a call that a cut-off node has answered.
+const FORMAT_CUT_OFF: u16 = 4;
 const INTENT_DOMAIN: &[u8] = b"claviger/v1/intent\0";
 
 /// One attempt, or several similar attempts.
@@ -106,7 +108,9 @@ impl AuditRecord {
     }
 
     fn lowest_format_that_fits(&self) -> u16 {
-        if self.details != CallDetails::default() || matches!(self.caller, Some(SpiffeId::Workload(_))) {
+        if self.details.is_cut_off {
+            FORMAT_CUT_OFF
+        } else if self.details != CallDetails::default() || matches!(self.caller, Some(SpiffeId::Workload(_))) {
             FORMAT_WITH_DETAILS
         } else if self.destination.is_some() {
             FORMAT_TWO_KEYS
@@ -124,7 +128,7 @@ impl Canonical for AuditRecord {
         w.option(self.resource.as_ref());
         self.outcome.write(w);
         w.u64(self.revision).u64(self.count).option(self.txn.as_ref()).option(self.intent.as_ref());
-        if format == FORMAT_WITH_DETAILS {
+        if format >= FORMAT_WITH_DETAILS {
             self.details.write(w.option(self.destination.as_ref()));
         } else if let Some(destination) = &self.destination {
             destination.write(w);
@@ -132,7 +136,7 @@ impl Canonical for AuditRecord {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
-        if !(FORMAT..=FORMAT_WITH_DETAILS).contains(&format) {
+        if !(FORMAT..=FORMAT_CUT_OFF).contains(&format) {
             return Err(Malformed::Unknown("an audit record has an unknown format"));
         }
         let record = AuditRecord {
@@ -153,7 +157,10 @@ impl Canonical for AuditRecord {
                 FORMAT_TWO_KEYS => Some(ResourceTag::read(r)?),
                 _ => r.option()?,
             },
-            details: if format == FORMAT_WITH_DETAILS { CallDetails::read(r)? } else { CallDetails::default() },
+            details: match format {
+                FORMAT | FORMAT_TWO_KEYS => CallDetails::default(),
+                _ => CallDetails { is_cut_off: format == FORMAT_CUT_OFF, ..CallDetails::read(r)? },
+            },
         };
         if record.lowest_format_that_fits() == format {
             Ok(record)

@@ -65,6 +65,10 @@ impl FeatureLevel {
     pub const KEY_POLICY_EXCEPTIONS: FeatureLevel = FeatureLevel(10);
     /// The days on which versions below the primary one have signed.
     pub const OLD_SIGNATURES: FeatureLevel = FeatureLevel(10);
+    /// The rule `serve_cut_off`, the leases of learners, and audit records that say "cut off".
+    pub const CUT_OFF: FeatureLevel = FeatureLevel(10);
+    /// Members that never get the root key.
+    pub const WITNESSES: FeatureLevel = FeatureLevel(10);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(10);
 

@@ -179,6 +179,14 @@ mutants! {
     LocalAnswerNeverExpires "local-answer-never-expires";
     /// The index of an audit summary places every record in the first block.
     SummaryIndexWrong "summary-index-wrong";
+    /// A learner uses keys without a leader, although the key policy does not allow that.
+    CutOffWithoutRule "cut-off-without-rule";
+    /// A cut-off learner keeps using keys after the rule's time.
+    CutOffNeverEnds "cut-off-never-ends";
+    /// The cluster's status hides that an unreachable learner may still use keys.
+    LeaseNotReported "lease-not-reported";
+    /// A ceremony sends the root key to a witness too, and the witness accepts it.
+    WitnessOpens "witness-opens";
 }
 
 #[cfg(feature = "mutants")]

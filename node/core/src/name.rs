@@ -293,6 +293,23 @@ bytes_name!(/** An Ed25519 public key (RFC 8032 §5.1.5). */ VerifyingKey, 32);
 bytes_name!(/** An Ed25519 signature (RFC 8032 §5.1.6). */ Signature, 64);
 bytes_name!(/** A SHA-256 digest. */ Digest, 32);
 
+/// The start of a witness's disk id. The member list signs the id and never changes it, so the mark holds for good. Programs of 0.5.0
+/// can still read such a list, which custodians and backups depend on.
+const WITNESS_MARK: &[u8; 8] = b"witness\0";
+
+impl DiskId {
+    #[must_use]
+    pub fn marked_as_witness(mut self) -> DiskId {
+        self.0[..WITNESS_MARK.len()].copy_from_slice(WITNESS_MARK);
+        self
+    }
+
+    /// True if the node with this disk never gets the root key.
+    pub fn is_witness(&self) -> bool {
+        self.0.starts_with(WITNESS_MARK)
+    }
+}
+
 /// A node's number. Never used twice in a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);

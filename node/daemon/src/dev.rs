@@ -238,6 +238,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
             cluster: name(DOMAIN)?,
             region: name("dev")?,
             location: None,
+            is_witness: false,
             feature_level_max: None,
         },
         listen: ListenSection { clients: listen, peers: any, metrics: any, reflection: true },

@@ -166,6 +166,7 @@ fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Resul
         cluster: node.cluster.clone(),
         region: node.region.clone(),
         location: node.location.clone(),
+        is_witness: node.is_witness,
         addresses: config.peers.clone(),
         identity: SigningKey::from_seed(tls::read_identity_seed(&config.tls_peers)?),
         founders: config.administrators.clone(),

@@ -209,7 +209,10 @@ pub async fn get_crypto_key_version(session: &Session, req: v1::GetRequest) -> C
 async fn get_key_by_version_path(session: &Session, name: &str) -> CallResult<(KeyPath, u32, KeyRecord)> {
     let (path, number) = KeyPath::parse_with_optional_version(name)?;
     let (number, key) = (number.ok_or(BadField("name", "must name a version"))?, get_aes_key(session, &path).await?);
-    key.find_version(number).ok_or(InvalidRequest::NotFound)?;
+    if key.find_version(number).is_none() {
+        session.check_absence_is_final()?;
+        return Err(InvalidRequest::NotFound.into());
+    }
     Ok((path, number, key))
 }
 

@@ -5,9 +5,15 @@
 //!
 //! The leader judges its own connections leniently, and each voter its own strictly. So the lead does not move when a member stops or
 //! returns, although the nodes notice that at different times.
+//!
+//! A witness passes the lead to an open voter that is connected with as many members. So it keeps the lead only while it is the one
+//! link between two regions.
 
+use crate::leader_sightings::LeaderSightings;
 use crate::peers::Peers;
+use crate::propose::Proposer;
 use crate::raft::Raft;
+use crate::read_index::ReadIndex;
 use crate::successor::Replication;
 use crate::timers::{
     CHECK_INTERVAL, LOST_AFTER, RECOVERED_AFTER, REPEATED_TRANSFER_PAUSE, STEADY_AFTER, STEADY_PAUSE_MAX,
@@ -23,14 +29,24 @@ use openraft_rt::WatchReceiver;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// The members that each answering node is steadily connected with.
-type Reports = BTreeMap<NodeId, BTreeSet<NodeId>>;
+type Reports = BTreeMap<NodeId, Report>;
+
+/// A member's answer to a ping.
+struct Report {
+    /// The members that it is steadily connected with.
+    connected: BTreeSet<NodeId>,
+    is_open: bool,
+}
 
 pub(crate) struct Connectivity {
     peers: Arc<Peers>,
     raft: Raft,
+    read_index: Arc<ReadIndex>,
+    proposer: Arc<Proposer>,
     connections: Mutex<BTreeMap<NodeId, MemberConnection>>,
+    sightings: Mutex<LeaderSightings>,
 }
 
 /// Calls to one member that it has answered, and calls from it.
@@ -73,8 +89,14 @@ impl CallStreak {
 }
 
 impl Connectivity {
-    pub fn new(peers: Arc<Peers>, raft: Raft) -> Connectivity {
-        Connectivity { peers, raft, connections: Mutex::default() }
+    pub fn new(peers: Arc<Peers>, raft: Raft, read_index: Arc<ReadIndex>, proposer: Arc<Proposer>) -> Connectivity {
+        let sightings = Mutex::new(LeaderSightings::new());
+        Connectivity { peers, raft, read_index, proposer, connections: Mutex::default(), sightings }
+    }
+
+    /// How long no member that this node reaches has had a leader with a majority.
+    pub fn time_without_leader_at_peers(&self) -> Duration {
+        self.sightings.lock().time_without_leader()
     }
 
     /// Notes a call from a member, and returns the answer.
@@ -85,7 +107,12 @@ impl Connectivity {
         }
 
         let steady = self.connected_members(|streak| streak.is_steady(now));
-        pb::ConnectivityReply { envelope: None, connected: steady.iter().map(|node| node.0).collect() }
+        pb::ConnectivityReply {
+            envelope: None,
+            connected: steady.iter().map(|node| node.0).collect(),
+            leader_confirmed_ms_ago: self.read_index.time_since_leader_confirmed().map(|age| age.as_millis() as u64),
+            open: self.proposer.can_sign(),
+        }
     }
 
     /// True if a member has neither answered nor called for some seconds. Callers need not wait long for it.
@@ -102,6 +129,7 @@ impl Connectivity {
         loop {
             let next_round = runtime::now() + CHECK_INTERVAL;
             let reports = self.ping_members().await;
+            self.sightings.lock().record_end_of_round();
             self.update_lead_history(&mut history);
             self.transfer_lead_if_poorly_connected(reports, &mut history).await;
 
@@ -124,9 +152,14 @@ impl Connectivity {
             }
 
             let reply: pb::ConnectivityReply = reply.ok()?;
+            if let Some(ms_ago) = reply.leader_confirmed_ms_ago {
+                self.sightings.lock().record_report(Duration::from_millis(ms_ago));
+            }
+
             let is_member =
                 |other: &NodeId| *other != node && (members.contains(other) || *other == self.peers.own_node_id());
-            Some((node, reply.connected.into_iter().map(NodeId).filter(is_member).collect()))
+            let connected = reply.connected.into_iter().map(NodeId).filter(is_member).collect();
+            Some((node, Report { connected, is_open: reply.open }))
         };
 
         join_all(members.iter().copied().map(call)).await.into_iter().flatten().collect()
@@ -178,21 +211,28 @@ impl Connectivity {
         }
 
         if !is_called {
-            for connected in reports.values_mut() {
-                connected.remove(&self.peers.own_node_id());
+            for report in reports.values_mut() {
+                report.connected.remove(&self.peers.own_node_id());
             }
         }
         let Some(replication) = self.settled_replication() else { return };
-        let Some(successor) = choose_better_connected_voter(&replication, own.len(), &reports) else { return };
-
-        tracing::warn!(
-            lost = ?lost.iter().map(|node| node.0).collect::<Vec<_>>(),
-            successor = successor.0,
-            "this leader cannot call these members, or they cannot call it: it transfers the lead to a better connected node"
-        );
+        let is_witness = self.peers.is_witness(self.peers.own_node_id());
+        let successor = if let Some(successor) = choose_better_connected_voter(&replication, own.len(), &reports) {
+            tracing::warn!(
+                lost = ?lost.iter().map(|node| node.0).collect::<Vec<_>>(),
+                successor = successor.0,
+                "this leader cannot call these members, or they cannot call it: it transfers the lead to a better connected node"
+            );
+            successor
+        } else if is_witness && let Some(successor) = choose_open_voter(&replication, own.len(), &reports) {
+            tracing::info!(successor = successor.0, "this witness passes the lead to an open voter");
+            successor
+        } else {
+            return;
+        };
 
         history.transferred_at = Some(now);
-        history.lost = if is_called { lost } else { BTreeSet::new() };
+        history.lost = if is_called && !is_witness { lost } else { BTreeSet::new() };
         // Fails only if Raft has stopped.
         let _ = self.raft.trigger().transfer_leader(successor.0).await;
     }
@@ -210,9 +250,17 @@ fn choose_better_connected_voter(replication: &Replication, own_count: usize, re
     let voters = replication.voter_sets.last()?;
 
     replication.choose_successor(|voter| {
-        let connected = reports.get(&voter)?;
+        let connected = &reports.get(&voter)?.connected;
         let can_win = connected.intersection(voters).count() >= voters.len() / 2;
         (can_win && connected.len() > own_count).then_some(connected.len())
+    })
+}
+
+/// An open voter that is connected with at least `own_count` members.
+fn choose_open_voter(replication: &Replication, own_count: usize, reports: &Reports) -> Option<NodeId> {
+    replication.choose_successor(|voter| {
+        let report = reports.get(&voter)?;
+        (report.is_open && report.connected.len() >= own_count).then_some(())
     })
 }
 
@@ -223,7 +271,8 @@ mod tests {
 
     /// Node 1 leads, nodes 1 to 3 vote.
     fn successor_for_reports(own_count: usize, reports: &[(u64, &[u64])], caught_up: &[u64]) -> Option<u64> {
-        let reports = reports.iter().map(|(node, connected)| (NodeId(*node), node_set(connected))).collect();
+        let to_report = |connected| Report { connected: node_set(connected), is_open: true };
+        let reports = reports.iter().map(|(node, connected)| (NodeId(*node), to_report(connected))).collect();
         let replication = replication(&[&[1, 2, 3]], &[1, 2, 3, 4, 5, 6], caught_up);
         choose_better_connected_voter(&replication, own_count, &reports).map(|node| node.0)
     }
@@ -232,6 +281,19 @@ mod tests {
     fn successor_is_the_voter_with_the_most_connections() {
         assert_eq!(successor_for_reports(2, &[(2, &[1, 3, 4, 5]), (3, &[1, 2, 4])], &[2, 3]), Some(2));
         assert_eq!(successor_for_reports(2, &[(2, &[1, 3]), (3, &[1, 2])], &[2, 3]), None, "it is no better");
+    }
+
+    #[test]
+    fn witness_keeps_the_lead_while_it_is_the_only_link_or_no_voter_is_open() {
+        let replication = replication(&[&[1, 2, 3]], &[1, 2, 3], &[2, 3]);
+        let successor = |connected: &[u64], is_open| {
+            let reports = Reports::from([(NodeId(2), Report { connected: node_set(connected), is_open })]);
+            choose_open_voter(&replication, 2, &reports)
+        };
+
+        assert_eq!(successor(&[1, 3], true), Some(NodeId(2)));
+        assert_eq!(successor(&[1], true), None);
+        assert_eq!(successor(&[1, 3], false), None);
     }
 
     #[test]

@@ -8,6 +8,7 @@
 
 use crate::LedgerUnavailable;
 use crate::install::SnapshotInstaller;
+use crate::peers::Peers;
 use crate::raft::{Raft, Types, vote_to_ballot};
 use crate::successor::Replication;
 use crate::timers::{
@@ -34,6 +35,7 @@ const SLOW_PROBES: usize = 5;
 const SUCCESSOR_SPEEDUP: u32 = 4;
 
 pub(crate) struct HandOver {
+    pub peers: Arc<Peers>,
     pub raft: Raft,
     pub disk: Arc<WriteBehindDisk>,
     pub installer: SnapshotInstaller,
@@ -48,7 +50,7 @@ impl HandOver {
     }
 
     /// Transfers the lead, if this node has it, and waits until another node leads. Needs no write to this node's disk.
-    pub async fn transfer_lead(&self, limit: Duration) -> Result<(), LedgerUnavailable> {
+    pub async fn transfer_lead(&self, wanted: Option<NodeId>, limit: Duration) -> Result<(), LedgerUnavailable> {
         if !self.leads() {
             return Ok(());
         }
@@ -64,7 +66,7 @@ impl HandOver {
                 return Err(LedgerUnavailable::NoQuorum);
             }
 
-            if !has_begun && let Some(successor) = self.find_successor(deadline.remaining()).await {
+            if !has_begun && let Some(successor) = self.find_successor(wanted, deadline.remaining()).await {
                 self.raft.trigger().transfer_leader(successor).await.map_err(|_| LedgerUnavailable::Stopped)?;
                 has_begun = true;
             }
@@ -124,7 +126,7 @@ impl HandOver {
         if mutation!(HungLeaderStays) {
             return false;
         }
-        let Some(successor) = self.find_successor(limit).await else { return false };
+        let Some(successor) = self.find_successor(None, limit).await else { return false };
 
         tracing::warn!(successor, "the disk of this leader hangs or is slow: it transfers the lead");
         // Fails only if Raft has stopped. If the message is lost, the others elect a leader, because the heartbeats end.
@@ -132,12 +134,13 @@ impl HandOver {
         true
     }
 
-    /// Appends a blank entry, and waits until a majority of voters has stored it. Returns one of them.
-    async fn find_successor(&self, limit: Duration) -> Option<u64> {
+    /// Appends a blank entry, and waits until a majority of voters has stored it. Returns one of them, or `wanted`.
+    async fn find_successor(&self, wanted: Option<NodeId>, limit: Duration) -> Option<u64> {
         let mut metrics = self.raft.metrics();
         let index = metrics.borrow_watched().last_log_index? + 1;
-        let stored =
-            metrics.wait_until(move |now| !now.state.is_leader() || choose_voter_that_stored(now, index).is_some());
+        let rank = |voter| wanted.is_none_or(|wanted| wanted == voter).then(|| !self.peers.is_witness(voter));
+        let choose = |now: &RaftMetrics<Types>| choose_voter_that_stored(now, index, rank);
+        let stored = metrics.wait_until(|now| !now.state.is_leader() || choose(now).is_some());
 
         // Success would mean that this node has applied the entry, which a disk that hangs prevents. Only a refusal matters.
         let refused = async {
@@ -147,7 +150,7 @@ impl HandOver {
         };
 
         match runtime::timeout(limit, select(pin!(stored), pin!(refused))).await {
-            Ok(Either::Left((now, _))) => choose_voter_that_stored(&now.ok()?, index).map(|voter| voter.0),
+            Ok(Either::Left((now, _))) => choose(&now.ok()?).map(|voter| voter.0),
             Ok(Either::Right(_)) | Err(_) => None,
         }
     }
@@ -171,12 +174,16 @@ impl HandOver {
 }
 
 /// A voter that has stored the entry at `index`, if a majority has. While the voters change, each set needs its majority.
-fn choose_voter_that_stored(metrics: &RaftMetrics<Types>, index: u64) -> Option<NodeId> {
+fn choose_voter_that_stored(
+    metrics: &RaftMetrics<Types>,
+    index: u64,
+    rank: impl Fn(NodeId) -> Option<bool>,
+) -> Option<NodeId> {
     let replication = Replication::from_metrics(metrics)?;
     let has_stored = |voter: &&NodeId| replication.has_stored(**voter, index);
     if !replication.voter_sets.iter().all(|set| set.iter().filter(has_stored).count() > set.len() / 2) {
         return None;
     }
 
-    replication.choose_successor(|voter| replication.has_stored(voter, index).then_some(()))
+    replication.choose_successor(|voter| rank(voter).filter(|_| replication.has_stored(voter, index)))
 }

@@ -235,6 +235,25 @@ impl Ledger {
         self.0.read_index.did_last_round_fail()
     }
 
+    /// How long ago a leader confirmed a read index of this node. The node may not have caught up with it.
+    pub fn time_since_leader_confirmed(&self) -> Duration {
+        self.0.read_index.time_since_leader_confirmed().unwrap_or(Duration::MAX)
+    }
+
+    /// How long neither this node nor a member that it reaches has had a leader with a majority.
+    pub fn time_without_leader(&self) -> Duration {
+        self.time_since_leader_confirmed().min(self.0.handler.connectivity.time_without_leader_at_peers())
+    }
+
+    /// False while a sync hangs, or if syncs are too slow for callers to wait.
+    pub fn is_disk_usable(&self) -> bool {
+        self.disk_sync_time().is_none_or(|time| time <= USABLE_SYNC_TIME_MAX)
+    }
+
+    pub fn raft_role(&self) -> RaftRole {
+        to_raft_role(self.0.raft.server_metrics().borrow_watched().state)
+    }
+
     /// The records that this node shows now. They may be behind the leader's.
     pub fn view(&self) -> LedgerView {
         self.0.shared_state.view.read().clone()
@@ -252,7 +271,7 @@ impl Ledger {
     /// A view taken after this call is no older than that, except for audit heads. `None` before the first such round, and while the state may be wrong:
     /// nothing counts as fresh then.
     pub fn last_confirmed_round_start(&self) -> Option<Duration> {
-        let may_be_wrong = self.0.halt.is_halted() || self.0.shared_state.divergence.is_state_in_doubt();
+        let may_be_wrong = self.0.halt.has_fault() || self.0.shared_state.divergence.is_state_in_doubt();
         self.0.read_index.caught_up_round_start().filter(|_| !may_be_wrong)
     }
 
@@ -388,7 +407,12 @@ impl Ledger {
     /// If this node leads, transfers leadership to a voter that stores new entries, and waits until another node leads. This works
     /// even if this node's disk hangs.
     pub async fn transfer_leader(&self, deadline: Duration) -> Result<(), LedgerUnavailable> {
-        self.0.hand_over.transfer_lead(deadline).await
+        self.0.hand_over.transfer_lead(None, deadline).await
+    }
+
+    /// As [`Ledger::transfer_leader`], but only to this voter.
+    pub async fn transfer_leader_to(&self, successor: NodeId, deadline: Duration) -> Result<(), LedgerUnavailable> {
+        self.0.hand_over.transfer_lead(Some(successor), deadline).await
     }
 
     /// Raft's metrics. On a node whose disk hangs, they would still name a leader that was replaced, even the node itself.

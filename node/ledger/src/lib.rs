@@ -16,6 +16,7 @@ pub mod fuzz;
 mod hand_over;
 mod install;
 mod leader_exit;
+mod leader_sightings;
 mod leader_tracker;
 mod ledger;
 mod machine;

@@ -70,6 +70,10 @@ impl FolderContents {
             return Err(StartFailed::OtherCluster { found: found.clone() });
         }
 
+        if config.is_witness && identity.as_ref().is_some_and(|identity| !identity.disk.is_witness()) {
+            return Err(StartFailed::NotWitness);
+        }
+
         Ok(FolderContents { identity, genesis, abandoned: read(ABANDONED_KEY)?.is_some() })
     }
 

@@ -5,6 +5,7 @@ use crate::divergence::{DivergenceSign, ReplicaProgress};
 use crate::machine::{ConfigChain, compute_lineage, verify_batch};
 use crate::raft::Membership;
 use crate::raft::shared_state::SharedState;
+use crate::timers::LEADER_SILENCE;
 use bytes::Bytes;
 use claviger_core::cluster::address::AddressAnnouncement;
 use claviger_core::cluster::config::SignedConfig;
@@ -17,6 +18,7 @@ use claviger_core::record::generation_base_revision;
 use claviger_core::txn::SignedBatch;
 use claviger_env::network::{FRAME_BYTES_MAX, Frame, FrameKind, Network, PeerCallFailed, PeerCertificate, PortState};
 use claviger_env::runtime;
+use claviger_env::runtime::Instant;
 use claviger_proto::peer::v1 as pb;
 use parking_lot::RwLock;
 use prost::Message;
@@ -119,6 +121,8 @@ pub(crate) struct Peers {
     mandate: Option<SignedMandate>,
     /// A chain that peers have proven and that may be newer than this node's records.
     newer_chain: RwLock<Option<NewerChain>>,
+    /// When this node last forgot `newer_chain`.
+    forgot_chain_at: RwLock<Option<Instant>>,
     shared_state: Arc<SharedState>,
 }
 
@@ -162,6 +166,7 @@ impl Peers {
             genesis: RwLock::new(genesis.map(|genesis| (compute_lineage(&genesis), genesis))),
             mandate,
             newer_chain: RwLock::default(),
+            forgot_chain_at: RwLock::default(),
             shared_state,
         }
     }
@@ -395,8 +400,25 @@ impl Peers {
         self.newer_chain.read().clone().filter(|newer_chain| newer_chain.chain.precedence_rank() > own)
     }
 
+    /// Forgets the configs of this generation that the records lack, as a restart would.
+    pub fn forget_newer_chain(&self) {
+        let generation = self.shared_state.view.read().0.chain.generation();
+        *self.forgot_chain_at.write() = Some(runtime::now());
+        self.newer_chain.write().take_if(|newer| generation > 0 && newer.chain.generation() == generation);
+    }
+
+    pub fn is_witness(&self, node: NodeId) -> bool {
+        self.member(node).is_some_and(|member| member.disk.is_witness())
+    }
+
     /// Stores a verified chain if it is newer than the previous one.
     pub fn set_chain_if_newer(&self, newer: NewerChain) {
+        // The other remaining nodes may not have forgotten it yet.
+        let has_just_forgotten = self.forgot_chain_at.read().is_some_and(|at| runtime::now() - at < LEADER_SILENCE);
+        if has_just_forgotten {
+            return;
+        }
+
         let mut newer_chain = self.newer_chain.write();
         if newer_chain.as_ref().is_none_or(|before| before.chain.precedence_rank() < newer.chain.precedence_rank()) {
             *newer_chain = Some(newer);

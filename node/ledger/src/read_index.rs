@@ -19,7 +19,7 @@ use audit_heads::AuditHeadCounter;
 use claviger_core::buggify;
 use claviger_core::name::{NodeId, Revision};
 use claviger_env::clock::Clock;
-use claviger_env::runtime;
+use claviger_env::runtime::{self, Instant};
 use claviger_proto::peer::v1 as pb;
 use claviger_proto::peer::v1::barrier_reply;
 use futures_util::StreamExt;
@@ -103,6 +103,8 @@ pub(crate) struct ReadIndex {
     wanted: AtomicUsize,
     /// Start of the last confirmed round that this node has caught up with.
     caught_up: Mutex<Option<Duration>>,
+    /// End of the last confirmed round, whether or not this node has caught up with it.
+    confirmed_at: Mutex<Option<Instant>>,
     /// The voters that made the last majority.
     fastest_voters: Mutex<BTreeSet<NodeId>>,
     rounds: AtomicUsize,
@@ -132,6 +134,7 @@ impl ReadIndex {
             round_notify: Notify::new(),
             wanted: AtomicUsize::new(0),
             caught_up: Mutex::default(),
+            confirmed_at: Mutex::default(),
             fastest_voters: Mutex::default(),
             rounds: AtomicUsize::new(0),
             audit_heads: AuditHeadCounter::default(),
@@ -146,6 +149,10 @@ impl ReadIndex {
 
     pub fn did_last_round_fail(&self) -> bool {
         self.last_round_failed.load(Ordering::Relaxed)
+    }
+
+    pub fn time_since_leader_confirmed(&self) -> Option<Duration> {
+        self.confirmed_at.lock().map(|at| runtime::now() - at)
     }
 
     /// Call this once the node has applied everything up to the index of a confirmed round.
@@ -248,6 +255,9 @@ impl ReadIndex {
         let limit = self.limit_of_own_round();
         let end = runtime::timeout(limit, self.fetch_read_index(limit)).await.ok().flatten();
         self.last_round_failed.store(end.is_none(), Ordering::Relaxed);
+        if end.is_some() {
+            *self.confirmed_at.lock() = Some(runtime::now());
+        }
 
         for waiter in waiting {
             let result = match end {

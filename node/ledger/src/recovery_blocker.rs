@@ -210,7 +210,9 @@ impl Discovery {
             SnapshotLogId { term: reply.last_log_term, leader: reply.last_log_leader, index: reply.last_log_index };
         let pb::AcquaintReply { generation, mandated, length, leader, leader_ms_ago, committed_index, .. } = reply;
         if self.peers.member(from.claimed_id).is_some_and(|member| member.key == from.key) {
-            self.leaders.record_committed_index(committed_index);
+            // A witness cannot be the survivor, so the entries that only it has are lost. They may have been committed.
+            let lost_with_witness = if self.peers.is_witness(from.claimed_id) { log_end.index } else { 0 };
+            self.leaders.record_committed_index(committed_index.max(lost_with_witness));
         }
 
         let held = self.log.contains_entry(&log_id_from_header_form(&log_end));
@@ -266,17 +268,18 @@ fn find_blocker_for_lone_survivor(
         return Some(RecoveryBlocker::MajorityReachable);
     }
 
-    let newer = reports.iter().find(|report| report.length > length).map(|report| report.from.claimed_id);
+    // A witness cannot continue in this node's place, whatever it has.
+    let rivals = || reports.iter().filter(|report| !member_list.is_witness(report.from.claimed_id));
+    let newer = rivals().find(|report| report.length > length).map(|report| report.from.claimed_id);
     let end = active_mandate.map_or(candidate.end, survivor_log_end);
     // Of a voter and a learner, the one with the longer log continues. If both are equal, the voter does.
     let has_as_much = |report: &&ClusterStateReport| end.is_none_or(|end| report.log_end >= end);
     let survivor =
-        reports.iter().filter(has_as_much).map(|report| report.from.claimed_id).find(|from| reached.contains(from));
+        rivals().filter(has_as_much).map(|report| report.from.claimed_id).find(|from| reached.contains(from));
 
     // A node that was restored from a snapshot gives way to every member that still has its disk, even to a learner.
     let present = member_list.voters_and_learners();
-    let mut stores =
-        reports.iter().filter(|_| end.is_none()).filter(is_verified_member).map(|report| report.from.claimed_id);
+    let mut stores = rivals().filter(|_| end.is_none()).filter(is_verified_member).map(|report| report.from.claimed_id);
     let stores = stores.find(|from| present.contains(from));
     if let Some(survivor) = survivor.or(newer).or(stores).filter(|_| !voters.contains(&node)) {
         return Some(RecoveryBlocker::BetterSurvivor(survivor));
@@ -287,7 +290,7 @@ fn find_blocker_for_lone_survivor(
         return Some(RecoveryBlocker::MajorityReachable);
     }
 
-    let longer = |end| reports.iter().filter(is_verified_member).find(|report| report.log_end > end);
+    let longer = |end| rivals().filter(is_verified_member).find(|report| report.log_end > end);
     if let Some(longer) = end.and_then(longer) {
         return Some(RecoveryBlocker::LongerLog(longer.from.claimed_id));
     }
@@ -324,7 +327,9 @@ fn find_blocker_with_staying_nodes(
     // After custodians have signed, only voters that come back count. These include the previous voters, because Raft may still be changing
     // from them to the current ones.
     let votes = |node: &NodeId| member_list.voters().contains(node) || member_list.previous_voters.contains(node);
-    let in_the_way = |node: &NodeId| !stay.contains(node) && (active_mandate.is_none() || votes(node));
+    // A witness need not stay: if it has the longest log, it cannot.
+    let is_unlisted = |node: &NodeId| !stay.contains(node) && !member_list.is_witness(*node);
+    let in_the_way = |node: &NodeId| is_unlisted(node) && (active_mandate.is_none() || votes(node));
     if let Some(unnamed) = reports.iter().map(|report| report.from.claimed_id).find(in_the_way) {
         return Some(if active_mandate.is_some() {
             RecoveryBlocker::VoterReturned(unnamed)
@@ -356,12 +361,14 @@ fn find_blocker_with_staying_nodes(
         return Some(RecoveryBlocker::LeaderAlive(led.from.claimed_id));
     }
 
+    let leaves_as_witness = |node: NodeId| member_list.is_witness(node) && !stay.contains(&node);
+    let rivals = || reports.iter().filter(|report| !leaves_as_witness(report.from.claimed_id));
     let longer = |report: &&&ClusterStateReport| end.is_some_and(|end| report.log_end > end) && !report.held;
-    if let Some(longer) = reports.iter().find(longer) {
+    if let Some(longer) = rivals().find(longer) {
         return Some(RecoveryBlocker::LongerLog(longer.from.claimed_id));
     }
 
-    let longer_chain = reports.iter().find(|report| report.length > length)?;
+    let longer_chain = rivals().find(|report| report.length > length)?;
     Some(RecoveryBlocker::LongerChain(longer_chain.from.claimed_id))
 }
 

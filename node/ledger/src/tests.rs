@@ -125,6 +125,7 @@ impl LedgerRig {
 
     async fn start_on_disk(&self, disk: Arc<dyn Disk>) -> Result<Ledger, StartFailed> {
         let config = LedgerConfig {
+            is_witness: false,
             node: self.node,
             cluster: test_genesis().cluster,
             addresses: self.configured.iter().map(|n| (NodeId((*n).into()), n.to_string())).collect(),

@@ -31,6 +31,8 @@ pub struct LedgerConfig {
     pub timings: LedgerTimings,
     /// The feature level that this node reports to its peers: [`FeatureLevel::SUPPORTED`], or less in tests of an upgrade.
     pub feature_level: FeatureLevel,
+    /// Marks a new data folder as a witness's, and refuses an old one without that mark.
+    pub is_witness: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,6 +199,8 @@ pub enum StartFailed {
     OtherCluster {
         found: Segment,
     },
+    /// The node should be a witness, but its data folder was made for a node that can be opened.
+    NotWitness,
     /// Says which part of the data folder is damaged, and how.
     Damaged(String),
     /// The data folder has a feature level that this release cannot read.
@@ -214,6 +218,10 @@ impl fmt::Display for StartFailed {
             StartFailed::Disk(failed) => failed.fmt(f),
             StartFailed::OtherNode { found } => write!(f, "the data folder belongs to node {found}"),
             StartFailed::OtherCluster { found } => write!(f, "the data folder belongs to cluster {found}"),
+            StartFailed::NotWitness => f.write_str(
+                "a node can become a witness only at its first start: remove this node from its cluster, if it has one, and \
+                 start the witness with an empty data folder",
+            ),
             StartFailed::Damaged(what) => write!(f, "the data folder is damaged: {what}; {DAMAGED_ADVICE}"),
             StartFailed::NewerRelease(found) => f.write_str(&newer_release_message(*found)),
             StartFailed::RolledBack(what) => what.fmt(f),
@@ -231,6 +239,7 @@ impl StartFailed {
         match self {
             StartFailed::OtherNode { .. }
             | StartFailed::OtherCluster { .. }
+            | StartFailed::NotWitness
             | StartFailed::Damaged(_)
             | StartFailed::NewerRelease(_)
             | StartFailed::RolledBack(_) => true,
@@ -448,15 +457,19 @@ const DAMAGED_ADVICE: &str = "do not repair it in place: replace the node";
 pub(crate) struct HaltHandle {
     observer: Arc<dyn LedgerEventObserver>,
     is_halted: Arc<AtomicBool>,
+    has_fault: Arc<AtomicBool>,
 }
 
 impl HaltHandle {
     pub fn new(observer: Arc<dyn LedgerEventObserver>) -> HaltHandle {
-        HaltHandle { observer, is_halted: Arc::new(AtomicBool::new(false)) }
+        HaltHandle { observer, is_halted: Arc::default(), has_fault: Arc::default() }
     }
 
     /// Only the first call has an effect.
     pub fn halt(&self, why: FatalError) {
+        if !matches!(why, FatalError::Mandated) {
+            self.has_fault.store(true, Ordering::SeqCst);
+        }
         if !self.is_halted.swap(true, Ordering::SeqCst) {
             tracing::error!(%why, "the node cannot continue, and ends");
             self.observer.on_fatal_error(&why);
@@ -465,6 +478,11 @@ impl HaltHandle {
 
     pub fn is_halted(&self) -> bool {
         self.is_halted.load(Ordering::SeqCst)
+    }
+
+    /// False for a survivor that exits for its mandate: its state is sound, so it can finish its calls.
+    pub fn has_fault(&self) -> bool {
+        self.has_fault.load(Ordering::SeqCst)
     }
 }
 

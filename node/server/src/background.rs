@@ -1,9 +1,9 @@
 //! The node's periodic tasks: probe the cluster, follow the seal and the HSM, open a static slot, expire old data.
 
-use crate::api::GrpcHealth;
+use crate::api::{GrpcHealth, HealthReport};
 use crate::audit_manager::AuditManager;
 use crate::membership::Membership;
-use crate::service::{PROBE_EVERY, Service, check_hsm_keys_loop, tick_cluster_time_loop};
+use crate::service::{PROBE_EVERY, Service, check_hsm_keys_loop, maintain_lease_loop, tick_cluster_time_loop};
 use crate::task::spawn_detached;
 use crate::unsealer::{Unsealer, auto_unseal_loop, maintain_barrier_terms_loop, merge_ceremonies_loop, probe_hsm_loop};
 use claviger_core::decide;
@@ -49,6 +49,7 @@ pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth)
     unsealer.audit.start_background_tasks();
     spawn_detached(complete_interrupted_audit_records(Arc::downgrade(&unsealer.audit)));
     spawn_detached(probe_cluster_loop(Arc::downgrade(service)));
+    spawn_detached(maintain_lease_loop(Arc::downgrade(service)));
     spawn_detached(report_health_loop(Arc::downgrade(service), health));
     spawn_detached(bind_audit_log_and_static_unseal_loop(Arc::downgrade(unsealer)));
     spawn_detached(expire_requests_and_approvals_loop(Arc::downgrade(service)));
@@ -225,6 +226,7 @@ async fn probe_cluster_loop(service: Weak<Service>) {
     loop {
         let Some(service) = service.upgrade() else { return };
         let pause = if service.probe.run_once(&service.seal).await { PROBE_EVERY } else { PROBE_RETRY_DELAY };
+        service.update_cut_off_state();
         drop(service);
         runtime::sleep(pause).await;
     }
@@ -237,15 +239,17 @@ async fn report_health_loop(service: Weak<Service>, health: GrpcHealth) {
     else {
         return;
     };
-    let mut reported = (false, false);
+    let mut reported = HealthReport::default();
     loop {
         drop((open.borrow_and_update(), usable.borrow_and_update()));
-        let check = |service: Arc<Service>| (service.check_health().is_ok(), service.check_hsm_health().is_ok());
-        let Some(serving) = service.upgrade().map(check) else { return };
-        if serving != reported {
-            health.set_data_plane_serving(serving.0).await;
-            health.set_hsm_serving(serving.1).await;
-            reported = serving;
+        let Some(service) = service.upgrade() else { return };
+        service.update_cut_off_state();
+        let report = HealthReport::of(&service);
+        drop(service);
+
+        if report != reported {
+            health.publish(report).await;
+            reported = report;
         }
         let _ = runtime::timeout(HEALTH_EVERY, select(open.changed(), usable.changed())).await;
     }
@@ -317,6 +321,7 @@ impl Unsealer {
     async fn open_with_static_key_or_ask_for_retry(&self) -> bool {
         let Some(key) = self.service.config.unseal.static_key() else { return false };
         if self.service.seal.is_open()
+            || self.service.is_witness()
             || self.was_seal_requested()
             || self.service.ledger.view().newest_config().is_none()
         {

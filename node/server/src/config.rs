@@ -55,6 +55,8 @@ pub struct NodeConfig {
     pub region: Segment,
     /// Its location, for people.
     pub location: Option<Segment>,
+    /// Makes a new node a witness. A join ticket can do so too.
+    pub is_witness: bool,
     /// Where every node of the region listens for peers, including this one.
     pub addresses: BTreeMap<NodeId, String>,
     /// The key of its peer certificate.

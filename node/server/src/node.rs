@@ -47,6 +47,8 @@ pub enum NodeStartFailed {
     AuditLog(AuditLogFailed),
     /// The member list has another identity key for this node.
     IdentityKeyMismatch,
+    /// The node is a witness, and has an HSM or a static key.
+    WitnessHasSlotKey,
 }
 
 impl fmt::Display for NodeStartFailed {
@@ -59,6 +61,9 @@ impl fmt::Display for NodeStartFailed {
                 "the key in [tls.peers] is not the key of this data folder, and a node cannot change its key: put the old key back, \
                  and do not stop nodes that still run (runbook renew-certificates)",
             ),
+            NodeStartFailed::WitnessHasSlotKey => {
+                f.write_str("this node is a witness, which must have no way to the root key: remove [hsm] and any static key")
+            }
         }
     }
 }
@@ -71,7 +76,7 @@ impl NodeStartFailed {
         match self {
             NodeStartFailed::Ledger(why) => why.needs_operator(),
             NodeStartFailed::AuditLog(why) => matches!(why, AuditLogFailed::Broken(_)),
-            NodeStartFailed::IdentityKeyMismatch => true,
+            NodeStartFailed::IdentityKeyMismatch | NodeStartFailed::WitnessHasSlotKey => true,
             NodeStartFailed::Matrix(_) => false,
         }
     }
@@ -99,12 +104,18 @@ impl Node {
                 addresses: config.addresses.clone(),
                 timings: config.timings,
                 feature_level: config.feature_level,
+                is_witness: config.is_witness || config.ticket.as_ref().is_some_and(|ticket| ticket.is_for_witness),
             },
             env.clone(),
             watcher.clone(),
         )
         .await
         .map_err(NodeStartFailed::Ledger)?;
+        if ledger.disk_id().is_witness() && (config.hsm.is_some() || config.unseal.static_key().is_some()) {
+            ledger.shutdown().await;
+            return Err(NodeStartFailed::WitnessHasSlotKey);
+        }
+
         // Check this before opening the audit log: with a different key, the log would be reported as damaged.
         if ledger.member_list().is_some_and(|member_list| {
             member_list.member(config.node).is_some_and(|own| own.key != config.identity.public_key())
@@ -131,6 +142,8 @@ impl Node {
             feature_level: FeatureLevelWatch::new(ledger.clone()),
             limits: CallLimits::new(),
             probe: ClusterProbe::new(ledger.clone(), env.clock.clone()),
+            cut_off: Default::default(),
+            lease: Default::default(),
             certificate_status: Default::default(),
             disk_usage: Default::default(),
             clock_watch,
@@ -269,6 +282,8 @@ impl Node {
             ledger: service.ledger.metrics(),
             open: service.seal.is_open(),
             serving: service.check_health().is_ok(),
+            cut_off_time_left: service.cut_off_time_left(),
+            is_witness: service.is_witness(),
             ceremony_shares: self
                 .unsealer
                 .ceremony

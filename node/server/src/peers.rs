@@ -1,10 +1,12 @@
 //! Answers messages of other nodes; those of Raft go on to the ledger. All messages come over mutual TLS. The sender is checked against the
 //! member list, and before the initialization against the configuration.
 
+use crate::service::peer_calls::decode_body;
 use crate::unsealer::Unsealer;
 use bytes::Bytes;
 use claviger_env::disk::BoxFuture;
 use claviger_env::network::{Frame, FrameKind, PeerCertificate, PeerListener};
+use claviger_proto::peer::v1 as peer;
 use prost::Message;
 use std::sync::Arc;
 use tracing::{Instrument, Level};
@@ -58,6 +60,14 @@ impl NodePeerHandler {
                 // A node without a cluster has no member list and nothing to hide: before an initialization, or after its disk was wiped.
                 if service.ledger.member_list().is_some() {
                     service.check_peer_is_member(&from)?;
+                }
+
+                let request = decode_body::<peer::StatusRequest>(frame.body)?;
+                if request.end_lease {
+                    service.stop_relying_on_lease();
+                }
+                if request.forget_lost_configs {
+                    unsealer.forget_lost_configs_if_leaderless().await;
                 }
                 Ok(service.own_status().encode_to_vec().into())
             }),

@@ -4,7 +4,7 @@
 use crate::authenticator::{FailedAuthentication, PresentedCredential};
 use crate::call_origin::CallOrigin;
 use crate::connection::ClientConnection;
-use crate::service::{ReadOptions, RequestContext, Service, may_read_stale};
+use crate::service::{ReadOptions, RequestContext, Service, may_read_stale, soften_refusal};
 use crate::service_error::ServiceError;
 use claviger_core::audit::OutcomeCode;
 use claviger_core::credential::Credential;
@@ -104,9 +104,19 @@ impl Session {
 
     /// As [`Service::resolve_alias`], for this session's caller.
     pub async fn resolve_alias(&self, name: &AliasName) -> Result<(KeyName, ReadOptions), Error> {
-        self.service
-            .resolve_alias(self.origin.caller.as_ref().map_err(Clone::clone)?, name, |key| self.set_denied_key(key))
-            .await
+        let caller = self.origin.caller.as_ref().map_err(Clone::clone)?;
+        let resolved = self.service.resolve_alias(caller, name, |key| self.set_denied_key(key)).await;
+        resolved.map_err(|error| if self.is_cut_off() { soften_refusal(error) } else { error })
+    }
+
+    /// True while the node uses keys without a leader. A protocol must then not say for good that something is missing.
+    pub fn is_cut_off(&self) -> bool {
+        self.service.cut_off_time_left().is_some()
+    }
+
+    /// Call this before a protocol says that something is missing, if it has concluded that from a successful read.
+    pub fn check_absence_is_final(&self) -> Result<(), Error> {
+        if self.is_cut_off() { Err(claviger_core::error::UnavailableReason::CutOff.into()) } else { Ok(()) }
     }
 
     /// The key of an alias without a read index, if the node allows stale reads for `operation`. If the request is then refused, the
@@ -127,12 +137,20 @@ impl Session {
         Ok(self.service.authorizer.rights_of(&self.caller()?, &view, Some(&opened))?.tenants_in_grants())
     }
 
-    /// The status of a health check over HTTP, as Vault numbers it. `query` may ask for the keys in the HSM too. Any value of `hsm`
-    /// but a plain no does so: a typo must not give the weaker check.
+    /// The status of a health check over HTTP, as Vault numbers it. `query` may also ask for the keys in the HSM, and for current data.
+    /// Any value but a plain no does so: a typo must not give the weaker check.
     pub fn http_health_status(&self, query: &str) -> u16 {
-        let mut values = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        let needs_hsm = values.any(|(name, value)| name == "hsm" && !matches!(value, "false" | "0"));
-        match if needs_hsm { self.service.check_hsm_health() } else { self.service.check_health() } {
+        let asks_for = |wanted: &str| {
+            let mut values = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+            values.any(|(name, value)| name == wanted && !matches!(value, "false" | "0"))
+        };
+
+        let mut health = if asks_for("hsm") { self.service.check_hsm_health() } else { self.service.check_health() };
+        if asks_for("current") {
+            health = health.and(self.service.check_health_with_current_data());
+        }
+
+        match health {
             Ok(()) => 200,
             Err(_) if self.current_seal_state() == NodeSealState::Uninitialized => 501,
             Err(_) => 503,

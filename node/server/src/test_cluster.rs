@@ -267,6 +267,7 @@ impl TestCluster {
             cluster: "test".parse().unwrap(),
             region: "here".parse().unwrap(),
             location: None,
+            is_witness: false,
             addresses: (1..=3).map(|n| (NodeId(n), n.to_string())).collect(),
             identity: deterministic_signing_key(n),
             founders: vec![self.admin.identity.clone()],

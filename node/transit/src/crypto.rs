@@ -201,7 +201,13 @@ fn encrypted_to_json(
     EncryptOutput { ciphertext, version }: EncryptOutput,
     fields: &mut RequestFields,
 ) -> Result<Value, Error> {
-    if fields.take_number("key_version")?.is_some_and(|asked| asked != 0 && asked != version) {
+    let asked = fields.take_number("key_version")?.unwrap_or(0);
+    if asked > version {
+        // Not a malformed request: a cut-off node may have missed that version.
+        let problem = "key_version must be the key's latest_version, or left out: the key has no newer version";
+        return Err(claviger_core::error::InvalidRequest::FailedPrecondition(problem).into());
+    }
+    if asked != 0 && asked != version {
         return Err(BadField(
             "key_version",
             "must be the key's latest_version, or left out: other versions only decrypt",

@@ -140,7 +140,11 @@ pub async fn get_undeleted_key(session: &Session, name: KeyName) -> Result<Optio
         Err(failed) if failed.error == InvalidRequest::NotFound.into() => Ok(None),
         found => {
             let found = found?;
-            Ok(found.key.versions.iter().any(is_undeleted_version).then_some((found.key, found.key_revision)))
+            if !found.key.versions.iter().any(is_undeleted_version) {
+                session.check_absence_is_final()?;
+                return Ok(None);
+            }
+            Ok(Some((found.key, found.key_revision)))
         }
     }
 }
@@ -181,6 +185,7 @@ pub async fn list(session: &Session, tenant: Segment, query: &mut RequestFields)
             names.sort_unstable();
             names.truncate(limit);
             return Ok(if names.is_empty() {
+                session.check_absence_is_final()?;
                 not_found_reply()
             } else {
                 TransitReply::with_data(json!({ "keys": names }))

@@ -308,6 +308,7 @@ impl LedgerCluster {
     /// How a node of this cluster is configured.
     pub fn ledger_config_of_node(&self, node: NodeId) -> LedgerConfig {
         LedgerConfig {
+            is_witness: false,
             node,
             cluster: self.name.clone(),
             addresses: (1..=NODES).map(|n| (NodeId(n), address_of_node(NodeId(n)))).collect(),

@@ -133,7 +133,7 @@ async fn apply(args: &AccessApplyArgs, settings: &CliSettings, out: &Printer) ->
     let plan = fetch_plan(&client, &caller, None, &files, settings).await?;
     apply::refuse_to_revoke_own_rights(&plan.steps, client.identity())?;
     if plan.steps.is_empty() {
-        return Ok(render::plan_report(&plan));
+        return Ok(crate::revocation::await_all_nodes(&client, render::plan_report(&plan)).await);
     }
 
     out.print_progress(&render::plan_report(&plan).text)?;
@@ -145,7 +145,10 @@ async fn apply(args: &AccessApplyArgs, settings: &CliSettings, out: &Printer) ->
     let is_cluster_administrator = caller.may_change_roles();
     let outcomes =
         apply::run_steps(&plan.steps, is_cluster_administrator, async |step| apply::send(&client, step).await).await;
-    Ok(render::outcome_report(&plan, &outcomes))
+
+    let report = render::outcome_report(&plan, &outcomes);
+    let has_changed = outcomes.iter().any(|outcome| matches!(outcome, apply::Outcome::Done));
+    Ok(if has_changed { crate::revocation::await_all_nodes(&client, report).await } else { report })
 }
 
 async fn fetch_plan(

@@ -15,6 +15,7 @@ pub mod keys;
 pub mod nodes;
 pub mod objects;
 mod people;
+mod regions;
 pub mod rotation_age;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,13 @@ pub async fn run_checks(
             Err(Failure::new("No node has listed the members."))
         }
         CheckKind::Nodes => Ok(nodes::check_nodes(status, &members)),
+        CheckKind::Regions => {
+            let cluster =
+                status.newest_cluster_status().ok_or_else(|| Failure::new("No node has listed the members."))?;
+            let needs_hsm = status.seal_statuses().any(|seal| seal.needed_hsm_probe_us.is_some());
+            let slots = if needs_hsm && reader().is_ok() { client.slots().await?.slots } else { Vec::new() };
+            Ok(regions::check_regions(client, status, cluster, &slots))
+        }
         CheckKind::Disks => Ok(disks::check_disks(status, now)),
         CheckKind::Clocks => clocks::check_clocks(client).await,
         CheckKind::Versions => Ok(nodes::check_versions(&members, status.newest_cluster_status())),

@@ -374,13 +374,14 @@ async fn delete(typed: &str, settings: &CliSettings) -> Result<CommandReport, Fa
     for other in deleted.map(|one| risks::find_siblings(one, &all)).unwrap_or_default() {
         warn(&format!("the subject's JWTs still work if they match {}", describe_credential(other)));
     }
-    Ok(CommandReport::new(
+    let report = CommandReport::new(
         json!({ "key_hash": id.key_hash().to_string(), "revision": revision }),
         format!(
-            "{id} is deleted: every node refuses its tokens now\nits key hash is {}; `claviger audit search --credential {id}` shows its calls",
+            "{id} is deleted: the cluster refuses its tokens now\nits key hash is {}; `claviger audit search --credential {id}` shows its calls",
             id.key_hash()
         ),
-    ))
+    );
+    Ok(crate::revocation::await_all_nodes(&client, report).await)
 }
 
 fn hint_if_not_found(error: Error, next: &str) -> Failure {

@@ -2,6 +2,8 @@
 
 mod known_problems;
 mod notify;
+mod serving;
+mod state_file;
 
 use crate::commands::checks::{CheckFinding, CheckKind, CheckResult, Severity, run_checks};
 use crate::commands::status::GatheredStatus;
@@ -26,6 +28,7 @@ Examples:
   claviger doctor
   claviger doctor --output json
   claviger doctor --notify /usr/local/bin/tell-operators
+  claviger doctor --serving --notify /usr/local/bin/tell-operators
   claviger doctor --skip versions    # during an upgrade";
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
@@ -40,11 +43,18 @@ pub struct DoctorArgs {
     /// Leave out these checks, separated by commas.
     #[arg(long, value_name = "NAME", value_enum, value_delimiter = ',')]
     skip: Vec<CheckKind>,
+    /// Check only whether the cluster serves calls. With --notify, send one message for each change. Run this every minute.
+    #[arg(long, conflicts_with_all = ["skip", "notify_test"])]
+    serving: bool,
     #[command(flatten)]
     pub notify: notify::NotifyArgs,
 }
 
 pub async fn run(args: &DoctorArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    if args.serving {
+        return serving::run(&args.notify, settings).await;
+    }
+
     let mut known = None;
     let report = examine_cluster(args, settings, &mut known).await;
     args.notify.deliver(report, settings.output, || known.iter().for_each(KnownProblems::save))

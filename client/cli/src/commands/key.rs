@@ -30,6 +30,7 @@ use crate::failure::Failure;
 use crate::output::{CommandReport, format_table, warn};
 use crate::pairs::parse_name_value_pair;
 use crate::period;
+use crate::revocation;
 use crate::rights::resource_covers;
 use crate::settings::CliSettings;
 use crate::tenant_typo;
@@ -72,7 +73,7 @@ Examples:
   claviger key update invoices --min-decrypt-version 3 --expected-revision 118";
 const ENABLE_EXAMPLES: &str = "Examples:\n  claviger key enable invoices\n  claviger key enable invoices --version 2\n  claviger key enable invoices --all";
 const DISABLE_EXAMPLES: &str = "\
-After this command succeeds, every node refuses to use the key.
+After this command succeeds without a warning, every node refuses to use the key.
 
 Examples:
   claviger key disable invoices
@@ -200,6 +201,9 @@ pub struct KeyUpdateArgs {
     /// Refuse to decrypt with versions below this one.
     #[arg(long, value_name = "N")]
     min_decrypt_version: Option<u32>,
+    /// Go ahead even if a cut-off learner may still encrypt with a lower version. That data can become unreadable.
+    #[arg(long, requires = "min_decrypt_version")]
+    leaked: bool,
     /// Rotate the key at this interval, counted from the last rotation, or `never`.
     #[arg(long, value_name = "DAYS", value_parser = period::parse_or_never)]
     rotate_every: Option<Duration>,
@@ -383,9 +387,12 @@ async fn update(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandRe
         expected_revision: args.expected_revision,
         ..Default::default()
     };
-    let answer = settings.new_client()?.update_key(request).await?;
+    let client = if args.leaked { settings.new_client()?.for_leaked_versions() } else { settings.new_client()? };
+    let answer = client.update_key(request).await?;
     check_node_applied_key_policy(&answer.key, args.rotate_every.is_some() || args.protected.is_some())?;
-    key_report(answer.key, answer.revision)
+
+    let report = key_report(answer.key, answer.revision)?;
+    Ok(if args.min_decrypt_version.is_some() { revocation::await_all_nodes(&client, report).await } else { report })
 }
 
 #[cfg(test)]

@@ -2,14 +2,17 @@
 //! interrupted and given again: it continues where it stopped.
 
 use crate::clock::now;
+use crate::commands::status::require_feature_level;
 use crate::display::pluralize;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, file_error};
 use crate::output::{CommandReport, Printer};
+use crate::revocation;
 use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::{Client, v1};
 use claviger_core::cluster::ticket::{JoinTicket, TICKET_BYTES_MAX};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::NodeId;
 use claviger_core::time::UnixMs;
 use serde_json::json;
@@ -21,7 +24,8 @@ pub mod table;
 mod voter_change;
 
 use retirement::{check_not_last_open_node, confirm_if_node_answers, remaining_voters_warning, retirement_text};
-use voter_change::{VoterChange, unchanged_note};
+pub use voter_change::{DEMOTE_EXAMPLES, DemoteArgs, demote};
+use voter_change::{VoterChange, describe_fragile_locations, unchanged_note};
 
 pub const MEMBERS_EXAMPLES: &str = "\
 Shows every node. The `wanted` column shows the role that the node should have. The `is` column shows its current role \
@@ -41,7 +45,8 @@ The node joins as a learner, which stores the data but does not vote. To make it
 
 Examples:
   claviger operator join 4 --ticket node4.ticket
-  claviger operator join 4 --ticket node4.ticket --hours 2";
+  claviger operator join 4 --ticket node4.ticket --hours 2
+  claviger operator join 7 --ticket node7.ticket --witness";
 pub const PROMOTE_EXAMPLES: &str = "\
 Makes a learner a voter as soon as it has caught up. Three voters tolerate one failure, and five voters tolerate two. \
 A fourth voter adds no fault tolerance.
@@ -52,7 +57,8 @@ to move the cluster to another region and back.
 Examples:
   claviger operator promote 4
   claviger operator promote 4 --in-place-of 3    # 3 becomes a learner in the same step
-  claviger operator promote 4,5,6 --in-place-of 1,2,3";
+  claviger operator promote 4,5,6 --in-place-of 1,2,3
+  claviger operator promote 1,2,3 --only    # all other nodes become learners";
 pub const REMOVE_EXAMPLES: &str = "\
 Removes a node permanently. The node stops voting and is retired. Then the other nodes replace the root key. You \
 cannot reuse the node's number, disk or identity key. The removed node may still have copies of the keys (see \
@@ -92,6 +98,9 @@ pub struct JoinArgs {
     /// How many hours the ticket is valid.
     #[arg(long, value_name = "N", default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=168))]
     hours: u32,
+    /// The node joins as a witness: it can vote, but never gets the root key. You cannot change this later.
+    #[arg(long)]
+    witness: bool,
 }
 
 /// Learners to promote.
@@ -103,6 +112,9 @@ pub struct PromoteArgs {
     /// Voters that become learners in the same step.
     #[arg(long, value_name = "N", value_delimiter = ',')]
     in_place_of: Vec<u64>,
+    /// Make these nodes the only voters, whichever nodes vote now.
+    #[arg(long, conflicts_with = "in_place_of")]
+    only: bool,
     /// Do not ask for confirmation, even if only one voter remains.
     #[arg(long)]
     yes: bool,
@@ -197,7 +209,8 @@ fn stalled_change_hint(status: &v1::GetClusterStatusResponse) -> String {
 pub async fn create_join_ticket_file(args: &JoinArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     files::refuse_existing(&[&args.file], false)
         .map_err(|error| error.with_next_step("choose another place, or remove it"))?;
-    let expires_ms = write_join_ticket(&settings.new_client()?, args.node, args.hours, &args.file).await?;
+    let request = TicketRequest { node: args.node, hours: args.hours, is_for_witness: args.witness };
+    let expires_ms = write_join_ticket(&settings.new_client()?, request, &args.file).await?;
     let file = args.file.display();
     let json = json!({ "node": args.node, "ticket": args.file, "expires_ms": expires_ms });
     Ok(CommandReport::new(
@@ -211,8 +224,21 @@ pub async fn create_join_ticket_file(args: &JoinArgs, settings: &CliSettings) ->
     ))
 }
 
-async fn write_join_ticket(client: &Client, node: u64, hours: u32, file: &Path) -> Result<u64, Failure> {
-    let answer = client.create_join_ticket(node, hours * 3_600).await?;
+struct TicketRequest {
+    node: u64,
+    hours: u32,
+    is_for_witness: bool,
+}
+
+async fn write_join_ticket(client: &Client, request: TicketRequest, file: &Path) -> Result<u64, Failure> {
+    let seconds = request.hours * 3_600;
+    let answer = if request.is_for_witness {
+        require_feature_level(client, FeatureLevel::WITNESSES, "a witness").await?;
+        client.create_witness_ticket(request.node, seconds).await?
+    } else {
+        client.create_join_ticket(request.node, seconds).await?
+    };
+
     files::write_atomically(file, format!("{}\n", answer.ticket).as_bytes(), ReadableBy::Owner)?;
     Ok(answer.expires_ms)
 }
@@ -238,6 +264,10 @@ const OTHER_FILE_HINT: &str = "name another file with --ticket, or remove this o
 /// Makes learners voters, and waits until they are.
 pub async fn promote(args: &PromoteArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let client = settings.client_for_slow_calls()?;
+    if args.only {
+        return voter_change::set_voters(&client, &args.nodes, args.yes, &args.patience, out).await;
+    }
+
     let (node, in_place_of) = match (&args.nodes[..], &args.in_place_of[..]) {
         ([node], []) => (*node, None),
         ([node], [other]) => (*node, Some(*other)),
@@ -249,6 +279,7 @@ pub async fn promote(args: &PromoteArgs, settings: &CliSettings, out: &Printer) 
     let changed = !is_voter(&before, node) || before.moving;
     let status = promote_and_wait(&client, node, in_place_of, &args.patience, out).await?;
     let text = format!("node {node} votes{}", if changed { String::new() } else { unchanged_note(&args.in_place_of) });
+    let text = text + &describe_fragile_locations(&status);
     Ok(CommandReport::new(json!({ "node": node, "roster_epoch": status.roster_epoch, "changed": changed }), text))
 }
 
@@ -313,10 +344,11 @@ async fn demote_and_retire_node(
     let status = client.newest_cluster_status().await?;
     match find_member(&status, node)?.wanted() {
         v1::MemberRole::Retired => {
-            return Ok(CommandReport::new(
+            let report = CommandReport::new(
                 json!({ "node": node, "unconfirmed": [] }),
                 format!("node {node} is retired already"),
-            ));
+            );
+            return Ok(revocation::await_all_nodes(client, report).await);
         }
         v1::MemberRole::Voter => {
             check_not_last_open_node(&status, node)?;
@@ -340,7 +372,10 @@ async fn demote_and_retire_node(
     })?;
     let json = json!({ "node": node, "roster_epoch": answer.roster_epoch, "unconfirmed": answer.unconfirmed });
     let left = remaining_voters_warning(&status, node).map(|left| format!("\n{left}")).unwrap_or_default();
-    Ok(CommandReport::new(json, retirement_text(node, &answer.unconfirmed) + &left))
+    let report = CommandReport::new(json, retirement_text(node, &answer.unconfirmed) + &left);
+
+    revocation::await_end_of_local_answers().await;
+    Ok(revocation::await_new_root_key(client, report).await)
 }
 
 /// None unless the node waits to become a voter, which may never happen. Else the voter that it replaces, if there is one.
@@ -382,7 +417,9 @@ pub async fn replace_node(
     }
     if !status.nodes.iter().any(|node| node.node == args.with) {
         if !has_valid_ticket(&args.file, args.with, now())? {
-            write_join_ticket(&client, args.with, 168, &args.file).await?;
+            let is_for_witness = find_member(&status, args.node)?.witness;
+            write_join_ticket(&client, TicketRequest { node: args.with, hours: 168, is_for_witness }, &args.file)
+                .await?;
         }
         let file = args.file.display();
         out.print_progress(&format!(
@@ -529,6 +566,7 @@ mod tests {
             expires: UnixMs(10),
             seeds: Vec::new(),
             secret: Secret32::copy_from(&[2; 32]).unwrap(),
+            is_for_witness: false,
         };
         assert_eq!(has_valid_ticket(&file, 4, UnixMs(0)), Ok(false), "there is none");
         files::write_atomically(&file, ticket.to_text().as_bytes(), ReadableBy::Owner).unwrap();

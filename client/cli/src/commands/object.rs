@@ -140,6 +140,7 @@ impl ConfirmedObjectArgs {
 
 pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
+    let takes_away = matches!(verb, ObjectVerb::Revoke(_) | ObjectVerb::Destroy(_));
     let object = match verb {
         ObjectVerb::List(args) if args.destroyed => {
             return destroyed_objects_report(&client, full_tenant_name(settings)?).await;
@@ -194,10 +195,9 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
         }
     };
     let object = object.ok_or_else(|| Failure::new("the answer holds no object"))?;
-    Ok(CommandReport::new(
-        json!({ "object": object_json(&object) }),
-        format_table(&OBJECT_COLUMNS, &[object_row(&object)]),
-    ))
+    let text = format_table(&OBJECT_COLUMNS, &[object_row(&object)]);
+    let report = CommandReport::new(json!({ "object": object_json(&object) }), text);
+    Ok(if takes_away { crate::revocation::await_all_nodes(&client, report).await } else { report })
 }
 
 #[derive(Default)]

@@ -1,6 +1,7 @@
 //! `claviger operator`: initializes, opens, seals and watches the cluster.
 
 use crate::clock;
+use crate::commands::custody::custodian::CustodianFiles;
 use crate::commands::custody::rollback_check::RollbackArgs;
 use crate::commands::custody::{key_slots, offer_share, prove_share, recovery, reshare, transcripts};
 use crate::commands::status::{self, GatheredStatus};
@@ -12,6 +13,7 @@ use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Endpoint, Error};
 use claviger_core::cluster::config_chain::spoken_fingerprint;
+use claviger_core::feature_level::FeatureLevel;
 use serde_json::json;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -31,7 +33,7 @@ Examples:
 
 const UNSEAL_EXAMPLES: &str = "\
 Starts an unseal ceremony, or finds the running one, and shows whose shares are missing. With --share and \
---private-file, the command does the same as `claviger custodian offer`.
+--private-file, the command does the same as `claviger custodian offer --no-stay`.
 
 Examples:
   claviger operator unseal
@@ -76,7 +78,8 @@ const TRANSFER_EXAMPLES: &str = "\
 Makes the most up-to-date follower the leader. Run this command before you shut down the leader's host.
 
 Examples:
-  claviger operator transfer-leader";
+  claviger operator transfer-leader
+  claviger operator transfer-leader --to 2";
 
 /// What an operator does.
 #[derive(Subcommand)]
@@ -122,7 +125,11 @@ pub enum OperatorVerb {
     Diagnose,
     /// Make another node the leader.
     #[command(after_help = TRANSFER_EXAMPLES)]
-    TransferLeader,
+    TransferLeader {
+        /// The voter that gets the lead.
+        #[arg(long, value_name = "N")]
+        to: Option<u64>,
+    },
     /// List the nodes of the cluster, and show which ones vote.
     #[command(after_help = members::MEMBERS_EXAMPLES)]
     Members,
@@ -132,6 +139,9 @@ pub enum OperatorVerb {
     /// Make a learner a voter.
     #[command(after_help = members::PROMOTE_EXAMPLES)]
     Promote(members::PromoteArgs),
+    /// Make a voter a learner.
+    #[command(after_help = members::DEMOTE_EXAMPLES)]
+    Demote(members::DemoteArgs),
     /// Remove a node permanently.
     #[command(after_help = members::REMOVE_EXAMPLES)]
     Remove(members::RemoveNodeArgs),
@@ -206,10 +216,11 @@ pub async fn run(verb: OperatorVerb, settings: &CliSettings, out: &Printer) -> R
         }
         OperatorVerb::Status(_) => GatheredStatus::gather(&settings.new_client()?).await?.to_report_with_exit_code(),
         OperatorVerb::Diagnose => diagnose::check_process_hardening(),
-        OperatorVerb::TransferLeader => transfer_leader(settings).await,
+        OperatorVerb::TransferLeader { to } => transfer_leader(to, settings).await,
         OperatorVerb::Members => members::table::show_members(settings).await,
         OperatorVerb::Join(args) => members::create_join_ticket_file(&args, settings).await,
         OperatorVerb::Promote(args) => members::promote(&args, settings, out).await,
+        OperatorVerb::Demote(args) => members::demote(&args, settings, out).await,
         OperatorVerb::Remove(args) => members::confirm_and_retire_node(&args, settings, out).await,
         OperatorVerb::Replace(args) => members::replace_node(&args, settings, out).await,
         OperatorVerb::Recover(args) => recovery::begin_recovery(&args, settings).await,
@@ -235,13 +246,15 @@ async fn begin_unseal_or_offer_share(
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
     if let (Some(share), Some(identity)) = (&args.share, &args.identity) {
-        return offer_share::offer_share((share, identity), (None, false), args.trust, settings, out).await;
+        let files = CustodianFiles { share: share.clone(), private: identity.clone() };
+        let options = offer_share::OfferOptions { trust: args.trust, ..Default::default() };
+        return offer_share::offer_share(&files, options, settings, out).await;
     }
     let client = settings.new_client()?;
     if let Some(report) = status::report_if_all_open(&client).await {
         return Ok(report);
     }
-    let found = offer_share::verify_ceremony(client.begin_unseal().await?, None, clock::now())?;
+    let found = offer_share::verify_ceremony(offer_share::begin_ceremony(&client).await?, None, clock::now())?;
     // If the list cannot be read, the ceremony goes on, and no missing holder is marked.
     let shares = client.shares().await.map(|response| response.shares).unwrap_or_default();
     let missing = prove_share::missing_holders_text(&found.ceremony.missing, &shares);
@@ -265,21 +278,28 @@ async fn begin_unseal_or_offer_share(
 }
 
 async fn rotate_root(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let answer = settings.client_for_slow_calls()?.rotate_root().await?;
+    let client = settings.client_for_slow_calls()?;
+    let answer = client.rotate_root().await?;
     let json = json!({ "root": answer.root, "revision": answer.revision });
-    Ok(CommandReport::new(json, format!("root key {} has replaced the previous one", answer.root)))
+    let report = CommandReport::new(json, format!("root key {} has replaced the previous one", answer.root));
+    Ok(crate::revocation::await_new_root_key(&client, report).await)
 }
 
 /// Only the leader can hand over the leadership: try each address until one accepts.
-async fn transfer_leader(settings: &CliSettings) -> Result<CommandReport, Failure> {
+async fn transfer_leader(successor: Option<u64>, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let (mut messages, mut last) = (Vec::new(), Failure::new("no node was asked"));
     let client = settings.new_client()?;
+    if successor.is_some() {
+        status::require_feature_level(&client, FeatureLevel::WITNESSES, "--to").await?;
+    }
+
     // All at once first: one after another, each silent node would cost its own timeout.
     for ((endpoint, node), (_, reached)) in client.each().into_iter().zip(status::fetch_each_seal_status(&client).await)
     {
-        let outcome = match reached {
-            Ok(_) => node.transfer_leader().await,
-            Err(error) => Err(error),
+        let outcome = match (reached, successor) {
+            (Ok(_), Some(successor)) => node.transfer_leader_to(successor).await,
+            (Ok(_), None) => node.transfer_leader().await,
+            (Err(error), _) => Err(error),
         };
         match outcome {
             Ok(answer) => {
@@ -297,9 +317,7 @@ async fn transfer_leader(settings: &CliSettings) -> Result<CommandReport, Failur
             Err(error) => return Err(with_endpoint(&endpoint, error.into())),
         }
     }
-    Err(last.with_next_step(
-        "name all nodes in --addr, not a load balancer: only the leader can hand over, and not while it is sealed",
-    ))
+    Err(last.with_next_step("name all nodes in --addr, not a load balancer: only the leader can hand over"))
 }
 
 fn should_try_next_node(error: &Error) -> bool {

@@ -5,6 +5,7 @@ mod cluster_plan;
 mod folders;
 mod host_files;
 mod node_settings;
+mod regions;
 mod renewal;
 mod steps;
 mod takeover;
@@ -41,7 +42,8 @@ FILE describes a cluster on hosts with systemd:
     to = \"/srv/backups/acme\"
 
 The command checks the whole plan first. With --out, it then writes a directory for each host and each person, and \
-prints the remaining steps. It copies nothing to other machines. docs/plan.md describes all settings.
+prints the remaining steps. It copies nothing to other machines. docs/plan.md describes all settings, and \
+docs/regions.md has plans for two and three regions.
 
 To add a host or a caller, change the plan and run the command again. It never replaces a key. Once a year, run \
 the generated renew.sh and deploy.sh.

@@ -6,7 +6,7 @@ use crate::commands::crypt::{CIPHERTEXT_BYTES_MAX, CryptArgs};
 use crate::display::pluralize;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
-use crate::output::CommandReport;
+use crate::output::{CommandReport, warn};
 use crate::pairs::{parse_name_value_pair, to_context_pairs};
 use crate::settings::CliSettings;
 use clap::Args;
@@ -86,7 +86,10 @@ struct ReEncryptProgress {
 pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let options = ReEncryptOptions::from_args(&args, settings)?;
     if !args.in_place.is_empty() {
-        return reencrypt_in_place(&options, args.in_place, &settings.new_client()?).await;
+        let client = settings.new_client()?;
+        let report = reencrypt_in_place(&options, args.in_place, &client).await?;
+        warn_about_cut_off_learners(&client).await;
+        return Ok(report);
     }
     args.job.refuse_terminal_output()?;
     args.job.check_output_overwrite(true)?;
@@ -97,7 +100,24 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
     }
     let answer = client.re_encrypt_with(options.to_request(ciphertext.to_vec())).await?;
     super::crypt::warn_if_version_is_not_named(&answer.ciphertext, answer.version);
-    args.job.write_ciphertext(&answer.ciphertext)
+    let report = args.job.write_ciphertext(&answer.ciphertext)?;
+    warn_about_cut_off_learners(&client).await;
+    Ok(report)
+}
+
+/// People re-encrypt in order to retire a version. The first call is cheap, and spares most clusters the second.
+async fn warn_about_cut_off_learners(client: &Client) {
+    if client.identity().is_empty() || !client.caller().await.is_ok_and(|caller| caller.cut_off_time_left.is_some()) {
+        return;
+    }
+
+    let nodes = client.cluster_status().await.unwrap_or_default().nodes;
+    for node in nodes.iter().filter(|node| node.cut_off_time_left.is_some() && node.serving != Some(true)) {
+        warn(&format!(
+            "warning: node {} may be cut off, and may still encrypt new data with an older version; re-encrypt again when it is back",
+            node.node
+        ));
+    }
 }
 
 impl ReEncryptOptions {

@@ -11,6 +11,7 @@ use crate::display::{format_key_hash, format_timestamp, format_timestamp_seconds
 use crate::failure::Failure;
 use crate::files::file_error;
 use crate::output::{CommandReport, format_table, warn};
+use crate::revocation;
 use crate::rights::parse::{
     QUOTE_HINT, object_rights_to_grant_text, parse_grantee, parse_key_grant, parse_rights, parse_role,
 };
@@ -270,10 +271,9 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
                      that `claviger role get {workload}` shows"
                 ));
             }
-            Ok(CommandReport::new(
-                json!({ "revision": answer.revision }),
-                format!("{} are refused", describe_denied(&args, hash)),
-            ))
+            let text = format!("{} are refused", describe_denied(&args, hash));
+            let report = CommandReport::new(json!({ "revision": answer.revision }), text);
+            Ok(revocation::await_all_nodes(&client, report).await)
         }
         RoleVerb::Allow(args) => {
             let (hash, _) = read_key_hash_and_uris(&args, "allow")?;

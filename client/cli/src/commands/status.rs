@@ -16,13 +16,14 @@ use std::time::{Duration, Instant};
 mod auto_unseal;
 mod availability;
 mod feature_level;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
 pub use auto_unseal::describe_auto_unseal_problem;
 use auto_unseal::{describe_auto_unseal, opens_itself};
-use availability::{not_serving_reason_in_words, self_reported_not_serving_reason};
-pub use feature_level::describe_feature_level_wait;
+use availability::{is_working_witness, not_serving_reason_in_words, self_reported_not_serving_reason};
+pub use feature_level::{describe_feature_level_wait, require_feature_level};
 
 /// Pause between two reads of a status that is watched or awaited, in milliseconds.
 const WATCH_MS: u64 = 500;
@@ -65,7 +66,9 @@ impl GatheredStatus {
 
     /// A sealed node sets the exit code only if it was asked itself: other nodes' reports about it do not count.
     pub fn to_report_with_exit_code(&self) -> Result<CommandReport, Failure> {
-        let exit = match (self.seal_statuses().all(|status| status.state() == v1::SealState::Open), self.is_serving()) {
+        let is_open =
+            |status: &v1::GetSealStatusResponse| status.state() == v1::SealState::Open || is_working_witness(status);
+        let exit = match (self.seal_statuses().all(is_open), self.is_serving()) {
             (false, _) => EXIT_SEALED,
             (true, false) => EXIT_NOT_SERVING,
             (true, true) if !self.diverged_members().is_empty() => EXIT_FAILED,
@@ -90,9 +93,10 @@ impl GatheredStatus {
         self.seal_statuses().filter(|status| status.state() == v1::SealState::Open).map(|status| status.node).collect()
     }
 
+    /// Without the witnesses.
     pub fn sealed_nodes(&self) -> BTreeSet<u64> {
         self.seal_statuses()
-            .filter(|status| status.state() == v1::SealState::Sealed)
+            .filter(|status| status.state() == v1::SealState::Sealed && !status.witness)
             .map(|status| status.node)
             .collect()
     }
@@ -148,23 +152,28 @@ impl GatheredStatus {
         };
         json!({
             "endpoints": self.nodes.iter().map(asked).collect::<Vec<_>>(), "serving": self.is_serving(),
+            "next_command": self.next_takeover_step().map(|step| step.command),
             "cluster": self.newest_cluster_status().map(cluster_json), "majority": self.newest_cluster_status().map(|_| self.voter_counts_if_majority_lost().is_none()),
         })
     }
 
-    fn to_text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = String::new();
+        let use_of_keys = self.describe_use_of_keys_without_leader();
         if let Some((lost, voters)) = self.voter_counts_if_majority_lost() {
-            text += &format!(
-                "NO MAJORITY: {lost} of {voters} nodes cannot be reached. Nothing is encrypted or decrypted.\n"
-            );
+            text += &format!("NO MAJORITY: {lost} of {voters} nodes cannot be reached. {use_of_keys}\n");
             if lost * 2 > voters {
                 text += "If these nodes are only cut off, they may still serve other callers.\n";
             }
             text += "\n";
+        } else if !self.is_serving() && self.cut_off_members().next().is_some() {
+            text += &format!("NO LEADER. {use_of_keys}\n\n");
         } else if !self.is_serving() {
             let reason = self.describe_not_serving().unwrap_or_else(|| "only retired nodes were reached".into());
             text += &format!("NO NODE CAN ANSWER ({reason}). Nothing is encrypted or decrypted.\n\n");
+        }
+        if let Some(step) = self.next_takeover_step() {
+            text += &format!("{}\n  next: {}\n\n", step.situation, step.command);
         }
         let diverged = self.diverged_members();
         for node in &diverged {
@@ -262,12 +271,12 @@ pub async fn report_if_all_open(client: &Client) -> Option<CommandReport> {
     let open_by_node: BTreeMap<u64, bool> =
         answers.iter().map(|status| (status.node, status.state() == v1::SealState::Open)).collect();
     if !open_by_node.values().any(|is_open| *is_open)
-        || answers.iter().any(|status| status.state() == v1::SealState::Sealed)
+        || answers.iter().any(|status| status.state() == v1::SealState::Sealed && !status.witness)
     {
         return None;
     }
     let all = client.newest_cluster_status().await.ok()?.nodes;
-    let counted = all.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
+    let counted = all.iter().filter(|node| node.wanted() != v1::MemberRole::Retired && !node.witness);
     let is_open = |node: &&v1::NodeStatus| {
         open_by_node.get(&node.node).copied().unwrap_or(node.reachable && node.state() == v1::SealState::Open)
     };
@@ -342,7 +351,7 @@ pub async fn wait_for_nodes_to_seal(client: &Client) -> Result<Vec<u64>, Failure
     let since = Instant::now();
     loop {
         let status = client.newest_cluster_status().await?;
-        let members = status.nodes.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
+        let members = status.nodes.iter().filter(|node| node.wanted() != v1::MemberRole::Retired && !node.witness);
         let left = members.filter(|node| !node.reachable || node.state() == v1::SealState::Open);
         let left: Vec<u64> = left.map(|node| node.node).collect();
         if left.is_empty() || since.elapsed() > SEALS_WITHIN {
@@ -380,7 +389,13 @@ pub fn endpoint_row((endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResp
 /// The state, and what keeps the node in it.
 fn describe_seal_state(status: &v1::GetSealStatusResponse) -> String {
     let mut state = seal_state_label(status.state).to_owned();
-    if let Some(reason) = self_reported_not_serving_reason(status).filter(|_| status.state() == v1::SealState::Open) {
+    if is_working_witness(status) {
+        return "witness: it never opens".into();
+    } else if status.not_serving_reason == "cut_off" {
+        state += ", cut off: it uses keys without a leader";
+    } else if let Some(reason) =
+        self_reported_not_serving_reason(status).filter(|_| status.state() == v1::SealState::Open)
+    {
         state += &format!(", but cannot answer: {}", not_serving_reason_in_words(reason));
     }
     if status.hsm == "away" {
@@ -436,7 +451,7 @@ fn seal_json(s: &v1::GetSealStatusResponse) -> Value {
         "slot_kind": s.slot_kind, "ceremony": s.ceremony.as_ref().map(ceremony_json), "version": s.version, "waits_for": s.waits_for,
         "auto_unseal": s.auto_unseal, "opens_itself": opens_itself(&s.auto_unseal),
         "hsm": s.hsm, "stays_sealed": s.stays_sealed, "commit": s.commit, "rehearsal": s.rehearsal,
-        "serving": s.serving, "not_serving_reason": s.not_serving_reason,
+        "serving": s.serving, "not_serving_reason": s.not_serving_reason, "witness": s.witness,
     })
 }
 
@@ -451,6 +466,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "disk_sync_us": n.disk_sync_us,
             "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,
             "serving": n.serving, "not_serving_reason": n.not_serving_reason, "allow_stale_ms": n.allow_stale_ms,
+            "witness": n.witness, "cut_off_seconds_left": crate::period::to_seconds(n.cut_off_time_left),
         })
     };
     json!({

@@ -6,6 +6,7 @@ mod errors;
 mod home;
 mod openpgp;
 mod plan;
+mod plan_regions;
 mod roles;
 mod snapshot_decrypt;
 mod unusual;

@@ -11,7 +11,7 @@ fn example_plan() -> &'static str {
     page.split("```toml\n").nth(1).unwrap().split("```").next().unwrap()
 }
 
-fn run_plan(home: &CallerHome, text: &str) -> Output {
+pub fn run_plan(home: &CallerHome, text: &str) -> Output {
     fs::write(home.path("plan.toml"), text).unwrap();
     home.cli_command_with_empty_env(&["plan", "plan.toml", "--out", "acme"]).output().unwrap()
 }

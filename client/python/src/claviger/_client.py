@@ -101,7 +101,7 @@ class AsyncClient:
         """From now on every answer reflects at least `revision`, which another program has seen."""
         if not 0 <= revision < 1 << 64:
             raise RefusedError("a revision is an unsigned number of 64 bits", "bad_request")
-        self._cluster.observe(revision)
+        self._cluster.require(revision)
 
     async def call(self, request: Message, response_type: type[Response]) -> Response:
         """Makes any unary call of `claviger.v1`. The RPC's `option (retry)` decides whether it is repeated."""

@@ -11,9 +11,10 @@ import grpc
 from ._config import Config
 from ._credentials import Credentials
 from ._endpoints import RECONNECTS_MAX, Connection, ConnectionPool, Dial, Endpoint
-from ._errors import ConfigError, DeniedError, Error, UnavailableError, from_rpc_error
+from ._errors import ConfigError, DeniedError, Error, UnavailableError, from_rpc_error, is_cut_off_and_behind
 from ._handshake import Target
 from ._methods import Method, find_method
+from ._revision_floor import RevisionFloor
 from ._transport import Loop, Transport, is_serving, running_future, start_thread
 
 # All times are in seconds.
@@ -29,6 +30,12 @@ NEAR_PROBE_INTERVAL = 10.0
 _LASTING_REASONS = ("sealed", "not_founded", "leaving")
 # After these reasons the client connects again, because the same address may lead to other nodes.
 _RECONNECT_REASONS = (*_LASTING_REASONS, "behind", "no_quorum", "stopping", "book_full", "unproven")
+# A cut-off node sends UNAVAILABLE instead.
+_REFUSALS_OF_CURRENT_NODES = (
+    grpc.StatusCode.NOT_FOUND,
+    grpc.StatusCode.FAILED_PRECONDITION,
+    grpc.StatusCode.PERMISSION_DENIED,
+)
 # A node answers this without a quorum, so its revision may be ahead of the others.
 _CLUSTER_STATUS = "/claviger.v1.Cluster/GetClusterStatus"
 # How much a reason says about the cluster. Other reasons of unavailable nodes count 3, and other errors 2.
@@ -63,16 +70,25 @@ class Cluster:
         self._preferred = self._pool.endpoints[0]
         self._next_probe = 0.0
         self._is_closed = False
-        self.revision = 0
+        self._floor = RevisionFloor()
+
+    @property
+    def revision(self) -> int:
+        return self._floor.newest_seen
 
     @property
     def deadline(self) -> float:
         return self._config.deadline
 
     def observe(self, revision: int) -> None:
-        if revision > self.revision:
+        if revision > self._floor.newest_seen:
             with self._pool.lock:
-                self.revision = max(self.revision, revision)
+                self._floor.observe(revision)
+
+    def require(self, revision: int) -> None:
+        with self._pool.lock:
+            self._floor.required = max(self._floor.required, revision)
+        self.observe(revision)
 
     async def close(self) -> None:
         self._is_closed = True
@@ -112,10 +128,8 @@ class Cluster:
             self._credentials.reread()
         if method.has_request_id and not request.request_id:
             request.request_id = os.urandom(16)
-        if method.has_read and self.revision > request.read.min_revision:
-            request.read.min_revision = self.revision
-        if method.has_inner_read and self.revision > request.request.read.min_revision:
-            request.request.read.min_revision = self.revision
+        read = request.read if method.has_read else request.request.read if method.has_inner_read else None
+        own_min_revision = 0 if read is None else read.min_revision
         limit = deadline / 3 if method.is_slow(request) else min(FIRST_ATTEMPT, deadline / 3)
 
         first, end = self._preferred, now + deadline
@@ -166,14 +180,18 @@ class Cluster:
 
             has_others = any(node.may_be_other_node(other) for other in self._pool.endpoints)
             seconds = min(limit, end - now) if method.is_repeatable and has_others else end - now
+            if read is not None and read.min_revision != (floor := max(own_min_revision, self._floor.min_revision())):
+                read.min_revision = floor
             outcome = await self._send(node, connection, method, request, response_type, seconds, options)
             if not isinstance(outcome, _Failure):
                 if method.path != _CLUSTER_STATUS:
                     self.observe(getattr(outcome, "revision", 0))
                 if node is not first:
                     self._preferred = node
-                if node.is_far and now >= self._next_probe:
-                    self._probe_near_nodes()
+                if read is not None and not node.is_cut_off:
+                    self._floor.restore()
+                if (node.is_far or node.is_cut_off) and now >= self._next_probe:
+                    self._prefer_node_that_serves(may_be_far=node.is_cut_off)
                 return outcome
             reason = outcome.error.reason
             if not method.is_repeatable and outcome.may_pass and outcome.was_sent:
@@ -215,18 +233,23 @@ class Cluster:
                 stub = connection.stubs[method] = connection.channel.unary_unary(
                     method.path, type(request).SerializeToString, response_type.FromString
                 )
-            response = await self._transport.send(stub, request, limit, headers)
+            response, node.is_cut_off = await self._transport.send(stub, request, limit, headers)
             connection.answered_at = monotonic()
             return response
         except grpc.RpcError as failure:
             error, is_of_this_node = from_rpc_error(failure)
+            lacks_revision = is_cut_off_and_behind(failure)
+            if lacks_revision:
+                self._floor.record_refusal()
+            elif failure.code() in _REFUSALS_OF_CURRENT_NODES and (method.has_read or method.has_inner_read):
+                self._floor.restore()
             is_silent = error.reason == "deadline" and connection.answered_at < sent
             was_sent = not error.message.startswith("the connection failed: failed to connect to all addresses")
             if not (was_sent or connection.answered_at or "CERTIFICATE_VERIFY_FAILED" in error.message):
                 await self._pool.drop_unconnected(node, connection)
             elif is_silent or error.reason in ("unreachable", "unauthenticated"):
                 await self._pool.disconnect(node, connection)
-            elif error.reason in _RECONNECT_REASONS:
+            elif error.reason in _RECONNECT_REASONS and not lacks_revision:
                 await self._pool.leave_node(node, connection)
         finally:
             await self._pool.end_call(connection)
@@ -248,13 +271,13 @@ class Cluster:
         """The given node, the others of its region, then the other region."""
         return sorted(self._pool.endpoints, key=lambda node: (node is not first, node.is_far != first.is_far))
 
-    def _probe_near_nodes(self) -> None:
-        """Looks in the background whether a near node can answer again, so that a silent one delays no call."""
+    def _prefer_node_that_serves(self, may_be_far: bool) -> None:
+        """Looks in the background for a current node, so that a silent one delays no call."""
         self._next_probe = monotonic() + NEAR_PROBE_INTERVAL
-        near = [node for node in self._pool.endpoints if not node.is_far]
-        for node in near:
+        nodes = sorted((node for node in self._pool.endpoints if may_be_far or not node.is_far), key=lambda n: n.is_far)
+        for node in nodes:
             node.needs_check = True  # it may have a new certificate
-        dials = {node: self._pool.dial(node) for node in near}
+        dials = {node: self._pool.dial(node) for node in nodes}
 
         def probe() -> None:
             for node, dial in dials.items():

@@ -49,6 +49,7 @@ class Endpoint:
     target: Target | None = None  # of the last dial that succeeded
     # A check takes turns of a round-robin balancer. With one before every channel, all could reach the same node.
     needs_check: bool = True
+    is_cut_off: bool = False  # its last answer came without a leader
     failed_connects: int = 0
     budget_full_at: float = 0.0
 

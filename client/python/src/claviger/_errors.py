@@ -92,8 +92,7 @@ def from_item_error(item: ItemError) -> Error:
     return _from_status(_CODES.get(item.code, grpc.StatusCode.INTERNAL), item.reason, item.message)
 
 
-def from_rpc_error(failure: grpc.RpcError) -> tuple[Error, bool]:
-    """The error of one attempt, and whether another node may answer differently."""
+def _error_info(failure: grpc.RpcError) -> error_details_pb2.ErrorInfo:
     info = error_details_pb2.ErrorInfo()
     trailers: Any = failure.trailing_metadata() or ()  # pairs, whatever the type stubs of grpcio say
     for name, value in trailers:
@@ -103,6 +102,17 @@ def from_rpc_error(failure: grpc.RpcError) -> tuple[Error, bool]:
                     detail.Unpack(info)
             except DecodeError:
                 break
+    return info
+
+
+def is_cut_off_and_behind(failure: grpc.RpcError) -> bool:
+    """Whether the node uses keys without a leader, and lacks the requested revision."""
+    return "cut_off" in _error_info(failure).metadata
+
+
+def from_rpc_error(failure: grpc.RpcError) -> tuple[Error, bool]:
+    """The error of one attempt, and whether another node may answer differently."""
+    info = _error_info(failure)
     error = _from_status(failure.code(), info.reason, failure.details() or "")
     # `revision` marks a node that never had the revision that this client has seen.
     return error, isinstance(error, UnavailableError) or error.reason == "unimplemented" or "revision" in info.metadata

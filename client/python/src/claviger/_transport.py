@@ -22,6 +22,9 @@ from ._handshake import Target
 
 T = TypeVar("T")
 Loop = asyncio.AbstractEventLoop | None
+Answer = tuple[Any, bool]  # the response, and whether its node is cut off from the leader
+
+CUT_OFF_HEADER = "claviger-cut-off"
 
 
 class BlockingTransport:
@@ -35,7 +38,7 @@ class BlockingTransport:
     async def close(self, channel: Any) -> None:
         channel.close()
 
-    async def send(self, stub: Any, request: Any, seconds: float, metadata: Metadata) -> Any:
+    async def send(self, stub: Any, request: Any, seconds: float, metadata: Metadata) -> Answer:
         return _send_blocking(stub, request, seconds, metadata)
 
     async def wait(self, futures: Collection[Future[Any]], seconds: float) -> None:
@@ -59,8 +62,9 @@ class AsyncioTransport:
     async def close(self, channel: Any) -> None:
         await channel.close()
 
-    async def send(self, stub: Any, request: Any, seconds: float, metadata: Metadata) -> Any:
-        return await stub(request, timeout=seconds, metadata=metadata)
+    async def send(self, stub: Any, request: Any, seconds: float, metadata: Metadata) -> Answer:
+        call = stub(request, timeout=seconds, metadata=metadata)
+        return await call, CUT_OFF_HEADER in await call.initial_metadata()
 
     async def wait(self, futures: Collection[Future[Any]], seconds: float) -> None:
         if not futures:
@@ -79,9 +83,14 @@ class AsyncioTransport:
 Transport = BlockingTransport | AsyncioTransport
 
 
-def _send_blocking(stub: Any, request: Any, seconds: float, metadata: Metadata) -> Any:
-    send = delay_forks(lambda: stub(request, timeout=seconds, metadata=metadata))
-    return run_in_native_thread(send) if is_gevent_active() else send()
+def _send_blocking(stub: Any, request: Any, seconds: float, metadata: Metadata) -> Answer:
+    def send_once() -> Answer:
+        response, call = stub.with_call(request, timeout=seconds, metadata=metadata)
+        return response, any(name == CUT_OFF_HEADER for name, _ in call.initial_metadata())
+
+    send = delay_forks(send_once)
+    answer: Answer = run_in_native_thread(send) if is_gevent_active() else send()
+    return answer
 
 
 def running_future() -> Future[Any]:
@@ -110,5 +119,6 @@ def is_serving(target: Target) -> bool:
     """Asks `grpc.health.v1` about `claviger.v1.Crypto`. Its two short messages are not worth a dependency."""
     with grpc.secure_channel(*target.channel_arguments()) as channel, contextlib.suppress(grpc.RpcError):
         check: Any = channel.unary_unary("/grpc.health.v1.Health/Check")
-        return bool(_send_blocking(check, b"\x0a\x12claviger.v1.Crypto", 2, None) == b"\x08\x01")
+        status, is_cut_off = _send_blocking(check, b"\x0a\x12claviger.v1.Crypto", 2, None)
+        return status == b"\x08\x01" and not is_cut_off
     return False

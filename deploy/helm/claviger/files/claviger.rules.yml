@@ -5,7 +5,8 @@
 #
 # severity: `critical` means that the cluster cannot answer, and nothing else. ClavigerClusterDown fires in every outage; the other
 # critical alerts fire beside it, and name the cause. `warning` needs action today. If you want pages for more than outages, begin with
-# ClavigerDiverged, ClavigerBackupWentBack, ClavigerKeysUnreadable, ClavigerDiskFull and ClavigerCertificateExpiresSoon.
+# ClavigerCutOff, ClavigerDiverged, ClavigerBackupWentBack, ClavigerKeysUnreadable, ClavigerDiskFull and
+# ClavigerCertificateExpiresSoon.
 #
 # risk: `data loss` means that keys or data are or will be lost. `claviger doctor` reports each of these too, and a test checks that.
 
@@ -132,7 +133,7 @@ groups:
             The cluster serves no reads or writes without a leader. `claviger operator status` shows each node's role and which
             nodes are unreachable. Check the network between the nodes (the peer port), their peer certificates and their clocks.
       - alert: ClavigerNodeNotServing
-        expr: instance:claviger_serving:bool == 0
+        expr: instance:claviger_serving:bool == 0 unless on (job, cluster, instance) claviger_witness == 1
         for: 1m
         labels:
           severity: warning
@@ -141,6 +142,16 @@ groups:
           description: >-
             Callers that know other nodes go there. `claviger operator status` gives the reason, and the peers that this node
             cannot reach.
+      - alert: ClavigerCutOff
+        expr: claviger_cut_off_time_left_seconds and on (job, cluster, instance) instance:claviger_scraped:bool
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Claviger node {{ $labels.instance }} is cut off from the voters, and stops in {{ $value | humanizeDuration }}"
+          description: >-
+            It keeps using keys under the rule `serve_cut_off`, but accepts no changes, and no revocation reaches it. Repair the link,
+            or take over if the voters are lost. `claviger operator status` names the next command.
 
   - name: claviger-nodes
     rules:
@@ -178,7 +189,7 @@ groups:
   - name: claviger-seal
     rules:
       - alert: ClavigerNodeSealed
-        expr: claviger_seal_open == 0
+        expr: claviger_seal_open == 0 unless claviger_witness == 1
         for: 10m
         labels:
           severity: warning

@@ -29,12 +29,14 @@ pub struct CallDetails {
     pub tenants: [Option<TenantTag>; 2],
     pub request_id: Option<AuditedRequestId>,
     pub context: Option<AuditedContext>,
+    /// The node answered from its own records, without a leader. The record's format stores this.
+    pub is_cut_off: bool,
 }
 
 /// One bit for each field that is set, and then those fields. Most records have four of the eight.
 impl Canonical for CallDetails {
     fn write(&self, w: &mut Writer) {
-        let CallDetails { address, certificate_end, key_versions, tenants, request_id, context } = self;
+        let CallDetails { address, certificate_end, key_versions, tenants, request_id, context, is_cut_off: _ } = self;
         let present = [
             address.is_some(),
             certificate_end.is_some(),
@@ -82,6 +84,7 @@ impl Canonical for CallDetails {
             tenants: [tenant(r, 4)?, tenant(r, 5)?],
             request_id: has(6).then(|| request_id(r)).transpose()?,
             context: has(7).then(|| AuditedContext::read(r)).transpose()?,
+            is_cut_off: false,
         })
     }
 }
@@ -210,6 +213,7 @@ mod tests {
                 tenants: [Some(TenantTag([8; 16])), Some(TenantTag([9; 16]))],
                 request_id: AuditedRequestId::new(&[b'a'; REQUEST_ID_BYTES_MAX]),
                 context: select(&names.map(|name| (name, value.as_str())), &names),
+                is_cut_off: true,
             },
             ..AuditRecord::new(NodeId(1), UnixMs(1), OutcomeCode::Refused(InvalidRequestKind::Disabled))
         };

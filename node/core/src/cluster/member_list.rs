@@ -97,6 +97,15 @@ impl MemberList {
         self.nodes_with_role(|role| role == MemberRole::Voter)
     }
 
+    pub fn is_witness(&self, node: NodeId) -> bool {
+        self.member(node).is_some_and(|member| member.disk.is_witness())
+    }
+
+    /// True if a node votes that can be opened.
+    pub fn has_voter_besides_witnesses(&self) -> bool {
+        self.voters().into_iter().any(|voter| !self.is_witness(voter))
+    }
+
     /// Voters and learners.
     pub fn voters_and_learners(&self) -> BTreeSet<NodeId> {
         self.nodes_with_role(|role| role != MemberRole::Retired)
@@ -108,7 +117,7 @@ impl MemberList {
     }
 
     /// True if `next` may follow this list: all members stay and keep their keys and disks, no retired member returns, no key or
-    /// disk occurs twice, and at least one node votes.
+    /// disk occurs twice, and at least one node votes that is no witness. A witness stays one, because its disk does.
     pub fn is_valid_successor(&self, next: &MemberList) -> bool {
         let stays = |old: &Member| {
             let same = |new: &&Member| new.key == old.key && new.disk == old.disk;
@@ -122,7 +131,7 @@ impl MemberList {
         next.epoch == self.epoch + 1
             && (next.previous_voters == self.voters()
                 || (next.previous_voters == self.previous_voters && next.can_keep_previous_voters_of(self)))
-            && !next.voters().is_empty()
+            && next.has_voter_besides_witnesses()
             && next.voters_and_learners().len() <= ACTIVE_MEMBERS_MAX
             && self.members.iter().all(stays)
             && next.members.iter().all(comes)

@@ -14,6 +14,8 @@ pub const TICKET_MS_MAX: u64 = 7 * 24 * 3_600_000;
 pub const TICKET_BYTES_MAX: usize = 64 << 10;
 
 const FORMAT: u16 = 1;
+/// The same fields, in the ticket and the record of a witness.
+const FORMAT_WITNESS: u16 = 2;
 const PREFIX: &str = "claviger-join-1:";
 const SECRET_DOMAIN: &[u8] = b"claviger/v1/ticket\0";
 const SUM_BYTES: usize = 8;
@@ -54,6 +56,8 @@ pub struct JoinTicket {
     pub seeds: Vec<SeedNode>,
     /// Unique to this ticket. The joining node must show it.
     pub secret: Secret32,
+    /// The node joins as a witness, and never gets the root key.
+    pub is_for_witness: bool,
 }
 
 impl JoinTicket {
@@ -96,7 +100,7 @@ impl JoinTicket {
 
     fn to_bytes(&self) -> Vec<u8> {
         let mut w = Writer::default();
-        w.u16(FORMAT);
+        w.u16(format_for(self.is_for_witness));
         self.cluster.write(&mut w);
         self.region.write(&mut w);
         w.raw(&self.lineage.0).u64(self.node.0).u64(self.expires.0).list(&self.seeds).raw(self.secret.expose());
@@ -105,9 +109,7 @@ impl JoinTicket {
 
     fn from_bytes(bytes: &[u8]) -> Result<JoinTicket, Malformed> {
         let mut r = Reader::new(bytes);
-        if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown("a join ticket has an unknown format"));
-        }
+        let is_for_witness = read_format(&mut r, "a join ticket has an unknown format")?;
         let ticket = JoinTicket {
             cluster: Segment::read(&mut r)?,
             region: Segment::read(&mut r)?,
@@ -116,6 +118,7 @@ impl JoinTicket {
             expires: UnixMs(r.u64()?),
             seeds: r.list(ACTIVE_MEMBERS_MAX)?,
             secret: Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?,
+            is_for_witness,
         };
         r.expect_end()?;
         if ticket.seeds.is_sorted_by(|a, b| a.node < b.node) {
@@ -123,6 +126,19 @@ impl JoinTicket {
         } else {
             Err(Malformed::Invalid("the nodes in a join ticket are not sorted"))
         }
+    }
+}
+
+fn format_for(is_for_witness: bool) -> u16 {
+    if is_for_witness { FORMAT_WITNESS } else { FORMAT }
+}
+
+/// True for the format of a witness.
+fn read_format(r: &mut Reader<'_>, unknown: &'static str) -> Result<bool, Malformed> {
+    match r.u16()? {
+        FORMAT => Ok(false),
+        FORMAT_WITNESS => Ok(true),
+        _ => Err(Malformed::Unknown(unknown)),
     }
 }
 
@@ -142,20 +158,20 @@ pub struct TicketRecord {
     pub issued_by: Identity,
     /// The certificate key that the request was made with.
     pub key_hash: KeyHash,
+    /// Only a witness can join with the ticket.
+    pub is_for_witness: bool,
 }
 
 impl Canonical for TicketRecord {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).u64(self.node.0).u64(self.expires.0);
+        w.u16(format_for(self.is_for_witness)).u64(self.node.0).u64(self.expires.0);
         self.issued_by.write(w);
         w.raw(&self.key_hash.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown("a ticket record has an unknown format"));
-        }
+        let is_for_witness = read_format(r, "a ticket record has an unknown format")?;
         let (node, expires, issued_by) = (NodeId::read(r)?, UnixMs(r.u64()?), Identity::read(r)?);
-        Ok(TicketRecord { node, expires, issued_by, key_hash: KeyHash(r.array()?) })
+        Ok(TicketRecord { node, expires, issued_by, key_hash: KeyHash(r.array()?), is_for_witness })
     }
 }
 
@@ -175,6 +191,7 @@ mod tests {
             expires: UnixMs(1_000),
             seeds: vec![seed(1), seed(2)],
             secret: Secret32::from_fresh(Fresh::from_entropy([9; 32])),
+            is_for_witness: false,
         }
     }
 

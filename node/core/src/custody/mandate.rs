@@ -157,6 +157,7 @@ impl SignedMandate {
             && chain.has_recent_config(&mandate.head)
             && !chain.is_rehearsal()
             && mandate.survivor.role == MemberRole::Voter
+            && !mandate.survivor.disk.is_witness()
             && (mandate.stay.is_empty() || matches!(mandate.source, RecoverySource::Survivor(_)))
             && self.has_enough_consents()
     }

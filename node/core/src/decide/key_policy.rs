@@ -9,7 +9,7 @@ use crate::encrypted_records::read_clear;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::keys::key::TenantPolicy;
-use crate::keys::rules::{KeyRules, KeyRulesChange, RuleDates};
+use crate::keys::rules::{KeyRules, KeyRulesChange, OtherRuleChanges, RuleDates};
 use crate::name::{KeyName, Segment};
 use crate::policy::{Permit, UpdateKeyPolicy};
 use crate::record::{RecordKey, RecordView, Table};
@@ -18,11 +18,15 @@ use crate::time::{DAY_MS, UnixMs};
 const FORMAT: u16 = 1;
 /// Adds the rules. Written only if there is one.
 const FORMAT_WITH_RULES: u16 = 2;
-/// Adds the dates of the rules, and the end of the override for objects. Written only if there is one.
+/// Adds the dates of the rules, the end of the override for objects, and `serve_cut_off`. Written only if there is one.
 const FORMAT_WITH_DATES: u16 = 3;
 
 /// An administrator can override the rule alone, so the override must end by itself.
 const NO_BACKUP_MS_MAX: u64 = 7 * DAY_MS;
+
+/// The range of `serve_cut_off`. A node needs a few seconds to notice that it is cut off.
+pub const CUT_OFF_MS_MIN: u64 = 10_000;
+pub const CUT_OFF_MS_MAX: u64 = DAY_MS / 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterKeyPolicy {
@@ -32,6 +36,8 @@ pub struct ClusterKeyPolicy {
     pub rule_dates: RuleDates,
     /// Until then, `rotate_after_backup` refuses no new object.
     pub objects_need_no_backup_until: Option<UnixMs>,
+    /// How long an open learner keeps using keys after it has lost the leader. 0 if it stops at once.
+    pub serve_cut_off_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,6 +49,8 @@ pub struct UpdateKeyPolicyRequest {
     /// 0 ends the override.
     pub objects_need_no_backup_ms: Option<u64>,
     pub exemption: Option<ExemptionChange>,
+    /// A tenant can only opt out with 0, or follow the cluster again with the cluster's value.
+    pub serve_cut_off_ms: Option<u64>,
 }
 
 /// Exempts a key from the rule `max_rotation_period`, or ends its exemption.
@@ -62,7 +70,8 @@ impl ClusterKeyPolicy {
     }
 
     fn lowest_format_that_fits(&self) -> u16 {
-        if self.rule_dates != RuleDates::default() || self.objects_need_no_backup_until.is_some() {
+        let has_exception = self.objects_need_no_backup_until.is_some() || self.serve_cut_off_ms > 0;
+        if self.rule_dates != RuleDates::default() || has_exception {
             FORMAT_WITH_DATES
         } else if self.rules != KeyRules::default() {
             FORMAT_WITH_RULES
@@ -81,7 +90,7 @@ impl Canonical for ClusterKeyPolicy {
         }
         if format >= FORMAT_WITH_DATES {
             self.rule_dates.write(w);
-            w.option(self.objects_need_no_backup_until.as_ref());
+            w.option(self.objects_need_no_backup_until.as_ref()).u64(self.serve_cut_off_ms);
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -97,6 +106,7 @@ impl Canonical for ClusterKeyPolicy {
         if format >= FORMAT_WITH_DATES {
             policy.rule_dates = RuleDates::read(r)?;
             policy.objects_need_no_backup_until = r.option()?;
+            policy.serve_cut_off_ms = r.u64()?;
         }
 
         if policy.lowest_format_that_fits() == format {
@@ -144,24 +154,37 @@ pub fn update_key_policy(
 
     let tenant_policy = req.tenant.as_ref().map(|tenant| read_tenant_policy(txn_ctx, tenant)).transpose()?;
     let before = match tenant_policy {
-        Some(own) => ClusterKeyPolicy { rules: own.rules, rule_dates: own.rule_dates, ..cluster },
+        Some(own) => ClusterKeyPolicy {
+            rules: own.rules,
+            rule_dates: own.rule_dates,
+            serve_cut_off_ms: if own.stops_when_cut_off { 0 } else { cluster.serve_cut_off_ms },
+            ..cluster
+        },
         None => cluster,
     };
     let after = apply_request(txn_ctx, before, req);
 
+    draft.changes_nothing = after == before;
     if let Some((tenant, policy)) = req.tenant.as_ref().zip(tenant_policy) {
         after.rules.check_not_looser_than_cluster(before.rules, cluster.rules)?;
+        if ![0, cluster.serve_cut_off_ms].contains(&after.serve_cut_off_ms) {
+            return Err(
+                InvalidRequest::BadField("serve_cut_off", "must be 0 or the cluster's value for a tenant").into()
+            );
+        }
 
-        let record = TenantPolicy { rules: after.rules, rule_dates: after.rule_dates, ..policy };
+        let stops_when_cut_off = req.serve_cut_off_ms.map_or(policy.stops_when_cut_off, |ms| ms == 0);
+        let record = TenantPolicy { rules: after.rules, rule_dates: after.rule_dates, stops_when_cut_off, ..policy };
+        draft.changes_nothing = record == policy;
         draft.require_unchanged(&ClusterKeyPolicy::record_key());
         draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(tenant), &record.to_bytes(), drbg);
     } else {
         draft.put_clear(ClusterKeyPolicy::record_key(), &after);
     }
 
-    draft.changes_nothing = after == before;
-    let loosens_key_policy =
-        after.rules.is_looser_than(before.rules) || (before.rotate_after_backup && !after.rotate_after_backup);
+    let loosens_key_policy = after.rules.is_looser_than(before.rules)
+        || (before.rotate_after_backup && !after.rotate_after_backup)
+        || after.serve_cut_off_ms > before.serve_cut_off_ms;
     Ok(Decision { loosens_key_policy, ..draft.finish_into_decision(metadata, &after.to_bytes(), after, drbg) })
 }
 
@@ -170,7 +193,8 @@ fn check_request(txn_ctx: &TxnContext<'_>, req: &UpdateKeyPolicyRequest) -> Resu
 
     let sets_rule = req.rotate_after_backup.is_some()
         || req.rules != KeyRulesChange::default()
-        || req.objects_need_no_backup_ms.is_some();
+        || req.objects_need_no_backup_ms.is_some()
+        || req.serve_cut_off_ms.is_some();
     if !sets_rule && req.exemption.is_none() {
         return Err(InvalidRequest::BadField("the request", "sets no rule; set at least one"));
     }
@@ -186,7 +210,13 @@ fn check_request(txn_ctx: &TxnContext<'_>, req: &UpdateKeyPolicyRequest) -> Resu
     if req.objects_need_no_backup_ms.is_some_and(|ms| ms > NO_BACKUP_MS_MAX) {
         return Err(InvalidRequest::BadField("allow_objects_without_backup", "must be up to 7 days"));
     }
+    if req.serve_cut_off_ms.is_some_and(|ms| ms != 0 && !(CUT_OFF_MS_MIN..=CUT_OFF_MS_MAX).contains(&ms)) {
+        return Err(InvalidRequest::BadField("serve_cut_off", "must be 0, or between 10 seconds and 12 hours"));
+    }
 
+    if req.serve_cut_off_ms.is_some() {
+        txn_ctx.require_feature_level(FeatureLevel::CUT_OFF)?;
+    }
     if req.exemption.is_some() || req.objects_need_no_backup_ms.is_some() {
         txn_ctx.require_feature_level(FeatureLevel::KEY_POLICY_EXCEPTIONS)?;
     }
@@ -198,13 +228,17 @@ fn apply_request(txn_ctx: &TxnContext<'_>, before: ClusterKeyPolicy, req: &Updat
     let mut after = before;
     after.rotate_after_backup = req.rotate_after_backup.unwrap_or(before.rotate_after_backup);
     after.rules = before.rules.with_change(&req.rules);
+    after.serve_cut_off_ms = req.serve_cut_off_ms.unwrap_or(before.serve_cut_off_ms);
 
     if let Some(ms) = req.objects_need_no_backup_ms {
         after.objects_need_no_backup_until = (ms > 0).then(|| now.plus_ms(ms));
     }
     if txn_ctx.require_feature_level(FeatureLevel::KEY_POLICY_EXCEPTIONS).is_ok() {
-        let backup_rule_changed = before.rotate_after_backup != after.rotate_after_backup;
-        after.rule_dates.note_changes(before.rules, after.rules, backup_rule_changed, now);
+        let others = OtherRuleChanges {
+            rotate_after_backup: before.rotate_after_backup != after.rotate_after_backup,
+            serve_cut_off: before.serve_cut_off_ms != after.serve_cut_off_ms,
+        };
+        after.rule_dates.note_changes(before.rules, after.rules, others, now);
     }
     after
 }

@@ -18,6 +18,7 @@ use crate::decide::custody::slots::check_enough_hsms_remain;
 use crate::drbg::Drbg;
 use crate::encrypted_records;
 use crate::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use crate::feature_level::FeatureLevel;
 use crate::keyring::SlotPublic;
 use crate::name::NodeId;
 use crate::policy::action::{CreateJoinTicket, RetireMember, SetMemberRole};
@@ -34,6 +35,8 @@ pub struct JoinTicketRequest {
     pub node: NodeId,
     /// Lifetime in milliseconds of cluster time, at most [`TICKET_MS_MAX`].
     pub good_for_ms: u64,
+    /// Only a witness can join with the ticket.
+    pub is_for_witness: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,11 +85,20 @@ pub fn create_join_ticket(
         );
     }
     check_room_for_member(&member_list)?;
+    if req.is_for_witness {
+        txn_ctx.require_feature_level(FeatureLevel::WITNESSES)?;
+    }
 
     let issued = IssuedTicket { secret: drbg.fresh().into_bytes(), expires: txn_ctx.now.plus_ms(req.good_for_ms) };
     let issued_by = permit.caller().identity()?.clone();
     let key_hash = *permit.caller().key_hash();
-    let record = TicketRecord { node: req.node, expires: issued.expires, issued_by, key_hash };
+    let record = TicketRecord {
+        node: req.node,
+        expires: issued.expires,
+        issued_by,
+        key_hash,
+        is_for_witness: req.is_for_witness,
+    };
     let expired = find_expired_tickets_and_check_room(txn_ctx)?;
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
@@ -187,6 +199,12 @@ pub fn redeem_join_ticket(
         return Err(InvalidRequest::NotFound.into());
     }
 
+    if member.disk.is_witness() {
+        txn_ctx.require_feature_level(FeatureLevel::WITNESSES)?;
+    } else if record.is_for_witness {
+        return Err(InvalidRequest::FailedPrecondition("only a witness can join with this ticket").into());
+    }
+
     let mut after = copy_member_list_for_next_epoch(&before);
     after.members.push(member);
     after.members.sort_unstable_by_key(|m| m.node);
@@ -249,7 +267,7 @@ pub fn set_member_role(
         change_member_role(&mut after, *old, MemberRole::Learner)?;
     }
 
-    if after.voters().is_empty() {
+    if !after.has_voter_besides_witnesses() {
         return Err(
             InvalidRequest::FailedPrecondition("no other node votes: let another one join and vote first").into()
         );
@@ -374,6 +392,10 @@ pub fn member_list_after_recovery(
     stay: &BTreeSet<NodeId>,
 ) -> Result<MemberList, Error> {
     let before = chain.member_list().ok_or(UnavailableReason::NotInitialized)?;
+    if survivor.disk.is_witness() {
+        return Err(UnavailableReason::Witness.into());
+    }
+
     let after = before.reduce_to_survivor(survivor, stay);
     if !before.is_valid_successor(&after) {
         return Err(InvalidRequest::NodeIdReused(survivor.node).into());

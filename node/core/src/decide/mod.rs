@@ -23,6 +23,7 @@ mod key_transfer;
 mod key_versions;
 mod keys;
 mod last_use;
+mod leases;
 mod linked_objects;
 pub(crate) mod members;
 mod names;
@@ -85,7 +86,10 @@ pub use hsm_keys::{
 };
 pub use issuers::{delete_issuer, issuer_of_refresher, read_issuers, set_issuer, set_issuer_keys};
 pub use key_list::{KeyList, list_keys};
-pub use key_policy::{ClusterKeyPolicy, ExemptionChange, UpdateKeyPolicyRequest, read_key_rules, update_key_policy};
+pub use key_policy::{
+    CUT_OFF_MS_MAX, CUT_OFF_MS_MIN, ClusterKeyPolicy, ExemptionChange, UpdateKeyPolicyRequest, read_key_rules,
+    update_key_policy,
+};
 pub use key_schedule::{
     VoterClocks, destroy_version_if_due, find_schedule_required_by_rule, reschedule_rotation_if_too_far_ahead,
     rotate_key_if_due, scan_keys_of_all_tenants, schedule_rotation_by_rule,
@@ -100,6 +104,7 @@ pub use keys::{
     prepare_next_signing_key_version, read_key, read_key_version_material, update_key,
 };
 pub use last_use::{KeyUses, read_last_use, store_last_use_days};
+pub use leases::{LEASE_HOLDER_SLACK_MS, LEASE_RENEWAL_MS, Lease, end_lease, read_leases, take_lease};
 pub use linked_objects::{
     NewKeyPair, Replacement, ReplacementRequest, generate_key_pair_objects, replace_symmetric_key_object,
 };

@@ -115,8 +115,9 @@ pub fn for_key_policy_update(update: &UpdateKeyPolicyRequest) -> Vec<String> {
     let switches = RULE_SWITCHES.into_iter().zip(values).map(|(rule, is_on)| Some(format!("set {rule} {}", is_on?)));
     let no_backup = update.objects_need_no_backup_ms.map(|ms| format!("set allow_objects_without_backup {}", ms > 0));
     let exemption = update.exemption.as_ref().map(|change| format!("set rotation_exempt {}", change.is_exempt));
+    let cut_off = update.serve_cut_off_ms.map(|ms| setting_text("serve_cut_off_hours", Some(ms.div_ceil(DAY_MS / 24))));
 
-    [period, algorithms, wait, no_backup, exemption].into_iter().chain(switches).flatten().collect()
+    [period, algorithms, wait, no_backup, exemption, cut_off].into_iter().chain(switches).flatten().collect()
 }
 
 /// Every text that [`for_key_update`], [`for_tenant_update`] and [`for_key_policy_update`] can return.
@@ -134,6 +135,7 @@ pub fn all_setting_texts() -> impl Iterator<Item = String> {
         "keys_max",
         "max_rotation_period_days",
         "min_destroy_wait_days",
+        "serve_cut_off_hours",
     ];
     plain.into_iter().chain(switches).chain(fields.into_iter().flat_map(numbers))
 }

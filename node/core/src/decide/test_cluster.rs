@@ -298,7 +298,7 @@ impl TestCluster {
     pub fn add_learner(&mut self, node: u8) {
         let mut drbg = self.fork_drbg();
         let permit = self.admin_permit(Cluster);
-        let req = JoinTicketRequest { node: NodeId(node.into()), good_for_ms: 1_000 };
+        let req = JoinTicketRequest { node: NodeId(node.into()), good_for_ms: 1_000, is_for_witness: false };
         let given = create_join_ticket(&self.txn_ctx(), permit, &req, TxnMetadata::default(), &mut drbg).unwrap();
         self.apply(&given.txn).unwrap();
         let key = signing_key_from_seed(node).public_key();

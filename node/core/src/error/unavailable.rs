@@ -11,6 +11,12 @@ pub enum UnavailableReason {
     NotInitialized,
     /// No majority of nodes can be reached.
     NoQuorum,
+    /// The node uses keys without a leader, and its own records refuse the call. Newer records may allow it.
+    CutOff,
+    /// The node uses keys without a leader, and lacks the requested revision.
+    CutOffAndBehind,
+    /// As `Sealed`, on a node that never opens.
+    Witness,
     /// As `NoQuorum`, on a node whose certificate for peers has expired.
     PeerCertificateExpired,
     /// Only in health checks: callers refuse the node before they send a call.
@@ -92,16 +98,17 @@ impl UnavailableReason {
 
     pub fn kind(self) -> UnavailableKind {
         match self {
-            UnavailableReason::Sealed => UnavailableKind::Sealed,
+            UnavailableReason::Sealed | UnavailableReason::Witness => UnavailableKind::Sealed,
             UnavailableReason::NotInitialized => UnavailableKind::NotInitialized,
             UnavailableReason::NoQuorum
+            | UnavailableReason::CutOff
             | UnavailableReason::PeerCertificateExpired
             | UnavailableReason::ServerCertificateExpired => UnavailableKind::NoQuorum,
             UnavailableReason::Deadline => UnavailableKind::Deadline,
             UnavailableReason::Overloaded => UnavailableKind::Overloaded,
             UnavailableReason::Stopping => UnavailableKind::Stopping,
             UnavailableReason::Contended => UnavailableKind::Contended,
-            UnavailableReason::Behind => UnavailableKind::Behind,
+            UnavailableReason::Behind | UnavailableReason::CutOffAndBehind => UnavailableKind::Behind,
             UnavailableReason::AuditLogFull => UnavailableKind::AuditLogFull,
             UnavailableReason::MembersChanging => UnavailableKind::Moving,
             UnavailableReason::Unproven => UnavailableKind::Unproven,
@@ -122,6 +129,12 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::Sealed => "the node is sealed; custodians must open it",
             UnavailableReason::NotInitialized => "this node belongs to no cluster yet",
             UnavailableReason::NoQuorum => "no majority of nodes can be reached",
+            UnavailableReason::CutOff => {
+                "this node is cut off from the leader, and its own records refuse the call; they may be out of date, so ask \
+                 another node"
+            }
+            UnavailableReason::CutOffAndBehind => "this node is cut off from the leader, and lacks that revision",
+            UnavailableReason::Witness => "this node is a witness, which never opens; ask another node",
             UnavailableReason::PeerCertificateExpired => {
                 "the node's certificate in [tls.peers] has expired, so the other nodes refuse it; renew it"
             }

@@ -24,7 +24,7 @@ pub struct KeyRules {
 }
 
 /// The names of all rules, as in `keys.proto`. The order is that of the stored [`RuleDates`].
-const RULE_NAMES: [&str; 7] = [
+const RULE_NAMES: [&str; 8] = [
     "max_rotation_period",
     "allowed_algorithms",
     "forbid_exportable",
@@ -32,15 +32,23 @@ const RULE_NAMES: [&str; 7] = [
     "require_hsm",
     "min_destroy_wait",
     "rotate_after_backup",
+    "serve_cut_off",
 ];
 
 /// When each rule last changed. Changes below feature level 10 have no date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuleDates([Option<UnixMs>; RULE_NAMES.len()]);
 
+/// Whether the rules outside [`KeyRules`] have changed.
+#[derive(Clone, Copy)]
+pub(crate) struct OtherRuleChanges {
+    pub rotate_after_backup: bool,
+    pub serve_cut_off: bool,
+}
+
 impl RuleDates {
     /// Dates the rules that differ between `before` and `after`.
-    pub(crate) fn note_changes(&mut self, before: KeyRules, after: KeyRules, backup_rule_changed: bool, now: UnixMs) {
+    pub(crate) fn note_changes(&mut self, before: KeyRules, after: KeyRules, others: OtherRuleChanges, now: UnixMs) {
         let changed = [
             before.rotation_period_max_ms != after.rotation_period_max_ms,
             before.algorithms != after.algorithms,
@@ -48,7 +56,8 @@ impl RuleDates {
             before.forbid_import != after.forbid_import,
             before.require_hsm != after.require_hsm,
             before.destroy_wait_min_ms != after.destroy_wait_min_ms,
-            backup_rule_changed,
+            others.rotate_after_backup,
+            others.serve_cut_off,
         ];
 
         for (date, has_changed) in self.0.iter_mut().zip(changed) {

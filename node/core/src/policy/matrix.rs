@@ -133,7 +133,7 @@ pub const MATRIX: &[AccessRule] = &[
         AllowedCallers::ClusterRoles(&[Administrator, Auditor, Operator, Custodian]),
     ),
     new_rule(ProveShare, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Custodian])),
-    new_rule(TransferLeader, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Operator, Administrator])),
+    new_rule(TransferLeader, AllowedStates::Initialized, AllowedCallers::ClusterRoles(&[Operator, Administrator])),
     new_rule(CreateJoinTicket, AllowedStates::Open, ADMINISTRATOR),
     new_rule(SetMemberRole, AllowedStates::Open, ADMINISTRATOR),
     new_rule(RetireMember, AllowedStates::Open, ADMINISTRATOR),

@@ -9,6 +9,9 @@ impl fmt::Display for DaemonConfig {
         writeln!(f, "[node]\nid = {}\ndata_dir = {:?}", node.id, node.data_dir)?;
         writeln!(f, "cluster = \"{}\"\nregion = \"{}\"", node.cluster, node.region)?;
         node.location.iter().try_for_each(|location| writeln!(f, "location = \"{location}\""))?;
+        if node.is_witness {
+            writeln!(f, "witness = true")?;
+        }
         if let Some(level) = node.feature_level_max {
             writeln!(f, "feature_level_max = {level}")?;
         }

@@ -6,6 +6,7 @@
 mod display;
 mod error;
 mod hsm;
+mod raft;
 mod reader;
 mod retention;
 
@@ -22,6 +23,7 @@ use claviger_core::spiffe::check_trust_domain;
 use claviger_server::AuditRetention;
 use claviger_server::service::STALE_MS_MAX;
 use hsm::read_hsm_section;
+use raft::read_raft_section;
 use reader::{ConfigReader, SECTION_OF_DOMAINS};
 use retention::read_audit_retention;
 use std::{
@@ -79,6 +81,8 @@ pub struct NodeSection {
     pub region: Segment,
     /// Where the machine is. Shown in lists of nodes.
     pub location: Option<Segment>,
+    /// Makes a new node a witness, which never gets the root key.
+    pub is_witness: bool,
     /// Holds the cluster's feature level, so that an upgrade can be undone.
     pub feature_level_max: Option<u32>,
 }
@@ -263,6 +267,9 @@ impl DaemonConfig {
                 (read_peer_addresses(&mut r, node.as_ref().map(|n| n.id)), read_administrators(&mut r));
             let (unseal, by_peers, hsm) =
                 (read_unseal_section(&mut r), read_unseal_by_peers(&mut r), read_hsm_section(&mut r));
+            if node.as_ref().is_some_and(|node| node.is_witness) && matches!(hsm, Some(Some(_))) {
+                r.reject_section("hsm", "a witness must have no way to the root key; remove this section");
+            }
             let (raft, limits, log) =
                 (read_raft_section(&mut r), read_limits_section(&mut r), read_log_section(&mut r));
             let strict_audit = r.read_bool("audit", "strict", false);
@@ -318,6 +325,7 @@ fn read_node_section(r: &mut ConfigReader) -> Option<NodeSection> {
     let (data_dir, cluster) = (r.read_path("node", "data_dir"), r.read_name("node", "cluster"));
     let (region, location) = (r.read_name("node", "region"), r.read_optional_name("node", "location"));
     let level_max = r.read_number("node", "feature_level_max", Some(0), 1..=u64::from(u32::MAX));
+    let is_witness = r.read_bool("node", "witness", false);
 
     Some(NodeSection {
         id: NodeId(id?),
@@ -325,6 +333,7 @@ fn read_node_section(r: &mut ConfigReader) -> Option<NodeSection> {
         cluster: cluster?,
         region: region?,
         location: location?,
+        is_witness: is_witness?,
         feature_level_max: Some(level_max? as u32).filter(|level| *level > 0),
     })
 }
@@ -521,63 +530,6 @@ fn read_unseal_section(r: &mut ConfigReader) -> Option<UnsealSection> {
 /// node.
 fn read_unseal_by_peers(r: &mut ConfigReader) -> Option<bool> {
     Some(r.read_choice("unseal", "by_peers", Some("never"), &["never", "clone-risk"])? == "clone-risk")
-}
-
-fn read_raft_section(r: &mut ConfigReader) -> Option<RaftSection> {
-    let defaults = RaftSection::default();
-    // 0 leaves the distance open, as in the configurations that have only the next three settings.
-    let round_trip_ms = r.read_number("raft", "round_trip_ms", Some(0), 0..=1_000);
-    let interval_ms = round_trip_ms.unwrap_or(0).max(defaults.heartbeat_ms);
-    let scale = |default_ms: u64| Some(default_ms * interval_ms / defaults.heartbeat_ms);
-
-    let heartbeat_ms = r.read_number("raft", "heartbeat_ms", scale(defaults.heartbeat_ms), 10..=10_000);
-    let election_min_ms = r.read_number("raft", "election_min_ms", scale(defaults.election_min_ms), 20..=60_000);
-    let election_max_ms = r.read_number("raft", "election_max_ms", scale(defaults.election_max_ms), 30..=120_000);
-    let snapshot_entries = r.read_number("raft", "snapshot_entries", Some(defaults.snapshot_entries), 10..=10_000_000);
-    let chunk_bytes = r.read_number("raft", "snapshot_chunk_bytes", Some(defaults.snapshot_chunk_bytes), CHUNK_BYTES);
-    let keep_entries = r.read_number("raft", "keep_entries", Some(defaults.keep_entries), 0..=10_000_000);
-    let keep_bytes = r.read_number("raft", "keep_bytes", Some(defaults.keep_bytes), KEEP_BYTES);
-    let keep_entries_max = r.read_number("raft", "keep_entries_max", Some(defaults.keep_entries_max), 0..=10_000_000);
-    let keep_bytes_max = r.read_number("raft", "keep_bytes_max", Some(defaults.keep_bytes_max), KEEP_BYTES);
-    let raft = RaftSection {
-        heartbeat_ms: heartbeat_ms?,
-        election_min_ms: election_min_ms?,
-        election_max_ms: election_max_ms?,
-        snapshot_entries: snapshot_entries?,
-        snapshot_chunk_bytes: chunk_bytes?,
-        keep_entries: keep_entries?,
-        keep_bytes: keep_bytes?,
-        keep_entries_max: keep_entries_max?,
-        keep_bytes_max: keep_bytes_max?,
-    };
-    if raft.heartbeat_ms < round_trip_ms? {
-        let message = "must be at least round_trip_ms, or the voters elect no leader; remove heartbeat_ms, election_min_ms and \
-                       election_max_ms, which then become 1, 3 and 6 times round_trip_ms";
-        r.reject_value("raft", "heartbeat_ms", message);
-        return None;
-    }
-    if raft.election_min_ms < 2 * raft.heartbeat_ms {
-        r.reject_value(
-            "raft",
-            "election_min_ms",
-            "must be at least twice heartbeat_ms, or one lost heartbeat starts an election",
-        );
-        return None;
-    }
-    if raft.election_max_ms < raft.election_min_ms + raft.election_min_ms / 4 {
-        let message = "must be at least a quarter more than election_min_ms, or elections can fail again and again";
-        r.reject_value("raft", "election_max_ms", message);
-        return None;
-    }
-    if raft.keep_entries_max < raft.keep_entries {
-        r.reject_value("raft", "keep_entries_max", "must be at least keep_entries");
-        return None;
-    }
-    if raft.keep_bytes_max < raft.keep_bytes {
-        r.reject_value("raft", "keep_bytes_max", "must be at least keep_bytes");
-        return None;
-    }
-    Some(raft)
 }
 
 fn read_limits_section(r: &mut ConfigReader) -> Option<LimitsSection> {

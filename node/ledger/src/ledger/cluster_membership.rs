@@ -235,6 +235,18 @@ impl Ledger {
         self.0.peers.chain_if_newer_than_records().is_some()
     }
 
+    /// Forgets the configs that other nodes have proven, but that this node's records lack.
+    pub fn forget_configs_beyond_records(&self) {
+        self.0.peers.forget_newer_chain();
+    }
+
+    /// True if other nodes have proven a seal-all that this node has not applied.
+    pub fn is_behind_seal_epoch(&self) -> bool {
+        let seal_epoch = |chain: &ConfigChain| chain.newest_config().map(|signed| signed.config.seal_epoch);
+        let newer = self.0.peers.chain_if_newer_than_records();
+        newer.is_some_and(|newer| seal_epoch(&newer.chain) > seal_epoch(&self.config_chain()))
+    }
+
     /// Genesis, config chain and member list from this node's records.
     pub fn config_chain(&self) -> Arc<ConfigChain> {
         self.view().0.chain.clone()

@@ -193,7 +193,12 @@ impl LedgerParts {
             rollback_check: rollback_check.clone(),
             snapshot_receiver: snapshot_receiver.clone(),
             discovery: discovery.clone(),
-            connectivity: Arc::new(Connectivity::new(peers.clone(), raft.clone())),
+            connectivity: Arc::new(Connectivity::new(
+                peers.clone(),
+                raft.clone(),
+                read_index.clone(),
+                proposer.clone(),
+            )),
             leader_exit: Arc::new(LeaderExitWatch {
                 peers: peers.clone(),
                 raft: raft.clone(),
@@ -206,7 +211,7 @@ impl LedgerParts {
         let handler = Arc::new(handler);
 
         let installer = handler.installer.clone();
-        let hand_over = Arc::new(HandOver { raft: raft.clone(), disk: disk.clone(), installer });
+        let hand_over = Arc::new(HandOver { peers: peers.clone(), raft: raft.clone(), disk: disk.clone(), installer });
 
         LedgerParts {
             config,
@@ -314,6 +319,7 @@ async fn open_data_folder_and_log(
     };
 
     let new = DiskId(draw_fresh(&*env.entropy).into_bytes());
+    let new = if config.is_witness { new.marked_as_witness() } else { new };
     let id = contents.identity().map_or(new, |identity| identity.disk);
     let abandoned = contents.is_genesis_abandoned();
     let blank = abandoned || contents.identity().is_none();

@@ -30,8 +30,28 @@ const DATA_PLANE: [&str; 7] = [
 
 /// No service has this name. It reports whether the node can sign with every key in the HSM.
 const HSM: &str = "claviger.hsm";
+/// As the services that need keys, but a cut-off node fails it.
+const CURRENT: &str = "claviger.current";
 /// Only for `Check`. A client asks this before it takes a node with its signing call for silent.
 const WAITS_FOR_HSM: &str = "claviger.hsm.waiting";
+
+/// Which health checks pass.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct HealthReport {
+    data_plane: bool,
+    hsm: bool,
+    current: bool,
+}
+
+impl HealthReport {
+    pub(crate) fn of(service: &Service) -> HealthReport {
+        HealthReport {
+            data_plane: service.check_health().is_ok(),
+            hsm: service.check_hsm_health().is_ok(),
+            current: service.check_health_with_current_data().is_ok(),
+        }
+    }
+}
 
 #[derive(Clone)]
 pub struct GrpcHealth {
@@ -51,20 +71,16 @@ impl GrpcHealth {
         for name in always {
             health.reporter.set_service_status(name, ServingStatus::Serving).await;
         }
-        health.set_data_plane_serving(false).await;
-        health.set_hsm_serving(false).await;
+        health.publish(HealthReport::default()).await;
         health
     }
 
-    /// Sets the status of the services that need keys.
-    pub async fn set_data_plane_serving(&self, serving: bool) {
+    pub(crate) async fn publish(&self, report: HealthReport) {
         for name in DATA_PLANE {
-            self.reporter.set_service_status(name, serving_status(serving)).await;
+            self.reporter.set_service_status(name, serving_status(report.data_plane)).await;
         }
-    }
-
-    pub async fn set_hsm_serving(&self, serving: bool) {
-        self.reporter.set_service_status(HSM, serving_status(serving)).await;
+        self.reporter.set_service_status(HSM, serving_status(report.hsm)).await;
+        self.reporter.set_service_status(CURRENT, serving_status(report.current)).await;
     }
 
     pub(super) fn health_server(&self, service: Arc<Service>) -> HealthServer<LiveHealth> {
@@ -86,12 +102,14 @@ impl health_server::Health for LiveHealth {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         let is_serving = match request.get_ref().service.as_str() {
             HSM => self.service.check_hsm_health().is_ok(),
+            CURRENT => self.service.check_health_with_current_data().is_ok(),
             WAITS_FOR_HSM => self.service.is_waiting_for_hsm(),
             name if DATA_PLANE.contains(&name) => self.service.check_health().is_ok(),
             _ => return self.reported.check(request).await,
         };
         let status = WireStatus::from(serving_status(is_serving));
-        Ok(Response::new(HealthCheckResponse { status: status.into() }))
+        let response = Response::new(HealthCheckResponse { status: status.into() });
+        super::headers::flag_if_cut_off(Ok(response), self.service.cut_off_time_left().is_some())
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {

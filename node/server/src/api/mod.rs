@@ -16,6 +16,7 @@ mod crypto;
 mod deadline;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+mod headers;
 mod health;
 mod keys;
 mod malformed_requests;
@@ -31,13 +32,14 @@ mod tests;
 mod unknown_fields;
 
 pub use health::GrpcHealth;
+pub(crate) use health::HealthReport;
 pub use policy_matrix::{REQUEST_STREAMS, RESPONSE_STREAMS, check_every_rpc_has_rule};
 
 use crate::audit_manager::AuditManager;
 use crate::call_origin::{CallOrigin, REQUEST_ID_HEADER};
 use crate::connection::ClientConnection;
 use crate::membership::Membership;
-use crate::service::{RequestContext, Service};
+use crate::service::{RequestContext, Service, continues_when_cut_off};
 use crate::unsealer::Unsealer;
 use claviger_core::error::Error;
 use claviger_core::policy::Operation;
@@ -83,7 +85,9 @@ impl GrpcApi {
     /// Begins the request context, with the caller, the deadline and the confirmation, and takes the message out of the request.
     fn begin_request<T: prost::Message>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let confirmation = confirmation::from_request(&request);
+        let options = (!continues_when_cut_off(operation)).then(|| headers::parse_call_options(request.metadata()));
         let (ctx, req) = self.begin_request_without_confirmation(request, operation);
+        let ctx = ctx.with_options(options);
         (ctx.with_confirmation(confirmation), req)
     }
 
@@ -96,7 +100,9 @@ impl GrpcApi {
 
     /// Ends the request context, which writes the audit record. The answer is sent only after that.
     async fn audit_and_respond<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> GrpcResult<T> {
-        Ok(Response::new(ctx.finish(answer).await?))
+        let is_cut_off = ctx.is_cut_off();
+        let result = ctx.finish(answer).await.map(Response::new).map_err(Status::from);
+        headers::flag_if_cut_off(result, is_cut_off)
     }
 
     /// For a call that programs make every second. As with a health check, only a refused caller is worth an audit record.

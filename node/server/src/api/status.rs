@@ -2,7 +2,7 @@
 
 use crate::service_error::ServiceError;
 use claviger_core::decide::{WAITS_FOR_BACKUP, WAITS_FOR_SECOND_REGION};
-use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableKind};
+use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableKind, UnavailableReason};
 use claviger_core::policy::{Operation, describe_required_right};
 use claviger_proto::v1;
 use tonic::{Code, Status};
@@ -37,6 +37,10 @@ pub(super) fn from_error(error: Error) -> Status {
     let mut details = match &error {
         Error::InvalidRequest(InvalidRequest::RevisionNeverReached(newest)) => {
             ErrorDetails::with_error_info(reason, DOMAIN, [("revision".to_owned(), newest.to_string())])
+        }
+        // The client then stops asking for the newest revision that it has seen.
+        Error::Unavailable(UnavailableReason::CutOffAndBehind) => {
+            ErrorDetails::with_error_info(reason, DOMAIN, [("cut_off".to_owned(), "true".to_owned())])
         }
         _ => ErrorDetails::with_error_info(reason, DOMAIN, [] as [(String, String); 0]),
     };

@@ -84,7 +84,8 @@ impl AuditLog {
             (record.resource, record.destination, record.revision) = (None, None, 0);
             record.operation = record.operation.filter(|_| key_hash.is_some());
             let address = record.details.address.filter(|_| key_hash.is_some());
-            (record.key_hash, record.details) = (key_hash, CallDetails { address, ..CallDetails::default() });
+            record.key_hash = key_hash;
+            record.details = CallDetails { address, is_cut_off: record.details.is_cut_off, ..CallDetails::default() };
         }
         true
     }

@@ -43,8 +43,10 @@ pub(super) fn split_off_repeats(records: Vec<AuditRecord>) -> (Vec<AuditRecord>,
 
 /// Compares the fields that a reader gets, and that neither the kind nor [`RepeatedRecord`] covers.
 fn has_same_details(one: &AuditRecord, other: &AuditRecord) -> bool {
-    let CallDetails { address: _, request_id: _, certificate_end, key_versions, tenants, context } = &one.details;
+    let CallDetails { address: _, request_id: _, certificate_end, key_versions, tenants, context, is_cut_off } =
+        &one.details;
     let details = &other.details;
     (one.node, &one.caller, certificate_end) == (other.node, &other.caller, &details.certificate_end)
         && (key_versions, tenants, context) == (&details.key_versions, &details.tenants, &details.context)
+        && *is_cut_off == details.is_cut_off
 }

@@ -50,6 +50,8 @@ impl Membership {
         idempotency_key: OptionalIdempotencyKey,
     ) -> Result<(JoinTicket, Revision), Error> {
         ctx.set_audit_subject(subject::for_node(req.node));
+        let is_for_witness = req.is_for_witness || ctx.options().is_for_witness;
+        let req = JoinTicketRequest { is_for_witness, ..req };
 
         let (given, revision) = self
             .service
@@ -64,14 +66,14 @@ impl Membership {
         let secret = given.secret()?;
         let expires = given.expires;
         let seeds = self.voters_as_seed_nodes();
-        Ok((JoinTicket { cluster, region, lineage, node: req.node, expires, seeds, secret }, revision))
+        Ok((JoinTicket { cluster, region, lineage, node: req.node, expires, seeds, secret, is_for_witness }, revision))
     }
 
     /// The voters that a joining node may contact.
     fn voters_as_seed_nodes(&self) -> Vec<SeedNode> {
         let member_list = self.service.ledger.member_list();
-        let voters =
-            member_list.iter().flat_map(|member_list| &member_list.members).filter(|m| m.role == MemberRole::Voter);
+        let members = member_list.iter().flat_map(|member_list| &member_list.members);
+        let voters = members.filter(|m| m.role == MemberRole::Voter && !m.disk.is_witness());
         let seed = |m: &claviger_core::cluster::member_list::Member| {
             Some(SeedNode { node: m.node, key: m.key, address: self.service.ledger.address_of_node(m.node)? })
         };

@@ -30,6 +30,8 @@ pub struct ClusterView {
     /// Which replicated formats the nodes may write.
     pub feature_level: FeatureLevel,
     pub second_region: Option<SecondRegion>,
+    /// Zero if the rule is off.
+    pub serve_cut_off: Duration,
     /// False for workloads, and for callers without any role: they see no addresses, process ids, disks and key hashes.
     pub shows_hosts: bool,
     /// None for a caller without a cluster role. The top caller is only for callers who may list identities.
@@ -50,6 +52,8 @@ impl Membership {
             .await
             .map_err(|_| UnavailableReason::Overloaded)??;
 
+        // Read before the leases, so that those are at least as new as the revision in the answer.
+        let raft_status = self.service.ledger.status();
         let member_list = self.service.ledger.member_list();
         let member_ids = member_list.iter().flat_map(|member_list| &member_list.members).map(|member| member.node);
         let mut all: BTreeSet<NodeId> = member_ids.collect();
@@ -67,7 +71,8 @@ impl Membership {
 
         Ok(ClusterView {
             lineage: self.service.ledger.lineage(),
-            raft_status: self.service.ledger.status(),
+            raft_status: LedgerStatus { position: raft_status.position, ..self.service.ledger.status() },
+            serve_cut_off: self.service.serve_cut_off_rule(),
             second_region: self.service.find_second_region(&nodes),
             nodes,
             member_list_epoch,
@@ -94,7 +99,28 @@ impl Membership {
             .into());
         }
 
-        self.service.ledger.transfer_leader(TRANSFER_WAIT).await.map_err(to_unavailable_error)?;
+        let transferred = match ctx.options().successor {
+            None => self.service.ledger.transfer_leader(TRANSFER_WAIT).await,
+            Some(successor) if successor == self.service.config.node => Ok(()),
+            Some(successor) => {
+                self.check_may_lead(successor).await?;
+                self.service.ledger.transfer_leader_to(successor, TRANSFER_WAIT).await
+            }
+        };
+        transferred.map_err(to_unavailable_error)?;
         Ok(self.service.config.node)
+    }
+
+    async fn check_may_lead(&self, node: NodeId) -> Result<(), InvalidRequest> {
+        let status = self.service.query_node_status(node).await;
+        let problem = match status.member {
+            _ if status.votes != Some(true) => "does not vote; choose a voter",
+            Some(member) if member.disk.is_witness() => {
+                "is a witness, which would pass the lead on; choose another voter"
+            }
+            _ if status.report.is_none() => "does not answer; choose another voter",
+            _ => return Ok(()),
+        };
+        Err(InvalidRequest::BlockedByNode(node, problem))
     }
 }

@@ -46,9 +46,10 @@ fn highest_accepted_level(status: &NodeStatusView, current: FeatureLevel) -> Fea
     let Some(report) = &status.report else { return current };
 
     // A release that cannot open a voter must be replaceable. A new cluster has no release to go back to, and learners may stay
-    // sealed for good.
-    let is_voter = status.member.as_ref().is_some_and(|member| member.role == MemberRole::Voter);
-    if is_voter && report.seal() != PeerSeal::Open && current > FeatureLevel::FIRST {
+    // sealed for good, as witnesses do.
+    let must_be_open =
+        status.member.as_ref().is_some_and(|member| member.role == MemberRole::Voter && !member.disk.is_witness());
+    if must_be_open && report.seal() != PeerSeal::Open && current > FeatureLevel::FIRST {
         return current;
     }
 

@@ -60,6 +60,9 @@ pub(crate) struct NodeMetricsSample {
     pub open: bool,
     /// True if the node can answer calls that use keys.
     pub serving: bool,
+    /// Set while the node uses keys without a leader.
+    pub cut_off_time_left: Option<Duration>,
+    pub is_witness: bool,
     /// Shares received by the ceremony that this node hosts. None if it hosts none.
     pub ceremony_shares: Option<usize>,
     /// Number of audit records in the audit log.
@@ -226,6 +229,8 @@ mod tests {
             ledger,
             open: true,
             serving: false,
+            cut_off_time_left: Some(Duration::from_secs(60)),
+            is_witness: false,
             ceremony_shares: Some(2),
             audit_records: 40,
             audit_unsigned_records: 4,

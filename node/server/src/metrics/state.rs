@@ -35,6 +35,9 @@ struct ShareLabel {
 pub(super) struct StateMetrics {
     open: Gauge,
     serving: Gauge,
+    cut_off: Gauge,
+    cut_off_time_left: OptionalGauge,
+    witness: Gauge,
     ceremony_open: Gauge,
     ceremony_shares: Gauge,
     audit_records: Gauge,
@@ -56,6 +59,9 @@ impl StateMetrics {
         let barrier_age = OptionalGauge::default();
         let help = "Time since the last confirmed read barrier began";
         r.register_with_unit("barrier_age", help, Unit::Seconds, barrier_age.clone());
+        let cut_off_time_left = OptionalGauge::default();
+        let help = "How long this cut-off node goes on using keys; absent unless it is cut off";
+        r.register_with_unit("cut_off_time_left", help, Unit::Seconds, cut_off_time_left.clone());
         let hsm_up = OptionalGauge::default();
         let hsm_help = "1 while the node's HSM works; absent without an HSM";
         r.register("hsm_up", hsm_help, hsm_up.clone());
@@ -84,6 +90,9 @@ impl StateMetrics {
         StateMetrics {
             open: register_gauge(r, "seal_open", open_help),
             serving: register_gauge(r, "serving", "1 while the node can answer calls that use keys"),
+            cut_off: register_gauge(r, "cut_off", "1 while the node uses keys without a leader"),
+            cut_off_time_left,
+            witness: register_gauge(r, "witness", "1 if the node never gets the root key"),
             ceremony_open: register_gauge(r, "ceremony_open", ceremony_help),
             ceremony_shares: register_gauge(r, "ceremony_shares", shares_help),
             audit_records: register_gauge(r, "audit_pages", "Records in this node's audit log"),
@@ -104,6 +113,9 @@ impl StateMetrics {
     pub fn update(&self, sample: &NodeMetricsSample) {
         self.open.set(i64::from(sample.open));
         self.serving.set(i64::from(sample.serving));
+        self.cut_off.set(i64::from(sample.cut_off_time_left.is_some()));
+        *self.cut_off_time_left.0.lock() = sample.cut_off_time_left.map(|left| left.as_secs_f64());
+        self.witness.set(i64::from(sample.is_witness));
         self.ceremony_open.set(i64::from(sample.ceremony_shares.is_some()));
         self.ceremony_shares.set(to_gauge_value(sample.ceremony_shares.unwrap_or(0) as u64));
         self.audit_records.set(to_gauge_value(sample.audit_records));

@@ -21,8 +21,10 @@ pub use cluster::backups::{BackupStatus, SnapshotConfirmation};
 pub(crate) use cluster::certificates::CertificateStatus;
 pub use cluster::certificates::ValidityPeriod;
 pub(crate) use cluster::copy_lag::CopyLag;
+pub(crate) use cluster::cut_off::{CutOffWatch, soften_refusal};
 pub(crate) use cluster::feature_level::FeatureLevelWatch;
 pub(crate) use cluster::health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
+pub(crate) use cluster::lease::{OwnLease, maintain_lease_loop};
 pub use cluster::second_region::SecondRegion;
 pub(crate) use hsm::derivation::HsmDerivations;
 pub(crate) use hsm::inventory::{HsmInventory, check_hsm_keys_loop};
@@ -70,9 +72,10 @@ pub use keys::versions::KeyVersionRequest;
 pub use objects::lifecycle::NewObjectRequest;
 pub(crate) use read_view::{AgeLimit, ReadTimeouts, ReadView};
 pub use read_view::{ReadOptions, STALE_MS_MAX};
+pub use request::call_options::CallOptions;
 pub use request::context::{Audited, RequestContext};
 pub use request::priority::Priority;
-pub(crate) use request::stale_reads::may_read_stale;
+pub(crate) use request::stale_reads::{continues_when_cut_off, may_read_stale};
 
 use crate::audit::{AuditLog, DiskUsage};
 use crate::authorizer::Authorizer;
@@ -111,6 +114,8 @@ pub struct ServiceParts {
     pub(crate) feature_level: FeatureLevelWatch,
     pub(crate) limits: CallLimits,
     pub(crate) probe: ClusterProbe,
+    pub(crate) cut_off: CutOffWatch,
+    pub(crate) lease: OwnLease,
     pub(crate) certificate_status: parking_lot::Mutex<CertificateStatus>,
     pub(crate) disk_usage: parking_lot::Mutex<Option<DiskUsage>>,
     pub(crate) clock_watch: ClockWatch,

@@ -13,7 +13,8 @@ use std::time::Duration;
 /// Longest wait for another node's answer during an initialization or a ceremony.
 pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
-pub(crate) const STATUS_REQUEST: peer::StatusRequest = peer::StatusRequest {};
+pub(crate) const STATUS_REQUEST: peer::StatusRequest =
+    peer::StatusRequest { end_lease: false, forget_lost_configs: false };
 
 impl Service {
     /// Refuses a peer unless the member list has its number and key.

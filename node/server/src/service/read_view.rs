@@ -6,7 +6,7 @@ use crate::seal::UnsealedKeys;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
 use claviger_core::name::Revision;
-use claviger_core::policy::{Action, Caller, Cluster, Permit};
+use claviger_core::policy::{Action, Caller, Cluster, Permit, Scope};
 use claviger_ledger::{AppliedPosition, LedgerUnavailable, LedgerView, ReadScope};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,9 +51,19 @@ pub(crate) struct AgeLimit {
     /// When its read index round began.
     confirmed_at: Duration,
     max_age: Duration,
+    /// No leader has confirmed the records. `confirmed_at` is then the time at which the node checked its lease.
+    is_cut_off: bool,
 }
 
 impl AgeLimit {
+    pub(super) fn for_cut_off_node(now: Duration) -> AgeLimit {
+        AgeLimit { confirmed_at: now, max_age: READ_VIEW_AGE_MAX, is_cut_off: true }
+    }
+
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+
     /// True if the answer may still be sent at `now`, in boottime.
     pub(crate) fn is_fresh_at(&self, now: Duration) -> bool {
         now.saturating_sub(self.confirmed_at) <= self.max_age || mutation!(AnswerGrownOld)
@@ -85,9 +95,13 @@ impl Service {
     /// Waits until this node's records are as fresh as `read` asks. For the node's own work; callers' requests use
     /// [`RequestContext::await_read_view`].
     pub(crate) async fn await_read_view(&self, read: ReadOptions) -> Result<ReadView, Error> {
-        let total = self.config.request_wait;
-        let limit = self.await_freshness_of(ReadScope::Everything, read, ReadTimeouts { leader: total, total }).await?;
+        let limit = self.await_freshness_of(ReadScope::Everything, read, self.patient_read_timeouts()).await?;
         Ok(self.current_read_view(limit))
+    }
+
+    /// For work that cannot move to another node.
+    pub(super) fn patient_read_timeouts(&self) -> ReadTimeouts {
+        ReadTimeouts { leader: self.config.request_wait, total: self.config.request_wait }
     }
 
     /// The default, for callers that send no deadline.
@@ -135,7 +149,7 @@ impl Service {
             return Err(InvalidRequest::RevisionNeverReached(position.revision.0).into());
         }
 
-        Ok(AgeLimit { confirmed_at: position.started_at, max_age: READ_VIEW_AGE_MAX.max(stale) })
+        Ok(AgeLimit { confirmed_at: position.started_at, max_age: READ_VIEW_AGE_MAX.max(stale), is_cut_off: false })
     }
 
     /// When the last confirmed read index round began, unless that is longer ago than `stale`. A view taken afterwards is no older.
@@ -189,7 +203,9 @@ impl Service {
         on: A::On,
         read_view: &ReadView,
     ) -> Result<Permit<A>, Error> {
-        self.authorizer.authorize(caller, on, &read_view.ledger, read_view.opened.as_deref())
+        let permit = self.authorizer.authorize::<A>(caller, on, &read_view.ledger, read_view.opened.as_deref())?;
+        self.check_tenant_allows_view(permit.scope().tenant_and_key().0, read_view)?;
+        Ok(permit)
     }
 
     /// Authorizes a cluster operation before any work is done for the caller. A change is authorized once more when it
@@ -236,6 +252,10 @@ impl Service {
     }
 
     pub(super) fn local_view(&self) -> ReadView {
-        self.current_read_view(AgeLimit { confirmed_at: self.boottime(), max_age: READ_VIEW_AGE_MAX })
+        self.current_read_view(AgeLimit {
+            confirmed_at: self.boottime(),
+            max_age: READ_VIEW_AGE_MAX,
+            is_cut_off: false,
+        })
     }
 }

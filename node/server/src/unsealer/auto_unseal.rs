@@ -44,6 +44,7 @@ pub struct AutoUnseal {
 #[derive(Default)]
 struct HsmProbeHistory {
     last: Option<Result<(), HsmFailed>>,
+    last_duration: Duration,
     failed_in_a_row: u32,
 }
 
@@ -80,7 +81,7 @@ impl AutoUnseal {
         self.probe_history.lock().failed_in_a_row >= FAILED_PROBES_MAX
     }
 
-    fn record_probe_result(&self, probed: Result<(), HsmFailed>) {
+    fn record_probe_result(&self, probed: Result<(), HsmFailed>, duration: Duration) {
         let mut all = self.probe_history.lock();
         match &probed {
             Ok(()) if all.last != Some(Ok(())) => tracing::info!("the HSM answers"),
@@ -92,6 +93,7 @@ impl AutoUnseal {
 
         all.failed_in_a_row = if probed.is_ok() { 0 } else { all.failed_in_a_row.saturating_add(1) };
         all.last = Some(probed);
+        all.last_duration = duration;
     }
 
     /// Why the node does not open on its own; empty before the first attempt.
@@ -155,7 +157,7 @@ pub(crate) async fn probe_hsm_loop(unsealer: Weak<Unsealer>) {
             findings.attempts.lock().clear();
         }
         *findings.is_up.lock() = Some(probed.is_ok());
-        unsealer.auto_unseal.record_probe_result(probed);
+        unsealer.auto_unseal.record_probe_result(probed, runtime::now() - began);
 
         if unsealer.service.seal.is_open() && unsealer.is_required_hsm_lost() {
             tracing::error!("the node seals itself until its HSM answers again, as its configuration says");
@@ -188,6 +190,9 @@ impl Unsealer {
         if self.service.seal.is_open() {
             return self.clear_seal_marker_and_arm_hsm_slots().await;
         }
+        if self.service.is_witness() {
+            return;
+        }
 
         if let Some(module) = &self.service.config.hsm
             && module.hsm.has_slot_key()
@@ -203,6 +208,12 @@ impl Unsealer {
         if !self.service.seal.is_open() && self.service.config.by_peers && !awaits_first_probe {
             self.request_unseal_from_peers().await;
         }
+    }
+
+    /// None unless the node needs its HSM.
+    pub(super) fn required_hsm_probe_time(&self) -> Option<Duration> {
+        let is_required = self.service.config.hsm.as_ref().is_some_and(|module| module.required);
+        is_required.then(|| self.auto_unseal.probe_history.lock().last_duration)
     }
 
     /// True if the node must stay sealed because its HSM does not answer.

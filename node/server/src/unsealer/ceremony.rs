@@ -16,6 +16,7 @@ use claviger_core::custody::share::{Share, ShareContext};
 use claviger_core::custody::transcript::{PresentedShare, Transcript};
 use claviger_core::decide;
 use claviger_core::error::{Error, InternalError, InvalidRequest, ShareRefusalReason, UnavailableReason};
+use claviger_core::mutation;
 use claviger_core::name::{CeremonyId, Identity};
 use claviger_core::secret::Secret32;
 use claviger_core::time::UnixMs;
@@ -205,6 +206,8 @@ impl Unsealer {
         let root = self.unlock_newest_root(&unsealing, by_hsm, view).await?;
         drop(unsealing);
 
+        let after_restart = !self.service.seal.is_open() && !self.auto_unseal.requires_custodians();
+
         // The shares are used up, so the opening must continue even if the caller of the last one disconnects.
         let unsealer = self.clone();
         let opening = runtime::spawn(
@@ -215,7 +218,9 @@ impl Unsealer {
 
         let unsealer = self.clone();
         let handing = runtime::spawn(async move {
-            unsealer.send_root_to_all_members(TransferReason::Ceremony, share_age, TRANSFER_RETRY_WINDOW).await
+            unsealer
+                .send_root_to_all_members(TransferReason::Ceremony { after_restart }, share_age, TRANSFER_RETRY_WINDOW)
+                .await
         });
         let unsealer = Arc::downgrade(self);
         drop(runtime::spawn(Unsealer::store_transcript_with_retries(unsealer, transcript)));
@@ -378,6 +383,7 @@ impl Unsealer {
     /// Refuses unless this node may be opened now: the HSM that it needs answers, its audit log matches the head in the ledger, and its
     /// state is confirmed. The audit log of an open node was checked before.
     pub(crate) async fn check_ready_to_open(&self) -> Result<(), Error> {
+        self.refuse_on_witness()?;
         if self.is_required_hsm_lost() {
             return Err(UnavailableReason::HsmUnavailable.into());
         }
@@ -387,8 +393,19 @@ impl Unsealer {
         self.service.require_state_confirmed_by_voters().await
     }
 
+    /// The other nodes and the custodians refuse a witness too, in case it lies.
+    pub(crate) fn refuse_on_witness(&self) -> Result<(), Error> {
+        if self.service.is_witness() && !mutation!(WitnessOpens) {
+            Err(UnavailableReason::Witness.into())
+        } else {
+            Ok(())
+        }
+    }
+
     /// Opens this node with a root key and the records at `view`.
     pub(crate) fn open_with_root(&self, root: RootKey, view: &LedgerView, by: OpenedBy) -> Result<(), Error> {
+        self.refuse_on_witness()?;
+
         // A node in recovery mode serves no requests before its new generation has begun.
         let alone = self.service.ledger.pending_mandate().is_some();
         if !self.service.ledger.is_state_trusted() || alone {

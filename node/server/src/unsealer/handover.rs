@@ -1,6 +1,7 @@
 //! Transfers the root key from an open node to peers that prove their identity.
 
 use super::Unsealer;
+use crate::seal::MISSED_ROOT_RETRY_WINDOW;
 use crate::service::ReadOptions;
 use crate::service::peer_calls::{ANSWER_WAIT, decode_body, to_wire_ms};
 use crate::task::spawn_detached;
@@ -11,6 +12,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::crypto::kem::{KemPublic, KemSecret};
 use claviger_core::custody::key_slot::RootKey;
 use claviger_core::custody::key_transport::{self, OneTimeKey};
+use claviger_core::mutation;
 use claviger_core::name::{Lineage, NodeId, Signature};
 use claviger_core::secret::Secret32;
 use claviger_env::network::FrameKind;
@@ -35,6 +37,7 @@ const SILENT_MEMBER_WAIT: Duration = Duration::from_millis(750);
 /// Pause between two attempts. It grows up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+const CUT_OFF_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A one-time key that this node has signed for a peer, and that is not used yet. Only the newest counts.
 pub struct PendingTransfer {
@@ -94,8 +97,9 @@ impl ShareAge {
 /// Why a peer receives a root key. Decides what it must prove first.
 #[derive(Clone, Copy)]
 pub(super) enum TransferReason<'a> {
-    /// Custodians have opened this node. Their shares open every member.
-    Ceremony,
+    /// Custodians have opened this node. Their shares open every member. But if they came because this node had restarted, a member that
+    /// an operator has sealed stays sealed.
+    Ceremony { after_restart: bool },
     /// The peer asked for it, and the configuration lets peers open each other.
     PeerRequest,
     /// The next root key, for a peer that is open.
@@ -194,7 +198,7 @@ impl Unsealer {
     ) -> Vec<NodeId> {
         let until = self.service.env.clock.boottime() + retry_window;
 
-        let given = self.other_active_members().into_iter().map(|member| async move {
+        let given = self.other_members_that_can_open().into_iter().map(|member| async move {
             let node = member.node;
             let unsealer = self.clone();
             let mut giving = runtime::spawn(async move {
@@ -217,6 +221,12 @@ impl Unsealer {
         futures_util::future::join_all(given).await.into_iter().flatten().collect()
     }
 
+    fn other_members_that_can_open(&self) -> Vec<Member> {
+        let mut members = self.other_active_members();
+        members.retain(may_get_root);
+        members
+    }
+
     /// All other members that have not left the cluster.
     pub(crate) fn other_active_members(&self) -> Vec<Member> {
         let members = self.service.ledger.view().member_list().map(|r| r.members.clone()).unwrap_or_default();
@@ -231,6 +241,10 @@ impl Unsealer {
         share_age: ShareAge,
         reason: TransferReason<'_>,
     ) -> Result<bool, String> {
+        if !may_get_root(member) {
+            return Ok(false);
+        }
+
         let mut given = self.try_send_root_key_once(member, share_age, reason).await;
         for _ in 1..ATTEMPTS {
             if given.is_ok() {
@@ -260,7 +274,14 @@ impl Unsealer {
         let first_age_ms = to_wire_ms(share_age.first_share_age(now));
         let age_ms = to_wire_ms(share_age.last_share_age(now));
         let nonce_bytes = nonce.to_vec().into();
-        let hello = root_request::Step::Hello(peer::Hello { nonce: nonce_bytes, age_ms, asked_for, first_age_ms });
+        let after_restart = matches!(reason, TransferReason::Ceremony { after_restart: true });
+        let hello = root_request::Step::Hello(peer::Hello {
+            nonce: nonce_bytes,
+            age_ms,
+            asked_for,
+            first_age_ms,
+            after_restart,
+        });
         let root_response::Step::Key(response) =
             self.call_peer_with_root_protocol_step(member, hello, HELLO_WAIT).await?
         else {
@@ -320,6 +341,9 @@ impl Unsealer {
         // excluded.
         if !self.is_still_member(member) {
             return Err("it has left the cluster".into());
+        }
+        if !may_get_root(member) {
+            return Err("it is a witness".into());
         }
         if opened.seal_epoch != key.seal_epoch {
             return Err("the region was sealed meanwhile".into());
@@ -390,6 +414,8 @@ impl Unsealer {
         from: NodeId,
         hello: &peer::Hello,
     ) -> Result<peer::OneTimeKey, String> {
+        self.refuse_on_witness().map_err(|e| e.to_string())?;
+
         // Read under one lock, so that a seal after this is noticed when the root key arrives.
         let (seal_count, open) = {
             let seal_history = self.seal_history.lock();
@@ -410,6 +436,10 @@ impl Unsealer {
             !open && asked.is_none() && self.seal_history.lock().was_sealed_or_started_after_shares(share_age, now);
         if late {
             return Err("this node was sealed, or started, after those shares were brought".into());
+        }
+
+        if !open && hello.after_restart && self.auto_unseal.requires_custodians() {
+            return Err("an operator has sealed this node, and the custodians came for another one".into());
         }
 
         let secret = KemSecret::from_seed(Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
@@ -463,21 +493,34 @@ impl Unsealer {
     }
 }
 
+fn may_get_root(member: &Member) -> bool {
+    !member.disk.is_witness() || mutation!(WitnessOpens)
+}
+
 /// Repeats the transfer until the peer has the root key or the time is over.
 async fn retry_send_root_until(
     unsealer: Weak<Unsealer>,
     member: Member,
     reason: TransferReason<'static>,
     share_age: ShareAge,
-    until: Duration,
+    mut until: Duration,
 ) {
     let node = member.node.0;
     let mut wait = RETRY_DELAY;
+    let holds_lease = |unsealer: Arc<Unsealer>| unsealer.service.find_lease_of(member.node).is_some();
+    let may_be_cut_off = matches!(reason, TransferReason::MissedRoot) && unsealer.upgrade().is_some_and(holds_lease);
 
     loop {
         runtime::sleep(wait).await;
         wait = (wait * 5 / 4).min(RETRY_DELAY_MAX);
         let Some(unsealer) = unsealer.upgrade().filter(|unsealer| unsealer.is_still_member(&member)) else { return };
+
+        // A cut-off learner seals itself as soon as the link is back, however late that is. It must get the key right then.
+        if may_be_cut_off && unsealer.service.ledger.is_peer_silent(member.node) {
+            until = unsealer.service.boottime() + MISSED_ROOT_RETRY_WINDOW;
+            wait = CUT_OFF_RETRY_DELAY;
+            continue;
+        }
 
         let late = unsealer.service.env.clock.boottime() > until;
         match unsealer.try_send_root_key_once(&member, share_age, reason).await {

@@ -98,6 +98,7 @@ impl Unsealer {
 
     async fn run_cluster_init_under_lock(&self, req: InitRequest) -> Result<InitOutcome, Error> {
         let _alone = self.initializing.try_lock().map_err(|_| UnavailableReason::Contended)?;
+        self.refuse_on_witness()?;
         // Keys generated here are used for the whole life of the cluster.
         run_known_answer_tests()?;
 

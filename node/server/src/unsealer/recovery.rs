@@ -155,6 +155,11 @@ impl Unsealer {
         let view = self.service.ledger.view();
         let opened = self.service.seal.unsealed_keys().ok();
         let _permit = self.service.authorizer.authorize::<BeginRecovery>(caller, Cluster, &view, opened.as_deref())?;
+        if self.service.is_witness() {
+            return Err(
+                InvalidRequest::FailedPrecondition("a witness cannot be the survivor: choose another node").into()
+            );
+        }
 
         if self
             .service

@@ -34,6 +34,7 @@ impl Unsealer {
             return Err(UnavailableReason::CannotRetireSelf.into());
         }
         self.check_other_hsm_remains(node).await?;
+        self.service.ask_learner_to_end_lease(node).await?;
 
         let retired = self.commit_with_new_root::<RetireMember>(
             ctx,

@@ -53,6 +53,7 @@ impl Unsealer {
             return Err(UnavailableReason::NoQuorum.into());
         }
 
+        others.retain(|member| !member.disk.is_witness());
         let holders = others.iter().map(|member| member.node).chain([self.service.config.node]).collect();
         Ok(NextRootKey { root: next, holders })
     }

@@ -44,6 +44,9 @@ pub struct SealStatus {
     pub sealed_reason: String,
     /// True if the node only rehearses a restore.
     pub rehearsal: bool,
+    pub is_witness: bool,
+    pub is_sealed_by_operator: bool,
+    pub required_hsm_probe_time: Option<std::time::Duration>,
     /// Its certificates and CAs, by their setting.
     pub certificates: Vec<(&'static str, ValidityPeriod)>,
     /// Empty for a caller who may not list identities.
@@ -88,7 +91,7 @@ impl Unsealer {
         Ok(SealStatus {
             raft_status: self.service.ledger.status(),
             seal: self.service.seal.node_seal_state(&view),
-            health: self.service.check_health(),
+            health: self.service.check_health_with_current_data(),
             generation: config.map_or(0, |h| h.generation),
             seal_epoch: config.map_or(0, |h| h.seal_epoch),
             shares: custodians.as_ref().map(|c| (c.threshold, c.holders.len().try_into().unwrap_or(u8::MAX))),
@@ -102,6 +105,9 @@ impl Unsealer {
             auto_unseal: self.service.auto_unseal_status().state,
             sealed_reason: if opened.is_some() { String::new() } else { self.auto_unseal.blocked_reason() },
             rehearsal: self.service.ledger.is_restore_rehearsal(),
+            is_witness: self.service.is_witness(),
+            required_hsm_probe_time: self.required_hsm_probe_time(),
+            is_sealed_by_operator: opened.is_none() && self.auto_unseal.requires_custodians(),
             certificates,
             caller_certificates,
             disk_usage,

@@ -415,7 +415,9 @@ fn is_authentic_ceremony(running_ceremony: &RunningCeremony, from: &PeerCertific
     let is_current =
         key.lineage == config.lineage && key.generation == config.generation && key.seal_epoch == config.seal_epoch;
 
-    is_signed_by_host && is_hosted_by_sender && progress.id == key.ceremony_id() && is_current
+    let may_host = !host.disk.is_witness();
+
+    may_host && is_signed_by_host && is_hosted_by_sender && progress.id == key.ceremony_id() && is_current
 }
 
 const UNEXPECTED_RESPONSE: Error = Error::Internal(InternalError("the ceremony's host sent an unexpected response"));

@@ -395,7 +395,7 @@ impl FakeService {
             Ok(revision) => Outcome::Encrypt(fake_encrypt_response(&item.plaintext, revision)),
             Err(status) => Outcome::Error(to_item_error(&status)),
         };
-        Some(Ok(v1::PipelineResponse { id, outcome: Some(outcome) }))
+        Some(Ok(v1::PipelineResponse { id, outcome: Some(outcome), cut_off: false }))
     }
 }
 

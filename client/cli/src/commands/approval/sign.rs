@@ -13,7 +13,7 @@ use claviger_client::{Client, v1};
 use claviger_core::name::{RequestId, Signature};
 use claviger_core::policy::Operation;
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
 Read each request first. Then talk to the requester in person or by phone, not by email. Ask them to confirm the \
@@ -37,9 +37,9 @@ pub struct SignArgs {
     /// Review every request that still needs approvals and lacks yours.
     #[arg(long, conflicts_with = "id")]
     all: bool,
-    /// The custodian's private file, NAME.custodian.
+    /// The custodian's private file, NAME.custodian [default: `private_file` in the configuration file].
     #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
-    identity: PathBuf,
+    identity: Option<PathBuf>,
     /// Approve the named requests without asking.
     #[arg(long)]
     yes: bool,
@@ -53,7 +53,8 @@ pub async fn run(args: &SignArgs, settings: &CliSettings, out: &Printer) -> Resu
             .with_next_step("leave out --yes, or name the requests by their numbers"));
     }
 
-    let private = custodian_files::read_private_key_file(&args.identity)?;
+    let private_file = settings.private_file(args.identity.as_deref())?;
+    let private = custodian_files::read_private_key_file(&private_file)?;
     let client = settings.new_client()?;
     let own = private.keys.identity.to_string();
     if client.identity() != own {
@@ -66,7 +67,7 @@ pub async fn run(args: &SignArgs, settings: &CliSettings, out: &Printer) -> Resu
 
     let list = ApprovalRequestList::fetch(&client).await?;
     let requests = select_requests(&list, args, &own)?;
-    check_cluster_proof(&list, &requests, args)?;
+    check_cluster_proof(&list, &requests, &private_file, args.trust)?;
 
     // Fails if this release cannot show a whole call: custodians sign only what they can read.
     let mut texts = Vec::new();
@@ -97,7 +98,7 @@ pub async fn run(args: &SignArgs, settings: &CliSettings, out: &Printer) -> Resu
         signed_count += 1;
     }
 
-    let text = summarize(args, requests.len(), signed_count, &only_shown);
+    let text = summarize(args, &private_file, requests.len(), signed_count, &only_shown);
     let json: Value = if is_single { results.remove(0) } else { json!({ "requests": results }) };
     Ok(CommandReport::new(json, text))
 }
@@ -135,14 +136,15 @@ fn waits_for(request: &ParsedApprovalRequest, custodian: &str) -> bool {
 fn check_cluster_proof(
     list: &ApprovalRequestList,
     requests: &[&ParsedApprovalRequest],
-    args: &SignArgs,
+    private_file: &Path,
+    trust: RollbackArgs,
 ) -> Result<(), Failure> {
     let invalid_proof = || Failure::new("nothing is signed: the node sent no valid proof of its cluster's state");
     let cluster = VerifiedCluster::from_proof(list.cluster_proof()).ok_or_else(invalid_proof)?;
     let is_ours = requests.iter().all(|request| cluster.chain.lineage() == Some(request.pending.lineage));
 
     let state = cluster.proven_state().filter(|_| is_ours).ok_or_else(invalid_proof)?;
-    state.check_rollback_and_save(&args.identity, args.trust, None)?;
+    state.check_rollback_and_save(private_file, trust, None)?;
     Ok(())
 }
 
@@ -158,7 +160,13 @@ async fn submit(
     ParsedApprovalRequest::from_proto(client.approve_request(approval).await?.request.unwrap_or_default())
 }
 
-fn summarize(args: &SignArgs, request_count: usize, signed_count: usize, only_shown: &[String]) -> String {
+fn summarize(
+    args: &SignArgs,
+    private_file: &Path,
+    request_count: usize,
+    signed_count: usize,
+    only_shown: &[String],
+) -> String {
     match only_shown {
         [] if request_count == 0 => "no request waits for your approval".to_owned(),
         [] if args.id.len() == 1 => String::new(),
@@ -166,7 +174,7 @@ fn summarize(args: &SignArgs, request_count: usize, signed_count: usize, only_sh
         numbers if args.all => format!(
             "nothing is signed yet. If all of this is right, run:\nclaviger approval sign {} --private-file {} --yes",
             numbers.join(" "),
-            shell_quote(&args.identity.to_string_lossy())
+            shell_quote(&private_file.to_string_lossy())
         ),
         _ => "nothing is signed yet. If all of this is right, run the command again with --yes".to_owned(),
     }

@@ -7,7 +7,7 @@ use std::fmt::{self, Display, Write};
 
 /// Column names of [`write_audit_record_csv`].
 pub const CSV_HEADER: &str = "time,node,number,operation,outcome,caller,subject,detail,count,certificate,\
-    address,certificate_expire_time,tenant,key_version,destination_key_version,request_id,context";
+    address,certificate_expire_time,tenant,key_version,destination_key_version,request_id,context,cut_off";
 
 pub fn audit_record_json(record: &v1::AuditPage) -> Value {
     let context: Map<String, Value> =
@@ -20,6 +20,7 @@ pub fn audit_record_json(record: &v1::AuditPage) -> Value {
         "address": record.address, "tenant": record.tenant, "request_id": record.request_id, "context": context,
         "certificate_expire_time": record.certificate_expire_time.map(|time| format_timestamp(Some(&time))),
         "key_version": record.key_version, "destination_key_version": record.destination_key_version,
+        "cut_off": record.cut_off,
     })
 }
 
@@ -44,6 +45,7 @@ pub fn call_details(record: &v1::AuditPage) -> Vec<String> {
         ("to version", format_version(record.destination_key_version)),
         ("request", quote_unless_plain(&record.request_id)),
         ("context", format_context(record)),
+        ("while", if record.cut_off { "cut off".into() } else { String::new() }),
     ];
     details.iter().filter(|(_, value)| !value.is_empty()).map(|(label, value)| format!("{label} {value}")).collect()
 }
@@ -62,6 +64,7 @@ pub fn write_audit_record_csv(record: &v1::AuditPage, out: &mut String) {
     write_csv_cells(&[&record.tenant], out);
     _ = write!(out, ",{},{},", version(record.key_version), version(record.destination_key_version));
     write_csv_cells(&[quote_unless_plain(&record.request_id), format_context(record)], out);
+    out.push_str(if record.cut_off { ",true" } else { "," });
 }
 
 pub fn csv_row(cells: &[String]) -> String {
@@ -125,7 +128,7 @@ mod tests {
         let cells = ["=1+1", "+a", "-a", "@a", "a=b", "a,\"b\"", "-a,b", ""].map(|cell| csv_row(&[cell.to_owned()]));
         assert_eq!(cells, ["'=1+1", "'+a", "'-a", "'@a", "a=b", "\"a,\"\"b\"\"\"", "\"'-a,b\"", ""]);
         let record = v1::AuditPage { node: 2, number: 7, operation: "=cmd()".into(), count: 1, ..Default::default() };
-        assert_eq!(audit_record_csv(&record), ",2,7,'=cmd(),,,,,1,,,,,,,,");
+        assert_eq!(audit_record_csv(&record), ",2,7,'=cmd(),,,,,1,,,,,,,,,");
         assert_eq!(audit_record_csv(&record).matches(',').count(), CSV_HEADER.matches(',').count());
     }
 
@@ -163,7 +166,7 @@ mod tests {
         let (line, csv) = (audit_record_line(&record), audit_record_csv(&record));
         let details = format!("  from 10.0.0.7  version 3  request -2+3  context row=\"{escaped}\" table=orders");
         assert!(line.ends_with(&details), "{line}");
-        assert!(csv.ends_with(&format!(",10.0.0.7,,,3,,'-2+3,\"row=\"\"{escaped}\"\" table=orders\"")), "{csv}");
+        assert!(csv.ends_with(&format!(",10.0.0.7,,,3,,'-2+3,\"row=\"\"{escaped}\"\" table=orders\",")), "{csv}");
         assert_eq!(audit_record_json(&record)["context"], json!({ "row": hostile, "table": "orders" }));
     }
 }

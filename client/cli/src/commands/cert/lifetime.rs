@@ -9,6 +9,8 @@ pub const AUTHORITY_DAYS: u64 = 3_650;
 /// Apple's systems refuse a server certificate that lasts longer, even from a private CA.
 pub const RENEWED_DAYS_MAX: u64 = 825;
 pub const BACKUP_NAME: &str = "backup";
+/// A region's name follows.
+pub const REGIONAL_BACKUP_PREFIX: &str = "backup-in-";
 /// Five servers outlast two years by a month. Three outlast them by the 60 days in which `doctor` warns.
 const SERVER_GAP_DAYS: u64 = 16;
 const SERVER_GAPS: u64 = 4;
@@ -24,7 +26,9 @@ pub enum CertificateUse {
 pub fn longest_lifetime_s(usage: CertificateUse, owner: &SpiffeId) -> u64 {
     let lasts_as_long_as_ca = match owner {
         SpiffeId::Claviger(Identity { kind: IdentityKind::Custodian, .. }) => true,
-        SpiffeId::Claviger(Identity { kind: IdentityKind::Service, name, .. }) => name.as_str() == BACKUP_NAME,
+        SpiffeId::Claviger(Identity { kind: IdentityKind::Service, name, .. }) => {
+            name.as_str() == BACKUP_NAME || name.as_str().starts_with(REGIONAL_BACKUP_PREFIX)
+        }
         _ => usage == CertificateUse::Peer,
     };
 

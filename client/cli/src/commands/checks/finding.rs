@@ -11,6 +11,7 @@ pub enum CheckKind {
     Shares,
     Backups,
     Nodes,
+    Regions,
     Restarts,
     Disks,
     Certificates,

@@ -46,12 +46,16 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
     }
     let counts = ReplicaCounts::of(members);
     let severity = Severity::critical_when(!counts.can_lose_a_node());
-    let mut findings = Vec::new();
+    let takeover_step = status.next_takeover_step();
+    let mut findings =
+        Vec::from_iter(takeover_step.iter().map(|step| severity.finding(&step.situation, &step.command)));
     if let Some(reasons) = status.describe_not_serving() {
-        let has_sealed = members.iter().any(|node| node.reachable && node.state() == SealState::Sealed);
+        let has_sealed =
+            members.iter().any(|node| node.reachable && !node.witness && node.state() == SealState::Sealed);
         let fix = if has_sealed { "claviger operator unseal" } else { "claviger operator status" };
         let which = if status.is_serving() { "Not every" } else { "No" };
-        findings.push(severity.finding(format!("{which} node serves calls ({reasons})."), fix));
+        let calls = if status.cut_off_members().next().is_some() { "all calls" } else { "calls" };
+        findings.push(severity.finding(format!("{which} node serves {calls} ({reasons})."), fix));
     }
     findings.extend(status.diverged_members().into_iter().map(describe_diverged_node));
     // A node with an expired certificate has its finding above.
@@ -76,7 +80,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
     findings.extend(find_missing_hsm_keys(members));
     findings.extend(find_rehearsals(status));
     findings.extend(find_stale_reads(members));
-    if counts.voters < 3 {
+    if counts.voters < 3 && takeover_step.is_none() {
         let next = next_node_number(status);
         let fix = match members.iter().find(|node| !node.votes) {
             Some(learner) => format!("claviger operator promote {}", learner.node),
@@ -155,6 +159,7 @@ pub fn check_restarts(status: &GatheredStatus, members: &[NodeStatus]) -> CheckR
             Some(problem) => findings.push(Warning.finding(problem, fix)),
             None if auto_unseal == "ready"
                 || auto_unseal.is_empty() && asked.is_some_and(|(_, seal)| seal.hsm == "ready") => {}
+            None if member.witness => {}
             None => manual.push(node),
         }
     }

@@ -36,12 +36,17 @@ pub async fn render_live_parts(client: &Client, settings: &CliSettings, is_first
     let (tone, word) = match &status {
         Ok(_) if is_healthy && warnings.is_empty() => (Tone::Good, "Serving"),
         Ok(status) if status.is_serving() => (Tone::Warning, "Degraded"),
+        Ok(status) if status.cut_off_members().next().is_some() => (Tone::Bad, "Cut off"),
         _ => (Tone::Bad, "Not serving"),
     };
     html! {
         div id="health" data-changing[is_changing] {
             div class={ "banner " (tone.class()) } { (badge(tone, word)) " " span id="summary" { (summary) } }
             @for warning in warnings { p.alert { (warning) } }
+            @if let Ok(status) = &status && let Some(step) = status.next_takeover_step() {
+                p.alert { (step.situation) @if status.node_that_asks_for_mandate().is_some() { " " a href="./ceremonies" { "Show who has signed" } } }
+                (command_list(&[("Next", step.command)]))
+            }
             @if let Ok(status) = &status && (status.running_ceremony().is_some() || sealed_node_count(status) > 0) {
                 (section_or_error(Some("Ceremony"), Ok(ceremony_section(client, status.running_ceremony()))))
             }
@@ -65,19 +70,23 @@ fn node_warnings(status: &GatheredStatus) -> Vec<String> {
 }
 
 fn sealed_node_count(status: &GatheredStatus) -> usize {
-    status.members().filter(|node| node.reachable && node.state() == v1::SealState::Sealed).count()
+    status.members().filter(|node| node.reachable && !node.witness && node.state() == v1::SealState::Sealed).count()
 }
 
 /// True if every member can answer, and the state of the cluster in a few words.
 fn summarize_health(status: &GatheredStatus) -> (bool, String) {
     let open = status.members().filter(|node| node.reachable && node.state() == v1::SealState::Open).count();
-    let all = status.members().count();
+    let all = status.members().filter(|node| !node.witness).count();
+    let use_of_keys = status.describe_use_of_keys_without_leader();
     let mut text = match status.voter_counts_if_majority_lost() {
         _ if status.seal_statuses().all(|node| node.state() == v1::SealState::Uninitialized) => {
             "The cluster is not initialized.".to_owned()
         }
         Some((lost, voters)) => {
-            format!("No majority: {lost} of {voters} voters cannot be reached. Nothing is encrypted or decrypted.")
+            format!("No majority: {lost} of {voters} voters cannot be reached. {use_of_keys}")
+        }
+        None if !status.is_serving() && status.cut_off_members().next().is_some() => {
+            format!("No leader. {use_of_keys}")
         }
         None if !status.is_serving() && open > 0 => "No node can answer. Nothing is encrypted or decrypted.".to_owned(),
         None => format!("{open} of {} open, {} sealed.", pluralize(all, "node"), sealed_node_count(status)),
@@ -92,7 +101,8 @@ fn summarize_health(status: &GatheredStatus) -> (bool, String) {
     if let Some(ceremony) = status.running_ceremony() {
         text += &format!(" Ceremony: {} of {} shares.", ceremony.accepted.len(), ceremony.threshold);
     }
-    (open == all && open > 0 && status.describe_not_serving().is_none(), text)
+    let are_all_reachable = status.members().all(|node| node.reachable);
+    (open == all && open > 0 && are_all_reachable && status.describe_not_serving().is_none(), text)
 }
 
 fn ceremony_section(client: &Client, running: Option<&v1::Ceremony>) -> Markup {
@@ -166,10 +176,13 @@ fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Fail
             ("Lineage", hex::encode(first.lineage)),
         ]))
         (table_or_empty_note("Addresses that were asked", &["address", "node", "answer"], status.nodes.iter().map(endpoint_row).map(text_cells), ""))
-        (command_list(&[
-            ("Add a node", format!("claviger operator join {next} --ticket node{next}.ticket")),
-            ("Replace a lost node", "claviger operator replace --help".into()),
-            ("Stop all use of keys", "claviger operator seal --all".into()),
-        ]))
+        // These need a majority.
+        @if status.voter_counts_if_majority_lost().is_none() {
+            (command_list(&[
+                ("Add a node", format!("claviger operator join {next} --ticket node{next}.ticket")),
+                ("Replace a lost node", "claviger operator replace --help".into()),
+                ("Stop all use of keys", "claviger operator seal --all".into()),
+            ]))
+        }
     })
 }

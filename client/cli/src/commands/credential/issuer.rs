@@ -210,7 +210,8 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
     let json = json!({
         "issuer": issuer_json(&issuer), "skipped_keys": skipped_keys, "skipped": skipped_json(&skipped), "revision": revision,
     });
-    Ok(CommandReport::new(json, format!("{}\n\n{}", lines.join("\n"), describe_refresher(&issuer))))
+    let report = CommandReport::new(json, format!("{}\n\n{}", lines.join("\n"), describe_refresher(&issuer)));
+    Ok(crate::revocation::await_all_nodes(&client, report).await)
 }
 
 /// Names the subjects that another service or refresher takes over, and asks before the former.

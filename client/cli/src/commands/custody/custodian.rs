@@ -2,10 +2,12 @@
 
 use crate::backup_status::BackupGap;
 use crate::commands::custody::custodian_files::{self, DecryptedShare};
+use crate::commands::custody::offer_share::OfferOptions;
+use crate::commands::custody::recovery::ConsentOptions;
 use crate::commands::custody::rollback_check::RollbackArgs;
 use crate::commands::custody::{offer_share, openpgp, paper_backup, prove_share, recovery, reshare, transcripts};
 use crate::commands::status::{self, CallerShareStatus};
-use crate::confirm::confirm_only_if_interactive;
+use crate::confirm::{confirm_only_if_interactive, is_interactive};
 use crate::display::parse_spoken_id;
 use crate::failure::Failure;
 use crate::file_modes;
@@ -21,6 +23,7 @@ use claviger_core::custody::share::{SHARE_FILE_BYTES_MAX, ShareFile};
 use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::name::CeremonyId;
 use serde_json::{Value, json};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
@@ -71,12 +74,13 @@ arrived. You must connect with your own custodian certificate.
 The command checks that a node of your cluster signed the ceremony's one-time key, and then encrypts your share to \
 that key. With --ceremony, it sends the share only to the ceremony with that number.
 
-One node keeps the shares in memory until it has enough. If that node stops, all custodians must offer their shares \
-again in a new ceremony. With --stay, the command does this for you. The new ceremony has a different number, so you \
-cannot combine --stay with --ceremony.
+One node keeps the shares in memory for an hour. If that node stops, or the hour ends, all custodians must offer their \
+shares again. At a terminal, or with --stay, the command waits and does this for you. With --ceremony it never waits, \
+because the new ceremony has a different number.
 
 Examples:
-  claviger custodian offer alice.share --private-file alice.custodian --stay
+  claviger custodian offer    # if config.toml has share_file and private_file
+  claviger custodian offer alice.share --private-file alice.custodian --no-stay
   claviger custodian offer alice.share --private-file alice.custodian \\
       --ceremony 6f1c2a0b9d8e4f7730a1b2c3d4e5f607";
 
@@ -133,11 +137,10 @@ pub struct OfferArgs {
     #[command(flatten)]
     bring: ShareFileArgs,
     /// Send the share only to the ceremony with this number, which the operator reads aloud.
-    #[arg(long, value_name = "REQUEST", value_parser = parse_spoken_id::<CeremonyId>)]
+    #[arg(long, value_name = "REQUEST", value_parser = parse_spoken_id::<CeremonyId>, conflicts_with = "stay")]
     ceremony: Option<CeremonyId>,
-    /// Wait until the nodes are open. If the node that collects the shares stops, send the share again.
-    #[arg(long, conflicts_with = "ceremony")]
-    stay: bool,
+    #[command(flatten)]
+    waiting: StayArgs,
     #[command(flatten)]
     trust: RollbackArgs,
 }
@@ -147,13 +150,15 @@ pub struct OfferArgs {
 pub struct ConsentArgs {
     #[command(flatten)]
     bring: ShareFileArgs,
-    /// Sign the mandate with this digest, which the operator reads aloud. Without this option, the command only shows
-    /// the mandate.
+    /// Sign only the mandate with this digest, which the operator gives you. Without a terminal, the command needs this option
+    /// to sign.
     #[arg(long, value_name = "DIGEST")]
     mandate: Option<String>,
     /// Refuse the mandate unless it only rehearses a restore.
     #[arg(long)]
     rehearsal: bool,
+    #[command(flatten)]
+    waiting: StayArgs,
 }
 
 /// New keys.
@@ -184,12 +189,41 @@ pub struct CustodianShowArgs {
 /// A share with what opens it.
 #[derive(Args)]
 pub struct ShareFileArgs {
-    /// The custodian's share file, NAME.share.
+    /// The custodian's share file, NAME.share [default: `share_file` in the configuration file].
     #[arg(value_name = "SHARE_FILE")]
-    pub share: PathBuf,
-    /// The custodian's private file, NAME.custodian.
+    share: Option<PathBuf>,
+    /// The custodian's private file, NAME.custodian [default: `private_file` in the configuration file].
     #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
-    pub identity: PathBuf,
+    identity: Option<PathBuf>,
+}
+
+pub struct CustodianFiles {
+    pub share: PathBuf,
+    pub private: PathBuf,
+}
+
+impl ShareFileArgs {
+    pub fn resolve(&self, settings: &CliSettings) -> Result<CustodianFiles, Failure> {
+        let share = settings.share_file(self.share.as_deref())?;
+        Ok(CustodianFiles { share, private: settings.private_file(self.identity.as_deref())? })
+    }
+}
+
+/// Whether the command waits until the nodes are open.
+#[derive(Args)]
+pub struct StayArgs {
+    /// Wait until the nodes are open, and send the share whenever they need it. This is the default at a terminal.
+    #[arg(long)]
+    stay: bool,
+    /// Return at once, also at a terminal.
+    #[arg(long, conflicts_with = "stay")]
+    no_stay: bool,
+}
+
+impl StayArgs {
+    fn stays(&self) -> bool {
+        self.stay || (!self.no_stay && is_interactive() && std::io::stdout().is_terminal())
+    }
 }
 
 pub async fn run(verb: CustodianVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
@@ -199,14 +233,14 @@ pub async fn run(verb: CustodianVerb, settings: &CliSettings, out: &Printer) -> 
         CustodianVerb::Sheet(args) => paper_backup::write_sheet(&args),
         CustodianVerb::Retype(args) => paper_backup::restore_from_typed_lines(&args),
         CustodianVerb::Verify(args) => verify_share_file(&args, settings).await,
-        CustodianVerb::Offer(OfferArgs { bring, ceremony, stay, trust }) => {
-            offer_share::offer_share((&bring.share, &bring.identity), (ceremony, stay), trust, settings, out).await
+        CustodianVerb::Offer(OfferArgs { bring, ceremony, waiting, trust }) => {
+            let options = OfferOptions { ceremony, stays: ceremony.is_none() && waiting.stays(), trust, mandate: None };
+            offer_share::offer_share(&bring.resolve(settings)?, options, settings, out).await
         }
         CustodianVerb::Rehearse(args) => prove_share::prove_share_to_cluster(&args, settings).await,
-        CustodianVerb::Consent(ConsentArgs { bring, mandate, rehearsal }) => {
-            let digest = mandate.as_deref();
-            recovery::show_or_sign_recovery_mandate(&bring.share, &bring.identity, digest, rehearsal, settings, out)
-                .await
+        CustodianVerb::Consent(ConsentArgs { bring, mandate, rehearsal, waiting }) => {
+            let options = ConsentOptions { typed_digest: mandate, only_rehearsal: rehearsal, stays: waiting.stays() };
+            recovery::consent_to_mandate(&bring.resolve(settings)?, &options, settings, out).await
         }
         CustodianVerb::Accept(args) => reshare::accept_new_shares(&args, settings, out).await,
     }
@@ -268,9 +302,10 @@ async fn verify_share_file(
     ShareVerifyArgs { bring, online, transcripts }: &ShareVerifyArgs,
     settings: &CliSettings,
 ) -> Result<CommandReport, Failure> {
+    let bring = bring.resolve(settings)?;
     let opened = custodian_files::decrypt_and_verify_share_file(
         &bring.share,
-        &custodian_files::read_private_key_file(&bring.identity)?,
+        &custodian_files::read_private_key_file(&bring.private)?,
     )?;
     let mut json = share_json(&opened.file);
     json["verified"] = json!(true);

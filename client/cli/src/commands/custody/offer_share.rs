@@ -1,8 +1,9 @@
 //! Offers a share to a ceremony, after the cluster's signed genesis has proven that the ceremony is its own.
 
 use crate::clock::now;
+use crate::commands::audit::logs::format_nodes;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
-use crate::commands::custody::custodian::check_share_is_current;
+use crate::commands::custody::custodian::{CustodianFiles, check_share_is_current};
 use crate::commands::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
 use crate::commands::custody::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::commands::status::{self, GatheredStatus};
@@ -16,9 +17,9 @@ use claviger_core::cluster::member_list::CustodianKeys;
 use claviger_core::codec::Canonical;
 use claviger_core::custody::ceremony::{CeremonyKey, PresenceProof, SignedCeremonyKey, UntrustedCeremony};
 use claviger_core::custody::key_transport::seal_share_to_ceremony_key;
-use claviger_core::custody::mandate::SignedMandate;
+use claviger_core::custody::mandate::{Mandate, SignedMandate};
 use claviger_core::drbg::Drbg;
-use claviger_core::name::{CeremonyId, Identity, Lineage, Signature};
+use claviger_core::name::{CeremonyId, Digest, Identity, Lineage, Signature};
 use claviger_core::time::UnixMs;
 use serde_json::json;
 use std::cell::Cell;
@@ -30,6 +31,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often to check whether the shares of others have opened the cluster, once every [`POLL_INTERVAL`].
 const OPEN_POLLS_MAX: u32 = 8;
+const STAY_HINT: &str = "With --stay that happens by itself";
 
 /// A ceremony whose key is proven to be the cluster's own.
 pub struct VerifiedCeremony {
@@ -39,6 +41,8 @@ pub struct VerifiedCeremony {
     pub ceremony: v1::Ceremony,
     /// The generation that begins when the host is opened, if custodians let it continue alone.
     pub next_generation: Option<u64>,
+    /// The mandate for that generation.
+    pub mandate: Option<Mandate>,
     /// True if the host only rehearses a restore.
     pub rehearsal: bool,
     /// The custodians to whom the first shares were dealt, in order of index.
@@ -95,6 +99,7 @@ pub fn verify_ceremony(
         key: signed.key,
         ceremony,
         next_generation,
+        mandate: mandate.filter(|_| next_generation.is_some()).map(|signed| signed.mandate),
         rehearsal,
         founders,
         cluster_state: cluster_state.with_rehearsal(rehearsal),
@@ -106,18 +111,38 @@ fn to_timestamp(at: UnixMs) -> prost_types::Timestamp {
     prost_types::Timestamp { seconds, nanos: i32::try_from(at.0 % 1_000 * 1_000_000).unwrap_or(0) }
 }
 
+#[derive(Clone, Copy, Default)]
+pub struct OfferOptions {
+    /// The ceremony that the user named; None for any.
+    pub ceremony: Option<CeremonyId>,
+    /// Offer the share only to a node that continues under this mandate.
+    pub mandate: Option<Digest>,
+    /// True if the command offers the share again when it is needed.
+    pub stays: bool,
+    pub trust: RollbackArgs,
+}
+
 /// Opens the share file, begins or finds the ceremony, and offers the share to it.
 pub async fn offer_share(
-    (share, identity): (&Path, &Path),
-    (wanted, stays): (Option<CeremonyId>, bool),
-    trust: RollbackArgs,
+    files: &CustodianFiles,
+    options: OfferOptions,
     settings: &CliSettings,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    let private = custodian_files::read_private_key_file(identity)?;
-    let opened = custodian_files::decrypt_and_verify_share_file(share, &private)?;
-    let client = settings.new_client()?;
-    let bearer = check_caller_is_holder(&client, &opened)?;
+    let private = custodian_files::read_private_key_file(&files.private)?;
+    let opened = custodian_files::decrypt_and_verify_share_file(&files.share, &private)?;
+    offer_decrypted_share(&settings.new_client()?, files, private, opened, options, out).await
+}
+
+pub async fn offer_decrypted_share(
+    client: &Client,
+    files: &CustodianFiles,
+    private: CustodianPrivateKeys,
+    opened: DecryptedShare,
+    options: OfferOptions,
+    out: &Printer,
+) -> Result<CommandReport, Failure> {
+    let bearer = check_caller_is_holder(client, &opened)?;
     let (file, context) = (&opened.file, &opened.file.context);
     out.print_progress(&format!(
         "share {} of {} of cluster {}: the file is good",
@@ -125,30 +150,32 @@ pub async fn offer_share(
         context.share_count(),
         file.cluster
     ))?;
-    if let Some(report) = status::report_if_all_open(&client).await {
+    if let Some(report) = status::report_if_all_open(client).await {
         return Ok(report);
     }
-    let mismatch = match status::fetch_caller_share_status(&client).await {
-        Ok(held) => check_share_is_current(share, &opened, held).err(),
-        Err(error) if stays && error.is_transient => None,
+    let mismatch = match status::fetch_caller_share_status(client).await {
+        Ok(held) => check_share_is_current(&files.share, &opened, held).err(),
+        Err(error) if options.stays && error.is_transient => None,
         Err(error) => return Err(error),
     };
     // Only one node says so, and another one may know better: offer the share anyway.
     if let Some(Failure { message, next, .. }) = &mismatch {
         warn(&format!("{message}. It is offered anyway. Next: {}", next.as_deref().unwrap_or_default()));
     }
-    let (last_ceremony, rollback_check) = (Cell::new(None), (identity, trust));
     let offer = PendingShareOffer {
         private,
         opened,
         is_current: mismatch.is_none(),
         bearer,
-        wanted,
-        stays,
-        rollback_check,
-        last_ceremony,
+        options,
+        private_file: &files.private,
+        last_ceremony: Cell::new(None),
     };
-    if stays { offer_until_open(&client, &offer, out).await } else { offer_with_one_retry(&client, &offer, out).await }
+    if options.stays {
+        offer_until_open(client, &offer, out).await
+    } else {
+        offer_with_one_retry(client, &offer, out).await
+    }
 }
 
 /// Offers the share, and offers it again if its ceremony is gone, until a node is open that was not open before. Then
@@ -158,7 +185,9 @@ async fn offer_until_open(
     offer: &PendingShareOffer<'_>,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    let (mut before, mut last_progress) = (None, String::new());
+    // A survivor was sealed a moment ago.
+    let mut before = offer.options.mandate.map(|_| BTreeSet::new());
+    let mut last_progress = String::new();
     loop {
         if let Some(report) = status::report_if_all_open(client).await {
             return Ok(report);
@@ -178,7 +207,10 @@ async fn offer_until_open(
         }
         let news = match offer_with_one_retry(client, offer, out).await {
             Ok(report) if report.json["opened"] == true => return Ok(report),
-            Ok(report) => format!("{}\nleave this running until the cluster is open", report.text),
+            Ok(report) => {
+                let text = report.text.lines().filter(|line| !line.ends_with(STAY_HINT));
+                format!("{}\nleave this running until the cluster is open", Vec::from_iter(text).join("\n"))
+            }
             // `--stay` is for exactly this: a lost node, or an election. Try again.
             Err(error) if error.is_transient => format!("not offered yet: {}. Trying again", error.message),
             Err(error) => return Err(error),
@@ -209,12 +241,9 @@ struct PendingShareOffer<'a> {
     /// False if a node has said that this share does not open the cluster now.
     is_current: bool,
     bearer: Identity,
-    /// The ceremony that the user named; None for any.
-    wanted: Option<CeremonyId>,
-    /// True if this command offers the share again when it is needed (`--stay`).
-    stays: bool,
-    /// The private file, beside which the cluster's last state is saved, and whether an older state is accepted.
-    rollback_check: (&'a Path, RollbackArgs),
+    options: OfferOptions,
+    /// The cluster's last state is saved beside it.
+    private_file: &'a Path,
     /// The ceremony that had the share last.
     last_ceremony: Cell<Option<CeremonyIdentity>>,
 }
@@ -259,8 +288,8 @@ async fn try_offer(
     offer: &PendingShareOffer<'_>,
     out: &Printer,
 ) -> Result<Result<CommandReport, Error>, Failure> {
-    let PendingShareOffer { opened, rollback_check: (identity, trust), .. } = offer;
-    if let Some(wanted) = offer.wanted {
+    let PendingShareOffer { opened, private_file, options, .. } = offer;
+    if let Some(wanted) = options.ceremony {
         // `begin_unseal` would begin a ceremony if none runs, so look for the named one first.
         let response =
             client.ceremony(wanted.to_bytes()).await.map_err(|error| ceremony_lookup_failure(error, wanted))?;
@@ -271,8 +300,14 @@ async fn try_offer(
             return open.map(Ok).ok_or_else(|| late().with_next_step("ask the operator who leads the ceremony"));
         }
     }
-    let verified = verify_ceremony(client.begin_unseal().await?, Some(opened.file.context.lineage()), now())?;
-    if let Some(wanted) = offer.wanted.filter(|wanted| *wanted != verified.key.ceremony_id()) {
+    let verified = verify_ceremony(begin_ceremony(client).await?, Some(opened.file.context.lineage()), now())?;
+    if options.mandate.is_some() && options.mandate != verified.mandate.as_ref().map(Mandate::digest) {
+        return Err(Failure::new(
+            "your share was not sent: the node has started without the mandate that you have signed",
+        )
+        .with_next_step("ask the operator whether a mandate is still needed"));
+    }
+    if let Some(wanted) = options.ceremony.filter(|wanted| *wanted != verified.key.ceremony_id()) {
         // Do not show the number that runs: the custodian must hear it from the operator who leads the ceremony.
         let host = verified.key.host;
         return Err(Failure::new(format!(
@@ -294,8 +329,8 @@ async fn try_offer(
     }
     // `--rolled-back` counts for the first ceremony only: the user has not seen the later ones.
     verified.cluster_state.check_rollback_and_save(
-        identity,
-        if before.is_none() { *trust } else { RollbackArgs::default() },
+        private_file,
+        if before.is_none() { options.trust } else { RollbackArgs::default() },
         verified.next_generation,
     )?;
     offer.last_ceremony.set(Some(current));
@@ -334,6 +369,26 @@ async fn try_offer(
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// A ceremony on a restarted node leaves the nodes sealed that an operator has sealed. So such a node is the best host.
+pub async fn begin_ceremony(client: &Client) -> Result<v1::BeginUnsealResponse, Error> {
+    let nodes = client.each();
+    if nodes.len() > 1 {
+        let statuses =
+            Vec::from_iter(status::fetch_each_seal_status(client).await.into_iter().map(|(_, seal)| seal.ok()));
+        let has_restarted = |seal: &v1::GetSealStatusResponse| {
+            seal.state() == v1::SealState::Sealed && !seal.witness && !seal.sealed_by_operator
+        };
+        let restarted = nodes.iter().zip(&statuses).find(|(_, seal)| seal.as_ref().is_some_and(has_restarted));
+
+        if let Some(((_, host), _)) =
+            restarted.filter(|_| statuses.iter().flatten().any(|seal| seal.sealed_by_operator))
+        {
+            return host.begin_unseal().await;
+        }
+    }
+    client.begin_unseal().await
 }
 
 fn ceremony_lookup_failure(error: Error, wanted: CeremonyId) -> Failure {
@@ -376,15 +431,24 @@ fn print_ceremony_notes(
     if offer.was_dealt_to_other_keys(&verified.founders) {
         warn(SHARE_EXPOSED_WARNING);
     }
-    match verified.next_generation {
+    match &verified.mandate {
         _ if verified.rehearsal => out.print_progress(&format!(
             "node {host} only rehearses a restore: it gets a copy of all keys, and the cluster goes on without it"
         )),
         None => Ok(()),
-        Some(generation) => out.print_progress(&format!(
-            "opening node {host} begins generation {generation} of the cluster with this node alone: all other nodes are retired permanently"
-        )),
+        Some(mandate) => out.print_progress(&describe_next_generation(mandate)),
     }
+}
+
+fn describe_next_generation(mandate: &Mandate) -> String {
+    let stay = Vec::from_iter(mandate.stay.iter().map(|node| node.0));
+    let members = match &stay[..] {
+        [] => "with this node alone: all other nodes are retired permanently".to_owned(),
+        stay => {
+            format!("together with {}: only the nodes that the mandate removes are retired", format_nodes(stay.iter()))
+        }
+    };
+    format!("opening node {} begins generation {} of the cluster {members}", mandate.survivor.node, mandate.generation)
 }
 
 /// The encrypted share, with the proof that its bearer has it.
@@ -395,7 +459,7 @@ fn build_offer_request(key: &CeremonyKey, offer: &PendingShareOffer<'_>) -> Resu
     let sealed = seal_share_to_ceremony_key(key, bearer, &opened.share, &mut drbg);
     let sealed = sealed.ok_or_else(|| Failure::new("your share was not sent: the ceremony's key is damaged"))?;
     // The host may pass a share on to another ceremony. Not if the custodian named this one, or will offer it again.
-    let stays = offer.wanted.is_some() || offer.stays;
+    let stays = offer.options.ceremony.is_some() || offer.options.stays;
     let presence = PresenceProof::sign(key, (index, bearer), stays, |message| private.sign(message));
     Ok(v1::OfferShareRequest {
         ceremony: key.ceremony_id().to_bytes().into(),
@@ -424,8 +488,7 @@ fn offer_report(answer: &v1::OfferShareResponse) -> CommandReport {
     let state = match answer.opened {
         true => format!("open: nodes {}", nodes.join(", ")),
         false => format!(
-            "still needed: the shares of any {} of {}\nIf node {} stops before the cluster opens, offer your share again. With --stay that happens by \
-             itself",
+            "still needed: the shares of any {} of {}\nIf node {} stops before the cluster opens, offer your share again. {STAY_HINT}",
             missing_share_count(&ceremony),
             ceremony.missing.join(", "),
             ceremony.host

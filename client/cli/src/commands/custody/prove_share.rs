@@ -2,6 +2,7 @@
 
 use crate::clock;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
+use crate::commands::custody::custodian::ShareFileArgs;
 use crate::commands::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
 use crate::commands::custody::offer_share::{self, check_caller_is_holder};
 use crate::commands::custody::rollback_check::{ProvenClusterState, RollbackArgs};
@@ -18,7 +19,7 @@ use claviger_core::custody::share_verification;
 use claviger_core::name::Lineage;
 use claviger_core::time::UnixMs;
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 pub const REHEARSE_EXAMPLES: &str = "\
 Sends the cluster a signature that proves that you have your share. The share stays on this machine, and no node is \
@@ -44,32 +45,29 @@ const CLOCKS_MS_MAX: u64 = 86_400_000;
 /// A share that is shown.
 #[derive(Args)]
 pub struct RehearseArgs {
-    /// The share file.
-    #[arg(value_name = "SHARE_FILE")]
-    share: PathBuf,
-    /// The custodian's private file, NAME.custodian.
-    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
-    identity: PathBuf,
+    #[command(flatten)]
+    files: ShareFileArgs,
     #[command(flatten)]
     trust: RollbackArgs,
 }
 
 /// Proves to the cluster that a custodian has their share.
 pub async fn prove_share_to_cluster(args: &RehearseArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let private = custodian_files::read_private_key_file(&args.identity)?;
-    let opened = custodian_files::decrypt_and_verify_share_file(&args.share, &private)?;
+    let files = args.files.resolve(settings)?;
+    let private = custodian_files::read_private_key_file(&files.private)?;
+    let opened = custodian_files::decrypt_and_verify_share_file(&files.share, &private)?;
     let client = settings.new_client()?;
     check_caller_is_holder(&client, &opened)?;
     let answer = client.shares().await?;
     let (state, custodians) = verify_share_list(&answer, opened.file.context.lineage())?;
-    state.check_rollback_and_save(&args.identity, args.trust, None)?;
+    state.check_rollback_and_save(&files.private, args.trust, None)?;
     let holder = custodians.holders.iter().find(|holder| holder.index == opened.share.index());
     // The node lists the keys that shares were dealt to only for the current shares.
     let present = opened.file.context.epoch() == custodians.epoch;
     if present && !custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), &private) {
         return Err(Failure::new(format!("nothing is signed: {}", offer_share::SHARE_EXPOSED_WARNING)));
     }
-    let proof = sign_share_proof(&args.share, (&private, &opened), &custodians, UnixMs(answer.time_ms))?;
+    let proof = sign_share_proof(&files.share, (&private, &opened), &custodians, UnixMs(answer.time_ms))?;
     let response = client.prove_share(v1::ProveShareRequest { time_ms: answer.time_ms, proof: Some(proof) }).await?;
     let (index, count) = (opened.file.index, response.shares.len());
     let text = format!(

@@ -1,16 +1,23 @@
 //! `claviger operator recover` and `claviger custodian consent`: continue without a majority, by a mandate of the
 //! custodians.
 
+mod restart;
+mod survivor;
+
 use crate::clock;
+use crate::commands::audit::logs::format_nodes;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
+use crate::commands::custody::custodian::CustodianFiles;
 use crate::commands::custody::custodian_files::{self, DecryptedShare};
-use crate::commands::custody::offer_share::check_caller_is_holder;
+use crate::commands::custody::offer_share::{OfferOptions, check_caller_is_holder, offer_decrypted_share};
+use crate::confirm::{confirm_only_if_interactive, is_interactive};
 use crate::display::{format_expiry, format_timestamp, matches_typed_digest, signers_json, signers_text};
 use crate::failure::Failure;
-use crate::output::{CommandReport, Printer};
+use crate::output::{CommandReport, Printer, warn};
+use crate::revocation;
 use crate::settings::CliSettings;
 use clap::Args;
-use claviger_client::{Client, Endpoint, Error, v1};
+use claviger_client::{Error, v1};
 use claviger_core::cluster::config_chain::{ConfigChain, spoken_fingerprint};
 use claviger_core::cluster::member_list::MemberRole;
 use claviger_core::codec::Canonical;
@@ -20,19 +27,16 @@ use claviger_core::name::{Lineage, NodeId};
 use claviger_core::snapshot::SnapshotHeader;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::path::Path;
+use survivor::Survivor;
 
 pub const EXAMPLES: &str = "\
-Use this command when a majority of the voters and their disks are permanently lost. The node in --addr asks the \
-custodians for a mandate to continue the cluster alone, with the data that it has. Changes that this node never \
-received are lost. All other nodes leave the cluster permanently. If a lost node comes back, it shuts down.
+Use this command when a majority of the voters is permanently lost, such as with a whole region. One node, the survivor, \
+asks the custodians for a mandate to continue the cluster with the data that it has. Changes that it never received are \
+lost. The lost nodes leave the cluster permanently, and shut down if they come back.
 
-Choose the surviving node with the longest log, as shown by `claviger operator status`. The command refuses a node \
-with a shorter log. It also refuses to run while a majority of the voters responds.
-
-If several nodes survive, list all the others with --with. They stay as learners, and you can promote them later. Each \
-of them must respond, and none may have a longer log than the node in --addr. This is also how a second region takes \
-over when the first region is lost.
+With several addresses, the command proposes the node with the longest log, and all other nodes that respond stay as \
+learners. To choose yourself, name the survivor in --addr, and the nodes that stay with --with. The command refuses to \
+run while a majority of the voters responds.
 
 A node that continues from a restored snapshot first checks that no member of that snapshot is still running. This \
 prevents two clusters with the same keys. Put the members' addresses under [peers] in the node's configuration. If a \
@@ -43,25 +47,26 @@ Use --rehearsal to practice restoring a snapshot. No node leaves the cluster. Re
 cluster, because the rehearsing node shuts down if it reaches a member.
 
 To see who has agreed, run the command again with the same options. When enough custodians have agreed, the node \
-exits. Start it again, open it, and add new nodes.
+exits. Start it again.
 
 Examples:
-  claviger operator recover --addr 10.0.0.3:7001
+  claviger operator recover
   claviger operator recover --addr 10.0.0.4:7001 --with 5,6
   claviger operator recover --addr 10.0.0.9:7001 --unasked 1,2,3
-  claviger operator recover --addr 10.0.0.9:7001 --rehearsal
-  claviger custodian consent alice.share --private-file alice.custodian --addr 10.0.0.3:7001";
+  claviger operator recover --addr 10.0.0.9:7001 --rehearsal";
 pub const CONSENT_EXAMPLES: &str = "\
 Signs a mandate that lets one node continue the cluster, alone or with the other nodes that the mandate lists. The \
 command signs with your share, which stays on this machine.
 
-Without --mandate, the command only shows the mandate. Check which nodes stay and what data they have. All other nodes \
-will leave the cluster. Then run the command again with --mandate and the digest that the operator reads aloud.
+At a terminal, the command shows the mandate and asks you. Check which nodes stay and what data they have: all other \
+nodes will leave the cluster. The command then waits until the node has restarted, and offers your share to it, for \
+this mandate only.
+
+Without a terminal, the command signs only with --mandate, and waits only with --stay.
 
 Examples:
-  claviger custodian consent ada.share --private-file ada.custodian --addr node3:7001
-  claviger custodian consent ada.share --private-file ada.custodian --addr node3:7001 \\
-      --mandate $DIGEST";
+  claviger custodian consent --mandate $DIGEST
+  claviger custodian consent ada.share --private-file ada.custodian --addr node3:7001";
 
 /// What a node that goes on without a majority is told.
 #[derive(Args)]
@@ -79,15 +84,11 @@ pub struct RecoverArgs {
 
 /// Asks for a mandate, or shows its progress.
 pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (endpoint, node) = require_single_node_address(if args.with.is_empty() {
-        settings.new_client()?
-    } else {
-        settings.client_for_slow_calls()?
-    })?;
-    let answer = match (args.rehearsal, args.with.is_empty()) {
+    let (Survivor { endpoint, client: node }, with) = choose_survivor(args, settings).await?;
+    let answer = match (args.rehearsal, with.is_empty()) {
         (true, _) => node.begin_restore_rehearsal().await?,
         (false, true) => node.begin_recovery_without(args.unasked.clone()).await?,
-        (false, false) => node.begin_recovery_with(args.with.clone()).await?,
+        (false, false) => node.begin_recovery_with(with.clone()).await?,
     };
     let (mandate, cluster) = verify_mandate(&answer, None)?;
     if args.rehearsal && !mandate.is_rehearsal() {
@@ -95,48 +96,90 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
             "the node's release does not support rehearsals, and has asked for a real mandate: do not sign it";
         return Err(Failure::new(message).with_next_step("stop the node, and install the release of this tool on it"));
     }
-    let stay: BTreeSet<NodeId> = args.with.iter().copied().map(NodeId).collect();
+    let stay: BTreeSet<NodeId> = with.iter().copied().map(NodeId).collect();
     if mandate.stay != stay {
         let message = "the node's release does not support --with: do not sign the mandate that it asks for";
         return Err(Failure::new(message).with_next_step("install this release on it, or leave --with out"));
     }
     let recovery = answer.recovery.unwrap_or_default();
-    let description = describe_mandate(&mandate, &cluster.chain, &recovery, &fetch_node_location(&node).await)?;
-    let how = "each custodian: claviger custodian consent SHARE_FILE --private-file FILE --addr";
-    let (progress, digest) = (progress_text(&recovery), mandate.digest());
-    let text = format!("{}\n{progress}\n{how} {endpoint} --mandate {digest}", description.text);
-    Ok(CommandReport::new(json!({ "mandate": description.json, "recovery": progress_json(&recovery) }), text))
+    let status = node.cluster_status().await.unwrap_or_default();
+    warn_about_omitted_nodes(&mandate, &status);
+
+    let description = describe_mandate(&mandate, &cluster.chain, &recovery, &status)?;
+    let text = format!(
+        "{}\n{}\neach custodian: claviger custodian consent --addr {endpoint} --mandate {}\n  \
+         (add SHARE_FILE --private-file FILE, unless config.toml names them)\n\
+         node {} exits after the last signature; then start it again: sudo systemctl start clavigerd",
+        description.text,
+        progress_text(&recovery),
+        mandate.digest(),
+        mandate.survivor.node
+    );
+    let json =
+        json!({ "mandate": description.json, "recovery": progress_json(&recovery), "address": endpoint.to_string() });
+    Ok(CommandReport::new(json, text))
 }
 
-/// Shows the mandate, and signs it if `typed_digest` is its digest.
-pub async fn show_or_sign_recovery_mandate(
-    share: &Path,
-    identity: &Path,
-    typed_digest: Option<&str>,
-    only_rehearsal: bool,
+/// Returns the survivor, and the other nodes that stay.
+async fn choose_survivor(args: &RecoverArgs, settings: &CliSettings) -> Result<(Survivor, Vec<u64>), Failure> {
+    let client = settings.new_client()?;
+    let is_slow = !args.with.is_empty() || client.each().len() > 1;
+    let client = if is_slow { settings.client_for_slow_calls()? } else { client };
+
+    match survivor::from_single_address(&client) {
+        Some(survivor) => Ok((survivor, args.with.clone())),
+        None if args.with.is_empty() && args.unasked.is_empty() && !args.rehearsal => survivor::propose(&client).await,
+        None => {
+            Err(Failure::new("this command needs the address of one node")
+                .with_next_step("name it with --addr HOST:PORT"))
+        }
+    }
+}
+
+/// Programs may depend on such a node.
+fn warn_about_omitted_nodes(mandate: &Mandate, status: &v1::GetClusterStatusResponse) {
+    let is_omitted = |node: &u64| NodeId(*node) != mandate.survivor.node && !mandate.stay.contains(&NodeId(*node));
+    let running = status.nodes.iter().filter(|node| survivor::has_its_data(node)).map(|node| node.node);
+
+    let omitted = Vec::from_iter(running.filter(is_omitted));
+    if !omitted.is_empty() {
+        warn(&format!(
+            "warning: this mandate removes and shuts down {}, which can still be reached",
+            format_nodes(omitted.iter())
+        ));
+    }
+}
+
+pub struct ConsentOptions {
+    pub typed_digest: Option<String>,
+    pub only_rehearsal: bool,
+    pub stays: bool,
+}
+
+/// Shows the mandate, signs it if the custodian agrees, and may stay to offer the share.
+pub async fn consent_to_mandate(
+    files: &CustodianFiles,
+    options: &ConsentOptions,
     settings: &CliSettings,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    let (_, node) = require_single_node_address(settings.new_client()?)?;
+    let node = survivor::find_node_that_asks(&settings.new_client()?).await?.client;
+    let identity = &files.private;
     let private = custodian_files::read_private_key_file(identity)?;
-    let opened = custodian_files::decrypt_and_verify_share_file(share, &private)?;
+    let opened = custodian_files::decrypt_and_verify_share_file(&files.share, &private)?;
     check_caller_is_holder(&node, &opened)?;
     let v1::GetRecoveryResponse { recovery, proof } = node.recovery().await.map_err(recovery_failure)?;
     let response = v1::BeginRecoveryResponse { recovery, proof };
     let (mandate, cluster) = verify_mandate(&response, Some(&opened))?;
-    if only_rehearsal && !mandate.is_rehearsal() {
+    if options.only_rehearsal && !mandate.is_rehearsal() {
         return Err(Failure::new("nothing is signed: this is a real mandate, which would replace the running cluster")
             .with_next_step(
                 "ask the operator to start again on an empty node, with `claviger operator recover --rehearsal`",
             ));
     }
 
-    let mut description = describe_mandate(
-        &mandate,
-        &cluster.chain,
-        &response.recovery.unwrap_or_default(),
-        &fetch_node_location(&node).await,
-    )?;
+    let status = node.cluster_status().await.unwrap_or_default();
+    let mut description = describe_mandate(&mandate, &cluster.chain, &response.recovery.unwrap_or_default(), &status)?;
     // A rehearsal loses no data.
     if !mandate.is_rehearsal()
         && cluster.proven_state().map_or(Ok(true), |state| state.is_behind_saved_state(identity))?
@@ -152,14 +195,25 @@ pub async fn show_or_sign_recovery_mandate(
         description.text += SIGNED_ANOTHER_WARNING;
         description.json["signed_another"] = json!(true);
     }
-    let Some(typed_digest) = typed_digest else {
-        let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, run \
-                   the command again with --mandate DIGEST";
-        let text = format!("{}\n{how}", description.text);
-        return Ok(CommandReport::new(json!({ "mandate": description.json, "signed": false }), text));
-    };
-    check_typed_digest(&mandate, typed_digest)?;
-    out.print_progress(&description.text)?;
+
+    match &options.typed_digest {
+        Some(typed_digest) => check_typed_digest(&mandate, typed_digest)?,
+        None if is_interactive() => {
+            description.text += "\nSign only if the operator reads out the same digest as in the first line."
+        }
+        None => {
+            let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, run \
+                       the command again with --mandate DIGEST";
+            let text = format!("{}\n{how}", description.text);
+            return Ok(CommandReport::new(json!({ "mandate": description.json, "signed": false }), text));
+        }
+    }
+    if is_interactive() {
+        confirm_only_if_interactive(&description.text, "sign this mandate")?;
+    } else {
+        out.print_progress(&description.text)?;
+    }
+
     // Save the mandate before the signature is sent: the signature counts even if the answer is lost.
     if let Some(state) = state {
         state.remember_signed_mandate(identity, mandate.generation, Some(&mandate.digest()));
@@ -167,16 +221,28 @@ pub async fn show_or_sign_recovery_mandate(
     let (digest, consent) = (mandate.digest(), private.sign_consent(&mandate.digest(), &opened));
     let request = v1::ConsentToRecoveryRequest { mandate: digest.to_bytes().into(), consent: Some(consent) };
     let recovery = node.consent_to_recovery(request).await.map_err(recovery_failure)?.recovery.unwrap_or_default();
-    let next = match recovery.given {
-        true => format!(
-            "enough custodians have signed: node {} now exits; start it again, then open it with `claviger custodian \
-             offer`",
-            mandate.survivor.node
+    let survivor = mandate.survivor.node;
+    let next = match (recovery.given, options.stays) {
+        (true, true) => {
+            format!("enough custodians have signed: node {survivor} now exits; tell the operator to start it again")
+        }
+        (true, false) => format!(
+            "enough custodians have signed: node {survivor} now exits; start it again, then open it with `claviger custodian offer`"
         ),
-        false => progress_text(&recovery),
+        (false, _) => progress_text(&recovery),
     };
-    let json = json!({ "mandate": description.json, "signed": true, "recovery": progress_json(&recovery) });
-    Ok(CommandReport::new(json, format!("signed\n{next}")))
+    let mut json = json!({ "mandate": description.json, "signed": true, "recovery": progress_json(&recovery) });
+    if !options.stays {
+        return Ok(CommandReport::new(json, format!("signed\n{next}")));
+    }
+
+    out.print_progress(&format!("signed\n{next}"))?;
+    if restart::await_need_for_share(&node, &mandate, out).await? {
+        let offer = OfferOptions { mandate: Some(digest), stays: true, ..Default::default() };
+        offer_decrypted_share(&node, files, private, opened, offer, out).await?;
+    }
+    json["opened"] = json!(true);
+    Ok(CommandReport::new(json, format!("node {survivor} is open, and continues the cluster: you are done")))
 }
 
 /// Warns a custodian who has seen a newer state of the cluster than the one that would continue.
@@ -217,18 +283,6 @@ fn check_typed_digest(mandate: &Mandate, typed_digest: &str) -> Result<(), Failu
 /// Longest validity of a mandate, in milliseconds: a node asks for an hour, and another hour allows for clocks that
 /// differ.
 const MANDATE_MS_MAX: u64 = 2 * 3_600_000;
-
-/// A mandate is for one node, so exactly one address must be given.
-fn require_single_node_address(client: Client) -> Result<(Endpoint, Client), Failure> {
-    let mut nodes = client.each();
-    match (nodes.pop(), nodes.is_empty()) {
-        (Some(one), true) => Ok(one),
-        _ => {
-            Err(Failure::new("this command needs the address of one node")
-                .with_next_step("name it with --addr HOST:PORT"))
-        }
-    }
-}
 
 /// Verifies the mandate with the node's proof. The mandate must be for this cluster and its next generation, and for a
 /// node that is in the member list, or comes from outside with a snapshot.
@@ -277,19 +331,14 @@ struct MandateDescription {
     text: String,
 }
 
-/// The location that the node reports for itself; empty if it reports none. The `region` of the genesis is the same for
-/// all nodes.
-async fn fetch_node_location(node: &Client) -> String {
-    let status = node.cluster_status().await.unwrap_or_default();
-    status.nodes.into_iter().find(|one| one.node == status.node).map(|own| own.location).unwrap_or_default()
-}
-
 fn describe_mandate(
     mandate: &Mandate,
     chain: &ConfigChain,
     recovery: &v1::Recovery,
-    location: &str,
+    status: &v1::GetClusterStatusResponse,
 ) -> Result<MandateDescription, Failure> {
+    // The `region` of the genesis is the same for all nodes.
+    let location = status.nodes.iter().find(|one| one.node == status.node).map_or("", |own| &own.location);
     let genesis = chain.signed_genesis().map(|founding| &founding.genesis);
     let (cluster, region) = genesis.map(|g| (g.cluster.to_string(), g.region.to_string())).unwrap_or_default();
     let survivor = &mandate.survivor;
@@ -334,6 +383,11 @@ fn describe_mandate(
             join_node_ids(nodes)
         ),
     };
+    let still_serve = status.nodes.iter().filter(|node| leave.contains(&node.node) && node.cut_off_time_left.is_some());
+    let still_serve = String::from_iter(still_serve.map(|node| {
+        let risk = revocation::describe_lease(node);
+        format!("\nATTENTION   node {} may still run. {risk} Seal it or shut it down first", node.node)
+    }));
     let asked = |one: &v1::MemberAnswer| {
         format!("\nasked       node {} at {}: {}", one.node, one.address.escape_debug(), one.answer.escape_debug())
     };
@@ -349,7 +403,7 @@ fn describe_mandate(
     };
     let text = format!(
         "{purpose}mandate     {}\ncluster     {cluster}\nlineage     {}\n            read aloud {}\nasked by    {}\ngeneration  {}\ncontinues   node {} {beside}, disk {}{place}\n\
-         data        {state}\nremoves     {left}\nuntil       {}{asked}{unasked}",
+         data        {state}\nremoves     {left}\nuntil       {}{asked}{unasked}{still_serve}",
         mandate.digest(),
         mandate.lineage,
         spoken_fingerprint(&mandate.lineage),

@@ -2,20 +2,16 @@
 //!
 //! This is only a help: without the file, every problem is still reported.
 
+use super::state_file::StateFile;
 use crate::commands::checks::{CheckFinding, CheckKind};
-use crate::files::{self, ReadableBy};
-use crate::output::warn;
 use claviger_core::crypto::sha256;
-use claviger_host::home::find_home_folder;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::{env, fs};
 
 /// Words of a message that change from day to day, as in "in 3 days" and "2 hours ago".
 const TIME_WORDS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year"];
 
 pub struct KnownProblems {
-    file: PathBuf,
+    file: StateFile,
     /// None before the first run.
     fingerprints: Option<BTreeSet<String>>,
 }
@@ -23,20 +19,8 @@ pub struct KnownProblems {
 impl KnownProblems {
     /// Each cluster and command has its own file, because each may reach other people. None if the user has no folder for state.
     pub fn load(lineage: &[u8], command: &str) -> Option<KnownProblems> {
-        let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let of_user = || {
-            Some(
-                variable("XDG_STATE_HOME")
-                    .or(find_home_folder().map(|home| home.join(".local/state")))?
-                    .join("claviger"),
-            )
-        };
-        // systemd sets the first variable.
-        let folder = variable("STATE_DIRECTORY").or_else(of_user)?;
-
-        let name = sha256(&[lineage, command.as_bytes()]);
-        let file = folder.join(format!("doctor-{}", hex::encode(&name.0[..8])));
-        let fingerprints = fs::read_to_string(&file).ok().map(|text| text.lines().map(str::to_owned).collect());
+        let file = StateFile::named_after("doctor", &[lineage, command.as_bytes()])?;
+        let fingerprints = file.read().map(|text| text.lines().map(str::to_owned).collect());
         Some(KnownProblems { file, fingerprints })
     }
 
@@ -50,14 +34,7 @@ impl KnownProblems {
 
     /// Call this only once a person has been told.
     pub fn save(&self) {
-        let text = String::from_iter(self.fingerprints.iter().flatten().map(|line| format!("{line}\n")));
-        let saved = self.file.parent().map_or(Ok(()), files::create_private_dir);
-
-        if let Err(failure) =
-            saved.and_then(|()| files::write_atomically(&self.file, text.as_bytes(), ReadableBy::Owner))
-        {
-            warn(&format!("the next notification cannot say which problems are new: {}", failure.message));
-        }
+        self.file.write(&String::from_iter(self.fingerprints.iter().flatten().map(|line| format!("{line}\n"))));
     }
 }
 

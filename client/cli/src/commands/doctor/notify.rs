@@ -43,12 +43,22 @@ impl NotifyArgs {
         format: OutputFormat,
         on_delivered: impl FnOnce(),
     ) -> Result<CommandReport, Failure> {
-        let Some(command) = &self.notify else { return result };
-        let exit = result.as_ref().map_or_else(|failure| failure.exit, |report| report.exit);
-        if exit == 0 && !self.notify_test {
+        if result.as_ref().is_ok_and(|report| report.exit == 0) && !self.notify_test {
             on_delivered();
             return result;
         }
+        self.send(result, format, on_delivered)
+    }
+
+    /// As [`NotifyArgs::deliver`], but also if all is well.
+    pub fn send(
+        &self,
+        result: Result<CommandReport, Failure>,
+        format: OutputFormat,
+        on_delivered: impl FnOnce(),
+    ) -> Result<CommandReport, Failure> {
+        let Some(command) = &self.notify else { return result };
+        let exit = result.as_ref().map_or_else(|failure| failure.exit, |report| report.exit);
 
         let exit = match run_with_input(command, self.format_message(&result, format)).inspect(|()| on_delivered()) {
             Ok(()) if self.notify_test => 0,

@@ -110,6 +110,7 @@ impl AliasTargetArgs {
 
 pub async fn run(verb: AliasVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
+    let takes_away = matches!(verb, AliasVerb::Update(_) | AliasVerb::Delete(_));
     let changed = match verb {
         AliasVerb::List => return list(&client, settings.default_tenant()?.as_str()).await,
         AliasVerb::Create(args) => {
@@ -133,7 +134,8 @@ pub async fn run(verb: AliasVerb, settings: &CliSettings) -> Result<CommandRepor
     })?;
     let alias = alias.unwrap_or_default();
     let text = format!("{} {outcome} {}", alias.name, alias.key);
-    Ok(CommandReport::new(json!({ "alias": alias_json(&alias), "revision": revision }), text))
+    let report = CommandReport::new(json!({ "alias": alias_json(&alias), "revision": revision }), text);
+    Ok(if takes_away { crate::revocation::await_all_nodes(&client, report).await } else { report })
 }
 
 /// Sorted by name.

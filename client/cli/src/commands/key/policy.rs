@@ -2,20 +2,24 @@
 
 use crate::backup_status::{BackupGap, rotates_after_backup};
 use crate::clock;
+use crate::commands::status::require_feature_level;
 use crate::confirm::confirm_only_if_interactive;
 use crate::display::{format_timestamp, format_timestamp_seconds, to_unix_ms};
 use crate::failure::Failure;
-use crate::key_rules::{self, fetch_tenant_rules};
+use crate::key_rules;
 use crate::output::{CommandReport, format_table, warn};
 use crate::period;
+use crate::revocation;
 use crate::settings::CliSettings;
 use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::Args;
 use claviger_client::{Client, message, v1};
 use claviger_core::algorithm::AlgorithmSet;
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::keys::rules::{KeyRules, KeyRulesChange};
 use prost_types::Duration;
 use serde_json::json;
+use std::time::Instant;
 
 pub const EXAMPLES: &str = "\
 Without options, the command shows the rules. With --tenant, it shows or changes the rules of one tenant, which can only \
@@ -29,8 +33,13 @@ Examples:
   claviger key policy --max-rotation-period 90 --min-destroy-wait 30 --forbid-exportable
   claviger key policy --tenant cards --allowed-algorithms aes_256_gcm,ec_sign_p384_sha384
   claviger key policy --rotate-after-backup
+  claviger key policy --serve-cut-off 12
+  claviger key policy --tenant cards --serve-cut-off 0
   claviger key policy --exempt root-ca
   claviger key policy --forbid-exportable=false --max-rotation-period 0";
+
+const LEASE_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
+const LEASE_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// The rules to change.
 #[derive(Args)]
@@ -60,6 +69,10 @@ pub struct KeyPolicyArgs {
     /// Accept new KMIP keys for this long, such as 1h, even if the copies are behind. Up to 7 days; 0 ends this.
     #[arg(long, value_name = "DAYS", value_parser = period::parse)]
     allow_kmip_without_backup: Option<Duration>,
+    /// Let open learners keep using keys for this long after they lose the voters, up to 12 hours; 0 ends this. No revocation reaches
+    /// them meanwhile. With --tenant, 0 opts out, and the cluster's value opts in again.
+    #[arg(long, value_name = "HOURS", value_parser = period::parse_hours)]
+    serve_cut_off: Option<Duration>,
     /// Exempt a key that must not rotate from --max-rotation-period, and end its schedule. Custodians must approve.
     #[arg(long, value_name = "KEY", conflicts_with = "end_exemption")]
     exempt: Option<String>,
@@ -97,6 +110,7 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
 
     let sets_rule = args.rotate_after_backup.is_some()
         || args.allow_kmip_without_backup.is_some()
+        || args.serve_cut_off.is_some()
         || change != KeyRulesChange::default();
 
     if let Some(key) = args.exempt.as_ref().or(args.end_exemption.as_ref()) {
@@ -108,18 +122,22 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
         return change_exemption(&client, settings.to_full_key_name(key)?.to_string(), args.exempt.is_some()).await;
     }
 
-    if let Some(configured) =
-        settings.configured_tenant()?.filter(|_| tenant.is_none() && change != KeyRulesChange::default())
-    {
+    let may_mean_tenant = change != KeyRulesChange::default() || args.serve_cut_off.is_some();
+    if let Some(configured) = settings.configured_tenant()?.filter(|_| tenant.is_none() && may_mean_tenant) {
         let warning =
             format!("Without --tenant, this changes the rules of the whole cluster, and not only of {configured}.");
         confirm_only_if_interactive(&warning, "go on")?;
     }
 
+    if args.serve_cut_off.is_some() {
+        // An older node would ignore the field.
+        require_feature_level(&client, FeatureLevel::CUT_OFF, "--serve-cut-off").await?;
+    }
     if sets_rule {
         let mut request = key_rules::to_request(tenant, &change);
         request.rotate_after_backup = args.rotate_after_backup;
         request.allow_objects_without_backup = args.allow_kmip_without_backup;
+        request.serve_cut_off = args.serve_cut_off;
         client.update_key_policy(request).await?;
     }
     if change.rotation_period_max_ms.is_some_and(|ms| ms > 0) {
@@ -128,7 +146,34 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
         );
     }
 
-    show(&client, tenant).await
+    let report = show(&client, tenant).await?;
+    let Some(time) = args.serve_cut_off else { return Ok(report) };
+    if time.seconds > 0 && tenant.is_none() {
+        await_leases(&client).await?;
+    }
+    Ok(revocation::await_all_nodes(&client, report).await)
+}
+
+/// The rule protects a learner only once that learner has stored its lease.
+async fn await_leases(client: &Client) -> Result<(), Failure> {
+    let started = Instant::now();
+    loop {
+        let mut learners = client.cluster_status().await?.nodes;
+        learners.retain(|node| node.wanted() == v1::MemberRole::Learner && !node.witness);
+        if learners.is_empty() {
+            warn("the rule applies only to learners, and this cluster has none");
+        }
+
+        learners.retain(|node| node.cut_off_time_left.is_none());
+        let is_due = learners.iter().any(|node| node.state() == v1::SealState::Open);
+        if !is_due || started.elapsed() > LEASE_WAIT {
+            for node in learners {
+                warn(&format!("the rule applies to node {} once that node is open and has caught up", node.node));
+            }
+            return Ok(());
+        }
+        tokio::time::sleep(LEASE_POLL_INTERVAL).await;
+    }
 }
 
 async fn change_exemption(client: &Client, name: String, is_exempt: bool) -> Result<CommandReport, Failure> {
@@ -160,8 +205,11 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
 
     let cluster_rules = key_rules::from_proto(status.key_policy.as_ref().and_then(|policy| policy.rules.as_ref()));
     let mut own_rules = KeyRules::default();
+    let mut has_opted_out = false;
     if let Some(tenant) = tenant {
-        own_rules = fetch_tenant_rules(client, tenant).await?;
+        let policy = client.get_tenant(&format!("tenants/{tenant}")).await?.tenant.unwrap_or_default();
+        own_rules = key_rules::from_proto(policy.key_rules.as_ref());
+        has_opted_out = policy.stops_when_cut_off;
         warn_if_tenant_is_empty(client, &format!("tenants/{tenant}")).await;
     }
     let rules = cluster_rules.combine(own_rules);
@@ -180,6 +228,14 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
     };
     rows.push(vec!["rotate_after_backup".into(), waiting.into()]);
 
+    let cut_off = status.key_policy.as_ref().and_then(|policy| policy.serve_cut_off).filter(|_| !has_opted_out);
+    let cut_off_text = match cut_off {
+        Some(time) => format!("{}: open learners use keys for this long without the voters", period::to_text(time)),
+        None if has_opted_out => "off: the tenant has opted out".to_owned(),
+        None => "off".to_owned(),
+    };
+    rows.push(vec!["serve_cut_off".into(), cut_off_text]);
+
     let override_end = status.key_policy.as_ref().and_then(|policy| policy.allow_objects_without_backup_until);
     let override_end = override_end.filter(|end| to_unix_ms(Some(end)) > clock::now());
     if let Some(end) = &override_end {
@@ -192,6 +248,7 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
     let mut json = json!({ "policy": key_rules::to_json(rules), "revision": status.revision });
     json["allow_kmip_without_backup_until"] = json!(override_end.map(|end| format_timestamp(Some(&end))));
     json["policy"]["rotate_after_backup"] = is_on.into();
+    json["policy"]["serve_cut_off_seconds"] = json!(period::to_seconds(cut_off));
     if tenant.is_some() {
         json["tenant_rules"] = key_rules::to_json(own_rules);
     }

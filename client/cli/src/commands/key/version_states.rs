@@ -7,6 +7,7 @@ use crate::confirm::confirm_only_if_interactive;
 use crate::display::{is_in_hsm, last_use_date, name_with_aliases, primary_version, version_state_label};
 use crate::failure::Failure;
 use crate::output::{CommandReport, warn};
+use crate::revocation;
 use crate::settings::CliSettings;
 use clap::{ArgGroup, Args};
 use claviger_client::v1::KeyVersionState::{DestroyScheduled, Disabled, Enabled};
@@ -71,6 +72,9 @@ pub struct KeyDestroyArgs {
     /// Do not ask for confirmation. The command asks only on a terminal.
     #[arg(long)]
     yes: bool,
+    /// Go ahead even if a cut-off learner may still encrypt with these versions. That data can become unreadable.
+    #[arg(long)]
+    leaked: bool,
 }
 
 /// What to restore.
@@ -111,18 +115,23 @@ pub async fn enable(args: KeyEnableArgs, settings: &CliSettings) -> Result<Comma
 
 pub async fn disable(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let Some(ranges) = &args.version else {
-        let response = settings.new_client()?.disable_key(&full_key_name(&args.key, settings)?).await?;
-        return key_report(response.key, response.revision);
+        let client = settings.new_client()?;
+        let response = client.disable_key(&full_key_name(&args.key, settings)?).await?;
+        return Ok(revocation::await_all_nodes(&client, key_report(response.key, response.revision)?).await);
     };
 
     let mut editor = KeyEditor::fetch(&args.key, settings).await?;
     editor.change_ranges(VersionCall::Disable, ranges).await?;
-    editor.report()
+    Ok(revocation::await_all_nodes(&editor.client, editor.report()?).await)
 }
 
 pub async fn destroy(args: KeyDestroyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let mut editor = KeyEditor::fetch(&args.chosen.key, settings).await?;
     let ranges = args.chosen.version.as_ref();
+    if args.leaked {
+        editor.client = editor.client.for_leaked_versions();
+    }
+
     let primary = editor.key.primary_version;
     if ranges.is_some_and(|ranges| ranges.as_single().is_none() && ranges.contains(primary)) {
         return Err(Failure::new(format!("the range includes the primary version, {primary}; nothing was changed"))
@@ -150,7 +159,7 @@ pub async fn destroy(args: KeyDestroyArgs, settings: &CliSettings) -> Result<Com
         report.text +=
             "\nThe object stays in the HSM until you delete it there. Note its ID now: `claviger key get` shows it.";
     }
-    Ok(report)
+    Ok(revocation::await_all_nodes(&editor.client, report).await)
 }
 
 pub async fn restore(args: KeyRestoreArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {

@@ -30,6 +30,8 @@ pub fn member_state_label(node: &v1::NodeStatus) -> &'static str {
         (_, false) if node.refuses => "answers, but refuses the node that was asked",
         (_, false) => "unreachable",
         (_, true) if node.votes && node.state() == v1::SealState::Uninitialized => NO_DATA_LABEL,
+        (_, true) if node.witness && node.state() == v1::SealState::Sealed => "witness",
+        (_, true) if node.not_serving_reason == "cut_off" => "open, cut off",
         (_, true) if node.state() == v1::SealState::Open && node.serving == Some(false) => "open, cannot answer",
         (_, true) => seal_state_label(node.state),
     }
@@ -84,7 +86,7 @@ fn member_json(node: &v1::NodeStatus) -> Value {
         "reachable": node.reachable, "state": seal_state_label(node.state), "last_log_index": node.last_log_index,
         "applied_index": node.applied_index, "matched_index": node.matched_index, "address": node.address,
         "key_hash": hex::encode(&node.key_hash), "disk": hex::encode(&node.disk), "links": node.links,
-        "location": node.location,
+        "location": node.location, "witness": node.witness,
     })
 }
 

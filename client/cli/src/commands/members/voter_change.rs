@@ -1,15 +1,65 @@
-//! `claviger operator promote` with several nodes: changes all voters in one step, to move to another region for example.
+//! `claviger operator demote`, and `promote` with several nodes: changes all voters in one step, to move to another region for example.
 
 use super::retirement::voter_count_warning;
 use super::{POLL_INTERVAL, WaitArgs, find_member, has_caught_up, is_voter};
 use crate::confirm::{confirm_only_if_interactive, confirm_or_require_yes_flag};
 use crate::failure::Failure;
+use crate::location_loss::{LossEffect, list_losses, place_members};
 use crate::output::{CommandReport, Printer};
+use crate::settings::CliSettings;
+use clap::Args;
 use claviger_client::Client;
 use claviger_client::v1::{GetClusterStatusResponse, MemberRole, SealState};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+
+pub const DEMOTE_EXAMPLES: &str = "\
+A learner stores all data and serves calls, but changes do not wait for it, and its loss does not stop the cluster.
+
+Examples:
+  claviger operator demote 4,5,6";
+
+/// Voters to demote.
+#[derive(Args)]
+pub struct DemoteArgs {
+    /// The voters' numbers, separated by commas.
+    #[arg(id = "node", value_name = "N", value_delimiter = ',', required = true)]
+    nodes: Vec<u64>,
+    /// Do not ask for confirmation, even if only one voter remains.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    patience: WaitArgs,
+}
+
+pub async fn demote(args: &DemoteArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+    let change = VoterChange { promoted: &[], demoted: &args.nodes };
+    change.apply_and_wait(&settings.client_for_slow_calls()?, args.yes, &args.patience, out).await
+}
+
+/// Makes `voters` the only voters.
+pub(super) async fn set_voters(
+    client: &Client,
+    voters: &[u64],
+    yes: bool,
+    wait: &WaitArgs,
+    out: &Printer,
+) -> Result<CommandReport, Failure> {
+    let status = client.newest_cluster_status().await?;
+    let before = VoterChange { promoted: &[], demoted: &[] }.voters_after(&status);
+
+    let promoted = Vec::from_iter(voters.iter().copied().filter(|node| !before.contains(node)));
+    let demoted = Vec::from_iter(before.into_iter().filter(|node| !voters.contains(node)));
+    VoterChange { promoted: &promoted, demoted: &demoted }.apply_and_wait(client, yes, wait, out).await
+}
+
+/// A line for each location that has exactly half of the voters.
+pub(super) fn describe_fragile_locations(status: &GetClusterStatusResponse) -> String {
+    let losses = list_losses(&place_members(&status.nodes), 0);
+    let fragile = losses.iter().filter(|loss| loss.effect == LossEffect::StopsTheOthers);
+    fragile.map(|loss| format!("\n{}", loss.describe())).collect()
+}
 
 /// The nodes that become voters, and the voters that become learners.
 pub(super) struct VoterChange<'a> {
@@ -40,25 +90,20 @@ impl VoterChange<'_> {
             }
         };
         if !done {
-            let after = self.voters_after(&status).len();
+            let voters = Vec::from_iter(self.voters_after(&status));
+            let after = voters.len();
             match voter_count_warning(after).filter(|_| after < FAULT_TOLERANT_VOTERS_MIN && !yes) {
                 Some(_) if after == 1 => confirm_or_require_yes_flag(
                     &format!(
                         "only {} would vote: if its disk fails, the cluster stops and keys may be lost",
-                        format_nodes(self.promoted)
+                        format_nodes(&voters)
                     ),
                     "move the votes",
                 )?,
                 Some(few) => confirm_only_if_interactive(&few, "move the votes")?,
                 None => {}
             }
-            let promoted = format_nodes(self.promoted);
-            out.print_progress(&format!("waiting for {promoted} to catch up; nothing changes before"))?;
-            let near =
-                |status: &GetClusterStatusResponse| self.promoted.iter().all(|node| has_caught_up(status, *node));
-            wait.poll_until(client, &format!("still waiting for {promoted} to catch up"), near).await?;
-            client.move_votes(self.promoted, self.demoted).await?;
-            out.print_progress(&format!("moving the votes to {promoted}"))?;
+            self.send(client, wait, out).await?;
         }
         let moved = |status: &GetClusterStatusResponse| {
             let voted = self.promoted.iter().all(|node| is_voter(status, *node))
@@ -66,14 +111,21 @@ impl VoterChange<'_> {
             voted && !status.moving && is_voter(status, status.leader)
         };
         let changed = !done || !moved(&status);
-        let status = wait
-            .poll_until(client, &format!("still waiting for the vote of {}", format_nodes(self.promoted)), moved)
-            .await?;
+        let what = match self.promoted {
+            [] => "the votes are still moving".to_owned(),
+            promoted => format!("still waiting for the vote of {}", format_nodes(promoted)),
+        };
+        let status = wait.poll_until(client, &what, moved).await?;
         let voters: Vec<u64> = self.voters_after(&status).into_iter().collect();
         let json = json!({ "nodes": self.promoted, "voters": voters, "leader": status.leader, "roster_epoch": status.roster_epoch, "changed": changed });
-        let note = if changed { String::new() } else { unchanged_note(self.demoted) };
+        let replaced = if self.promoted.is_empty() { &[] } else { self.demoted };
+        let note =
+            if changed { String::new() } else { unchanged_note(replaced) } + &describe_fragile_locations(&status);
         let few = voter_count_warning(voters.len()).map(|few| format!("\n{few}")).unwrap_or_default();
-        let sealed = status.nodes.iter().filter(|one| voters.contains(&one.node) && one.state() != SealState::Open);
+        let sealed = status
+            .nodes
+            .iter()
+            .filter(|one| voters.contains(&one.node) && !one.witness && one.state() != SealState::Open);
         let sealed: Vec<u64> = sealed.map(|one| one.node).collect();
         let sealed = match sealed.is_empty() {
             true => String::new(),
@@ -83,6 +135,21 @@ impl VoterChange<'_> {
             json,
             format!("{} vote, and node {} leads{note}{few}{sealed}", format_nodes(&voters), status.leader),
         ))
+    }
+
+    async fn send(&self, client: &Client, wait: &WaitArgs, out: &Printer) -> Result<(), Failure> {
+        if self.promoted.is_empty() {
+            client.demote_voters(self.demoted).await?;
+            return out.print_progress(&format!("taking the votes from {}", format_nodes(self.demoted)));
+        }
+
+        let promoted = format_nodes(self.promoted);
+        out.print_progress(&format!("waiting for {promoted} to catch up; nothing changes before"))?;
+        let near = |status: &GetClusterStatusResponse| self.promoted.iter().all(|node| has_caught_up(status, *node));
+        wait.poll_until(client, &format!("still waiting for {promoted} to catch up"), near).await?;
+
+        client.move_votes(self.promoted, self.demoted).await?;
+        out.print_progress(&format!("moving the votes to {promoted}"))
     }
 
     /// True if a learner that should become a voter does not answer.

@@ -5,6 +5,7 @@ use crate::commands::status::{self, GatheredStatus};
 use crate::display::name_node;
 use crate::failure::{EXIT_FAILED, EXIT_SEALED, Failure};
 use crate::output::CommandReport;
+use crate::revocation;
 use crate::settings::CliSettings;
 use claviger_client::{Client, Error, Why, v1};
 use futures_util::future::join_all;
@@ -58,7 +59,8 @@ pub(super) async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Fa
             format!("every node was told to seal itself, but it is unknown whether all have: {}", error.message)
         }
     };
-    Ok(CommandReport { exit, ..CommandReport::new(json, format!("seal epoch {}\n{text}", answer.seal_epoch)) })
+    let report = CommandReport { json, text: format!("seal epoch {}\n{text}", answer.seal_epoch), exit };
+    Ok(revocation::await_all_nodes(&client, report).await)
 }
 
 async fn is_any_node_open(client: &Client) -> bool {
@@ -115,8 +117,12 @@ pub(super) async fn seal_one_node(settings: &CliSettings) -> Result<CommandRepor
     let Some(status) = status else {
         return Ok(CommandReport::new(json, text + "\nother nodes may still be open: see `claviger operator status`"));
     };
-    let others =
-        || status.nodes.iter().filter(|other| other.node != sealed && other.wanted() != v1::MemberRole::Retired);
+    let others = || {
+        status
+            .nodes
+            .iter()
+            .filter(|other| other.node != sealed && !other.witness && other.wanted() != v1::MemberRole::Retired)
+    };
     let open: Vec<u64> = others()
         .filter(|other| other.reachable && other.state() == v1::SealState::Open)
         .map(|other| other.node)

@@ -1,6 +1,6 @@
 //! Compares a plan with what earlier runs wrote, before any file changes.
 
-use super::cluster_plan::{ClusterPlan, PlanNames, caller_folder, host_folder};
+use super::cluster_plan::{ClusterPlan, PlanNames, host_folder};
 use crate::commands::cert::authority::AuthorityFolders;
 use crate::commands::cert::directory::check_signer;
 use crate::failure::Failure;
@@ -32,7 +32,16 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
                 .with_next_step("for another cluster, name a new directory with --out"));
         }
     }
-    for ((number, _), host) in plan.nodes().zip(plan.hosts.get_ref().values()) {
+    for node in plan.planned_nodes() {
+        let (number, host) = (node.id(), node.host);
+        let is_installed = !out.join(host_folder(number)).join("tls/peer.key").exists();
+        if is_installed && last.find_node(number).is_some_and(|old| old.is_witness != node.is_witness) {
+            let problem =
+                format!("node {number} is installed, and a node can neither become a witness nor stop being one");
+            return Err(Failure::new(plan.locate(host.offset, problem))
+                .with_next_step("give this host a number that no node has had"));
+        }
+
         let file = out.join(format!("host-{number}/tls/server.pem"));
         if !file.exists() {
             continue;
@@ -68,8 +77,8 @@ fn check_certificates(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
         }
         certificates.extend([(tls.join("server.pem"), &callers), (tls.join("peer.pem"), &peers)]);
     }
-    for (kind, name) in plan.callers() {
-        certificates.push((out.join(caller_folder(kind, &name)).join("tls.crt"), &callers));
+    for caller in plan.callers() {
+        certificates.push((out.join(caller.folder).join("tls.crt"), &callers));
     }
 
     certificates
@@ -100,7 +109,7 @@ pub fn describe_unapplied_changes(plan: &ClusterPlan, last: &ClusterPlan) -> Vec
         let text = format!(
             "node {number} stays a member until `claviger operator remove {number}`, a replacement or a recovery removes it"
         );
-        add(plan.hosts.span().start, text);
+        add(plan.hosts_offset(), text);
     }
     let uris = |kind: IdentityKind, names: &PlanNames| BTreeSet::from_iter(plan.uris(kind, names));
     let shares = |of: &ClusterPlan| (uris(IdentityKind::Custodian, of.custodians.get_ref()), of.threshold());
@@ -119,8 +128,17 @@ pub fn describe_unapplied_changes(plan: &ClusterPlan, last: &ClusterPlan) -> Vec
             add(new.first().map_or(0, |name| name.offset), text);
         }
     }
+    for uri in last.backup_uris().iter().filter(|uri| !plan.backup_uris().contains(uri)) {
+        add(
+            plan.hosts_offset(),
+            format!("an old backup program keeps its rights until you run `claviger role delete {uri}`"),
+        );
+    }
     if last.max_rotation_period.is_some() && plan.max_rotation_period.is_none() {
         add(0, "the rule max_rotation_period stays until you run `claviger key policy --max-rotation-period 0`".into());
+    }
+    if last.serve_cut_off_ms().is_some_and(|ms| ms > 0) && plan.serve_cut_off.is_none() {
+        add(0, "the rule serve_cut_off stays until you run `claviger key policy --serve-cut-off 0`".into());
     }
     if last.has_slots() && plan.open_by != last.open_by {
         let text = "the old slots can still open the nodes until you run `claviger operator slot remove` for each";

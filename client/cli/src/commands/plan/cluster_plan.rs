@@ -1,6 +1,7 @@
 //! Reads and checks a plan file. Each error and warning names its line.
 
 use super::node_settings::{AuditLimits, KmipPlan, ListenPlan, TokensPlan, TransitPlan, check_node_settings};
+use super::regions::{HoursSetting, PlannedBackup, RegionPlan, check_layout};
 use crate::commands::cert::authority::CallersCa;
 use crate::commands::cert::host::Host;
 use crate::commands::cert::lifetime::{BACKUP_NAME, RENEWED_DAYS_MAX};
@@ -34,6 +35,12 @@ const UNUSABLE_BACKUP_FOLDERS: [&str; 6] = ["/home", "/root", "/run", "/tmp", "/
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostNumber(NonZeroU32);
 
+impl HostNumber {
+    pub fn get(&self) -> u32 {
+        self.0.get()
+    }
+}
+
 impl FromStr for HostNumber {
     type Err = &'static str;
 
@@ -44,6 +51,7 @@ impl FromStr for HostNumber {
 }
 
 pub type PlanNames = Vec<Located<Segment>>;
+pub type HostList = Spanned<BTreeMap<Located<HostNumber>, Located<Host>>>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -61,8 +69,14 @@ pub struct ClusterPlan {
     #[serde(default)]
     pub dns: Vec<Located<Host>>,
     pub open_by: Spanned<OpenBy>,
-    pub hosts: Spanned<BTreeMap<Located<HostNumber>, Located<Host>>>,
-    pub backup: BackupPlan,
+    pub hosts: Option<HostList>,
+    pub backup: Option<BackupPlan>,
+    #[serde(default)]
+    pub regions: BTreeMap<Located<Segment>, RegionPlan>,
+    /// None if all regions vote.
+    pub voting_region: Option<Located<Segment>>,
+    pub round_trip_ms: Option<Spanned<u64>>,
+    pub serve_cut_off: Option<Spanned<HoursSetting>>,
     pub hsm: Option<HsmPlan>,
     certificate_days: Option<Spanned<u64>>,
     pub callers_ca: Option<CallersCa>,
@@ -96,6 +110,24 @@ pub struct BackupPlan {
 }
 
 impl BackupPlan {
+    /// The destination goes into a unit file, an environment file and a script, so it has no character that needs quoting.
+    fn check_destination(&self) -> Result<(), PlanProblem> {
+        let Located { value: to, offset } = &self.to;
+        let problem = if !self.is_bucket()
+            && (!to.starts_with('/') || Path::new(to).parent().is_none() || to.contains("/.."))
+        {
+            "the destination is an absolute directory such as /srv/backups/acme, or starts with s3://, gs:// or az://"
+                .into()
+        } else if !to.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:".contains(c)) {
+            "the destination may contain only ASCII letters, digits and . _ - / :".into()
+        } else if let Some(folder) = UNUSABLE_BACKUP_FOLDERS.iter().find(|folder| Path::new(to).starts_with(folder)) {
+            format!("the backup service cannot keep files under {folder}: choose a directory such as /srv/backups/acme")
+        } else {
+            return Ok(());
+        };
+        Err((*offset, problem))
+    }
+
     pub fn is_bucket(&self) -> bool {
         BUCKET_SCHEMES
             .iter()
@@ -126,7 +158,12 @@ impl ClusterPlan {
         let mut plan: ClusterPlan = toml::from_str(&text).map_err(|error| {
             let next = match toml_file::hint_at_typography(&text) {
                 Some(hint) => hint,
-                None if error.message().contains("`host` or `to`") => "other settings belong above the first [section]",
+                None if ["`host` or `to`", "`hosts`, `backup`, `witness`"]
+                    .iter()
+                    .any(|known| error.message().contains(known)) =>
+                {
+                    "other settings belong above the first [section]"
+                }
                 None => "`claviger plan --help` shows a complete plan",
             };
             toml_error_with_location(path, &text, &error).with_next_step(next)
@@ -134,9 +171,10 @@ impl ClusterPlan {
         plan.source = (path.to_owned(), text);
         for check in [
             Self::check_people,
+            check_layout,
             Self::check_hosts,
             Self::check_opening,
-            Self::check_backup,
+            Self::check_backups,
             Self::check_upkeep,
             check_node_settings,
         ] {
@@ -188,19 +226,26 @@ impl ClusterPlan {
     }
 
     fn check_hosts(&self) -> Result<(), PlanProblem> {
-        let hosts = self.hosts.get_ref();
-        if hosts.is_empty() {
-            return Err((self.hosts.span().start, "name the hosts, as in 1 = \"claviger-1.example.org\"".into()));
+        let nodes = self.planned_nodes();
+        if nodes.is_empty() {
+            return Err((
+                self.hosts_offset(),
+                "name the hosts under [hosts], as in 1 = \"claviger-1.example.org\"".into(),
+            ));
         }
-        if let Some((_, second)) = hosts.keys().zip(hosts.keys().skip(1)).find(|(a, b)| a.value == b.value) {
-            return Err((second.offset, format!("node {} is listed twice", second.value.0)));
+        if let Some([_, second]) = nodes.windows(2).find(|pair| pair[0].id() == pair[1].id()) {
+            return Err((second.number.offset, format!("node {} is listed twice", second.id())));
         }
-        refuse_repeats(hosts.values().chain(&self.dns))?;
+
+        let hosts = || nodes.iter().map(|node| node.host);
+        let backup_hosts = Vec::from_iter(self.backups().iter().map(|backup| &backup.settings.host));
+        refuse_repeats(hosts().chain(&self.dns))?;
+        refuse_repeats(backup_hosts.iter().copied())?;
         let is_one_machine = |host: &Host| match host {
             Host::Name(name) => !name.starts_with('*'),
             Host::Address(address) => !address.is_unspecified(),
         };
-        match hosts.values().chain([&self.backup.host]).find(|host| !is_one_machine(&host.value)) {
+        match hosts().chain(backup_hosts).find(|host| !is_one_machine(&host.value)) {
             Some(host) => Err((host.offset, format!("{} does not name one machine", host.value))),
             None => Ok(()),
         }
@@ -238,22 +283,12 @@ impl ClusterPlan {
         }
     }
 
-    /// The destination goes into a unit file, an environment file and a script, so it has no character that needs quoting.
-    fn check_backup(&self) -> Result<(), PlanProblem> {
-        let Located { value: to, offset } = &self.backup.to;
-        let problem = if !self.backup.is_bucket()
-            && (!to.starts_with('/') || Path::new(to).parent().is_none() || to.contains("/.."))
-        {
-            "the destination is an absolute directory such as /srv/backups/acme, or starts with s3://, gs:// or az://"
-                .into()
-        } else if !to.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:".contains(c)) {
-            "the destination may contain only ASCII letters, digits and . _ - / :".into()
-        } else if let Some(folder) = UNUSABLE_BACKUP_FOLDERS.iter().find(|folder| Path::new(to).starts_with(folder)) {
-            format!("the backup service cannot keep files under {folder}: choose a directory such as /srv/backups/acme")
-        } else {
-            return Ok(());
-        };
-        Err((*offset, problem))
+    fn check_backups(&self) -> Result<(), PlanProblem> {
+        let backups = self.backups();
+        backups.iter().try_for_each(|backup| backup.settings.check_destination())?;
+
+        // Each program deletes old backups in its destination.
+        refuse_repeats(backups.iter().filter(|backup| backup.settings.is_bucket()).map(|backup| &backup.settings.to))
     }
 
     fn check_upkeep(&self) -> Result<(), PlanProblem> {
@@ -279,7 +314,8 @@ impl ClusterPlan {
 
     /// Choices that work, but are risky.
     pub fn warnings(&self) -> Vec<String> {
-        let (hosts, backup_host) = (self.hosts.get_ref().len(), [self.backup.host.value.to_string()]);
+        let voters = self.planned_nodes().iter().filter(|node| node.votes).count();
+        let hosts_offset = self.hosts_offset();
         let all = [
             (
                 self.administrators.get_ref().len() == 1,
@@ -291,21 +327,34 @@ impl ClusterPlan {
                 self.threshold_offset(),
                 "there is only one spare share. If two shares are lost, all keys are lost. Add a custodian",
             ),
-            (hosts < 3, self.hosts.span().start, "the cluster stops if one host fails. Use three or five hosts"),
+            (voters < 3, hosts_offset, "the cluster stops if one host fails. Use three or five hosts"),
             (
-                hosts > 3 && hosts.is_multiple_of(2),
-                self.hosts.span().start,
+                voters > 3 && voters.is_multiple_of(2),
+                hosts_offset,
                 "an even number of hosts survives no more failures than one host fewer. Use three or five hosts",
             ),
             (
-                !self.backup.is_bucket() && self.nodes().any(|(_, host)| host.is_among(&backup_host)),
-                self.backup.host.offset,
-                "the backups are on a node's host, and can be lost with that node. Use another host, or a bucket",
+                voters > 5 && !self.has_regions(),
+                hosts_offset,
+                "all these hosts vote. If some are in another region, describe the regions (docs/regions.md), or the loss of that \
+                 region can stop the cluster",
             ),
         ];
-        let found = all.into_iter().filter(|(applies, ..)| *applies);
-        let mut warnings: Vec<_> =
-            found.map(|(_, offset, text)| self.locate(offset, format!("warning: {text}"))).collect();
+        let mut found = Vec::from_iter(
+            all.into_iter().filter(|(applies, ..)| *applies).map(|(_, offset, text)| (offset, text.to_owned())),
+        );
+
+        for PlannedBackup { settings, .. } in self.backups() {
+            let backup_host = [settings.host.value.to_string()];
+            if !settings.is_bucket() && self.nodes().any(|(_, host)| host.is_among(&backup_host)) {
+                let text =
+                    "the backups are on a node's host, and can be lost with that node. Use another host, or a bucket";
+                found.push((settings.host.offset, text.into()));
+            }
+        }
+        found.extend(self.list_region_warnings());
+        let mut warnings =
+            Vec::from_iter(found.into_iter().map(|(offset, text)| self.locate(offset, format!("warning: {text}"))));
 
         if self.notify.is_none() {
             let text = format!("warning: the daily check cannot reach a person. Add a line such as {NOTIFY_EXAMPLE}");
@@ -320,15 +369,19 @@ impl ClusterPlan {
             OpenBy::Hsm => "opens itself with its HSM",
             OpenBy::Program => "opens itself with its unwrap program",
         };
+        let describe = |backup: &PlannedBackup<'_>| {
+            format!("to {}, from {}", backup.settings.to.value, backup.settings.host.value)
+        };
+        let backups = Vec::from_iter(self.backups().iter().map(describe)).join(", and ");
+        let losses = String::from_iter(self.list_losses().iter().map(|loss| format!("\n{}", loss.describe())));
+
         format!(
-            "The cluster {} has {} and {}. Any {} of {} custodians open it.\nA restarted node {restart}. Hourly backups go to {}, from {}.",
+            "The cluster {} has {} and {}. Any {} of {} custodians open it.\nA restarted node {restart}. Hourly backups go {backups}.{losses}",
             self.cluster.value,
-            pluralize(self.hosts.get_ref().len(), "host"),
+            pluralize(self.nodes().count(), "host"),
             pluralize(self.administrators.get_ref().len(), "administrator"),
             self.threshold(),
             self.custodians.get_ref().len(),
-            self.backup.to.value,
-            self.backup.host.value,
         )
     }
 
@@ -364,16 +417,11 @@ impl ClusterPlan {
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = (u32, &Host)> {
-        self.hosts.get_ref().iter().map(|(number, host)| (number.value.0.get(), &host.value))
+        self.planned_nodes().into_iter().map(|node| (node.id(), &node.host.value))
     }
 
     pub fn has_node(&self, number: u32) -> bool {
         self.nodes().any(|(other, _)| other == number)
-    }
-
-    /// Where callers reach each node.
-    pub fn addresses(&self) -> Vec<String> {
-        self.nodes().map(|(_, host)| format!("{}:{CLIENTS_PORT}", bracket_ipv6(host))).collect()
     }
 
     pub fn certificate_hosts(&self, own: &Host) -> Vec<Host> {
@@ -384,8 +432,11 @@ impl ClusterPlan {
         SpiffeId::Claviger(Identity { domain: self.domain.value.clone(), kind, name: name.clone() })
     }
 
-    pub fn backup_identity(&self) -> SpiffeId {
-        self.identity(IdentityKind::Service, &backup_name())
+    pub fn backup_uris(&self) -> Vec<String> {
+        self.backups()
+            .iter()
+            .map(|backup| self.identity(IdentityKind::Service, &backup.service_name()).to_string())
+            .collect()
     }
 
     /// The URIs of these names.
@@ -394,29 +445,42 @@ impl ClusterPlan {
     }
 
     /// Every person and program that gets a certificate.
-    pub fn callers(&self) -> Vec<(IdentityKind, Segment)> {
+    pub fn callers(&self) -> Vec<PlannedCaller<'_>> {
         let groups = [
             (IdentityKind::Operator, self.administrators.get_ref()),
             (IdentityKind::Operator, &self.auditors),
             (IdentityKind::Custodian, self.custodians.get_ref()),
             (IdentityKind::Service, &self.services),
         ];
-        let named =
-            groups.into_iter().flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.value.clone())));
-        named.chain([(IdentityKind::Service, backup_name())]).collect()
+        let mut callers = Vec::new();
+        for (kind, names) in groups {
+            for name in names.iter().map(|name| name.value.clone()) {
+                callers.push(PlannedCaller { folder: format!("{}-{name}", kind.as_str()), kind, name, backup: None });
+            }
+        }
+
+        for backup in self.backups() {
+            let folder = backup.folder();
+            callers.push(PlannedCaller {
+                folder,
+                kind: IdentityKind::Service,
+                name: backup.service_name(),
+                backup: Some(backup),
+            });
+        }
+        callers
     }
 }
 
-fn backup_name() -> Segment {
-    BACKUP_NAME.parse().expect("a valid name")
+pub struct PlannedCaller<'a> {
+    pub kind: IdentityKind,
+    pub name: Segment,
+    pub folder: String,
+    pub backup: Option<PlannedBackup<'a>>,
 }
 
 pub fn host_folder(number: u32) -> String {
     format!("host-{number}")
-}
-
-pub fn caller_folder(kind: IdentityKind, name: &Segment) -> String {
-    format!("{}-{name}", kind.as_str())
 }
 
 /// The host as it is written before a colon.

@@ -1,6 +1,6 @@
 //! Writes the directory of each host and each caller.
 
-use super::cluster_plan::{ClusterPlan, caller_folder, host_folder};
+use super::cluster_plan::{ClusterPlan, PlannedCaller, host_folder};
 use super::node_settings::AuditLimits;
 use super::{RESTART_NEEDED, changes, host_files, steps};
 use crate::commands::cert::authority::{AuthorityFolders, RETIRED_CAS, read_pem};
@@ -77,21 +77,23 @@ pub fn write_callers(
     directory: &mut CertificateDirectory<'_>,
 ) -> Result<Vec<PlannedFolder>, Failure> {
     let out = directory.path;
-    let common = [
-        ("config.toml", format!("addr = \"{}\"\n{CALLER_CONFIG}", plan.addresses().join(","))),
-        ("ca.crt", AuthorityFolders::callers(out).read_trusted_pem()?),
-    ];
+    let trusted_cas = AuthorityFolders::callers(out).read_trusted_pem()?;
 
     let mut folders = Vec::new();
-    for (kind, name) in plan.callers() {
-        let owner = plan.identity(kind, &name);
-        let mut folder = PlannedFolder::moved_away(out.join(caller_folder(kind, &name)), owner.to_string());
-        if folder.path.exists() || !last.is_some_and(|last| last.callers().contains(&(kind, name.clone()))) {
-            let mut generated = common.to_vec();
-            if kind == IdentityKind::Custodian {
-                generated.push(("STEPS.txt", steps::format_steps(&steps::list_custodian_steps(plan, &name))));
-            } else if owner == plan.backup_identity() {
-                generated.extend(host_files::render_backup(plan));
+    for caller in plan.callers() {
+        let owner = plan.identity(caller.kind, &caller.name);
+        let mut folder = PlannedFolder::moved_away(out.join(&caller.folder), owner.to_string());
+        if folder.path.exists()
+            || !last.is_some_and(|last| last.callers().iter().any(|old| old.folder == caller.folder))
+        {
+            let configs = render_caller_configs(plan, &caller, &folder.path);
+            let mut generated = Vec::from_iter(configs.iter().map(|(name, text)| (name.as_str(), text.clone())));
+            generated.push(("ca.crt", trusted_cas.clone()));
+
+            if caller.kind == IdentityKind::Custodian {
+                generated.push(("STEPS.txt", steps::format_steps(&steps::list_custodian_steps(plan, &caller.name))));
+            } else if let Some(backup) = &caller.backup {
+                generated.extend(host_files::render_backup(plan, backup));
                 generated.push((RETIRED_CAS, read_pem(&out.join(RETIRED_CAS))?));
             }
 
@@ -101,6 +103,29 @@ pub fn write_callers(
         folders.push(folder);
     }
     Ok(folders)
+}
+
+/// `config.toml` asks the voters first. Each region gets another file, which asks its own nodes first.
+fn render_caller_configs(plan: &ClusterPlan, caller: &PlannedCaller<'_>, folder: &Path) -> Vec<(String, String)> {
+    // A custodian with an older file may run 0.5.0, which refuses these settings.
+    let knows_files = fs::read_to_string(folder.join("config.toml")).map_or(true, |old| old.contains("share_file"));
+    let files = match caller.kind {
+        IdentityKind::Custodian if knows_files => {
+            let path = format!("~/{}/{}", caller.folder, caller.name);
+            format!("share_file = \"{path}.share\"\nprivate_file = \"{path}.custodian\"\n")
+        }
+        _ => String::new(),
+    };
+
+    let with_witnesses = caller.kind == IdentityKind::Operator || caller.backup.is_some();
+    let render =
+        |region| format!("addr = \"{}\"\n{CALLER_CONFIG}{files}", plan.format_addresses(region, with_witnesses));
+    if let Some(backup) = &caller.backup {
+        return vec![("config.toml".into(), render(backup.region))];
+    }
+
+    let regional = plan.serving_regions().map(|region| (format!("config-{region}.toml"), render(Some(region))));
+    [("config.toml".into(), render(None))].into_iter().chain(regional).collect()
 }
 
 impl PlannedFolder {

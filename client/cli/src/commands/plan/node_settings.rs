@@ -110,6 +110,12 @@ fn list_addresses(plan: &ClusterPlan) -> impl Iterator<Item = &Located<SocketAdd
     kmip.chain(transit).chain(plan.tokens.addresses().map(|(_, address)| address))
 }
 
+/// A caller of gRPC asks for local answers itself.
+pub fn has_protocol_besides_grpc(plan: &ClusterPlan) -> bool {
+    let TokensPlan { transit, aws, .. } = &plan.tokens;
+    plan.listen.google || plan.kmip.is_some() || plan.transit.is_some() || transit.is_some() || aws.is_some()
+}
+
 /// Such as "7001, 8200".
 pub fn format_caller_ports(plan: &ClusterPlan) -> String {
     list_addresses(plan).fold(CLIENTS_PORT.to_string(), |text, address| format!("{text}, {}", address.value.port()))

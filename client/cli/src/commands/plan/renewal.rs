@@ -1,6 +1,6 @@
 //! The warnings and the remaining steps of a renewal, a change of the CAs and a takeover.
 
-use super::cluster_plan::{ClusterPlan, caller_folder, host_folder};
+use super::cluster_plan::{ClusterPlan, host_folder};
 use super::folders::PlannedFolder;
 use super::steps::{PlanStep, delete_keys_step, new_step, script_command};
 use crate::clock;
@@ -46,9 +46,7 @@ pub fn check_can_sign(out: &Path) -> Result<(), Failure> {
 /// The owner of a missing folder has no certificate from the new CA, and would be locked out.
 pub fn check_no_folder_is_missing(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     let mut names: Vec<String> = plan.nodes().map(|(number, _)| host_folder(number)).collect();
-    for (kind, name) in plan.callers() {
-        names.push(caller_folder(kind, &name));
-    }
+    names.extend(plan.callers().into_iter().map(|caller| caller.folder));
 
     let Some(missing) = names.iter().map(|name| out.join(name)).find(|folder| !folder.exists()) else { return Ok(()) };
     Err(file_error(&missing, "is missing, so its owner may still need the old CA").with_next_step(format!(

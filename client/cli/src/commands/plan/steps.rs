@@ -3,10 +3,13 @@
 use super::cluster_plan::{ClusterPlan, PEERS_PORT, host_folder};
 use super::host_files::render_script;
 use super::node_settings::format_caller_ports;
+use super::regions::PlannedNode;
 use super::{INITIAL_PLAN, LAST_PLAN, PENDING_KEY_POLICY, RESTART_NEEDED};
 use crate::display::shell_quote;
 use claviger_core::name::{IdentityKind, Segment};
 use std::path::Path;
+
+const HOUR_MS: u64 = 3_600_000;
 
 #[derive(serde::Serialize)]
 pub struct PlanStep {
@@ -66,17 +69,34 @@ fn list_final_steps(plan: &ClusterPlan, out: &Path) -> [PlanStep; 3] {
         true => "\nThe script also adds a slot for each node. After custodians approve these requests, run it again.",
         false => "",
     };
+    let rule = match plan.serve_cut_off_ms() {
+        Some(1..) => {
+            "\nThe script also turns on the rule serve_cut_off. After custodians approve that request, run it again."
+        }
+        _ => "",
+    };
+    let backups = Vec::from_iter(plan.backups().iter().map(|backup| backup.folder())).join(" ");
     [
         new_step(
-            format!("Require approvals for destroying keys, and give every person in the plan their role.{slots}"),
+            format!(
+                "Require approvals for destroying keys, and give every person in the plan their role.{slots}{rule}"
+            ),
             [script_command(out, "configure.sh")],
         ),
         new_step(
-            "Install and start the backups and the daily check.",
-            [format!("{} service-backup", script_command(out, "deploy.sh"))],
+            "Install and start the backups, and the checks that tell you of problems.",
+            [format!("{} {backups}", script_command(out, "deploy.sh"))],
         ),
         new_step("Check that nothing is unsafe.", [administrator_command(plan, out, "doctor")]),
     ]
+}
+
+fn describe_regional_configs(plan: &ClusterPlan) -> &'static str {
+    if plan.has_regions() {
+        "\nA program should use the config-REGION.toml of the region in which it runs."
+    } else {
+        ""
+    }
 }
 
 /// For a cluster that is not initialized.
@@ -86,7 +106,8 @@ pub fn list_first_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
         new_step(
             format!(
                 "Give each person a copy of their directory, over a private channel. Custodians follow its STEPS.txt,\n\
-                 and send you their public files. Put those files into {public_files}."
+                 and send you their public files. Put those files into {public_files}.{}",
+                describe_regional_configs(plan)
             ),
             [],
         ),
@@ -111,39 +132,25 @@ pub fn list_first_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
 
 /// For a cluster that was initialized with the plan `initial`.
 pub fn list_later_steps(plan: &ClusterPlan, initial: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
-    let mut steps = vec![new_step(
-        "Give new people and programs a copy of their directory. If the hosts have changed, send the others\n\
-         their new config.toml.",
-        [],
-    )];
-    let mut updates = Vec::new();
-    for (number, _) in plan.nodes().filter(|(number, _)| out.join(host_folder(*number)).exists()) {
-        let is_installed = !out.join(host_folder(number)).join("tls/peer.key").exists();
-        if initial.has_node(number) || is_installed {
-            updates.push(number);
-            continue;
-        }
+    let hand_out = "Give new people and programs a copy of their directory. If the hosts have changed, send the others\n\
+                    their new config.toml.";
+    let mut steps = vec![new_step(format!("{hand_out}{}", describe_regional_configs(plan)), [])];
 
-        let ticket = quote_path(out, &format!("host-{number}/join.ticket"));
-        steps.push(new_step(
-            format!(
-                "Write a join ticket for node {number}, unless the node has already joined. After custodians approve\n\
-                 the request, run the command again."
-            ),
-            [administrator_command(plan, out, &format!("operator join {number} --ticket {ticket}"))],
-        ));
-        let promote = administrator_command(plan, out, &format!("operator promote {number} --wait 120"));
-        steps.push(new_step(
-            format!(
-                "Start node {number}. It joins within a few seconds. Then let it vote, and let custodians open it."
-            ),
-            [deploy_command(out, [number]), promote, format!("rm -f {ticket}")],
-        ));
+    let is_new = |node: &PlannedNode<'_>| {
+        !initial.has_node(node.id()) && out.join(host_folder(node.id())).join("tls/peer.key").exists()
+    };
+    let present = plan.planned_nodes().into_iter().filter(|node| out.join(host_folder(node.id())).exists());
+    let (new, updates): (Vec<_>, Vec<_>) = present.partition(is_new);
+
+    if plan.has_regions() {
+        steps.extend(list_steps_for_new_learners(plan, &new, out));
+    } else {
+        steps.extend(new.iter().flat_map(|node| list_steps_for_new_voter(plan, node, out)));
     }
     if !updates.is_empty() {
         steps.push(new_step(
             "Update the files of the other nodes. This does not restart a running node.",
-            [deploy_command(out, updates)],
+            [deploy_command(out, updates.iter().map(PlannedNode::id))],
         ));
     }
     if plan.has_slots() && plan.open_by != initial.open_by {
@@ -154,9 +161,71 @@ pub fn list_later_steps(plan: &ClusterPlan, initial: &ClusterPlan, out: &Path) -
         ));
     }
     steps.extend(list_restart_steps(plan, out));
+    if plan.has_regions() {
+        let text =
+            "Let the plan's voters vote, and no other node. Skip this while you keep the votes elsewhere on purpose.";
+        let promote = format!("operator promote {} --only --wait 120", plan.format_voters());
+        steps.push(new_step(text, [administrator_command(plan, out, &promote)]));
+    }
     steps.extend(list_final_steps(plan, out));
     steps.push(delete_keys_step(out));
     steps
+}
+
+fn ticket_path(node: &PlannedNode<'_>, out: &Path) -> String {
+    quote_path(out, &format!("{}/join.ticket", host_folder(node.id())))
+}
+
+fn join_command(plan: &ClusterPlan, node: &PlannedNode<'_>, out: &Path) -> String {
+    let witness = if node.is_witness { " --witness" } else { "" };
+    administrator_command(
+        plan,
+        out,
+        &format!("operator join {} --ticket {}{witness}", node.id(), ticket_path(node, out)),
+    )
+}
+
+fn list_steps_for_new_voter(plan: &ClusterPlan, node: &PlannedNode<'_>, out: &Path) -> [PlanStep; 2] {
+    let number = node.id();
+    let promote = administrator_command(plan, out, &format!("operator promote {number} --wait 120"));
+    [
+        new_step(
+            format!(
+                "Write a join ticket for node {number}, unless the node has already joined. After custodians approve\n\
+                 the request, run the command again."
+            ),
+            [join_command(plan, node, out)],
+        ),
+        new_step(
+            format!(
+                "Start node {number}. It joins within a few seconds. Then let it vote, and let custodians open it."
+            ),
+            [deploy_command(out, [number]), promote, format!("rm -f {}", ticket_path(node, out))],
+        ),
+    ]
+}
+
+/// A later step moves all votes at once, so that no region has half of them in between.
+fn list_steps_for_new_learners(plan: &ClusterPlan, nodes: &[PlannedNode<'_>], out: &Path) -> Vec<PlanStep> {
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+
+    let tickets = Vec::from_iter(nodes.iter().map(|node| ticket_path(node, out))).join(" ");
+    vec![
+        new_step(
+            "Write a join ticket for each new node. After custodians approve the requests, run the commands again.",
+            nodes.iter().map(|node| join_command(plan, node, out)),
+        ),
+        new_step(
+            "Start the new nodes. They join within a few seconds.",
+            [deploy_command(out, nodes.iter().map(PlannedNode::id)), format!("rm -f {tickets}")],
+        ),
+        new_step(
+            "Let custodians open the new nodes, and check that they are open. A witness never opens.",
+            [administrator_command(plan, out, "operator status --wait 120")],
+        ),
+    ]
 }
 
 fn list_restart_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
@@ -213,7 +282,8 @@ pub fn list_custodian_steps(plan: &ClusterPlan, name: &Segment) -> Vec<PlanStep>
             [format!("claviger approval sign --all {options}")],
         ),
         new_step(
-            "Runbooks and messages leave out --config. To use their commands as they are, make these files your default.\n\
+            "Runbooks and messages leave out --config and your two files. To use their commands as they are, make\n\
+             these files your default. If you move your two files, correct their paths in config.toml.\n\
              Repeat this whenever you get new files. The first line is for Linux and macOS, and the second for Windows.",
             [
                 "mkdir -p ~/.config/claviger && cp -i config.toml ca.crt tls.crt tls.key ~/.config/claviger/".into(),
@@ -237,9 +307,12 @@ pub fn render_scripts(plan: &ClusterPlan, initial: &ClusterPlan) -> [(&'static s
         ("LAST_PLAN", LAST_PLAN.into()),
         ("INITIAL_PLAN", INITIAL_PLAN.into()),
     ];
-    let auditors =
-        [plan.uris(IdentityKind::Operator, &plan.auditors), vec![plan.backup_identity().to_string()]].concat();
-    let slots = if plan.has_slots() { plan.addresses().join(" ") } else { String::new() };
+    let auditors = [plan.uris(IdentityKind::Operator, &plan.auditors), plan.backup_uris()].concat();
+    let with_slots = plan.planned_nodes().into_iter().filter(|node| plan.has_slots() && !node.is_witness);
+    let slots = Vec::from_iter(with_slots.map(|node| node.address())).join(" ");
+    let cut_off = plan
+        .serve_cut_off_ms()
+        .map(|ms| if ms % HOUR_MS == 0 { (ms / HOUR_MS).to_string() } else { format!("{}s", ms / 1_000) });
     let period = plan.max_rotation_period.as_ref().map(|period| crate::period::to_argument(period.get_ref().ms));
     let configure = [
         first,
@@ -248,6 +321,8 @@ pub fn render_scripts(plan: &ClusterPlan, initial: &ClusterPlan) -> [(&'static s
         ("SLOT_ADDRESSES", slots),
         ("PENDING_KEY_POLICY", PENDING_KEY_POLICY.into()),
         ("MAX_ROTATION_PERIOD", period.unwrap_or_default()),
+        ("ONLY_VOTERS", if plan.has_learners() { plan.format_voters() } else { String::new() }),
+        ("SERVE_CUT_OFF", cut_off.unwrap_or_default()),
     ];
     [
         ("init.sh", render_script(&init, &[common, include_str!("scripts/init.sh")])),
@@ -261,8 +336,12 @@ fn render_deploy_script(plan: &ClusterPlan, initial: &ClusterPlan) -> String {
     let nodes: String = plan.nodes().map(|(number, host)| format!("{}={host} ", host_folder(number))).collect();
     let added = plan.nodes().map(|(number, _)| number).filter(|number| !initial.has_node(*number));
 
+    let backups = Vec::from_iter(
+        plan.backups().iter().map(|backup| format!("{}={}", backup.folder(), backup.settings.host.value)),
+    );
+
     let variables = [
-        ("TARGETS", format!("{nodes}service-backup={}", plan.backup.host.value)),
+        ("TARGETS", format!("{nodes}{}", backups.join(" "))),
         ("ADDED", added.map(host_folder).collect::<Vec<_>>().join(" ")),
         ("RESTART_NEEDED", RESTART_NEEDED.into()),
     ];

@@ -58,6 +58,14 @@ fn policy_evidence(facts: &ClusterFacts) -> EvidenceLine {
         finding += " A rotation waits for a backup.";
     }
 
+    if let Some(time) = facts.key_policy.serve_cut_off.map(crate::period::to_text) {
+        const RULE: &str = "serve_cut_off";
+        let since = format_rule_date(facts.key_policy.rule_change_times.get(RULE));
+        finding +=
+            &format!(" A learner that is cut off keeps using keys for up to {time}, and gets no revocation meanwhile.");
+        rows.push(vec!["cluster".into(), RULE.into(), time, since]);
+    }
+
     let stricter = Vec::from_iter(facts.tenants.iter().filter(|tenant| tenant.rules != facts.key_rules));
     rows.extend(stricter.iter().flat_map(|tenant| list_rule_rows(facts, Some(tenant))));
     finding += &format!(" Tenants with stricter rules: {} of {}.", stricter.len(), facts.tenants.len());

@@ -7,6 +7,7 @@ use crate::commands::key::{TenantAliases, warn_about_missing_keys};
 use crate::display::shell_quote;
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table, warn};
+use crate::revocation;
 use crate::rights::read::{OwnRights, RightsWithPatterns};
 use crate::rights::{GranteeRights, Right, RightSet, filter_rights, format_rights, tenants_of, to_proto_grants};
 use crate::settings::CliSettings;
@@ -111,7 +112,8 @@ pub async fn delete_rights(grantee: &Grantee, settings: &CliSettings) -> Result<
             warn_of_remaining_credentials(&client, grantee).await;
         }
         let json = json!({ "revision": revision, "still_granted": [] });
-        return Ok(CommandReport::new(json, format!("{grantee} has no rights now")));
+        let report = CommandReport::new(json, format!("{grantee} has no rights now"));
+        return Ok(revocation::await_all_nodes(&client, report).await);
     }
     let change =
         RightsChange::begin(client, &caller, grantee, tenants, CallChoice::OnlyGrants, Operation::RemoveGrants).await?;
@@ -134,7 +136,8 @@ pub async fn delete_rights(grantee: &Grantee, settings: &CliSettings) -> Result<
     let still_granted =
         warn_about_remaining_rights(&GranteeRights::without_rights(&own.grantee), patterns, &of_patterns);
     let json = json!({ "revision": revision.ok_or_else(|| no_rights_error(grantee, &place))?, "still_granted": still_granted });
-    Ok(CommandReport::new(json, format!("{grantee} has no rights{place} now")))
+    let report = CommandReport::new(json, format!("{grantee} has no rights{place} now"));
+    Ok(revocation::await_all_nodes(&change.client, report).await)
 }
 
 async fn connect_to_replace(
@@ -332,7 +335,11 @@ impl RightsChange {
             (false, _) => format_table(&GranteeRights::COLUMNS, &[after.to_row()]),
         };
         text.extend(describe_difference(&own.rights, wanted).iter().map(|line| format!("\n{line}")));
-        Ok(CommandReport::new(json, text))
+
+        let report = CommandReport::new(json, text);
+        // A repeated `role set` must not look like an all-clear.
+        let may_take_away = self.replaces_all || !removed.is_empty();
+        Ok(if may_take_away { revocation::await_all_nodes(&self.client, report).await } else { report })
     }
 
     /// Returns the revision of the last call.

@@ -23,6 +23,10 @@ pub fn self_reported_not_serving_reason(status: &v1::GetSealStatusResponse) -> O
     not_serving_reason(status.state(), status.serving, &status.not_serving_reason)
 }
 
+pub fn is_working_witness(status: &v1::GetSealStatusResponse) -> bool {
+    status.witness && status.state() == SealState::Sealed
+}
+
 /// A reason of `docs/errors.md` in words.
 pub fn not_serving_reason_in_words(reason: &str) -> &str {
     match reason {
@@ -30,6 +34,7 @@ pub fn not_serving_reason_in_words(reason: &str) -> &str {
         "no_quorum" => "no majority of the voters confirms a leader",
         "peer_certificate_expired" => "the certificate in [tls.peers] has expired",
         "server_certificate_expired" => "the certificate in [tls.clients] has expired",
+        "cut_off" => "cut off, and using keys without a leader",
         "behind" => "not caught up with the others",
         "book_full" => "the disk is full or has failed, see the runbook disk-full",
         DIVERGED => "its state differs from the cluster's",
@@ -82,7 +87,7 @@ impl GatheredStatus {
     pub fn describe_not_serving(&self) -> Option<String> {
         let mut by_reason = BTreeMap::<&str, Vec<u64>>::new();
         for (node, reason) in self.not_serving_reasons() {
-            if let Some(reason) = reason {
+            if let Some(reason) = reason.filter(|reason| *reason != "witness") {
                 by_reason.entry(reason).or_default().push(node);
             }
         }
@@ -155,12 +160,14 @@ impl GatheredStatus {
 
     /// Members that were not asked, and that others report as not open.
     pub(super) fn unasked_members_not_open(&self) -> impl Iterator<Item = &v1::NodeStatus> {
-        self.members().filter(|node| node.reachable && node.state() != SealState::Open && !self.has_answered(node.node))
+        let can_open = self.members().filter(|node| node.reachable && !node.witness);
+        can_open.filter(|node| node.state() != SealState::Open && !self.has_answered(node.node))
     }
 
     /// True if every asked member that has answered is serving.
     pub(super) fn are_asked_nodes_serving(&self) -> bool {
         self.seal_statuses()
+            .filter(|status| !is_working_witness(status))
             .all(|status| self_reported_not_serving_reason(status).is_none() || self.is_retired(status.node))
     }
 }

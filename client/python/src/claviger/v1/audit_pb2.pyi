@@ -24,12 +24,13 @@ class AuditLogStart(_message.Message):
     def __init__(self, number: _Optional[int] = ..., time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class AuditPage(_message.Message):
-    __slots__ = ["address", "caller", "certificate_expire_time", "context", "count", "destination", "destination_key_version", "destination_name", "key_hash", "key_version", "node", "number", "operation", "outcome", "request_id", "resource", "resource_name", "revision", "tenant", "time"]
+    __slots__ = ["address", "caller", "certificate_expire_time", "context", "count", "cut_off", "destination", "destination_key_version", "destination_name", "key_hash", "key_version", "node", "number", "operation", "outcome", "request_id", "resource", "resource_name", "revision", "tenant", "time"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CALLER_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
+    CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     DESTINATION_FIELD_NUMBER: _ClassVar[int]
     DESTINATION_KEY_VERSION_FIELD_NUMBER: _ClassVar[int]
     DESTINATION_NAME_FIELD_NUMBER: _ClassVar[int]
@@ -50,6 +51,7 @@ class AuditPage(_message.Message):
     certificate_expire_time: _timestamp_pb2.Timestamp
     context: _containers.RepeatedCompositeFieldContainer[_common_pb2.ContextPair]
     count: int
+    cut_off: bool
     destination: str
     destination_key_version: int
     destination_name: str
@@ -65,7 +67,7 @@ class AuditPage(_message.Message):
     revision: int
     tenant: str
     time: _timestamp_pb2.Timestamp
-    def __init__(self, number: _Optional[int] = ..., time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., caller: _Optional[str] = ..., operation: _Optional[str] = ..., outcome: _Optional[str] = ..., resource: _Optional[str] = ..., revision: _Optional[int] = ..., count: _Optional[int] = ..., destination: _Optional[str] = ..., node: _Optional[int] = ..., key_hash: _Optional[str] = ..., resource_name: _Optional[str] = ..., destination_name: _Optional[str] = ..., address: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., key_version: _Optional[int] = ..., destination_key_version: _Optional[int] = ..., request_id: _Optional[str] = ..., context: _Optional[_Iterable[_Union[_common_pb2.ContextPair, _Mapping]]] = ..., tenant: _Optional[str] = ...) -> None: ...
+    def __init__(self, number: _Optional[int] = ..., time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., caller: _Optional[str] = ..., operation: _Optional[str] = ..., outcome: _Optional[str] = ..., resource: _Optional[str] = ..., revision: _Optional[int] = ..., count: _Optional[int] = ..., destination: _Optional[str] = ..., node: _Optional[int] = ..., key_hash: _Optional[str] = ..., resource_name: _Optional[str] = ..., destination_name: _Optional[str] = ..., address: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., key_version: _Optional[int] = ..., destination_key_version: _Optional[int] = ..., request_id: _Optional[str] = ..., context: _Optional[_Iterable[_Union[_common_pb2.ContextPair, _Mapping]]] = ..., tenant: _Optional[str] = ..., cut_off: bool = ...) -> None: ...
 
 class AuditRepeats(_message.Message):
     __slots__ = ["counts", "like", "numbers", "request_ids", "revisions", "times_ms"]

@@ -1,6 +1,7 @@
 from claviger.v1 import common_pb2 as _common_pb2
 from claviger.v1 import keys_pb2 as _keys_pb2
 from claviger.v1 import seal_pb2 as _seal_pb2
+from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -116,7 +117,7 @@ class GetClusterStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetClusterStatusResponse(_message.Message):
-    __slots__ = ["disk_budget", "feature_level", "leader", "lineage", "moving", "node", "nodes", "revision", "roster_epoch", "second_region", "term"]
+    __slots__ = ["disk_budget", "feature_level", "leader", "lineage", "moving", "node", "nodes", "revision", "roster_epoch", "second_region", "serve_cut_off", "term"]
     DISK_BUDGET_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -127,6 +128,7 @@ class GetClusterStatusResponse(_message.Message):
     REVISION_FIELD_NUMBER: _ClassVar[int]
     ROSTER_EPOCH_FIELD_NUMBER: _ClassVar[int]
     SECOND_REGION_FIELD_NUMBER: _ClassVar[int]
+    SERVE_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     disk_budget: DiskBudget
     feature_level: int
@@ -138,17 +140,19 @@ class GetClusterStatusResponse(_message.Message):
     revision: int
     roster_epoch: int
     second_region: SecondRegion
+    serve_cut_off: _duration_pb2.Duration
     term: int
-    def __init__(self, lineage: _Optional[bytes] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., revision: _Optional[int] = ..., roster_epoch: _Optional[int] = ..., moving: bool = ..., feature_level: _Optional[int] = ..., second_region: _Optional[_Union[SecondRegion, _Mapping]] = ..., disk_budget: _Optional[_Union[DiskBudget, _Mapping]] = ...) -> None: ...
+    def __init__(self, lineage: _Optional[bytes] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., revision: _Optional[int] = ..., roster_epoch: _Optional[int] = ..., moving: bool = ..., feature_level: _Optional[int] = ..., second_region: _Optional[_Union[SecondRegion, _Mapping]] = ..., disk_budget: _Optional[_Union[DiskBudget, _Mapping]] = ..., serve_cut_off: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ["address", "allow_stale_ms", "applied_index", "auto_unseal", "clock_time", "commit", "disk", "disk_sync_us", "feature_level", "feature_level_max", "hsm_keys_missing", "key_hash", "last_log_index", "links", "location", "matched_index", "node", "not_serving_reason", "pid", "reachable", "refuses", "reload_failed", "revision", "role", "seated", "serving", "state", "term", "unlocked_slots", "unreadable_records", "version", "votes", "wanted"]
+    __slots__ = ["address", "allow_stale_ms", "applied_index", "auto_unseal", "clock_time", "commit", "cut_off_time_left", "disk", "disk_sync_us", "feature_level", "feature_level_max", "hsm_keys_missing", "key_hash", "last_log_index", "links", "location", "matched_index", "node", "not_serving_reason", "pid", "reachable", "refuses", "reload_failed", "revision", "role", "seated", "serving", "state", "term", "unlocked_slots", "unreadable_records", "version", "votes", "wanted", "witness"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     ALLOW_STALE_MS_FIELD_NUMBER: _ClassVar[int]
     APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
     AUTO_UNSEAL_FIELD_NUMBER: _ClassVar[int]
     CLOCK_TIME_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    CUT_OFF_TIME_LEFT_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
     DISK_SYNC_US_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
@@ -176,12 +180,14 @@ class NodeStatus(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     VOTES_FIELD_NUMBER: _ClassVar[int]
     WANTED_FIELD_NUMBER: _ClassVar[int]
+    WITNESS_FIELD_NUMBER: _ClassVar[int]
     address: str
     allow_stale_ms: int
     applied_index: int
     auto_unseal: str
     clock_time: _timestamp_pb2.Timestamp
     commit: str
+    cut_off_time_left: _duration_pb2.Duration
     disk: bytes
     disk_sync_us: int
     feature_level: int
@@ -209,7 +215,8 @@ class NodeStatus(_message.Message):
     version: str
     votes: bool
     wanted: MemberRole
-    def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., reachable: bool = ..., state: _Optional[_Union[_seal_pb2.SealState, str]] = ..., auto_unseal: _Optional[str] = ..., unlocked_slots: _Optional[_Iterable[int]] = ..., hsm_keys_missing: _Optional[int] = ..., allow_stale_ms: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., last_log_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., version: _Optional[str] = ..., pid: _Optional[int] = ..., wanted: _Optional[_Union[MemberRole, str]] = ..., seated: bool = ..., votes: bool = ..., matched_index: _Optional[int] = ..., key_hash: _Optional[bytes] = ..., disk: _Optional[bytes] = ..., links: _Optional[int] = ..., feature_level: _Optional[int] = ..., location: _Optional[str] = ..., refuses: bool = ..., commit: _Optional[str] = ..., reload_failed: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., clock_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., unreadable_records: _Optional[int] = ..., feature_level_max: _Optional[int] = ..., disk_sync_us: _Optional[int] = ...) -> None: ...
+    witness: bool
+    def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., reachable: bool = ..., state: _Optional[_Union[_seal_pb2.SealState, str]] = ..., auto_unseal: _Optional[str] = ..., unlocked_slots: _Optional[_Iterable[int]] = ..., hsm_keys_missing: _Optional[int] = ..., allow_stale_ms: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., last_log_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., version: _Optional[str] = ..., pid: _Optional[int] = ..., wanted: _Optional[_Union[MemberRole, str]] = ..., seated: bool = ..., votes: bool = ..., matched_index: _Optional[int] = ..., key_hash: _Optional[bytes] = ..., disk: _Optional[bytes] = ..., links: _Optional[int] = ..., feature_level: _Optional[int] = ..., location: _Optional[str] = ..., refuses: bool = ..., commit: _Optional[str] = ..., reload_failed: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., clock_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., unreadable_records: _Optional[int] = ..., feature_level_max: _Optional[int] = ..., disk_sync_us: _Optional[int] = ..., cut_off_time_left: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., witness: bool = ...) -> None: ...
 
 class RestoreSnapshotRequest(_message.Message):
     __slots__ = ["data"]

@@ -355,18 +355,20 @@ class PipelineRequest(_message.Message):
     def __init__(self, id: _Optional[int] = ..., encrypt: _Optional[_Union[EncryptRequest, _Mapping]] = ..., decrypt: _Optional[_Union[DecryptRequest, _Mapping]] = ..., re_encrypt: _Optional[_Union[ReEncryptRequest, _Mapping]] = ...) -> None: ...
 
 class PipelineResponse(_message.Message):
-    __slots__ = ["decrypt", "encrypt", "error", "id", "re_encrypt"]
+    __slots__ = ["cut_off", "decrypt", "encrypt", "error", "id", "re_encrypt"]
+    CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     DECRYPT_FIELD_NUMBER: _ClassVar[int]
     ENCRYPT_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     RE_ENCRYPT_FIELD_NUMBER: _ClassVar[int]
+    cut_off: bool
     decrypt: DecryptResponse
     encrypt: EncryptResponse
     error: _common_pb2.ItemError
     id: int
     re_encrypt: ReEncryptResponse
-    def __init__(self, id: _Optional[int] = ..., encrypt: _Optional[_Union[EncryptResponse, _Mapping]] = ..., decrypt: _Optional[_Union[DecryptResponse, _Mapping]] = ..., re_encrypt: _Optional[_Union[ReEncryptResponse, _Mapping]] = ..., error: _Optional[_Union[_common_pb2.ItemError, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., encrypt: _Optional[_Union[EncryptResponse, _Mapping]] = ..., decrypt: _Optional[_Union[DecryptResponse, _Mapping]] = ..., re_encrypt: _Optional[_Union[ReEncryptResponse, _Mapping]] = ..., error: _Optional[_Union[_common_pb2.ItemError, _Mapping]] = ..., cut_off: bool = ...) -> None: ...
 
 class ReEncryptRequest(_message.Message):
     __slots__ = ["ciphertext", "context", "destination", "name", "new_context", "read", "source_version"]

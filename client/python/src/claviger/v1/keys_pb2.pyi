@@ -543,7 +543,7 @@ class KeyAnnotations(_message.Message):
     def __init__(self, description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., aliases: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class KeyPolicy(_message.Message):
-    __slots__ = ["allow_objects_without_backup_until", "rotate_after_backup", "rule_change_times", "rules"]
+    __slots__ = ["allow_objects_without_backup_until", "rotate_after_backup", "rule_change_times", "rules", "serve_cut_off"]
     class RuleChangeTimesEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -555,11 +555,13 @@ class KeyPolicy(_message.Message):
     ROTATE_AFTER_BACKUP_FIELD_NUMBER: _ClassVar[int]
     RULES_FIELD_NUMBER: _ClassVar[int]
     RULE_CHANGE_TIMES_FIELD_NUMBER: _ClassVar[int]
+    SERVE_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     allow_objects_without_backup_until: _timestamp_pb2.Timestamp
     rotate_after_backup: bool
     rule_change_times: _containers.MessageMap[str, _timestamp_pb2.Timestamp]
     rules: KeyRules
-    def __init__(self, rotate_after_backup: bool = ..., rules: _Optional[_Union[KeyRules, _Mapping]] = ..., rule_change_times: _Optional[_Mapping[str, _timestamp_pb2.Timestamp]] = ..., allow_objects_without_backup_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    serve_cut_off: _duration_pb2.Duration
+    def __init__(self, rotate_after_backup: bool = ..., rules: _Optional[_Union[KeyRules, _Mapping]] = ..., rule_change_times: _Optional[_Mapping[str, _timestamp_pb2.Timestamp]] = ..., allow_objects_without_backup_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., serve_cut_off: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class KeyRules(_message.Message):
     __slots__ = ["allowed_algorithms", "forbid_exportable", "forbid_import", "max_rotation_period", "min_destroy_wait", "require_hsm"]
@@ -725,7 +727,7 @@ class RotateKeyResponse(_message.Message):
     def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Tenant(_message.Message):
-    __slots__ = ["destroy_scheduled_duration", "key_rules", "keys", "keys_max", "name", "objects", "objects_max", "rotation_period", "rule_change_times"]
+    __slots__ = ["destroy_scheduled_duration", "key_rules", "keys", "keys_max", "name", "objects", "objects_max", "rotation_period", "rule_change_times", "stops_when_cut_off"]
     class RuleChangeTimesEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -742,6 +744,7 @@ class Tenant(_message.Message):
     OBJECTS_MAX_FIELD_NUMBER: _ClassVar[int]
     ROTATION_PERIOD_FIELD_NUMBER: _ClassVar[int]
     RULE_CHANGE_TIMES_FIELD_NUMBER: _ClassVar[int]
+    STOPS_WHEN_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     destroy_scheduled_duration: _duration_pb2.Duration
     key_rules: KeyRules
     keys: int
@@ -751,7 +754,8 @@ class Tenant(_message.Message):
     objects_max: int
     rotation_period: _duration_pb2.Duration
     rule_change_times: _containers.MessageMap[str, _timestamp_pb2.Timestamp]
-    def __init__(self, name: _Optional[str] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keys_max: _Optional[int] = ..., keys: _Optional[int] = ..., objects_max: _Optional[int] = ..., objects: _Optional[int] = ..., key_rules: _Optional[_Union[KeyRules, _Mapping]] = ..., rule_change_times: _Optional[_Mapping[str, _timestamp_pb2.Timestamp]] = ...) -> None: ...
+    stops_when_cut_off: bool
+    def __init__(self, name: _Optional[str] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keys_max: _Optional[int] = ..., keys: _Optional[int] = ..., objects_max: _Optional[int] = ..., objects: _Optional[int] = ..., key_rules: _Optional[_Union[KeyRules, _Mapping]] = ..., rule_change_times: _Optional[_Mapping[str, _timestamp_pb2.Timestamp]] = ..., stops_when_cut_off: bool = ...) -> None: ...
 
 class UpdateAliasRequest(_message.Message):
     __slots__ = ["key", "name", "request_id"]
@@ -799,7 +803,7 @@ class UpdateKeyAnnotationsResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ...) -> None: ...
 
 class UpdateKeyPolicyRequest(_message.Message):
-    __slots__ = ["allow_objects_without_backup", "allowed_algorithms", "end_exemption", "exempt_key", "forbid_exportable", "forbid_import", "max_rotation_period", "min_destroy_wait", "request_id", "require_hsm", "rotate_after_backup", "tenant"]
+    __slots__ = ["allow_objects_without_backup", "allowed_algorithms", "end_exemption", "exempt_key", "forbid_exportable", "forbid_import", "max_rotation_period", "min_destroy_wait", "request_id", "require_hsm", "rotate_after_backup", "serve_cut_off", "tenant"]
     ALLOWED_ALGORITHMS_FIELD_NUMBER: _ClassVar[int]
     ALLOW_OBJECTS_WITHOUT_BACKUP_FIELD_NUMBER: _ClassVar[int]
     END_EXEMPTION_FIELD_NUMBER: _ClassVar[int]
@@ -811,6 +815,7 @@ class UpdateKeyPolicyRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     REQUIRE_HSM_FIELD_NUMBER: _ClassVar[int]
     ROTATE_AFTER_BACKUP_FIELD_NUMBER: _ClassVar[int]
+    SERVE_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     TENANT_FIELD_NUMBER: _ClassVar[int]
     allow_objects_without_backup: _duration_pb2.Duration
     allowed_algorithms: AlgorithmList
@@ -823,8 +828,9 @@ class UpdateKeyPolicyRequest(_message.Message):
     request_id: bytes
     require_hsm: bool
     rotate_after_backup: bool
+    serve_cut_off: _duration_pb2.Duration
     tenant: str
-    def __init__(self, rotate_after_backup: bool = ..., request_id: _Optional[bytes] = ..., tenant: _Optional[str] = ..., max_rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allowed_algorithms: _Optional[_Union[AlgorithmList, _Mapping]] = ..., forbid_exportable: bool = ..., forbid_import: bool = ..., require_hsm: bool = ..., min_destroy_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allow_objects_without_backup: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., exempt_key: _Optional[str] = ..., end_exemption: _Optional[str] = ...) -> None: ...
+    def __init__(self, rotate_after_backup: bool = ..., request_id: _Optional[bytes] = ..., tenant: _Optional[str] = ..., max_rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allowed_algorithms: _Optional[_Union[AlgorithmList, _Mapping]] = ..., forbid_exportable: bool = ..., forbid_import: bool = ..., require_hsm: bool = ..., min_destroy_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allow_objects_without_backup: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., exempt_key: _Optional[str] = ..., end_exemption: _Optional[str] = ..., serve_cut_off: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class UpdateKeyPolicyResponse(_message.Message):
     __slots__ = ["policy", "revision"]

@@ -12,10 +12,11 @@ _sym_db = _symbol_database.Default()
 
 
 from claviger.v1 import common_pb2 as claviger_dot_v1_dot_common__pb2
+from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17\x63laviger/v1/roles.proto\x12\x0b\x63laviger.v1\x1a\x18\x63laviger/v1/common.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"u\n\x04Role\x12\x10\n\x08identity\x18\x01 \x01(\t\x12$\n\x05kinds\x18\x02 \x03(\x0e\x32\x15.claviger.v1.RoleKind\x12#\n\x04keys\x18\x03 \x03(\x0b\x32\x15.claviger.v1.KeyGrant\x12\x10\n\x08revision\x18\x04 \x01(\x04\"\xc5\x01\n\x08KeyGrant\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0f\n\x07\x65ncrypt\x18\x02 \x01(\x08\x12\x0f\n\x07\x64\x65\x63rypt\x18\x03 \x01(\x08\x12\x0c\n\x04sign\x18\x04 \x01(\x08\x12\x0e\n\x06verify\x18\x05 \x01(\x08\x12\x0e\n\x06manage\x18\x06 \x01(\x08\x12\x16\n\x0e\x63reate_objects\x18\x07 \x01(\x08\x12\x13\n\x0buse_objects\x18\x08 \x01(\x08\x12\x16\n\x0e\x65xport_objects\x18\t \x01(\x08\x12\x17\n\x0f\x64\x65stroy_objects\x18\n \x01(\x08\"{\n\x0eSetRoleRequest\x12\x1f\n\x04role\x18\x01 \x01(\x0b\x32\x11.claviger.v1.Role\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x1e\n\x11\x65xpected_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x14\n\x12_expected_revision\"D\n\x0fSetRoleResponse\x12\x1f\n\x04role\x18\x01 \x01(\x0b\x32\x11.claviger.v1.Role\x12\x10\n\x08revision\x18\x02 \x01(\x04\"\"\n\x0eGetRoleRequest\x12\x10\n\x08identity\x18\x01 \x01(\t\"D\n\x0fGetRoleResponse\x12\x1f\n\x04role\x18\x01 \x01(\x0b\x32\x11.claviger.v1.Role\x12\x10\n\x08revision\x18\x02 \x01(\x04\"9\n\x10ListRolesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\x0c\"`\n\x11ListRolesResponse\x12 \n\x05roles\x18\x01 \x03(\x0b\x32\x11.claviger.v1.Role\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\"o\n\x11\x44\x65leteRoleRequest\x12\x10\n\x08identity\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x1e\n\x11\x65xpected_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x14\n\x12_expected_revision\"&\n\x12\x44\x65leteRoleResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\">\n\x16\x44\x65nyCertificateRequest\x12\x10\n\x08key_hash\x18\x01 \x01(\x0c\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\"+\n\x17\x44\x65nyCertificateResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"?\n\x17\x41llowCertificateRequest\x12\x10\n\x08key_hash\x18\x01 \x01(\x0c\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\",\n\x18\x41llowCertificateResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"\x1f\n\x1dListDeniedCertificatesRequest\"|\n\x1eListDeniedCertificatesResponse\x12\x12\n\nkey_hashes\x18\x01 \x03(\x0c\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x34\n\x0c\x63\x65rtificates\x18\x03 \x03(\x0b\x32\x1e.claviger.v1.DeniedCertificate\"g\n\x11\x44\x65niedCertificate\x12\x10\n\x08key_hash\x18\x01 \x01(\x0c\x12\x11\n\tdenied_by\x18\x02 \x01(\t\x12-\n\tdeny_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"=\n\x05Grant\x12\x10\n\x08resource\x18\x01 \x01(\t\x12\"\n\x06rights\x18\x02 \x03(\x0e\x32\x12.claviger.v1.Right\"D\n\rGranteeGrants\x12\x0f\n\x07grantee\x18\x01 \x01(\t\x12\"\n\x06grants\x18\x02 \x03(\x0b\x32\x12.claviger.v1.Grant\"k\n\x10\x41\x64\x64GrantsRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0f\n\x07grantee\x18\x02 \x01(\t\x12\"\n\x06grants\x18\x03 \x03(\x0b\x32\x12.claviger.v1.Grant\x12\x12\n\nrequest_id\x18\x04 \x01(\x0c\"I\n\x11\x41\x64\x64GrantsResponse\x12\"\n\x06grants\x18\x01 \x03(\x0b\x32\x12.claviger.v1.Grant\x12\x10\n\x08revision\x18\x02 \x01(\x04\"n\n\x13RemoveGrantsRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0f\n\x07grantee\x18\x02 \x01(\t\x12\"\n\x06grants\x18\x03 \x03(\x0b\x32\x12.claviger.v1.Grant\x12\x12\n\nrequest_id\x18\x04 \x01(\x0c\"L\n\x14RemoveGrantsResponse\x12\"\n\x06grants\x18\x01 \x03(\x0b\x32\x12.claviger.v1.Grant\x12\x10\n\x08revision\x18\x02 \x01(\x04\"[\n\x11ListGrantsRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0f\n\x07grantee\x18\x02 \x01(\t\x12\x11\n\tpage_size\x18\x03 \x01(\r\x12\x12\n\npage_token\x18\x04 \x01(\x0c\"m\n\x12ListGrantsResponse\x12,\n\x08grantees\x18\x01 \x03(\x0b\x32\x1a.claviger.v1.GranteeGrants\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x12\n\x10GetCallerRequest\"\x9d\x01\n\x11GetCallerResponse\x12\x10\n\x08identity\x18\x01 \x01(\t\x12\x10\n\x08key_hash\x18\x02 \x01(\x0c\x12$\n\x05kinds\x18\x03 \x03(\x0e\x32\x15.claviger.v1.RoleKind\x12,\n\x08grantees\x18\x04 \x03(\x0b\x32\x1a.claviger.v1.GranteeGrants\x12\x10\n\x08revision\x18\x05 \x01(\x04*\xa2\x01\n\x08RoleKind\x12\x19\n\x15ROLE_KIND_UNSPECIFIED\x10\x00\x12\x1b\n\x17ROLE_KIND_ADMINISTRATOR\x10\x01\x12\x16\n\x12ROLE_KIND_OPERATOR\x10\x02\x12\x17\n\x13ROLE_KIND_CUSTODIAN\x10\x03\x12\x15\n\x11ROLE_KIND_AUDITOR\x10\x04\x12\x16\n\x12ROLE_KIND_KEY_USER\x10\x05*\x89\x02\n\x05Right\x12\x15\n\x11RIGHT_UNSPECIFIED\x10\x00\x12\x11\n\rRIGHT_ENCRYPT\x10\x01\x12\x11\n\rRIGHT_DECRYPT\x10\x02\x12\x0e\n\nRIGHT_SIGN\x10\x03\x12\x10\n\x0cRIGHT_VERIFY\x10\x04\x12\x10\n\x0cRIGHT_MANAGE\x10\x05\x12\x18\n\x14RIGHT_CREATE_OBJECTS\x10\x06\x12\x15\n\x11RIGHT_USE_OBJECTS\x10\x07\x12\x18\n\x14RIGHT_EXPORT_OBJECTS\x10\x08\x12\x19\n\x15RIGHT_DESTROY_OBJECTS\x10\t\x12\x13\n\x0fRIGHT_REENCRYPT\x10\n\x12\x14\n\x10RIGHT_ADMINISTER\x10\x0b\x32\xde\x07\n\x05Roles\x12J\n\x07SetRole\x12\x1b.claviger.v1.SetRoleRequest\x1a\x1c.claviger.v1.SetRoleResponse\"\x04\x88\xc3\x1c\x01\x12J\n\x07GetRole\x12\x1b.claviger.v1.GetRoleRequest\x1a\x1c.claviger.v1.GetRoleResponse\"\x04\x88\xc3\x1c\x01\x12P\n\tListRoles\x12\x1d.claviger.v1.ListRolesRequest\x1a\x1e.claviger.v1.ListRolesResponse\"\x04\x88\xc3\x1c\x01\x12S\n\nDeleteRole\x12\x1e.claviger.v1.DeleteRoleRequest\x1a\x1f.claviger.v1.DeleteRoleResponse\"\x04\x88\xc3\x1c\x01\x12\x62\n\x0f\x44\x65nyCertificate\x12#.claviger.v1.DenyCertificateRequest\x1a$.claviger.v1.DenyCertificateResponse\"\x04\x88\xc3\x1c\x01\x12\x65\n\x10\x41llowCertificate\x12$.claviger.v1.AllowCertificateRequest\x1a%.claviger.v1.AllowCertificateResponse\"\x04\x88\xc3\x1c\x01\x12w\n\x16ListDeniedCertificates\x12*.claviger.v1.ListDeniedCertificatesRequest\x1a+.claviger.v1.ListDeniedCertificatesResponse\"\x04\x88\xc3\x1c\x01\x12P\n\tAddGrants\x12\x1d.claviger.v1.AddGrantsRequest\x1a\x1e.claviger.v1.AddGrantsResponse\"\x04\x88\xc3\x1c\x01\x12Y\n\x0cRemoveGrants\x12 .claviger.v1.RemoveGrantsRequest\x1a!.claviger.v1.RemoveGrantsResponse\"\x04\x88\xc3\x1c\x01\x12S\n\nListGrants\x12\x1e.claviger.v1.ListGrantsRequest\x1a\x1f.claviger.v1.ListGrantsResponse\"\x04\x88\xc3\x1c\x01\x12P\n\tGetCaller\x12\x1d.claviger.v1.GetCallerRequest\x1a\x1e.claviger.v1.GetCallerResponse\"\x04\x88\xc3\x1c\x01\x42\x18Z\x16\x63laviger/v1;clavigerv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17\x63laviger/v1/roles.proto\x12\x0b\x63laviger.v1\x1a\x18\x63laviger/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"u\n\x04Role\x12\x10\n\x08identity\x18\x01 \x01(\t\x12$\n\x05kinds\x18\x02 \x03(\x0e\x32\x15.claviger.v1.RoleKind\x12#\n\x04keys\x18\x03 \x03(\x0b\x32\x15.claviger.v1.KeyGrant\x12\x10\n\x08revision\x18\x04 \x01(\x04\"\xc5\x01\n\x08KeyGrant\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0f\n\x07\x65ncrypt\x18\x02 \x01(\x08\x12\x0f\n\x07\x64\x65\x63rypt\x18\x03 \x01(\x08\x12\x0c\n\x04sign\x18\x04 \x01(\x08\x12\x0e\n\x06verify\x18\x05 \x01(\x08\x12\x0e\n\x06manage\x18\x06 \x01(\x08\x12\x16\n\x0e\x63reate_objects\x18\x07 \x01(\x08\x12\x13\n\x0buse_objects\x18\x08 \x01(\x08\x12\x16\n\x0e\x65xport_objects\x18\t \x01(\x08\x12\x17\n\x0f\x64\x65stroy_objects\x18\n \x01(\x08\"{\n\x0eSetRoleRequest\x12\x1f\n\x04role\x18\x01 \x01(\x0b\x32\x11.claviger.v1.Role\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x1e\n\x11\x65xpected_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x14\n\x12_expected_revision\"D\n\x0fSetRoleResponse\x12\x1f\n\x04role\x18\x01 \x01(\x0b\x32\x11.claviger.v1.Role\x12\x10\n\x08revision\x18\x02 \x01(\x04\"\"\n\x0eGetRoleRequest\x12\x10\n\x08identity\x18\x01 \x01(\t\"D\n\x0fGetRoleResponse\x12\x1f\n\x04role\x18\x01 \x01(\x0b\x32\x11.claviger.v1.Role\x12\x10\n\x08revision\x18\x02 \x01(\x04\"9\n\x10ListRolesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\x0c\"`\n\x11ListRolesResponse\x12 \n\x05roles\x18\x01 \x03(\x0b\x32\x11.claviger.v1.Role\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\"o\n\x11\x44\x65leteRoleRequest\x12\x10\n\x08identity\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x1e\n\x11\x65xpected_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x14\n\x12_expected_revision\"&\n\x12\x44\x65leteRoleResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\">\n\x16\x44\x65nyCertificateRequest\x12\x10\n\x08key_hash\x18\x01 \x01(\x0c\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\"+\n\x17\x44\x65nyCertificateResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"?\n\x17\x41llowCertificateRequest\x12\x10\n\x08key_hash\x18\x01 \x01(\x0c\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\",\n\x18\x41llowCertificateResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"\x1f\n\x1dListDeniedCertificatesRequest\"|\n\x1eListDeniedCertificatesResponse\x12\x12\n\nkey_hashes\x18\x01 \x03(\x0c\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x34\n\x0c\x63\x65rtificates\x18\x03 \x03(\x0b\x32\x1e.claviger.v1.DeniedCertificate\"g\n\x11\x44\x65niedCertificate\x12\x10\n\x08key_hash\x18\x01 \x01(\x0c\x12\x11\n\tdenied_by\x18\x02 \x01(\t\x12-\n\tdeny_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"=\n\x05Grant\x12\x10\n\x08resource\x18\x01 \x01(\t\x12\"\n\x06rights\x18\x02 \x03(\x0e\x32\x12.claviger.v1.Right\"D\n\rGranteeGrants\x12\x0f\n\x07grantee\x18\x01 \x01(\t\x12\"\n\x06grants\x18\x02 \x03(\x0b\x32\x12.claviger.v1.Grant\"k\n\x10\x41\x64\x64GrantsRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0f\n\x07grantee\x18\x02 \x01(\t\x12\"\n\x06grants\x18\x03 \x03(\x0b\x32\x12.claviger.v1.Grant\x12\x12\n\nrequest_id\x18\x04 \x01(\x0c\"I\n\x11\x41\x64\x64GrantsResponse\x12\"\n\x06grants\x18\x01 \x03(\x0b\x32\x12.claviger.v1.Grant\x12\x10\n\x08revision\x18\x02 \x01(\x04\"n\n\x13RemoveGrantsRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0f\n\x07grantee\x18\x02 \x01(\t\x12\"\n\x06grants\x18\x03 \x03(\x0b\x32\x12.claviger.v1.Grant\x12\x12\n\nrequest_id\x18\x04 \x01(\x0c\"L\n\x14RemoveGrantsResponse\x12\"\n\x06grants\x18\x01 \x03(\x0b\x32\x12.claviger.v1.Grant\x12\x10\n\x08revision\x18\x02 \x01(\x04\"[\n\x11ListGrantsRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0f\n\x07grantee\x18\x02 \x01(\t\x12\x11\n\tpage_size\x18\x03 \x01(\r\x12\x12\n\npage_token\x18\x04 \x01(\x0c\"m\n\x12ListGrantsResponse\x12,\n\x08grantees\x18\x01 \x03(\x0b\x32\x1a.claviger.v1.GranteeGrants\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x12\n\x10GetCallerRequest\"\xd3\x01\n\x11GetCallerResponse\x12\x10\n\x08identity\x18\x01 \x01(\t\x12\x10\n\x08key_hash\x18\x02 \x01(\x0c\x12$\n\x05kinds\x18\x03 \x03(\x0e\x32\x15.claviger.v1.RoleKind\x12,\n\x08grantees\x18\x04 \x03(\x0b\x32\x1a.claviger.v1.GranteeGrants\x12\x10\n\x08revision\x18\x05 \x01(\x04\x12\x34\n\x11\x63ut_off_time_left\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration*\xa2\x01\n\x08RoleKind\x12\x19\n\x15ROLE_KIND_UNSPECIFIED\x10\x00\x12\x1b\n\x17ROLE_KIND_ADMINISTRATOR\x10\x01\x12\x16\n\x12ROLE_KIND_OPERATOR\x10\x02\x12\x17\n\x13ROLE_KIND_CUSTODIAN\x10\x03\x12\x15\n\x11ROLE_KIND_AUDITOR\x10\x04\x12\x16\n\x12ROLE_KIND_KEY_USER\x10\x05*\x89\x02\n\x05Right\x12\x15\n\x11RIGHT_UNSPECIFIED\x10\x00\x12\x11\n\rRIGHT_ENCRYPT\x10\x01\x12\x11\n\rRIGHT_DECRYPT\x10\x02\x12\x0e\n\nRIGHT_SIGN\x10\x03\x12\x10\n\x0cRIGHT_VERIFY\x10\x04\x12\x10\n\x0cRIGHT_MANAGE\x10\x05\x12\x18\n\x14RIGHT_CREATE_OBJECTS\x10\x06\x12\x15\n\x11RIGHT_USE_OBJECTS\x10\x07\x12\x18\n\x14RIGHT_EXPORT_OBJECTS\x10\x08\x12\x19\n\x15RIGHT_DESTROY_OBJECTS\x10\t\x12\x13\n\x0fRIGHT_REENCRYPT\x10\n\x12\x14\n\x10RIGHT_ADMINISTER\x10\x0b\x32\xde\x07\n\x05Roles\x12J\n\x07SetRole\x12\x1b.claviger.v1.SetRoleRequest\x1a\x1c.claviger.v1.SetRoleResponse\"\x04\x88\xc3\x1c\x01\x12J\n\x07GetRole\x12\x1b.claviger.v1.GetRoleRequest\x1a\x1c.claviger.v1.GetRoleResponse\"\x04\x88\xc3\x1c\x01\x12P\n\tListRoles\x12\x1d.claviger.v1.ListRolesRequest\x1a\x1e.claviger.v1.ListRolesResponse\"\x04\x88\xc3\x1c\x01\x12S\n\nDeleteRole\x12\x1e.claviger.v1.DeleteRoleRequest\x1a\x1f.claviger.v1.DeleteRoleResponse\"\x04\x88\xc3\x1c\x01\x12\x62\n\x0f\x44\x65nyCertificate\x12#.claviger.v1.DenyCertificateRequest\x1a$.claviger.v1.DenyCertificateResponse\"\x04\x88\xc3\x1c\x01\x12\x65\n\x10\x41llowCertificate\x12$.claviger.v1.AllowCertificateRequest\x1a%.claviger.v1.AllowCertificateResponse\"\x04\x88\xc3\x1c\x01\x12w\n\x16ListDeniedCertificates\x12*.claviger.v1.ListDeniedCertificatesRequest\x1a+.claviger.v1.ListDeniedCertificatesResponse\"\x04\x88\xc3\x1c\x01\x12P\n\tAddGrants\x12\x1d.claviger.v1.AddGrantsRequest\x1a\x1e.claviger.v1.AddGrantsResponse\"\x04\x88\xc3\x1c\x01\x12Y\n\x0cRemoveGrants\x12 .claviger.v1.RemoveGrantsRequest\x1a!.claviger.v1.RemoveGrantsResponse\"\x04\x88\xc3\x1c\x01\x12S\n\nListGrants\x12\x1e.claviger.v1.ListGrantsRequest\x1a\x1f.claviger.v1.ListGrantsResponse\"\x04\x88\xc3\x1c\x01\x12P\n\tGetCaller\x12\x1d.claviger.v1.GetCallerRequest\x1a\x1e.claviger.v1.GetCallerResponse\"\x04\x88\xc3\x1c\x01\x42\x18Z\x16\x63laviger/v1;clavigerv1b\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'claviger.v1.roles_pb2', globals())
@@ -45,64 +46,64 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _ROLES.methods_by_name['ListGrants']._serialized_options = b'\210\303\034\001'
   _ROLES.methods_by_name['GetCaller']._options = None
   _ROLES.methods_by_name['GetCaller']._serialized_options = b'\210\303\034\001'
-  _ROLEKIND._serialized_start=2405
-  _ROLEKIND._serialized_end=2567
-  _RIGHT._serialized_start=2570
-  _RIGHT._serialized_end=2835
-  _ROLE._serialized_start=99
-  _ROLE._serialized_end=216
-  _KEYGRANT._serialized_start=219
-  _KEYGRANT._serialized_end=416
-  _SETROLEREQUEST._serialized_start=418
-  _SETROLEREQUEST._serialized_end=541
-  _SETROLERESPONSE._serialized_start=543
-  _SETROLERESPONSE._serialized_end=611
-  _GETROLEREQUEST._serialized_start=613
-  _GETROLEREQUEST._serialized_end=647
-  _GETROLERESPONSE._serialized_start=649
-  _GETROLERESPONSE._serialized_end=717
-  _LISTROLESREQUEST._serialized_start=719
-  _LISTROLESREQUEST._serialized_end=776
-  _LISTROLESRESPONSE._serialized_start=778
-  _LISTROLESRESPONSE._serialized_end=874
-  _DELETEROLEREQUEST._serialized_start=876
-  _DELETEROLEREQUEST._serialized_end=987
-  _DELETEROLERESPONSE._serialized_start=989
-  _DELETEROLERESPONSE._serialized_end=1027
-  _DENYCERTIFICATEREQUEST._serialized_start=1029
-  _DENYCERTIFICATEREQUEST._serialized_end=1091
-  _DENYCERTIFICATERESPONSE._serialized_start=1093
-  _DENYCERTIFICATERESPONSE._serialized_end=1136
-  _ALLOWCERTIFICATEREQUEST._serialized_start=1138
-  _ALLOWCERTIFICATEREQUEST._serialized_end=1201
-  _ALLOWCERTIFICATERESPONSE._serialized_start=1203
-  _ALLOWCERTIFICATERESPONSE._serialized_end=1247
-  _LISTDENIEDCERTIFICATESREQUEST._serialized_start=1249
-  _LISTDENIEDCERTIFICATESREQUEST._serialized_end=1280
-  _LISTDENIEDCERTIFICATESRESPONSE._serialized_start=1282
-  _LISTDENIEDCERTIFICATESRESPONSE._serialized_end=1406
-  _DENIEDCERTIFICATE._serialized_start=1408
-  _DENIEDCERTIFICATE._serialized_end=1511
-  _GRANT._serialized_start=1513
-  _GRANT._serialized_end=1574
-  _GRANTEEGRANTS._serialized_start=1576
-  _GRANTEEGRANTS._serialized_end=1644
-  _ADDGRANTSREQUEST._serialized_start=1646
-  _ADDGRANTSREQUEST._serialized_end=1753
-  _ADDGRANTSRESPONSE._serialized_start=1755
-  _ADDGRANTSRESPONSE._serialized_end=1828
-  _REMOVEGRANTSREQUEST._serialized_start=1830
-  _REMOVEGRANTSREQUEST._serialized_end=1940
-  _REMOVEGRANTSRESPONSE._serialized_start=1942
-  _REMOVEGRANTSRESPONSE._serialized_end=2018
-  _LISTGRANTSREQUEST._serialized_start=2020
-  _LISTGRANTSREQUEST._serialized_end=2111
-  _LISTGRANTSRESPONSE._serialized_start=2113
-  _LISTGRANTSRESPONSE._serialized_end=2222
-  _GETCALLERREQUEST._serialized_start=2224
-  _GETCALLERREQUEST._serialized_end=2242
-  _GETCALLERRESPONSE._serialized_start=2245
-  _GETCALLERRESPONSE._serialized_end=2402
-  _ROLES._serialized_start=2838
-  _ROLES._serialized_end=3828
+  _ROLEKIND._serialized_start=2491
+  _ROLEKIND._serialized_end=2653
+  _RIGHT._serialized_start=2656
+  _RIGHT._serialized_end=2921
+  _ROLE._serialized_start=131
+  _ROLE._serialized_end=248
+  _KEYGRANT._serialized_start=251
+  _KEYGRANT._serialized_end=448
+  _SETROLEREQUEST._serialized_start=450
+  _SETROLEREQUEST._serialized_end=573
+  _SETROLERESPONSE._serialized_start=575
+  _SETROLERESPONSE._serialized_end=643
+  _GETROLEREQUEST._serialized_start=645
+  _GETROLEREQUEST._serialized_end=679
+  _GETROLERESPONSE._serialized_start=681
+  _GETROLERESPONSE._serialized_end=749
+  _LISTROLESREQUEST._serialized_start=751
+  _LISTROLESREQUEST._serialized_end=808
+  _LISTROLESRESPONSE._serialized_start=810
+  _LISTROLESRESPONSE._serialized_end=906
+  _DELETEROLEREQUEST._serialized_start=908
+  _DELETEROLEREQUEST._serialized_end=1019
+  _DELETEROLERESPONSE._serialized_start=1021
+  _DELETEROLERESPONSE._serialized_end=1059
+  _DENYCERTIFICATEREQUEST._serialized_start=1061
+  _DENYCERTIFICATEREQUEST._serialized_end=1123
+  _DENYCERTIFICATERESPONSE._serialized_start=1125
+  _DENYCERTIFICATERESPONSE._serialized_end=1168
+  _ALLOWCERTIFICATEREQUEST._serialized_start=1170
+  _ALLOWCERTIFICATEREQUEST._serialized_end=1233
+  _ALLOWCERTIFICATERESPONSE._serialized_start=1235
+  _ALLOWCERTIFICATERESPONSE._serialized_end=1279
+  _LISTDENIEDCERTIFICATESREQUEST._serialized_start=1281
+  _LISTDENIEDCERTIFICATESREQUEST._serialized_end=1312
+  _LISTDENIEDCERTIFICATESRESPONSE._serialized_start=1314
+  _LISTDENIEDCERTIFICATESRESPONSE._serialized_end=1438
+  _DENIEDCERTIFICATE._serialized_start=1440
+  _DENIEDCERTIFICATE._serialized_end=1543
+  _GRANT._serialized_start=1545
+  _GRANT._serialized_end=1606
+  _GRANTEEGRANTS._serialized_start=1608
+  _GRANTEEGRANTS._serialized_end=1676
+  _ADDGRANTSREQUEST._serialized_start=1678
+  _ADDGRANTSREQUEST._serialized_end=1785
+  _ADDGRANTSRESPONSE._serialized_start=1787
+  _ADDGRANTSRESPONSE._serialized_end=1860
+  _REMOVEGRANTSREQUEST._serialized_start=1862
+  _REMOVEGRANTSREQUEST._serialized_end=1972
+  _REMOVEGRANTSRESPONSE._serialized_start=1974
+  _REMOVEGRANTSRESPONSE._serialized_end=2050
+  _LISTGRANTSREQUEST._serialized_start=2052
+  _LISTGRANTSREQUEST._serialized_end=2143
+  _LISTGRANTSRESPONSE._serialized_start=2145
+  _LISTGRANTSRESPONSE._serialized_end=2254
+  _GETCALLERREQUEST._serialized_start=2256
+  _GETCALLERREQUEST._serialized_end=2274
+  _GETCALLERRESPONSE._serialized_start=2277
+  _GETCALLERRESPONSE._serialized_end=2488
+  _ROLES._serialized_start=2924
+  _ROLES._serialized_end=3914
 # @@protoc_insertion_point(module_scope)

@@ -1,4 +1,5 @@
 from claviger.v1 import common_pb2 as _common_pb2
+from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -105,18 +106,20 @@ class GetCallerRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetCallerResponse(_message.Message):
-    __slots__ = ["grantees", "identity", "key_hash", "kinds", "revision"]
+    __slots__ = ["cut_off_time_left", "grantees", "identity", "key_hash", "kinds", "revision"]
+    CUT_OFF_TIME_LEFT_FIELD_NUMBER: _ClassVar[int]
     GRANTEES_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     KEY_HASH_FIELD_NUMBER: _ClassVar[int]
     KINDS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    cut_off_time_left: _duration_pb2.Duration
     grantees: _containers.RepeatedCompositeFieldContainer[GranteeGrants]
     identity: str
     key_hash: bytes
     kinds: _containers.RepeatedScalarFieldContainer[RoleKind]
     revision: int
-    def __init__(self, identity: _Optional[str] = ..., key_hash: _Optional[bytes] = ..., kinds: _Optional[_Iterable[_Union[RoleKind, str]]] = ..., grantees: _Optional[_Iterable[_Union[GranteeGrants, _Mapping]]] = ..., revision: _Optional[int] = ...) -> None: ...
+    def __init__(self, identity: _Optional[str] = ..., key_hash: _Optional[bytes] = ..., kinds: _Optional[_Iterable[_Union[RoleKind, str]]] = ..., grantees: _Optional[_Iterable[_Union[GranteeGrants, _Mapping]]] = ..., revision: _Optional[int] = ..., cut_off_time_left: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class GetRoleRequest(_message.Message):
     __slots__ = ["identity"]

@@ -235,7 +235,7 @@ class GetSealStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetSealStatusResponse(_message.Message):
-    __slots__ = ["auto_unseal", "caller_certificates", "ceremony", "certificate_expire_time", "certificates", "cluster", "commit", "database_bytes", "disk_free_bytes", "generation", "has_recovery", "has_resharing", "held", "hsm", "lineage", "node", "not_serving_reason", "region", "rehearsal", "seal_epoch", "serving", "share_epoch", "shares", "slot_kind", "state", "stays_sealed", "threshold", "version", "waits_for"]
+    __slots__ = ["auto_unseal", "caller_certificates", "ceremony", "certificate_expire_time", "certificates", "cluster", "commit", "database_bytes", "disk_free_bytes", "generation", "has_recovery", "has_resharing", "held", "hsm", "lineage", "needed_hsm_probe_us", "node", "not_serving_reason", "region", "rehearsal", "seal_epoch", "sealed_by_operator", "serving", "share_epoch", "shares", "slot_kind", "state", "stays_sealed", "threshold", "version", "waits_for", "witness"]
     AUTO_UNSEAL_FIELD_NUMBER: _ClassVar[int]
     CALLER_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     CEREMONY_FIELD_NUMBER: _ClassVar[int]
@@ -251,10 +251,12 @@ class GetSealStatusResponse(_message.Message):
     HELD_FIELD_NUMBER: _ClassVar[int]
     HSM_FIELD_NUMBER: _ClassVar[int]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
+    NEEDED_HSM_PROBE_US_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     NOT_SERVING_REASON_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     REHEARSAL_FIELD_NUMBER: _ClassVar[int]
+    SEALED_BY_OPERATOR_FIELD_NUMBER: _ClassVar[int]
     SEAL_EPOCH_FIELD_NUMBER: _ClassVar[int]
     SERVING_FIELD_NUMBER: _ClassVar[int]
     SHARES_FIELD_NUMBER: _ClassVar[int]
@@ -265,6 +267,7 @@ class GetSealStatusResponse(_message.Message):
     THRESHOLD_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    WITNESS_FIELD_NUMBER: _ClassVar[int]
     auto_unseal: str
     caller_certificates: _containers.RepeatedCompositeFieldContainer[CertificateValidity]
     ceremony: Ceremony
@@ -280,11 +283,13 @@ class GetSealStatusResponse(_message.Message):
     held: HeldShare
     hsm: str
     lineage: bytes
+    needed_hsm_probe_us: int
     node: int
     not_serving_reason: str
     region: str
     rehearsal: bool
     seal_epoch: int
+    sealed_by_operator: bool
     serving: bool
     share_epoch: int
     shares: int
@@ -294,7 +299,8 @@ class GetSealStatusResponse(_message.Message):
     threshold: int
     version: str
     waits_for: str
-    def __init__(self, node: _Optional[int] = ..., state: _Optional[_Union[SealState, str]] = ..., cluster: _Optional[str] = ..., region: _Optional[str] = ..., lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., seal_epoch: _Optional[int] = ..., threshold: _Optional[int] = ..., shares: _Optional[int] = ..., slot_kind: _Optional[str] = ..., ceremony: _Optional[_Union[Ceremony, _Mapping]] = ..., version: _Optional[str] = ..., waits_for: _Optional[str] = ..., share_epoch: _Optional[int] = ..., held: _Optional[_Union[HeldShare, _Mapping]] = ..., hsm: _Optional[str] = ..., auto_unseal: _Optional[str] = ..., stays_sealed: _Optional[str] = ..., commit: _Optional[str] = ..., rehearsal: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., disk_free_bytes: _Optional[int] = ..., database_bytes: _Optional[int] = ..., has_recovery: bool = ..., has_resharing: bool = ..., certificates: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ..., caller_certificates: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ...) -> None: ...
+    witness: bool
+    def __init__(self, node: _Optional[int] = ..., state: _Optional[_Union[SealState, str]] = ..., cluster: _Optional[str] = ..., region: _Optional[str] = ..., lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., seal_epoch: _Optional[int] = ..., threshold: _Optional[int] = ..., shares: _Optional[int] = ..., slot_kind: _Optional[str] = ..., ceremony: _Optional[_Union[Ceremony, _Mapping]] = ..., version: _Optional[str] = ..., waits_for: _Optional[str] = ..., share_epoch: _Optional[int] = ..., held: _Optional[_Union[HeldShare, _Mapping]] = ..., hsm: _Optional[str] = ..., auto_unseal: _Optional[str] = ..., stays_sealed: _Optional[str] = ..., commit: _Optional[str] = ..., rehearsal: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., disk_free_bytes: _Optional[int] = ..., database_bytes: _Optional[int] = ..., has_recovery: bool = ..., has_resharing: bool = ..., certificates: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ..., caller_certificates: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ..., witness: bool = ..., sealed_by_operator: bool = ..., needed_hsm_probe_us: _Optional[int] = ...) -> None: ...
 
 class HeldShare(_message.Message):
     __slots__ = ["checksum", "index"]

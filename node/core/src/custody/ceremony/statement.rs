@@ -210,6 +210,9 @@ impl SignedCeremonyKey {
         let member =
             chain.member_list().and_then(|r| r.member(self.key.host)).filter(|m| m.role != MemberRole::Retired);
         let host = valid_mandate.map(|mandate| &mandate.survivor).or(member).ok_or(UntrustedCeremony::UnknownHost)?;
+        if host.disk.is_witness() {
+            return Err(UntrustedCeremony::Witness);
+        }
         if !self.is_signed_by(&host.key) {
             return Err(UntrustedCeremony::NotSigned);
         }
@@ -228,6 +231,7 @@ pub enum UntrustedCeremony {
     OtherCluster,
     /// The newest member list does not contain the host.
     UnknownHost,
+    Witness,
     NotSigned,
     /// The ceremony has expired, or this machine's clock is wrong.
     Expired,
@@ -238,6 +242,7 @@ impl fmt::Display for UntrustedCeremony {
         f.write_str(match self {
             UntrustedCeremony::OtherCluster => "the ceremony belongs to another cluster, not to the share's cluster",
             UntrustedCeremony::UnknownHost => "the ceremony's host does not belong to the cluster",
+            UntrustedCeremony::Witness => "the ceremony's host is a witness, which must never get the root key",
             UntrustedCeremony::NotSigned => "the ceremony's key is not signed by its host",
             UntrustedCeremony::Expired => "the ceremony has expired, or this machine's clock is wrong",
         })

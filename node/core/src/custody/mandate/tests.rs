@@ -425,7 +425,7 @@ fn recovery_deletes_the_join_tickets_of_the_old_generation() {
     let mut cluster = TestCluster::new();
     let mut drbg = cluster.fork_drbg();
     for node in [7, 8] {
-        let req = JoinTicketRequest { node: NodeId(node), good_for_ms: 1_000 };
+        let req = JoinTicketRequest { node: NodeId(node), good_for_ms: 1_000, is_for_witness: false };
         let decision = create_join_ticket(
             &cluster.txn_ctx(),
             cluster.admin_permit(Cluster),

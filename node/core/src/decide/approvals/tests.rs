@@ -417,7 +417,7 @@ fn withdrawing_pending_call_discards_its_approvals() {
 #[test]
 fn requiring_approval_for_join_tickets_deletes_existing_tickets() {
     let mut cluster = TestCluster::new();
-    let req = JoinTicketRequest { node: crate::name::NodeId(9), good_for_ms: 1_000 };
+    let req = JoinTicketRequest { node: crate::name::NodeId(9), good_for_ms: 1_000, is_for_witness: false };
     let mut drbg = cluster.fork_drbg();
     let given =
         create_join_ticket(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)

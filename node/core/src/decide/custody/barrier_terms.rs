@@ -212,7 +212,7 @@ mod tests {
         let mut cluster = TestCluster::new();
         let mut drbg = cluster.fork_drbg();
         let permit = cluster.admin_permit(Cluster);
-        let req = JoinTicketRequest { node: NodeId(2), good_for_ms: 1_000 };
+        let req = JoinTicketRequest { node: NodeId(2), good_for_ms: 1_000, is_for_witness: false };
         let queued = create_join_ticket(&cluster.txn_ctx(), permit, &req, TxnMetadata::default(), &mut drbg).unwrap();
         apply_root_rotation(&mut cluster);
         assert!(cluster.apply(&queued.txn).is_err());

@@ -18,7 +18,7 @@ fn test_learner(n: u8) -> Member {
 
 fn issue_ticket(cluster: &mut TestCluster, node: u64) -> Secret32 {
     let mut drbg = cluster.fork_drbg();
-    let req = JoinTicketRequest { node: NodeId(node), good_for_ms: 1_000 };
+    let req = JoinTicketRequest { node: NodeId(node), good_for_ms: 1_000, is_for_witness: false };
     let decision =
         create_join_ticket(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
             .unwrap();
@@ -183,7 +183,7 @@ fn open_tickets_are_limited_to_tickets_max() {
     }
     let one_more = |cluster: &mut TestCluster| {
         let mut drbg = cluster.fork_drbg();
-        let req = JoinTicketRequest { node: NodeId(2), good_for_ms: 1_000 };
+        let req = JoinTicketRequest { node: NodeId(2), good_for_ms: 1_000, is_for_witness: false };
         create_join_ticket(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
             .map(drop)
     };
@@ -222,9 +222,10 @@ fn refuses_member_changes_that_do_nothing_or_leave_no_voter() {
     );
     assert!(bad(retired.map(|decision| decision.outcome)), "a voter becomes a learner first");
 
-    for req in
-        [JoinTicketRequest { node: NodeId(1), good_for_ms: 1 }, JoinTicketRequest { node: NodeId(2), good_for_ms: 0 }]
-    {
+    for req in [
+        JoinTicketRequest { node: NodeId(1), good_for_ms: 1, is_for_witness: false },
+        JoinTicketRequest { node: NodeId(2), good_for_ms: 0, is_for_witness: false },
+    ] {
         let given = create_join_ticket(
             &cluster.txn_ctx(),
             cluster.admin_permit(Cluster),

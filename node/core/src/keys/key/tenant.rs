@@ -12,7 +12,7 @@ const FORMAT_WITH_OBJECTS: u16 = 2;
 const FORMAT_WITH_COUNTS: u16 = 3;
 /// Adds the rules. Written only if there is one.
 const FORMAT_WITH_RULES: u16 = 4;
-/// Adds the dates of the rules. Written only if there is one.
+/// Adds the dates of the rules, and `stops_when_cut_off`. Written only if there is one.
 const FORMAT_WITH_DATES: u16 = 5;
 
 /// 0 means "not set" in every field. A tenant without a record has none set.
@@ -36,11 +36,13 @@ pub struct TenantPolicy {
     /// They hold in addition to the cluster's rules.
     pub rules: KeyRules,
     pub rule_dates: RuleDates,
+    /// The tenant has opted out of the cluster's rule `serve_cut_off`.
+    pub stops_when_cut_off: bool,
 }
 
 impl TenantPolicy {
     fn lowest_format_that_fits(&self) -> u16 {
-        if self.rule_dates != RuleDates::default() {
+        if self.rule_dates != RuleDates::default() || self.stops_when_cut_off {
             FORMAT_WITH_DATES
         } else if self.rules != KeyRules::default() {
             FORMAT_WITH_RULES
@@ -73,6 +75,7 @@ impl Canonical for TenantPolicy {
         }
         if format >= FORMAT_WITH_DATES {
             self.rule_dates.write(w);
+            w.bool(self.stops_when_cut_off);
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -95,6 +98,7 @@ impl Canonical for TenantPolicy {
         }
         if format >= FORMAT_WITH_DATES {
             policy.rule_dates = RuleDates::read(r)?;
+            policy.stops_when_cut_off = r.bool()?;
         }
         if policy.lowest_format_that_fits() == format {
             Ok(policy)

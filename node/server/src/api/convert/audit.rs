@@ -196,6 +196,7 @@ fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedR
         destination_name: destination.unwrap_or_default(),
         address: details.address.map(|address| address.to_string()).unwrap_or_default(),
         certificate_expire_time: details.certificate_end.map(timestamp_to_proto),
+        cut_off: details.is_cut_off,
         key_version: details.key_versions[0],
         destination_key_version: details.key_versions[1],
         request_id: details.request_id.as_ref().map_or("", |id| id.as_str()).into(),

@@ -39,6 +39,7 @@ pub(in crate::api) fn get_cluster_status_response(cluster: ClusterView) -> v1::G
         roster_epoch: cluster.member_list_epoch,
         moving: cluster.raft_status.in_joint_consensus,
         feature_level: cluster.feature_level.0,
+        serve_cut_off: super::duration_to_proto(cluster.serve_cut_off.as_millis() as u64),
         disk_budget: cluster.disk_budget.map(disk_budget_to_proto),
         second_region: cluster.second_region.map(|region| v1::SecondRegion {
             nodes: region.nodes.iter().map(|node| node.0).collect(),
@@ -123,6 +124,7 @@ fn disk_budget_to_proto(budget: DiskBudget) -> v1::DiskBudget {
 
 fn node_status_to_proto(node: NodeStatusView) -> v1::NodeStatus {
     let reachable = node.report.is_some();
+    let witness = node.is_witness();
     let report = node.report.unwrap_or_else(|| StatusResponse { role: "unknown".into(), ..StatusResponse::default() });
     let state = match report.seal() {
         PeerSeal::Unspecified => v1::SealState::Unspecified,
@@ -167,6 +169,8 @@ fn node_status_to_proto(node: NodeStatusView) -> v1::NodeStatus {
         disk_sync_us: report.disk_sync_us,
         feature_level_max: report.feature_level_max.unwrap_or(0),
         refuses: node.refuses,
+        cut_off_time_left: report.cut_off_ms_left.or(node.lease_ms_left).and_then(super::duration_to_proto),
+        witness,
         location: node.location.map_or_else(String::new, |location| location.to_string()),
     }
 }
@@ -184,7 +188,7 @@ pub(in crate::api) fn parse_create_join_ticket(
 ) -> ConvertResult<(JoinTicketRequest, OptionalIdempotencyKey)> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     let good_for_ms = u64::from(req.good_for_seconds) * 1_000;
-    Ok((JoinTicketRequest { node: NodeId(req.node), good_for_ms }, idempotency_key))
+    Ok((JoinTicketRequest { node: NodeId(req.node), good_for_ms, is_for_witness: false }, idempotency_key))
 }
 
 pub(in crate::api) fn create_join_ticket_response(

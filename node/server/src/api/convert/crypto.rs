@@ -191,11 +191,12 @@ pub(in crate::api) fn pipeline_response(answer: PipelineItemAnswer) -> v1::Pipel
         PipelineOutput::Decrypted(decrypted) => Outcome::Decrypt(decrypt_response((decrypted, revision))),
         PipelineOutput::ReEncrypted(encrypted) => Outcome::ReEncrypt(re_encrypt_response((encrypted, revision))),
     };
+    let cut_off = answer.outcome.is_cut_off();
     let outcome = answer
         .outcome
         .into_inner()
         .map_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, answer.operation)), good);
-    v1::PipelineResponse { id: answer.id, outcome: Some(outcome) }
+    v1::PipelineResponse { id: answer.id, outcome: Some(outcome), cut_off }
 }
 
 pub(in crate::api) fn parse_encrypt_stream_frame(

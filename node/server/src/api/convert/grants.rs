@@ -113,5 +113,6 @@ pub(in crate::api) fn get_caller_response(summary: CallerSummary) -> v1::GetCall
         kinds: summary.roles.iter().map(role_kind_to_proto).collect(),
         grantees: summary.records.iter().map(grantee_to_proto).collect(),
         revision: summary.revision.0,
+        cut_off_time_left: super::duration_to_proto(summary.cut_off_ms_left),
     }
 }

@@ -43,6 +43,7 @@ pub(in crate::api) fn parse_update_key_policy(
         rules,
         objects_need_no_backup_ms: parse_duration_ms("allow_objects_without_backup", req.allow_objects_without_backup)?,
         exemption,
+        serve_cut_off_ms: parse_duration_ms("serve_cut_off", req.serve_cut_off)?,
     };
     Ok(UpdateKeyPolicyParams { change, idempotency_key })
 }
@@ -64,6 +65,7 @@ pub(super) fn key_policy_to_proto(policy: ClusterKeyPolicy) -> v1::KeyPolicy {
         rules: key_rules_to_proto(policy.rules),
         rule_change_times: rule_dates_to_proto(policy.rule_dates),
         allow_objects_without_backup_until: policy.objects_need_no_backup_until.map(timestamp_to_proto),
+        serve_cut_off: duration_to_proto(policy.serve_cut_off_ms),
     }
 }
 

@@ -83,5 +83,6 @@ fn tenant_to_proto(TenantWithRevision { tenant, policy, .. }: TenantWithRevision
         objects: policy.objects,
         key_rules: super::key_policy::key_rules_to_proto(policy.rules),
         rule_change_times: super::key_policy::rule_dates_to_proto(policy.rule_dates),
+        stops_when_cut_off: policy.stops_when_cut_off,
     }
 }

@@ -63,7 +63,8 @@ impl TestNode {
         let tenant_name =
             |tag| ["acme", "shop"].into_iter().find(|name| opened.keyring.tenant_tag(&name.parse().unwrap()) == tag);
         let describe = |record: &AuditRecord| {
-            let CallDetails { address, certificate_end, key_versions, tenants, request_id, context } = &record.details;
+            let CallDetails { address, certificate_end, key_versions, tenants, request_id, context, is_cut_off: _ } =
+                &record.details;
             assert_eq!(*address, ADDRESS.parse().ok(), "{record:?}");
             assert_eq!(*certificate_end, parse_leaf_certificate(&self.app.der).map(|leaf| leaf.expires_at));
             let mut words = vec![format!("{} {} {}", record.count, record.operation.unwrap().as_str(), record.outcome)];

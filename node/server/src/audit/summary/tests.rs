@@ -84,6 +84,7 @@ fn random_record(dice: &mut Dice, time: u64) -> AuditRecord {
             tenants: [(key != 3).then(|| tenant(key % 2)), second_key.map(|key| tenant(key % 2))],
             request_id: AuditedRequestId::new(time.to_string().as_bytes()),
             context: None,
+            is_cut_off: false,
         },
         ..AuditRecord::new(NodeId(1), UnixMs(time), outcomes[dice.skewed(5) as usize])
     }

@@ -34,6 +34,8 @@ pub struct CallerSummary {
     /// The caller's own grants, and then those of the patterns that cover it.
     pub records: Vec<GrantRecord>,
     pub revision: Revision,
+    /// The longest time that a learner may use keys without a leader.
+    pub cut_off_ms_left: u64,
 }
 
 impl ReplayableResult for GrantRecord {
@@ -120,6 +122,8 @@ impl Service {
         let (roles, records) = self.authorize::<GetCaller>(&caller, Cluster, &read_view)?.roles_and_grants();
         ctx.bind_answer_to_read_view(&read_view);
 
-        Ok(CallerSummary { caller, roles, records, revision: read_view.revision() })
+        let now = read_view.ledger.applied_position().cluster_time;
+        let cut_off_ms_left = self.read_leases().iter().map(|lease| lease.time_left_ms(now)).max().unwrap_or(0);
+        Ok(CallerSummary { caller, roles, records, revision: read_view.revision(), cut_off_ms_left })
     }
 }

@@ -29,6 +29,7 @@ pub(crate) struct AuditRecordFields<'a> {
     pub change_id: Option<RequestId>,
     /// The proposed transaction, and the hash of the audit record that is stored with it.
     pub proposed: Option<(TxnId, Digest)>,
+    pub is_cut_off: bool,
 }
 
 static NO_KEYS: AuditedKeys =
@@ -47,6 +48,7 @@ impl AuditRecordFields<'_> {
             revision: Revision::ZERO,
             change_id: None,
             proposed: None,
+            is_cut_off: false,
         }
     }
 }
@@ -97,6 +99,7 @@ impl Service {
                 .and_then(|origin| origin.request_id.clone())
                 .or_else(|| fields.change_id.map(Into::into)),
             context: context.clone(),
+            is_cut_off: fields.is_cut_off,
         };
 
         AuditRecord {

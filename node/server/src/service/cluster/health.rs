@@ -1,4 +1,4 @@
-//! Whether this node can answer calls that use keys. gRPC health, Transit, KMIP, the status and a metric all report this one value.
+//! Whether this node can answer calls that use keys. gRPC health, Transit, KMIP and a metric all report this one value.
 
 use crate::seal::Seal;
 use crate::service::read_view::READ_VIEW_AGE_MAX;
@@ -26,17 +26,21 @@ impl Service {
         self.check_server_certificate()
     }
 
+    /// As [`Service::check_health`], but a cut-off node fails it. The status reports this, because released clients choose nodes by it.
+    pub fn check_health_with_current_data(&self) -> Result<(), UnavailableReason> {
+        self.check_health()?;
+        self.cut_off_time_left().map_or(Ok(()), |_| Err(UnavailableReason::CutOff))
+    }
+
     fn check_own_state(&self) -> Result<(), UnavailableReason> {
         match self.current_seal_state() {
             _ if *self.stopping.borrow() => Err(UnavailableReason::Stopping),
             NodeSealState::Uninitialized => Err(UnavailableReason::NotInitialized),
+            NodeSealState::Sealed if self.is_witness() => Err(UnavailableReason::Witness),
             NodeSealState::Sealed => Err(UnavailableReason::Sealed),
             NodeSealState::Open if self.audit_log.is_unwritable() => Err(UnavailableReason::AuditLogFull),
-            // The probe has not ended yet: the process has just started, or was paused.
-            NodeSealState::Open if self.probe.is_overdue() => {
-                Err(self.probe.current_failure().unwrap_or(UnavailableReason::NoQuorum))
-            }
-            NodeSealState::Open => match self.probe.current_failure() {
+            NodeSealState::Open => match self.probe.failure_or_overdue().filter(|_| self.cut_off_time_left().is_none())
+            {
                 Some(failure) => Err(failure),
                 None if self.audit_log.is_reserve_in_use() => Err(UnavailableReason::AuditLogFull),
                 None => Ok(()),
@@ -107,9 +111,14 @@ impl ClusterProbe {
     }
 
     /// Why the last probe failed, unless a call has succeeded since.
-    fn current_failure(&self) -> Option<UnavailableReason> {
+    pub(super) fn current_failure(&self) -> Option<UnavailableReason> {
         let failure = *self.failure.lock();
         failure.filter(|_| !self.has_read_index_confirmed_within(READ_VIEW_AGE_MAX))
+    }
+
+    /// The probe is overdue if the process has just started, or was paused.
+    fn failure_or_overdue(&self) -> Option<UnavailableReason> {
+        self.current_failure().or_else(|| self.is_overdue().then_some(UnavailableReason::NoQuorum))
     }
 
     /// A slow disk may have delayed both the last probe and the current one.
@@ -130,6 +139,8 @@ pub(crate) fn not_serving_reason(health: Result<(), UnavailableReason>) -> &'sta
         Ok(()) => "",
         Err(UnavailableReason::PeerCertificateExpired) => "peer_certificate_expired",
         Err(UnavailableReason::ServerCertificateExpired) => "server_certificate_expired",
+        Err(UnavailableReason::CutOff) => "cut_off",
+        Err(UnavailableReason::Witness) => "witness",
         Err(reason) => reason.kind().as_str(),
     }
 }

@@ -1,10 +1,11 @@
 //! The status that nodes report to each other.
 
-use crate::service::peer_calls::STATUS_REQUEST;
+use crate::service::peer_calls::{STATUS_REQUEST, to_wire_ms};
 use crate::service::{Service, not_serving_reason};
 use claviger_core::cluster::member_list::{Custodians, Member, MemberRole};
 use claviger_core::codec::Canonical;
 use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::mutation;
 use claviger_core::name::{NodeId, Segment};
 use claviger_core::policy::NodeSealState;
 use claviger_core::record::{RecordKey, RecordView, Table, generation_base_revision};
@@ -39,9 +40,15 @@ pub struct NodeStatusView {
     pub report: Option<peer::StatusResponse>,
     /// True if the node is reachable, but refuses calls from this node.
     pub refuses: bool,
+    /// How long its lease lets it use keys without a leader, by this node's records.
+    pub lease_ms_left: Option<u64>,
 }
 
 impl NodeStatusView {
+    pub(crate) fn is_witness(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.disk.is_witness())
+    }
+
     /// True if the node answers and can take part in Raft. A voter with a wiped disk answers, but cannot vote.
     pub(crate) fn is_reachable_and_not_wiped(&self) -> bool {
         // A node that has just joined has heard a leader, and so has a term.
@@ -56,6 +63,11 @@ impl Service {
     pub(crate) fn read_custodians_record(&self, view: &LedgerView) -> Option<Custodians> {
         let record = view.record(&RecordKey::singleton(Table::Custodians))?;
         Custodians::from_bytes(&record.value).ok()
+    }
+
+    /// True if this node never gets the root key.
+    pub(crate) fn is_witness(&self) -> bool {
+        self.ledger.disk_id().is_witness()
     }
 
     /// This node's entry in a member list.
@@ -83,7 +95,19 @@ impl Service {
         let votes = own.members.iter().find(|(id, _)| *id == node).map(|(_, votes)| *votes);
         let location = self.ledger.location_of_node(node);
         let matched = own.matched.get(&node).copied();
-        let view = NodeStatusView { node, address, location, member, votes, matched, report: None, refuses: false };
+        let lease = self.find_lease_of(node).filter(|_| !mutation!(LeaseNotReported));
+        let lease_ms_left = lease.map(|lease| lease.time_left_ms(own.position.cluster_time));
+        let view = NodeStatusView {
+            node,
+            address,
+            location,
+            member,
+            votes,
+            matched,
+            report: None,
+            refuses: false,
+            lease_ms_left,
+        };
 
         let is_retired = view.member.as_ref().is_some_and(|member| member.role == MemberRole::Retired);
         if node == self.config.node {
@@ -139,7 +163,7 @@ impl Service {
             NodeSealState::Open => peer::PeerSeal::Open,
         };
         let auto_unseal = self.auto_unseal_status();
-        let health = self.check_health();
+        let health = self.check_health_with_current_data();
 
         peer::StatusResponse {
             seal: state.into(),
@@ -164,6 +188,7 @@ impl Service {
             disk_sync_us: self.ledger.disk_sync_time().map(|time| time.as_micros() as u64),
             backup_program_silent_ms: Some(self.copy_lag.program_silent_ms(self.boottime())),
             feature_level_max: self.config.feature_level_max.map(|level| level.0),
+            cut_off_ms_left: self.cut_off_time_left().map(to_wire_ms),
             clock_ms: clock.now.0,
             clock_leapt: clock.since_jump.is_some(),
             serving: Some(health.is_ok()),
@@ -221,6 +246,7 @@ mod tests {
             matched: None,
             report: seal.map(|seal| peer::StatusResponse { seal: seal.into(), term, ..Default::default() }),
             refuses: false,
+            lease_ms_left: None,
         };
         use peer::PeerSeal::{Open, Sealed, Unfounded};
         for (votes, seal, term, can_participate) in [

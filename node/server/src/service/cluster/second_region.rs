@@ -2,7 +2,7 @@
 
 use super::node_status::DIVERGED;
 use crate::service::{NodeStatusView, Service};
-use claviger_core::cluster::member_list::MemberRole;
+use claviger_core::cluster::member_list::{Member, MemberRole};
 use claviger_core::name::{NodeId, Revision, Segment};
 use futures_util::future::join_all;
 
@@ -45,13 +45,22 @@ impl Service {
 
     fn list_far_members(&self) -> Vec<NodeId> {
         let Some(list) = self.ledger.member_list() else { return Vec::new() };
-        let present = list.members.iter().filter(|member| member.role != MemberRole::Retired);
+        let counts = |member: &&Member| match member.role {
+            MemberRole::Voter => true,
+            MemberRole::Learner => !member.disk.is_witness(),
+            MemberRole::Retired => false,
+        };
+        let present = list.members.iter().filter(counts);
         let placed = present.map(|member| PlacedMember {
             node: member.node,
             votes: member.role == MemberRole::Voter,
             location: self.ledger.location_of_node(member.node),
         });
-        choose_far_members(&Vec::from_iter(placed))
+
+        // A witness cannot take over.
+        let mut far = choose_far_members(&Vec::from_iter(placed));
+        far.retain(|node| !list.is_witness(*node));
+        far
     }
 }
 

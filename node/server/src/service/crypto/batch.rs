@@ -8,7 +8,7 @@ use crate::service::auditing::items::AuditItems;
 use crate::service::auditing::versions::VersionedOutput;
 use crate::service::hsm::derivation::{DERIVATION_WAIT, HSM_AWAY};
 use crate::service::request::stale_reads::ReadAttempts;
-use crate::service::{ReadOptions, ReadView, RequestContext, Service};
+use crate::service::{ReadOptions, ReadView, RequestContext, Service, soften_refusal};
 use claviger_core::audit::OutcomeCode;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
@@ -119,7 +119,7 @@ impl Service {
                 Some(answers) => answers,
                 None => {
                     let before = self.versions_of_rights_and_key_records::<A, U>(ctx, &read_view, &items)?;
-                    let freshness = Freshness { limit: read_view.age_limit(), read };
+                    let freshness = Freshness::for_call(ctx, read_view.age_limit(), read);
                     drop(read_view);
 
                     let answer =
@@ -171,6 +171,7 @@ impl Service {
                 ctx.set_item_outcomes(answers.iter().map(|answer| {
                     (OutcomeCode::from_result(answer), answer.as_ref().map_or([0, 0], VersionedOutput::used_versions))
                 }));
+                let answers = if ctx.is_cut_off() { soften_refused_items(answers)? } else { answers };
                 return Ok(BatchResponse { answers, revision: read_view.revision() });
             }
         }
@@ -200,6 +201,18 @@ impl Service {
 
         Ok(keys.chain(permit.preconditions().iter().copied()).collect())
     }
+}
+
+/// Clients ask another node only if the whole call fails. It does so if this cut-off node can answer no item.
+fn soften_refused_items<T>(answers: Vec<Result<T, Error>>) -> Result<Vec<Result<T, Error>>, Error> {
+    let is_unavailable = |error: &Error| matches!(soften_refusal(error.clone()), Error::Unavailable(_));
+    if let Some(Err(first)) = answers.first()
+        && answers.iter().all(|answer| answer.as_ref().is_err_and(is_unavailable))
+    {
+        return Err(first.clone());
+    }
+
+    Ok(answers.into_iter().map(|answer| answer.map_err(soften_refusal)).collect())
 }
 
 fn execute_item<U: KeyOperation>(access: &CallerAccess<'_>, item: &Result<U, Error>) -> Result<U::Output, Error> {

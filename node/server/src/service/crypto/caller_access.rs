@@ -5,10 +5,12 @@ use crate::authorizer::CallerRights;
 use crate::key_cache::{HsmMessageKeys, KeyAccess};
 use crate::service::{ReadView, Service};
 use claviger_core::error::Error;
-use claviger_core::policy::{Action, Caller, Permit};
+use claviger_core::policy::{Action, Caller, Permit, Scope};
 
 /// The rights of a caller, and access to the keys.
 pub struct CallerAccess<'a> {
+    service: &'a Service,
+    read_view: &'a ReadView,
     rights: Result<CallerRights, Error>,
     key_access: Result<KeyAccess<'a>, Error>,
 }
@@ -22,7 +24,7 @@ impl<'a> CallerAccess<'a> {
         hsm_keys: &'a HsmMessageKeys,
     ) -> Self {
         let rights = service.authorizer.rights_of(caller, &read_view.ledger, read_view.opened.as_deref());
-        CallerAccess { rights, key_access: service.key_access(read_view, hsm_keys) }
+        CallerAccess { service, read_view, rights, key_access: service.key_access(read_view, hsm_keys) }
     }
 
     pub(super) fn allowing_slow_operations(self) -> Self {
@@ -37,7 +39,9 @@ impl<'a> CallerAccess<'a> {
     }
 
     pub(in crate::service) fn authorize<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
-        self.rights.as_ref().map_err(Clone::clone)?.authorize(on)
+        let permit = self.rights.as_ref().map_err(Clone::clone)?.authorize::<A>(on)?;
+        self.service.check_tenant_allows_view(permit.scope().tenant_and_key().0, self.read_view)?;
+        Ok(permit)
     }
 
     /// The keys; `Sealed` if the node is sealed.

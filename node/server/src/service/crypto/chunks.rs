@@ -289,7 +289,11 @@ where
         self.ctx().authenticated()?;
         self.service.check_seal_state_permits_operation(C::CHUNK_OPERATION)?;
 
-        let read_view = self.service.await_read_view(ReadOptions::default()).await?;
+        let timeouts = self.service.patient_read_timeouts();
+        let limit = self.service.await_freshness_unless_cut_off(ReadOptions::default(), timeouts).await;
+        self.ctx().note_if_cut_off(&limit);
+
+        let read_view = self.service.current_read_view(limit?);
         let key = {
             let no_hsm_keys = HsmMessageKeys::default();
             let access = CallerAccess::new(&self.service, &self.caller, &read_view, &no_hsm_keys);

@@ -315,7 +315,7 @@ impl Service {
             return Ok(FinishedWork { output, read_view, work });
         }
 
-        let freshness = Freshness { limit: read_view.age_limit(), read };
+        let freshness = Freshness::for_call(ctx, read_view.age_limit(), read);
         drop(read_view);
 
         // Boxed, so that the futures of fast calls stay small.
@@ -323,6 +323,7 @@ impl Service {
             let worker = ReservedWorker::reserve(&ctx.service, ctx.caller()?, freshness, ctx.time_left()).await?;
             let run = worker.run_on_blocking_thread(hsm_keys.clone(), move |_, access| (work(access), work));
             let ((output, work), read_view) = run.await;
+            ctx.note_if_cut_off(&Ok(read_view.age_limit()));
             Ok(FinishedWork { output, read_view, work })
         })
         .await

@@ -134,7 +134,10 @@ impl Service {
 
     async fn await_group_freshness(self: Arc<Self>, mut group: ItemGroup) -> ItemGroup {
         group.read_attempts += 1;
-        group.limit = self.await_freshness(group.read, self.default_read_timeouts()).await;
+        group.limit = self.await_freshness_unless_cut_off(group.read, self.default_read_timeouts()).await;
+        for item in &group.items {
+            item.ctx.note_if_cut_off(&group.limit);
+        }
         group
     }
 
@@ -214,7 +217,7 @@ impl Service {
         let service = self.clone();
         let caller = caller.clone();
         let hsm_keys = group.hsm_keys.clone();
-        let freshness = Freshness { limit, read: group.read };
+        let freshness = Freshness { limit, read: group.read, continues_when_cut_off: true };
 
         let slow = runtime::spawn(async move {
             let answer = |item: &QueuedItem, read_view: &ReadView, access: &CallerAccess<'_>| {
@@ -277,6 +280,9 @@ fn execute_item(
     let output = match req {
         PipelineRequest::Encrypt(Ok(req)) => PipelineOutput::Encrypted(req.execute(access)?),
         PipelineRequest::Decrypt(Ok(req)) => PipelineOutput::Decrypted(req.execute(access)?),
+        PipelineRequest::ReEncrypt(Ok(_)) if read_view.age_limit().is_cut_off() => {
+            return Err(UnavailableReason::NoQuorum.into());
+        }
         PipelineRequest::ReEncrypt(Ok(req)) => PipelineOutput::ReEncrypted(req.execute(access)?),
         PipelineRequest::Encrypt(Err(error))
         | PipelineRequest::Decrypt(Err(error))

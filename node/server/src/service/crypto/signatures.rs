@@ -8,7 +8,7 @@ use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::crypto::jose;
 use claviger_core::crypto::private::SignInput;
 use claviger_core::crypto::scheme::SignatureScheme;
-use claviger_core::error::{Error, InternalError, UnavailableReason};
+use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::name::{KeyName, Revision};
 use std::sync::Arc;
 
@@ -109,11 +109,21 @@ impl Service {
         signed: VersionedSignature,
     ) -> Result<(u32, Revision), Error> {
         ctx.set_audited_key(&req.name);
-        self.run_key_operation(ctx, req.read, move |access| {
+        let names_version = signed.version != 0;
+        let verified = self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
             key_cache::verify(access.key_access()?, permit, (&req.input, req.scheme), &signed)
-        })
-        .await
+        });
+
+        match verified.await {
+            // The primary version may be newer than this node knows.
+            Err(Error::InvalidRequest(InvalidRequest::BadSignature))
+                if !names_version && self.cut_off_time_left().is_some() =>
+            {
+                Err(UnavailableReason::CutOff.into())
+            }
+            verified => verified,
+        }
     }
 
     pub async fn decapsulate(

@@ -3,7 +3,9 @@
 use super::caller_access::CallerAccess;
 use crate::key_cache::HsmMessageKeys;
 use crate::service::request::caller_limit::CallsMax;
-use crate::service::{Admission, AgeLimit, CallerLimit, PerCaller, ReadOptions, ReadView, Service};
+use crate::service::{
+    Admission, AgeLimit, CallerLimit, PerCaller, ReadOptions, ReadView, RequestContext, Service, continues_when_cut_off,
+};
 use claviger_core::algorithm::Algorithm;
 use claviger_core::crypto::{private, sha256};
 use claviger_core::error::{Error, UnavailableReason};
@@ -43,6 +45,13 @@ pub(in crate::service) struct Freshness {
     pub limit: AgeLimit,
     /// For a new round, if the wait for a thread has used up half of `limit`.
     pub read: ReadOptions,
+    pub continues_when_cut_off: bool,
+}
+
+impl Freshness {
+    pub(in crate::service) fn for_call(ctx: &RequestContext, limit: AgeLimit, read: ReadOptions) -> Freshness {
+        Freshness { limit, read, continues_when_cut_off: continues_when_cut_off(ctx.operation()) }
+    }
 }
 
 pub(super) struct WorkerAnswers<I, T> {
@@ -103,7 +112,12 @@ impl ReservedWorker {
         let mut limit = freshness.limit;
         if !limit.has_half_of_max_age_left(service.boottime()) {
             let read = ReadOptions { allow_stale_ms: 0, ..freshness.read };
-            limit = service.await_freshness(read, service.default_read_timeouts()).await?;
+            let timeouts = service.default_read_timeouts();
+            limit = if freshness.continues_when_cut_off {
+                service.await_freshness_unless_cut_off(read, timeouts).await?
+            } else {
+                service.await_freshness(read, timeouts).await?
+            };
         }
 
         Ok(ReservedWorker { service: service.clone(), caller: caller.clone(), limit, permits })

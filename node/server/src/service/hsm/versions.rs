@@ -341,11 +341,14 @@ impl Service {
         key: HsmKey,
     ) -> Result<TestedHsmKey, Error> {
         let members = self.ledger.member_list().ok_or(UnavailableReason::NotInitialized)?;
-        let voters = members.voters();
+        let without_witnesses = |nodes: BTreeSet<NodeId>| -> BTreeSet<NodeId> {
+            nodes.into_iter().filter(|node| !members.is_witness(*node)).collect()
+        };
+        let voters = without_witnesses(members.voters());
         let end = runtime::now() + REPLICATION_WAIT;
         let most_voters_sign = |failing: &BTreeSet<NodeId>| voters.difference(failing).count() > voters.len() / 2;
 
-        let mut failing = members.voters_and_learners();
+        let mut failing = without_witnesses(members.voters_and_learners());
         let mut tests: FuturesUnordered<_> =
             failing.iter().map(|node| self.test_member_until(end, *node, algorithm, &key)).collect();
         loop {

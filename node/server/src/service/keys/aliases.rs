@@ -130,7 +130,7 @@ impl Service {
         }
 
         if !mutation!(AliasReadWithoutBarrier) {
-            Box::pin(self.await_freshness(ReadOptions::default(), self.default_read_timeouts())).await?;
+            Box::pin(self.await_freshness_unless_cut_off(ReadOptions::default(), self.default_read_timeouts())).await?;
         }
         // That read index began after the request arrived, so the call is linearizable without a second one.
         let read = ReadOptions { min_revision: Revision::ZERO, allow_stale_ms: STALE_MS_MAX };

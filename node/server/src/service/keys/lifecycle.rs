@@ -1,5 +1,6 @@
 //! Creates, lists, reads and changes keys.
 
+use super::cut_off_learners::UnconfirmedLearners;
 use crate::service::change::OptionalIdempotencyKey;
 use crate::service::hsm::versions::PendingChange;
 use crate::service::{ReadOptions, RequestContext, Service};
@@ -140,7 +141,17 @@ impl Service {
         ctx.set_audit_details(subject::for_key_update(&req.change));
         self.check_rotation_and_destroy_periods(req.change.rotation_period_ms, None)?;
 
+        let learners = match req.change.min_decrypt {
+            Some(_) => self.find_unconfirmed_learners::<UpdateKey>(ctx, &req.name).await?,
+            None => UnconfirmedLearners::default(),
+        };
+
         self.commit_change::<UpdateKey, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            if let Some(lowest) = req.change.min_decrypt
+                && decide::read_key(txn_ctx, permit.key_name())?.is_some_and(|(key, _)| lowest > key.min_decrypt)
+            {
+                learners.check_change(txn_ctx, permit.key_name(), |number| number < lowest)?;
+            }
             if let Some(labels) = &req.change.labels {
                 check_keeps_transit_labels(txn_ctx, permit.key_name(), labels)?;
             }

@@ -1,5 +1,6 @@
 //! Changes the states of a key's versions.
 
+use super::cut_off_learners::UnconfirmedLearners;
 use crate::service::{KeyWithRevision, OptionalIdempotencyKey, ReadOptions, RequestContext, Service};
 use claviger_core::decide::{self, VersionChange, subject};
 use claviger_core::error::Error;
@@ -94,7 +95,15 @@ impl Service {
         ctx.set_audited_key(&req.name);
         ctx.set_audit_details(vec![subject::for_key_version(req.version)]);
 
+        let learners = match change {
+            // A disabled version can be enabled again, and a revocation must never wait.
+            VersionChange::Enable | VersionChange::Disable | VersionChange::Restore => UnconfirmedLearners::default(),
+            _ => self.find_unconfirmed_learners::<A>(ctx, &req.name).await?,
+        };
+
         self.commit_change::<A, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            learners
+                .check_change(txn_ctx, permit.key_name(), |number| req.version.is_none_or(|ended| ended == number))?;
             decide::change_version_states(txn_ctx, permit, change, req.version, metadata, drbg)
         })
         .await

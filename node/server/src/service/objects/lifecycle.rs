@@ -336,6 +336,9 @@ impl Service {
                 page.objects.iter().filter(|object| matches(object)).map(|object| (object.created, object.path.id)),
             );
 
+            if page.next.is_none() && found.is_empty() && ctx.is_cut_off() {
+                return Err(claviger_core::error::UnavailableReason::CutOff.into());
+            }
             if page.next.is_none() {
                 found.sort_unstable();
                 return Ok(found.into_iter().rev().map(|(_, id)| id).collect());

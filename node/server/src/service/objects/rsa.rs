@@ -67,8 +67,13 @@ impl Service {
         let limit = ctx.await_freshness(read).await?;
         drop(self.authorize::<A>(ctx.caller()?, path.clone(), &self.current_read_view(limit))?);
 
-        let worker =
-            ReservedWorker::reserve(&ctx.service, ctx.caller()?, Freshness { limit, read }, ctx.time_left()).await?;
+        let worker = ReservedWorker::reserve(
+            &ctx.service,
+            ctx.caller()?,
+            Freshness::for_call(ctx, limit, read),
+            ctx.time_left(),
+        )
+        .await?;
         let now = self.env.clock.now();
         let computed = worker.run_on_blocking_thread(HsmMessageKeys::default(), move |read_view, access| {
             let permit = access.authorize::<A>(path)?;

@@ -9,7 +9,8 @@ use crate::call_origin::CallOrigin;
 use crate::connection::ClientConnection;
 use crate::service::auditing::items::{AuditItems, AuditedKeys, KeyNames};
 use crate::service::auditing::versions::UsedVersions;
-use crate::service::{AgeLimit, OptionalIdempotencyKey, ReadOptions, ReadTimeouts, ReadView, Service, may_read_stale};
+use crate::service::{AgeLimit, CallOptions, OptionalIdempotencyKey, ReadOptions, ReadTimeouts, ReadView, Service};
+use crate::service::{continues_when_cut_off, may_read_stale, soften_refusal};
 use claviger_core::audit::{AuditRecord, OutcomeCode, ResourceTag};
 use claviger_core::decide::{ChangeRequest, IdempotencyKey};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
@@ -73,6 +74,9 @@ struct RequestState {
     age_limit: Option<AgeLimit>,
     /// True if the answer was made with the node's keys.
     used_keys: bool,
+    /// True if the call has read the records of a cut-off node.
+    is_cut_off: bool,
+    options: CallOptions,
 }
 
 impl RequestState {
@@ -80,6 +84,7 @@ impl RequestState {
         self.revision = read_view.revision();
         self.age_limit = Some(read_view.age_limit());
         self.used_keys = read_view.opened.is_some();
+        self.is_cut_off |= read_view.age_limit().is_cut_off();
     }
 }
 
@@ -88,6 +93,7 @@ impl RequestState {
 pub struct Audited<T> {
     answer: T,
     recorded_outcome: OutcomeCode,
+    is_cut_off: bool,
 }
 
 impl<T> Audited<T> {
@@ -101,12 +107,16 @@ impl<T> Audited<T> {
         self.recorded_outcome
     }
 
+    pub fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+
     pub(crate) fn get_ref(&self) -> &T {
         &self.answer
     }
 
     pub fn map<U>(self, make: impl FnOnce(T) -> U) -> Audited<U> {
-        Audited { answer: make(self.answer), recorded_outcome: self.recorded_outcome }
+        Audited { answer: make(self.answer), recorded_outcome: self.recorded_outcome, is_cut_off: self.is_cut_off }
     }
 }
 
@@ -129,13 +139,15 @@ impl<T> PendingResponse<T> {
         assert!(self.ctx.audited, "no answer without its audit record");
 
         let recorded_outcome = OutcomeCode::from_result(&self.answer);
+        let is_cut_off = self.ctx.is_cut_off();
         let answer = match final_check.stale_reason {
             Some(reason) => Err(reason.into()),
+            None if is_cut_off => self.answer.map_err(soften_refusal),
             None => self.answer,
         };
 
         self.ctx.observe_latency(final_check.now);
-        Audited { answer, recorded_outcome }
+        Audited { answer, recorded_outcome, is_cut_off }
     }
 }
 
@@ -240,6 +252,15 @@ impl RequestContext {
         self
     }
 
+    pub(crate) fn with_options(mut self, options: Option<CallOptions>) -> Self {
+        self.state.get_mut().options = options.unwrap_or_default();
+        self
+    }
+
+    pub(crate) fn options(&self) -> CallOptions {
+        self.state.lock().options
+    }
+
     /// Describes the call for the checks of approvals and security keys.
     pub(in crate::service) fn to_change_request_for_approval_check<'a>(
         &'a self,
@@ -286,12 +307,15 @@ impl RequestContext {
         self.service.check_seal_state_permits_operation(self.operation)?;
 
         let timeouts = ReadTimeouts { total: self.time_left(), ..self.service.default_read_timeouts() };
-        let scope = if self.operation.may_read_audit_heads() {
-            ReadScope::Everything
+        let limit = if continues_when_cut_off(self.operation) {
+            let limit = self.service.await_freshness_unless_cut_off(read, timeouts).await;
+            self.note_if_cut_off(&limit);
+            limit?
+        } else if self.operation.may_read_audit_heads() {
+            self.service.await_freshness_of(ReadScope::Everything, read, timeouts).await?
         } else {
-            ReadScope::WithoutAuditHeadsAfter(read.min_revision)
+            self.service.await_freshness(read, timeouts).await?
         };
-        let limit = self.service.await_freshness_of(scope, read, timeouts).await?;
 
         // `GenerateFileKey` also works at lower feature levels.
         if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE && self.operation != Operation::GenerateFileKey
@@ -300,6 +324,21 @@ impl RequestContext {
         }
 
         Ok(limit)
+    }
+
+    pub(in crate::service) fn note_if_cut_off(&self, limit: &Result<AgeLimit, Error>) {
+        let is_cut_off = match limit {
+            Ok(limit) => limit.is_cut_off(),
+            Err(error) => *error == UnavailableReason::CutOffAndBehind.into(),
+        };
+        if is_cut_off {
+            self.state.lock().is_cut_off = true;
+        }
+    }
+
+    /// True if the call has read the records of a cut-off node.
+    pub fn is_cut_off(&self) -> bool {
+        self.state.lock().is_cut_off
     }
 
     /// Refuses callers that are not authenticated, and every request if the audit log cannot be written; sealing is never refused for that.

@@ -20,6 +20,17 @@ pub(crate) fn may_read_stale(operation: Operation) -> bool {
     uses_key || matches!(operation, GetPublicKey | EncryptRaw | DecryptRaw | MacRaw | ExportObject | GetObject)
 }
 
+/// Every use of a key, logins, and the reads that clients make before a use, so that they can restart beside a cut-off node. Leaves out
+/// re-encryption, for the reason above.
+pub(crate) fn continues_when_cut_off(operation: Operation) -> bool {
+    use Operation::*;
+    may_read_stale(operation)
+        || matches!(operation, Pipeline | EncryptStream | DecryptStream | GenerateRandomBytes)
+        || matches!(operation, GenerateMessageKey | GenerateFileKey | OpenMessageKey)
+        || matches!(operation, SignWithOptions | VerifyWithOptions | GetPublicKeySet)
+        || matches!(operation, GetKey | ListKeys | ListAliases | ListObjects | GetTenant | Login | GetCaller)
+}
+
 /// The read options for each attempt of one call.
 pub(in crate::service) struct ReadAttempts {
     requested: ReadOptions,

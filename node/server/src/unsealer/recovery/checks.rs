@@ -1,12 +1,14 @@
 //! Checks that the cluster is really lost, and that this node has the best state to go on with.
 
 use super::RecoverableState;
+use crate::service::NodeStatusView;
 use crate::unsealer::Unsealer;
 use claviger_core::cluster::config_chain::ConfigChain;
 use claviger_core::custody::mandate::{RecoverySource, SnapshotLogId};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
 use claviger_core::name::{Lineage, NodeId};
+use claviger_env::network::FrameKind;
 use claviger_env::runtime;
 use claviger_ledger::{ClusterProof, LEADER_SILENCE, RecoveryBlocker, RestoredSnapshot};
 use claviger_proto::peer::v1 as peer;
@@ -18,9 +20,13 @@ use std::time::Duration;
 const BEHIND: &str = "another node has reported changes that this node does not have: recover that other node, or restart this node if \
      the other one is lost";
 
-/// The same if other nodes stay: after a restart of this node alone, they would report the newer config again.
-const ALL_BEHIND: &str = "another node has told the remaining nodes of changes that none of them has: recover that \
-                          other node, or, if it is lost, switch all remaining nodes off, and start them again";
+/// The same if other nodes stay. It never asks for a restart, which would seal nodes that programs depend on.
+const ALL_BEHIND: &str = "another node has reported changes that this node does not have: try again in ten seconds, or \
+                          recover the node with the longest log";
+
+/// For a witness that should stay.
+const WITNESS_HAS_LONGER_LOG: &str =
+    "is a witness with a longer log, which no other node can fetch: leave it out of --with";
 
 /// For a node that leads, or had a leader a moment ago.
 const STILL_HAS_LEADER: &str = "still has a leader, or has just started; try again in ten seconds. If that node is \
@@ -104,6 +110,9 @@ impl Unsealer {
             });
         }
 
+        if !stay.is_empty() && self.service.ledger.is_behind_config_chain() {
+            self.forget_configs_if_no_remaining_node_has_them().await;
+        }
         if self.service.ledger.is_behind_config_chain() {
             return Err(InvalidRequest::FailedPrecondition(if stay.is_empty() { BEHIND } else { ALL_BEHIND }).into());
         }
@@ -123,6 +132,38 @@ impl Unsealer {
         self.check_majority_lost_with_retries(&end, stay).await?;
         let chain = (*self.service.ledger.config_chain()).clone();
         Ok(RecoverableState { source: RecoverySource::Survivor(end), chain, custodians, proof, snapshot: None })
+    }
+
+    /// The remaining nodes may have heard of a config whose log entry was lost with the voters. They would remind each other of it for ever.
+    async fn forget_configs_if_no_remaining_node_has_them(&self) {
+        let others = self.service.ledger.other_nodes();
+        let own_count = self.service.ledger.status().config_chain_length;
+        let statuses = join_all(others.iter().map(|node| self.service.query_node_status(*node))).await;
+
+        let has_more = |node: &NodeStatusView| {
+            !node.is_witness() && node.report.as_ref().is_some_and(|report| report.links > own_count)
+        };
+        if statuses.iter().any(has_more) || !self.forget_lost_configs_if_leaderless().await {
+            return;
+        }
+
+        let request = peer::StatusRequest { forget_lost_configs: true, ..Default::default() };
+        let tell =
+            |node| self.service.call_peer::<_, peer::StatusResponse>(node, FrameKind::Status, &request, RETRY_DELAY);
+        join_all(others.into_iter().map(tell)).await;
+    }
+
+    /// False if this node, or a member that it reaches, has had a leader recently. A seal-all is not forgotten: it seals this node.
+    pub(crate) async fn forget_lost_configs_if_leaderless(&self) -> bool {
+        if self.service.ledger.time_without_leader() < LEADER_SILENCE {
+            return false;
+        }
+
+        if self.service.ledger.is_behind_seal_epoch() {
+            self.end_ceremony_and_seal_on_request().await;
+        }
+        self.service.ledger.forget_configs_beyond_records();
+        true
     }
 
     /// Refuses if another node can be reached that continues with this config chain, or could.
@@ -158,7 +199,7 @@ impl Unsealer {
             RecoveryBlocker::UnverifiedTlsListener(node) => (TLS_WITHOUT_ANSWER, node),
             RecoveryBlocker::LeaderAlive(node) => (STILL_HAS_LEADER, node),
             RecoveryBlocker::LongerChain(node) => {
-                ("has heard of changes that this node does not have: start it again", node)
+                ("has heard of changes that this node does not have: try again in ten seconds", node)
             }
         };
         Err(InvalidRequest::BlockedByNode(node, why).into())
@@ -198,8 +239,10 @@ impl Unsealer {
             };
             theirs > end
         };
-        if let Some(longer) = statuses.iter().find(|node| node.report.as_ref().is_some_and(further)) {
-            return Err(InvalidRequest::BlockedByNode(longer.node, HAS_LONGER_LOG).into());
+        let mut rivals = statuses.iter().filter(|node| !node.is_witness() || stay.contains(&node.node));
+        if let Some(longer) = rivals.find(|node| node.report.as_ref().is_some_and(further)) {
+            let why = if longer.is_witness() { WITNESS_HAS_LONGER_LOG } else { HAS_LONGER_LOG };
+            return Err(InvalidRequest::BlockedByNode(longer.node, why).into());
         }
 
         self.check_no_recovery_blocker(&self.service.ledger.config_chain(), Some(end), stay).await

@@ -391,7 +391,7 @@ fn rehearsal_node_refuses_peers_and_exits_when_it_reaches_real_cluster() {
         );
 
         let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::CreateJoinTicket);
-        let req = decide::JoinTicketRequest { node: NodeId(10), good_for_ms: 60_000 };
+        let req = decide::JoinTicketRequest { node: NodeId(10), good_for_ms: 60_000, is_for_witness: false };
         let ticket = node.membership().create_join_ticket(&ctx, req, None).await;
         assert!(refusal_message(ticket).contains("takes no changes"));
 

@@ -1,4 +1,4 @@
-# Usage: sh deploy.sh [host-N | service-backup]...
+# Usage: sh deploy.sh [host-N | service-backup | backup-REGION]...
 # Copies each directory to its host, and runs its install.sh there. Without arguments, it updates all hosts. A new host also gets
 # the packages in the current directory. Once a host has its private keys, the script deletes them here.
 here=$(CDPATH='' cd "$(dirname "$0")" && pwd)
@@ -36,7 +36,7 @@ deploy() {
 }
 
 for name; do
-  case " $TARGETS" in *" $name="*) ;; *) say "$name is not in the plan. Name a directory such as host-1 or service-backup"; exit 1 ;; esac
+  case " $TARGETS" in *" $name="*) ;; *) say "$name is not in the plan. Name one of:$(echo " $TARGETS" | sed 's/=[^ ]*//g')"; exit 1 ;; esac
 done
 
 failed=
@@ -51,4 +51,5 @@ for target in $TARGETS; do
 done
 
 [ -z "$restarts" ] || say "new settings need \`sudo systemctl restart clavigerd\` on$restarts. Restart one node at a time, and wait until it is open"
-[ -z "$failed" ] || { say "not all hosts are updated. Fix the errors above, and run: sh $0$failed"; exit 1; }
+[ -z "$failed" ] || { say "not all hosts are updated. Fix the errors above, and run: sh $0$failed
+If a node has left the cluster, remove it from the plan or give its host a new number, and run \`claviger plan\` first."; exit 1; }

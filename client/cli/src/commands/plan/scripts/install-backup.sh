@@ -24,7 +24,7 @@ END
 check_cas "$here/ca.crt" $etc/ca.crt
 [ -e "$here/tls.key" ] || { [ -e $etc/backup.key ] && has_same_key "$here/tls.crt" $etc/backup.crt; } ||
   fail "this host lacks the backup's key, so no file was changed. First deny the old key, in the plan's directory:
-\`claviger role deny --file service-backup/tls.crt\`. For a new key, then delete that file, and run \`claviger plan\` again"
+\`claviger role deny --file $FOLDER/tls.crt\`. For a new key, then delete that file, and run \`claviger plan\` again"
 
 install_cas "$here/ca.crt" $etc/ca.crt 644 root
 install -m 644 "$here/tls.crt" $etc/backup.crt
@@ -32,10 +32,19 @@ install -m 644 "$here/tls.crt" $etc/backup.crt
 install_config env $etc/env 600 root
 install_config unit.conf /etc/systemd/system/claviger-backup.service.d/plan.conf 644 root
 install_config notify $etc/notify 640 claviger-backup
-for name in claviger-doctor.service claviger-doctor.timer; do install_config $name /etc/systemd/system/$name 644 root; done
+for name in claviger-doctor.service claviger-doctor.timer claviger-serving.service claviger-serving.timer; do
+  install_config $name /etc/systemd/system/$name 644 root
+done
 
 systemctl daemon-reload
 systemctl --quiet enable --now claviger-doctor.timer
+if [ ! -s "$here/notify" ]; then
+  systemctl --quiet disable --now claviger-serving.timer
+elif claviger doctor --help | grep -q -e --serving; then
+  systemctl --quiet enable --now claviger-serving.timer
+else
+  echo "This host's claviger is too old to check every minute. Upgrade the package, and run this script again." >&2
+fi
 systemctl stop claviger-backup
 # The metrics of another destination would look like a success.
 grep -q -s -F "{to=\"$TO\"}" $metrics || rm -f $metrics

@@ -9,22 +9,45 @@ try_hsm() {
 }
 
 tls=/etc/claviger/tls
+data=/var/lib/claviger
 
+# The old data may hold changes that a takeover has lost, and opens only together with the old key.
+set_removed_node_aside() {
+  kept=$data-removed-$(date +%Y%m%d-%H%M%S)
+  systemctl --quiet disable --now clavigerd
+  install -d -m 700 "$kept" "$kept/data"
+  { cp -a $data/. "$kept/data" && cp -a /etc/claviger "$kept/etc" && sync -f "$kept"; } ||
+    { rm -r "$kept"; fail "cannot copy $data to $kept, so no file was changed. Make room there"; }
+  rm -f $tls/peer.key
+  find $data -mindepth 1 -delete
+  echo "The files of this host's removed node are now in $kept. Keep them until you know that no key is missing."
+}
+
+# A node writes this file when it learns that it has left the cluster.
+if [ -e $data/removed ]; then
+  { [ -e "$here/tls/peer.key" ] && [ -e "$here/join.ticket" ]; } ||
+    fail "this host's node has left the cluster, and cannot return, so no file was changed.
+Give this host a new number in the plan, run \`claviger plan\`, and follow its steps."
 # A node's data is useless without its peer key. After the first installation, only this host has the node's keys.
-if [ -e $tls/peer.key ]; then
+elif [ -e $tls/peer.key ]; then
   if [ -e "$here/tls/peer.key" ]; then cmp -s "$here/tls/peer.key" $tls/peer.key; else has_same_key "$here/tls/peer.pem" $tls/peer.pem; fi ||
     fail "this host has the key of another node, so no file was changed. Is this the host of node $NODE?
+If a takeover or \`claviger operator remove\` has removed that other node, start it once. It then exits for good, and this script keeps its data.
 If the plan's directory was lost, run \`claviger plan --take-over\` with a new directory."
 elif [ ! -e "$here/tls/peer.key" ]; then
   fail "this host lacks the key of node $NODE. Move /etc/claviger here from the node's old host, or give this host a new number in the plan"
 fi
 [ -e "$here/tls/server.key" ] || has_same_key "$here/tls/server.pem" $tls/server.pem ||
   fail "this host has another server key, so no file was changed. For a new key, delete host-$NODE/tls/server.pem, and run \`claviger plan\` again"
+if grep -q '^witness' "$here/clavigerd.toml" && clavigerd --version | grep -q '^clavigerd 0\.[1-5]\.'; then
+  fail "this host's clavigerd is too old to be a witness, so no file was changed. Upgrade the package first"
+fi
 if grep -q '^keep_bytes\|^keep_days_min' "$here/clavigerd.toml" && clavigerd --version | grep -q '^clavigerd 0\.[1-4]\.'; then
   fail "this host's clavigerd could not start with the plan's [audit] limits, so no file was changed. Upgrade the package first"
 fi
 for name in peers-ca.pem callers-ca.pem; do check_cas "$here/tls/$name" $tls/$name; done
 
+[ ! -e $data/removed ] || set_removed_node_aside
 for name in peers-ca.pem callers-ca.pem; do install_cas "$here/tls/$name" $tls/$name 600 claviger; done
 for name in peer.key peer.pem server.key server.pem; do
   [ ! -e "$here/tls/$name" ] || install -C -m 600 -o claviger -g claviger "$here/tls/$name" $tls/

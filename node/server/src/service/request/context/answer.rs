@@ -2,7 +2,7 @@
 
 use super::{Audited, PendingResponse, RequestContext, records};
 use crate::audit::{AuditLogFailed, ResolvedIntent};
-use crate::service::Service;
+use crate::service::{Service, soften_refusal};
 use crate::service_error::ServiceError;
 use claviger_core::audit::OutcomeCode;
 use claviger_core::error::{Error, UnavailableKind, UnavailableReason};
@@ -65,14 +65,16 @@ impl RequestContext {
 
         // Checked last: a sync may take long, and the node may be sealed meanwhile.
         let now = self.service.boottime();
+        let is_cut_off = self.is_cut_off();
         let answer = match (written, self.stale_reason_at(now)) {
             (Err(_), _) if !self.is_seal_operation() => Err(Error::Unavailable(UnavailableReason::AuditLogFull)),
             (Ok(()) | Err(_), Some(error)) => Err(Error::Unavailable(error)),
+            (Ok(()) | Err(_), None) if is_cut_off => answer.map_err(soften_refusal),
             (Ok(()) | Err(_), None) => answer,
         };
 
         self.observe_latency(now);
-        Audited { answer, recorded_outcome: outcome }
+        Audited { answer, recorded_outcome: outcome, is_cut_off }
     }
 
     /// As [`RequestContext::audit_answer`], with an error message that names the caller or the key.
@@ -91,12 +93,18 @@ impl RequestContext {
             Ok(_) | Err(_) => None,
         };
 
+        let refusal_if_cut_off = answer.as_ref().err().filter(|_| self.is_cut_off()).map(Error::to_string);
+
         self.audit_answer(answer).await.into_inner().map_err(|error| {
-            // If writing the audit record failed, the error is a different one, and `message` does not describe it.
-            ServiceError {
-                detailed_message: message.filter(|_| matches!(error, Error::Denied | Error::InvalidRequest(_))),
-                error,
-            }
+            let detailed_message = match &error {
+                Error::Denied | Error::InvalidRequest(_) => message,
+                Error::Unavailable(UnavailableReason::CutOff) => {
+                    message.or(refusal_if_cut_off).map(|refusal| format!("{error} ({refusal})"))
+                }
+                // For example, writing the audit record has failed. `message` does not describe that.
+                _ => None,
+            };
+            ServiceError { detailed_message, error }
         })
     }
 
@@ -118,7 +126,7 @@ impl RequestContext {
             let _ = self.write_audit_records(outcome).await;
         });
 
-        Audited { answer, recorded_outcome: outcome }
+        Audited { answer, recorded_outcome: outcome, is_cut_off: false }
     }
 
     /// Shares one write to the file with other requests: a write costs as much as an encryption.

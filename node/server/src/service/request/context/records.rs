@@ -88,6 +88,7 @@ impl RequestContext {
             revision: state.revision,
             change_id: state.change_id,
             proposed: state.proposed,
+            is_cut_off: state.is_cut_off,
         }
     }
 
@@ -127,6 +128,7 @@ pub(super) fn build_merged_records<T>(service: &Service, items: &[PendingRespons
         let equal = firsts.iter().position(|(first_operation, first_outcome, first)| {
             (*first_operation, *first_outcome, first.revision) == (ctx.operation, outcome, state.revision)
                 && first.keys == state.keys
+                && first.is_cut_off == state.is_cut_off
         });
 
         match equal {

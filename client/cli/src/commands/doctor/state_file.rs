@@ -1,0 +1,36 @@
+//! Remembers what the last notification has said. Without the file, a person is only told too often.
+
+use crate::files::{self, ReadableBy};
+use crate::output::warn;
+use claviger_core::crypto::sha256;
+use claviger_host::home::find_home_folder;
+use std::path::PathBuf;
+use std::{env, fs};
+
+pub struct StateFile(PathBuf);
+
+impl StateFile {
+    /// None if the user has no folder for state.
+    pub fn named_after(prefix: &str, parts: &[&[u8]]) -> Option<StateFile> {
+        let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let of_user = || variable("XDG_STATE_HOME").or(find_home_folder().map(|home| home.join(".local/state")));
+        // systemd sets the first variable.
+        let folder = variable("STATE_DIRECTORY").or_else(|| Some(of_user()?.join("claviger")))?;
+
+        Some(StateFile(folder.join(format!("{prefix}-{}", hex::encode(&sha256(parts).0[..8])))))
+    }
+
+    pub fn read(&self) -> Option<String> {
+        fs::read_to_string(&self.0).ok()
+    }
+
+    /// Call this only once a person has been told.
+    pub fn write(&self, text: &str) {
+        let created = self.0.parent().map_or(Ok(()), files::create_private_dir);
+        if let Err(failure) =
+            created.and_then(|()| files::write_atomically(&self.0, text.as_bytes(), ReadableBy::Owner))
+        {
+            warn(&format!("the next notification cannot say which problems are new: {}", failure.message));
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The revision that the client's reads ask for: the newest one that it has seen, unless only cut-off nodes answer and they lack it.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// After a cut-off node has lacked the revision, current nodes have this long to answer instead.
+const CURRENT_NODE_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct RevisionFloor {
+    newest_seen: AtomicU64,
+    /// The program has asked for this revision, so it is never given up.
+    required: AtomicU64,
+    /// All calls read this, so it needs no lock.
+    was_refused: AtomicBool,
+    refused_at: Mutex<Option<Instant>>,
+}
+
+impl RevisionFloor {
+    pub(crate) fn newest_seen(&self) -> u64 {
+        self.newest_seen.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn observe(&self, revision: u64) {
+        // Only a current node can have a revision above one that a cut-off node has lacked.
+        if self.newest_seen.fetch_max(revision, Ordering::AcqRel) < revision {
+            self.record_read_at_current_node();
+        }
+    }
+
+    pub(crate) fn require(&self, revision: u64) {
+        self.required.fetch_max(revision, Ordering::AcqRel);
+        self.observe(revision);
+    }
+
+    pub(crate) fn min_revision(&self) -> u64 {
+        let is_given_up = self.was_refused.load(Ordering::Relaxed)
+            && self.lock_refused_at().is_some_and(|at| at.elapsed() >= CURRENT_NODE_WAIT);
+
+        if is_given_up { self.required.load(Ordering::Acquire) } else { self.newest_seen() }
+    }
+
+    pub(crate) fn record_refusal_by_cut_off_node(&self) {
+        let mut refused_at = self.lock_refused_at();
+        refused_at.get_or_insert_with(Instant::now);
+        self.was_refused.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn record_read_at_current_node(&self) {
+        if self.was_refused.load(Ordering::Relaxed) {
+            let mut refused_at = self.lock_refused_at();
+            *refused_at = None;
+            self.was_refused.store(false, Ordering::Relaxed);
+        }
+    }
+
+    fn lock_refused_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.refused_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_required_revision_remains_while_no_current_node_answers() {
+        let floor = RevisionFloor::default();
+        floor.require(3);
+        floor.observe(7);
+        floor.record_refusal_by_cut_off_node();
+        assert_eq!(floor.min_revision(), 7);
+
+        *floor.lock_refused_at() = Some(Instant::now() - CURRENT_NODE_WAIT);
+        assert_eq!(floor.min_revision(), 3);
+
+        floor.record_read_at_current_node();
+        assert_eq!(floor.min_revision(), 7);
+    }
+}

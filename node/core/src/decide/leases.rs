@@ -1,0 +1,119 @@
+//! The leases of learners under the rule `serve_cut_off`.
+//!
+//! A learner uses keys without a leader only while it holds a lease, and it stores the lease before it relies on it. So every node can
+//! tell from its own records which learners may still answer, also after the rule was shortened or the learner was removed.
+
+use super::draft::build_background_txn;
+use super::{ClusterKeyPolicy, TxnContext};
+use crate::cluster::member_list::MEMBERS_MAX;
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::drbg::Drbg;
+use crate::encrypted_records::read_clear;
+use crate::error::InternalError;
+use crate::name::{NodeId, Revision};
+use crate::record::{RecordKey, RecordView, Table};
+use crate::time::UnixMs;
+use crate::txn::{Precondition, Put, Txn};
+
+const FORMAT: u16 = 1;
+const MINUTE_MS: u64 = 60_000;
+
+pub const LEASE_RENEWAL_MS: u64 = 5 * MINUTE_MS;
+/// The holder relies on a lease for this much longer than the rule's time, because it may be cut off just before a renewal.
+pub const LEASE_HOLDER_SLACK_MS: u64 = LEASE_RENEWAL_MS + MINUTE_MS;
+/// The other nodes count a lease for longer still, because cluster time may lag by two minutes when the lease is taken.
+const LEASE_SLACK_MS: u64 = LEASE_HOLDER_SLACK_MS + 2 * super::AHEAD_MS_MAX;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    pub node: NodeId,
+    /// The holder had applied this revision when it took the lease.
+    pub revision: Revision,
+    /// The rule's time when the holder took the lease.
+    pub serve_cut_off_ms: u64,
+    /// In cluster time.
+    pub expires: UnixMs,
+}
+
+impl Lease {
+    /// The longest time that the holder uses keys without a leader, from `now` on.
+    pub fn time_left_ms(&self, now: UnixMs) -> u64 {
+        self.expires.ms_since(now).min(self.serve_cut_off_ms)
+    }
+}
+
+impl Canonical for Lease {
+    fn write(&self, w: &mut Writer) {
+        w.u64(self.node.0).u64(self.revision.0).u64(self.serve_cut_off_ms).u64(self.expires.0);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Lease {
+            node: NodeId::read(r)?,
+            revision: Revision(r.u64()?),
+            serve_cut_off_ms: r.u64()?,
+            expires: UnixMs(r.u64()?),
+        })
+    }
+}
+
+struct LeaseList(Vec<Lease>);
+
+impl Canonical for LeaseList {
+    fn write(&self, w: &mut Writer) {
+        w.u16(FORMAT).list(&self.0);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        if r.u16()? != FORMAT {
+            return Err(Malformed::Unknown("the list of leases has an unknown format"));
+        }
+        Ok(LeaseList(r.list(MEMBERS_MAX)?))
+    }
+}
+
+/// In clear text, so that sealed nodes can say which learners may still answer.
+fn record_key() -> RecordKey {
+    RecordKey::from_number(Table::ApprovalPolicy, 2)
+}
+
+/// The leases that have not expired at `now`, in cluster time.
+pub fn read_leases(view: &dyn RecordView, now: UnixMs) -> Result<Vec<Lease>, InternalError> {
+    let mut leases = read_clear::<LeaseList>(view, &record_key())?.map_or_else(Vec::new, |(list, _)| list.0);
+    leases.retain(|lease| lease.expires > now);
+    Ok(leases)
+}
+
+/// Takes or renews the lease of `node`, which has applied `revision`. It lasts as long as the rule in the view says.
+pub fn take_lease(
+    txn_ctx: &TxnContext<'_>,
+    node: NodeId,
+    revision: Revision,
+    drbg: &mut Drbg,
+) -> Result<Txn, InternalError> {
+    let serve_cut_off_ms = ClusterKeyPolicy::from_view(txn_ctx.view)?.serve_cut_off_ms;
+    let expires = txn_ctx.now.plus_ms(serve_cut_off_ms + LEASE_SLACK_MS);
+
+    replace_lease(txn_ctx, node, Some(Lease { node, revision, serve_cut_off_ms, expires }), drbg)
+}
+
+/// The holder must have stopped relying on its lease after the view was taken, or before.
+pub fn end_lease(txn_ctx: &TxnContext<'_>, node: NodeId, drbg: &mut Drbg) -> Result<Txn, InternalError> {
+    replace_lease(txn_ctx, node, None, drbg)
+}
+
+fn replace_lease(
+    txn_ctx: &TxnContext<'_>,
+    node: NodeId,
+    new: Option<Lease>,
+    drbg: &mut Drbg,
+) -> Result<Txn, InternalError> {
+    let mut leases = read_leases(txn_ctx.view, txn_ctx.now)?;
+    leases.retain(|lease| lease.node != node);
+    leases.extend(new);
+
+    // A lease must not appear after a change that ends the rule, or that removes its holder.
+    let relied_on = [ClusterKeyPolicy::record_key(), RecordKey::singleton(Table::MemberList)];
+    let preconditions = relied_on.map(|key| Precondition::Exact(key, txn_ctx.view.version(&key))).to_vec();
+
+    let put = Put { key: record_key(), value: LeaseList(leases).to_bytes() };
+    Ok(build_background_txn(txn_ctx, preconditions, vec![put], Vec::new(), drbg))
+}

@@ -1,0 +1,10 @@
+//! Options of a change that arrive beside its request. `claviger_proto::headers` explains each.
+
+use claviger_core::name::NodeId;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CallOptions {
+    pub is_for_witness: bool,
+    pub is_leaked: bool,
+    pub successor: Option<NodeId>,
+}
