@@ -42,11 +42,12 @@ exec /usr/bin/install "${kept[@]}"
 END
 stub systemd-run << 'END'
 while [[ $1 = -* || $1 = *=* ]]; do shift; done
-exec env $(move-paths "$ROOT/etc/claviger-backup/env" | grep -v '^#') "$@"
+exec env $(move-paths "$ROOT/etc/claviger-backup/env" | grep -v '^#' | tr -d "'") "$@"
 END
 stub systemctl << 'END'
 case $* in
   *is-enabled*) [ -e "$ROOT/pid" ] ;;
+  *'disable --now clavigerd') rm -f "$ROOT/pid" ;;
   'reload clavigerd') kill -HUP "$(cat "$ROOT/pid")" ;;
   *'enable --now claviger-backup') systemd-run claviger-backup once --metrics "$ROOT/var/lib/claviger-backup/claviger.prom" ;;
   *'enable --now claviger-doctor.timer') touch "$ROOT/timer-is-enabled" ;;

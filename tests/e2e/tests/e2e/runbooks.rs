@@ -310,13 +310,6 @@ fn second_region_recovers_when_the_first_is_lost() {
             shell.cluster.node_mut(id).unwrap().kill().unwrap();
         }
         let mut lost: Vec<NodeProcess> = shell.cluster.nodes.drain(..3).collect();
-        // The node with the longest log survives. If the logs are equally long, any node will do.
-        let status = shell.cluster.status().await.unwrap();
-        let far = status.nodes.iter().filter(|node| node.reachable);
-        let survivor = far.max_by_key(|node| node.last_log_index).unwrap().node;
-        let stay: Vec<String> = [4, 5, 6].iter().filter(|id| **id != survivor).map(u64::to_string).collect();
-        let address = shell.cluster.node(survivor).unwrap().client_address();
-        shell = shell.with_variable("SURVIVOR", address).with_variable("STAY", stay.join(","));
         shell.follow_runbook("region-lost").await;
         for id in [4, 5, 6] {
             let clear = decrypt_as(&shell.cluster, id, &shell.cluster.service, TEST_KEY, &sealed).await.unwrap();
@@ -460,6 +453,7 @@ fn every_runbook_is_in_the_list_and_followed_by_a_test() {
     let scripts = concat!(
         include_str!("../../../years/appointment.py"),
         include_str!("../../../protocols/test_lost_keys.py"),
+        include_str!("../../pages/cluster/regions.sh"),
         include_str!("../../pages/cluster/upkeep.sh")
     );
     for entry in std::fs::read_dir(&folder).unwrap() {

@@ -65,6 +65,14 @@ fn a_planned_cluster_is_renewed_changes_its_cas_and_is_taken_over() {
     run_with_our_programs(Command::new(format!("{PAGE_SCRIPTS}/run")).arg(format!("{PAGE_SCRIPTS}/cluster/upkeep.sh")));
 }
 
+#[test]
+#[ignore = "takes minutes: make test-external"]
+fn a_planned_cluster_gains_a_region_loses_the_first_and_returns() {
+    run_with_our_programs(
+        Command::new(format!("{PAGE_SCRIPTS}/run")).arg(format!("{PAGE_SCRIPTS}/cluster/regions.sh")),
+    );
+}
+
 /// Setup before the commands of the page about the audit log.
 const AUDIT_SETUP: &str = r#"
 ```sh

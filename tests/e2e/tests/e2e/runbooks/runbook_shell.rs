@@ -1,7 +1,8 @@
 //! Runs the code blocks of a runbook, each as the person named after the block's language. If that name ends with `says
-//! yes`, the block runs at a terminal, and the prompt is answered with yes.
+//! yes`, the block runs at a terminal, and the prompt is answered with yes. Enough custodians run a `threshold` block at once,
+//! each at a terminal.
 
-use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
+use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN, THRESHOLD};
 use claviger_harness::custodian::with_credentials;
 use claviger_harness::fixture::{TEST_KEY, ensure_key};
 use claviger_harness::hsm::HsmToken;
@@ -11,6 +12,7 @@ use claviger_proto::v1::{NodeStatus, SealState};
 use std::net::SocketAddrV4;
 use std::os::unix::fs::symlink;
 use std::process::Command;
+use std::thread::JoinHandle;
 
 /// Longest that a block may take, as an argument of `timeout`. A block that hangs then fails and shows its output.
 const BLOCK_SECONDS: &str = "150";
@@ -100,17 +102,25 @@ impl RunbookShell {
 
     /// Runs a runbook from start to end, including any runbook that it refers to.
     pub async fn follow_runbook(&mut self, name: &str) {
+        let mut waiting_custodians = Vec::new();
+
         for block in read_code_blocks(name) {
             match &block.who[..] {
                 "another runbook" => {
                     Box::pin(self.follow_runbook(&block.code)).await;
                     self.wait_until_all_open().await;
                 }
-                // This cluster has no plan. `pages/cluster/upkeep.sh` runs these blocks.
+                // This cluster has no plan. The scripts in `pages/cluster` run these blocks.
                 "plan" => {}
                 "authority" => self.run_block_then_reload_certificates(name, &block).await,
                 "host" => self.start_new_node(&block.code).await,
-                "host survivor" => self.restart_survivor_after_its_exit(&block.code).await,
+                "threshold" => waiting_custodians = self.start_at_custodians_terminals(&block.code),
+                "host survivor" => {
+                    self.restart_survivor_after_its_exit(&block.code).await;
+                    for custodian in waiting_custodians.drain(..) {
+                        custodian.join().unwrap();
+                    }
+                }
                 "host hsm" => self.set_up_hsms(&block.code).await,
                 "host kept" => self.start_kept_survivor(&block.code).await,
                 "host moved" => self.restart_last_node_at_new_addresses(&block.code).await,
@@ -126,6 +136,27 @@ impl RunbookShell {
                 self.set_resharing_variable();
             }
         }
+    }
+
+    /// Each custodian has a `config.toml` that names their two files, and types yes.
+    fn start_at_custodians_terminals(&self, code: &str) -> Vec<JoinHandle<()>> {
+        let line = format!("timeout --foreground {BLOCK_SECONDS} bash -euc {}", shell_quote(code));
+        let mut commands = Vec::new();
+
+        for name in self.cluster.custodians[..THRESHOLD].iter().map(|custodian| &custodian.name) {
+            let config = self.cluster.folder.join(format!("{name}.toml"));
+            let files = format!("share_file = '{name}.share'\nprivate_file = '{name}.custodian'\n");
+            std::fs::write(&config, files).unwrap();
+
+            let tool = self.tool_for_person(&format!("custodian {name}"));
+            let tool = tool.with("CLAVIGER_CONFIG", config.display().to_string());
+            let line = line.clone();
+            commands.push(std::thread::spawn(move || {
+                let result = tool.run_at_terminal(&line, "yes\n").unwrap();
+                assert_eq!(result.code, 0, "{}", result.text());
+            }));
+        }
+        commands
     }
 
     /// Runs the block, and makes all nodes reload their certificates. Test nodes read the authority's own files, so
@@ -158,16 +189,20 @@ impl RunbookShell {
         self.variables.iter().find(|(name, _)| *name == "SURVIVOR").unwrap().1.clone()
     }
 
-    /// Sets `$MANDATE` to the digest that the operator reads out to each custodian.
+    /// Sets `$MANDATE`, `$SURVIVOR` and `$STAY` to what the operator reads in the output of `operator recover`.
     pub fn set_mandate_variable(&mut self, rehearsal: bool) {
-        let (survivor, stay) = (self.survivor_address(), self.variables.iter().find(|(name, _)| *name == "STAY"));
-        let mut args = vec!["operator", "recover", "--addr", &survivor, "--output", "json"];
-        args.extend(stay.iter().flat_map(|(_, nodes)| ["--with", nodes.as_str()]));
+        let chosen = self.variables.iter().find(|(name, _)| *name == "SURVIVOR");
+        let mut args = vec!["operator", "recover", "--output", "json"];
+        args.extend(chosen.iter().flat_map(|(_, address)| ["--addr", address.as_str()]));
         args.extend(rehearsal.then_some("--rehearsal"));
         let shown = self.tool_for_person("administrator").run(&args).unwrap().json().unwrap();
+
         let digest = shown["mandate"]["digest"].as_str().unwrap().to_owned();
-        self.variables.retain(|(name, _)| *name != "MANDATE");
-        self.variables.push(("MANDATE", digest));
+        let survivor = shown["address"].as_str().unwrap().to_owned();
+        let stay = Vec::from_iter(shown["mandate"]["stay"].as_array().unwrap().iter().map(ToString::to_string));
+
+        self.variables.retain(|(name, _)| !["MANDATE", "SURVIVOR", "STAY"].contains(name));
+        self.variables.extend([("MANDATE", digest), ("SURVIVOR", survivor), ("STAY", stay.join(","))]);
     }
 
     /// Sets `$REQUEST` to the id of the call that waits for approval, which the administrator reads out to each
