@@ -1,7 +1,6 @@
 """The KMS plugin: with the real kube-apiserver and etcd as docs/protocols/kubernetes.md says, and alone."""
 
 import base64
-import contextlib
 import re
 import signal
 import stat
@@ -10,23 +9,17 @@ from pathlib import Path
 import grpc
 import pytest
 import requests
-from claviger_tests import TOP, Node, b64, needs, run, running
+from claviger_tests import Node, b64, needs, run
 from claviger_tests.kubernetes import ApiServer
 from claviger_tests.manual_node import ManualNode
 from google.protobuf.wrappers_pb2 import BytesValue
+from kms_plugin import plugin, write_encryption_config
 
 
 def call(socket: Path, method: str, first_field: bytes = b"") -> bytes:
     with grpc.insecure_channel(f"unix://{socket}", [("grpc.default_authority", "localhost")]) as channel:
         rpc = channel.unary_unary(f"/v2.KeyManagementService/{method}")
         return rpc(BytesValue(value=first_field).SerializeToString(), timeout=20)
-
-
-def plugin(node: Node, key: str, socket: Path, cluster: str = "prod", who: str = "app") -> contextlib.AbstractContextManager:
-    log = node.folder / "plugin.log"
-    log.write_text("")
-    command = "claviger-kms-plugin", "--socket", socket, "--key", key, "--context", f"cluster={cluster}"
-    return running(log, lambda: "serving" in log.read_text(), *command, env=node.variables(who))
 
 
 @pytest.fixture
@@ -41,12 +34,11 @@ def test_the_apiserver_stores_secrets_encrypted_and_reads_them_after_a_rotation(
     manual.issue_certificate("kubernetes")
     manual.shell(f"{create_key}export KUBECONFIG={server.kubeconfig}")
     key, socket = "tenants/kubernetes/keys/etcd", tmp_path / "kms.sock"
-    config = (TOP / "deploy/kubernetes/kms/encryption.yml").read_text()
-    (tmp_path / "encryption.yml").write_text(config.replace("/run/claviger-kms/kms.sock", str(socket)))
+    encryption_flag = write_encryption_config(tmp_path, socket)
     secrets, key_id = "api/v1/namespaces/default/secrets", manual.admin("key", "get", key)["key"]["id"]
     with plugin(manual, key, socket, who="kubernetes"), server.run_etcd():
         for version in (1, 2):
-            with server.run_apiserver("--encryption-provider-config=encryption.yml"):
+            with server.run_apiserver(encryption_flag):
                 secret = dict(metadata=dict(name=f"s{version}"), stringData=dict(password="two reams of paper"))
                 server.api("POST", secrets, secret).raise_for_status()
                 assert base64.b64decode(server.api("GET", f"{secrets}/s1").json()["data"]["password"]) == b"two reams of paper"

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import bson
 import pytest
-from claviger_tests import TOP, Node, needs, read_block, run
+from claviger_tests import Node, needs, read_block, run
 from claviger_tests.clients import vault_variables
 from claviger_tests.openbao import SealedServer
+from openbao_seals import PAGE, format_seal
 from pymongocrypt.explicit_encrypter import ExplicitEncrypter
 from pymongocrypt.mongocrypt import MongoCryptOptions
 from pymongocrypt.state_machine import MongoCryptCallback
@@ -83,18 +84,13 @@ def create_unseal_key_pair(node: Node) -> str:
 @pytest.mark.parametrize("seal, uses_rsa", [("transit", False), ("kmip", False), ("kmip", True)])
 def test_openbao_unseals_itself(node: Node, tenant: str, tmp_path: Path, seal: str, uses_rsa: bool):
     node.admin("key", "create", f"tenants/{tenant}/keys/unseal")
-    page = (TOP / "docs/protocols/openbao.md").read_text()
-    config = re.search(rf'^seal "{seal}" {{.*?^}}', page, re.S | re.M)[0]
     if uses_rsa:
         node.allow_objects(f"{tenant}=create,use")
-        config = config.replace('"OBJECT_ID"', f'"{create_unseal_key_pair(node)}"\n' + re.search("`(encrypt_alg = .*?)`", page)[1])
-
-    for theirs, ours in {
-        "claviger.example.org:8200": f"127.0.0.1:{node.transit}", "claviger.example.org:5696": f"127.0.0.1:{node.kmip}",
-        "/etc/openbao/ca.crt": node.ca, "/etc/openbao/openbao.crt": node.cert, "/etc/openbao/openbao.key": node.key,
-        '"openbao/"': f'"{tenant}/"', "OBJECT_ID": node.app("object", "create", "unseal", "--tenant", tenant)["object"]["id"],
-    }.items():
-        config = config.replace(theirs, ours)
+        object_id = create_unseal_key_pair(node)
+        algorithm = re.search("`(encrypt_alg = .*?)`", PAGE)[1]
+        config = format_seal(seal, node, tenant, object_id).replace(f'"{object_id}"', f'"{object_id}"\n{algorithm}')
+    else:
+        config = format_seal(seal, node, tenant, node.app("object", "create", "unseal", "--tenant", tenant)["object"]["id"])
 
     bao = SealedServer(tmp_path)
     with bao.started(config, health=501):
