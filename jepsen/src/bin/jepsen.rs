@@ -4,6 +4,7 @@ use clap::{Parser, Subcommand};
 use claviger_harness::Result;
 use claviger_harness::narrator::print_line;
 use claviger_jepsen::checker::{self, Validity, Verdict};
+use claviger_jepsen::lab::revoke::{self, RevokeArgs};
 use claviger_jepsen::run::{RunArgs, run};
 use claviger_jepsen::workload::{self, ClientArgs};
 use std::path::PathBuf;
@@ -26,6 +27,9 @@ enum Verb {
     /// A process of a workload, which `run` starts on a client's host
     #[command(hide = true)]
     Client(ClientArgs),
+    /// Disables a key or deletes a role, without waiting for the other nodes
+    #[command(hide = true)]
+    Revoke(RevokeArgs),
 }
 
 fn main() -> ExitCode {
@@ -33,6 +37,7 @@ fn main() -> ExitCode {
         Verb::Run(args) => run(&args).map(print_verdict),
         Verb::Check { folder } => checker::check_folder(&folder).map(print_verdict),
         Verb::Client(args) => workload::run_client(args).map(|()| ExitCode::SUCCESS),
+        Verb::Revoke(args) => revoke::run(args).map(|()| ExitCode::SUCCESS),
     };
     outcome.unwrap_or_else(|error| {
         eprintln!("jepsen: {error}");

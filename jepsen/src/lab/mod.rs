@@ -7,6 +7,7 @@ pub mod interrupt;
 pub mod network;
 pub mod operator;
 pub mod requirements;
+pub mod revoke;
 pub mod setup;
 
 use crate::power::prerequisites::search_path;

@@ -118,6 +118,11 @@ impl Operator {
         self.run_program(&self.run.programs.claviger, person, nodes, line)
     }
 
+    /// Runs `jepsen revoke` with the words of `line`, as the keeper.
+    pub fn revoke_without_waiting(&self, node: NodeId, line: &str) -> Result<Ran> {
+        self.run_program(&self.run.programs.jepsen, KEEPER, &[node], &format!("revoke {line}"))
+    }
+
     fn run_program(&self, program: &Path, person: &str, nodes: &[NodeId], line: &str) -> Result<Ran> {
         interrupt::check_not_interrupted()?;
         let address = |id: &NodeId| Ok(format!("{}:{}", self.run.node(*id)?.host.ip, self.run.ports.grpc));

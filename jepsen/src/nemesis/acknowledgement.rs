@@ -50,9 +50,11 @@ fn revoke_and_kill_all(runner: &mut FaultRunner, ends_with_role: bool, sequel: &
     keeper(&format!("role grant {leaver} auditor"))?;
     operator.run_as_expecting_success(LEAVER, &[node], LIST_SLOTS)?;
 
-    let mut changes = [format!("role revoke {leaver} auditor"), format!("key disable {key}")];
-    changes.rotate_left(ends_with_role.into());
-    keeper(&changes[0])?;
+    let (first, last) = match ends_with_role {
+        true => (format!("key disable {key}"), format!("role {leaver}")),
+        false => (format!("role revoke {leaver} auditor"), format!("key {key}")),
+    };
+    keeper(&first)?;
     let change = if ends_with_role { "revokes a role" } else { "disables a key" };
     runner.begin_fault(
         FaultClass::NoMajority,
@@ -60,8 +62,7 @@ fn revoke_and_kill_all(runner: &mut FaultRunner, ends_with_role: bool, sequel: &
         format!("SIGKILL for all as node {node} {change}; it {sequel}"),
     );
     let pids = members.iter().map(|id| Ok(runner.cluster.process(*id)?.pid())).collect::<Result<Vec<_>>>()?;
-    let ran =
-        operator.with_kill_at_first_output(pids).run_as(KEEPER, &[node], &format!("{} --output json", changes[1]))?;
+    let ran = operator.with_kill_at_first_output(pids).revoke_without_waiting(node, &last)?;
     (!ran.stdout.is_empty()).then_some(()).context(format!("the change was not acknowledged: {}", ran.stderr))?;
     runner.cluster.kill_nodes(&members)?;
     Ok((node, key))
