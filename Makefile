@@ -276,7 +276,7 @@ jepsen-some:
 		NEMESIS=partition-leader,partition-client,port-leader-in,port-all,packet-long,pause-leader,kill-leader,disk-power-cut
 
 .PHONY: jepsen-planted
-jepsen-planted: setup-jepsen ## Check that jepsen finds five planted bugs; 5 minutes (root)
+jepsen-planted: setup-jepsen ## Check that jepsen finds nine planted bugs; 12 minutes (root)
 	$(PROGRAMS)
 	jepsen/find-planted-bugs $(TARGET)
 

@@ -70,7 +70,9 @@ impl Call {
     /// The last part of the identity that made the call.
     pub fn caller(&self) -> &'static str {
         match (self.client, self.operation) {
-            (ClientKind::Revocation, Operation::Encrypt) | (_, Operation::ExportObject) => SERVICES[1],
+            (ClientKind::Revocation | ClientKind::CutOff, Operation::Encrypt) | (_, Operation::ExportObject) => {
+                SERVICES[1]
+            }
             (_, Operation::Encrypt) => SERVICES[0],
             _ => ADMINISTRATOR,
         }
@@ -100,6 +102,7 @@ pub enum ClientKind {
     Transit,
     Kmip,
     SafeRotation,
+    CutOff,
 }
 
 /// Named as in the audit log.

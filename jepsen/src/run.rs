@@ -9,7 +9,7 @@ use crate::nemesis::Nemesis;
 use crate::nemesis::runner::run_schedule;
 use crate::nemesis::schedule::Schedule;
 use crate::run_folder::{Programs, Run};
-use crate::workload::{self, IrreversibleWorkload, Workload, safe_rotation};
+use crate::workload::{self, IrreversibleWorkload, Workload, cut_off, safe_rotation};
 use clap::ValueEnum;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use claviger_harness::folder::Folder;
@@ -33,7 +33,7 @@ const FINAL_CALM: Duration = Duration::from_secs(4);
 
 #[derive(clap::Args)]
 pub struct RunArgs {
-    /// Workloads, separated by commas, or `all`, which leaves out `safe-rotation`
+    /// Workloads, separated by commas, or `all`, which leaves out `safe-rotation` and `cut-off`
     #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "all")]
     workload: Vec<String>,
     /// Nemeses or groups such as `partition`, separated by commas; `none`; or `all`: the seed chooses as many as fit the time
@@ -54,6 +54,9 @@ pub struct RunArgs {
     /// The nodes' program. The run also takes claviger and claviger-backup from its folder, if they are there [default: beside this program]
     #[arg(long, value_name = "PATH")]
     clavigerd: Option<PathBuf>,
+    /// The command line [default: beside the nodes' program]
+    #[arg(long, value_name = "PATH")]
+    claviger: Option<PathBuf>,
     /// The last release's clavigerd, for the nemesis `upgrade`
     #[arg(long, value_name = "PATH")]
     old_clavigerd: Option<PathBuf>,
@@ -70,6 +73,7 @@ pub fn run(args: &RunArgs) -> Result<Verdict> {
     if workloads.contains(&Workload::SafeRotation) {
         safe_rotation::check_run_is_suitable(&workloads, &schedule)?;
     }
+    cut_off::check_run_is_suitable(&workloads, &schedule.nemeses)?;
 
     let programs = find_programs(args)?;
     if schedule.nemeses.contains(&Nemesis::Upgrade) != programs.old_clavigerd.is_some() {
@@ -173,7 +177,7 @@ fn find_programs(args: &RunArgs) -> Result<Programs> {
         |name| Some(clavigerd.with_file_name(name)).filter(|path| path.is_file()).map_or_else(|| binary(name), Ok);
     Ok(Programs {
         jepsen: std::env::current_exe()?,
-        claviger: beside_node("claviger")?,
+        claviger: args.claviger.as_ref().map_or_else(|| beside_node("claviger"), check)?,
         backup: beside_node("claviger-backup")?,
         old_clavigerd: args.old_clavigerd.as_ref().map(check).transpose()?,
         clavigerd,
@@ -188,7 +192,8 @@ fn parse_workloads(names: &[String]) -> Result<Vec<Workload>> {
         let known = known.join(", ");
         return Err(HarnessError::new(format!("there is no workload {name:?}; name all, or some of: {known}")));
     }
-    let is_named = |own: &String| names.iter().any(|name| (name == "all" && own != "safe-rotation") || name == own);
+    let is_in_all = |own: &str| !matches!(own, "safe-rotation" | "cut-off");
+    let is_named = |own: &String| names.iter().any(|name| (name == "all" && is_in_all(own)) || name == own);
     Ok(all.iter().zip(&known).filter(|(_, own)| is_named(own)).map(|(workload, _)| *workload).collect())
 }
 

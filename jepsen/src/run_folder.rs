@@ -9,6 +9,7 @@ use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -203,6 +204,7 @@ pub struct Fault {
     pub added: Vec<NodeId>,
     pub retired: Vec<NodeId>,
     pub recovery: Option<RecoveryResult>,
+    pub cut_off: Option<CutOffResult>,
 }
 
 /// Decides which bound on the gaps between answers applies.
@@ -269,6 +271,25 @@ pub struct RecoveryResult {
     /// What a member did wrong after it had missed the recovery and followed the lost nodes.
     #[serde(default)]
     pub straggler_fault: Option<String>,
+}
+
+/// What the nemesis `cut-off` did.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CutOffResult {
+    /// The rule `serve_cut_off` when the cut began. 0 if it was off.
+    pub rule_seconds: u64,
+    /// No packet passed between the voters and the learners during this time.
+    pub cut: Range<Nanos>,
+    pub revocations: Vec<CommandRevocation>,
+}
+
+/// A command that disabled a key, or revoked the right to use it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CommandRevocation {
+    pub key: String,
+    pub returned: Nanos,
+    /// The learners that the command warned about.
+    pub unconfirmed: Vec<NodeId>,
 }
 
 impl Run {

@@ -51,6 +51,7 @@ fn client_kinds_of(workload: Workload) -> &'static [ClientKind] {
         Workload::Truth => &[Probe],
         Workload::Irreversible => &[],
         Workload::SafeRotation => &[SafeRotation],
+        Workload::CutOff => &[CutOff],
     }
 }
 

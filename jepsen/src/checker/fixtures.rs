@@ -46,6 +46,7 @@ pub fn fault_of_node_1(class: FaultClass, during_ms: Range<u64>) -> Fault {
         added: Vec::new(),
         retired: Vec::new(),
         recovery: None,
+        cut_off: None,
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod alerts;
 mod audit;
 mod coverage;
+mod cut_off;
 mod durable;
 #[cfg(test)]
 mod fixtures;
@@ -99,6 +100,7 @@ pub fn check_folder(folder: &Path) -> Result<Verdict> {
             Workload::Revocation => checkers.extend([("revocation", revocation::check(&history))]),
             Workload::Irreversible => checkers.extend([("irreversible", irreversible::check(&history))]),
             Workload::SafeRotation => checkers.extend([("recoverable", recoverable::check(&history))]),
+            Workload::CutOff => checkers.extend([("cut-off", cut_off::check(&history))]),
             Workload::Truth => {
                 checkers.extend([("truth", truth::check(&history)), ("alerts", alerts::check(&history))])
             }

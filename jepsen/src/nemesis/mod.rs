@@ -2,6 +2,7 @@
 
 mod acknowledgement;
 pub mod clock;
+mod cut_off;
 pub mod disk;
 mod network;
 mod operations;
@@ -66,12 +67,13 @@ pub enum Nemesis {
     Recovery,
     RecoveryAcknowledged,
     RecoveryBackup,
+    CutOff,
 }
 
 impl Nemesis {
     pub fn needs_far_region(self) -> bool {
         use Nemesis::*;
-        matches!(self, PartitionRegions | PartitionLeaderFar | PartitionNearRegion | RegionSwitch)
+        matches!(self, PartitionRegions | PartitionLeaderFar | PartitionNearRegion | RegionSwitch | CutOff)
     }
 
     /// In a ring of three, every node would reach every other.
@@ -139,6 +141,7 @@ impl Nemesis {
             Recovery => recovery::recover_from_loss(runner),
             RecoveryAcknowledged => acknowledgement::kill_all_and_recover_from_one(runner),
             RecoveryBackup => recovery::restore_from_backup(runner),
+            CutOff => cut_off::cut_off_learners(runner),
         }
     }
 }

@@ -103,6 +103,7 @@ impl FaultRunner<'_, '_> {
             added: Vec::new(),
             retired: Vec::new(),
             recovery: None,
+            cut_off: None,
         }
     }
 

@@ -57,6 +57,7 @@ impl PlannedFault {
             Nemesis::RollingRestart => 15,
             Nemesis::Upgrade => 25,
             Nemesis::Recovery | Nemesis::RecoveryAcknowledged | Nemesis::RecoveryBackup => 45,
+            Nemesis::CutOff => 50,
             Nemesis::DiskLow => 70,
             _ => 4,
         };
@@ -82,7 +83,7 @@ pub struct Schedule {
 
 impl Schedule {
     /// `names` are nemeses, groups, `all` or `none`. A group stands for those of its nemeses that the topology allows.
-    /// `all` does not include `upgrade`, which needs a second program.
+    /// `all` does not include `upgrade`, which needs a second program, or `cut-off`, which needs its own workload.
     pub fn plan(
         seed: u64,
         duration: Duration,
@@ -165,8 +166,9 @@ fn plan_shuffled_round(nemeses: &[Nemesis], prng: &mut ChaCha8Rng) -> Vec<Planne
 
 fn nemeses_for_name(name: &str) -> Result<Vec<Nemesis>> {
     let all = Nemesis::value_variants();
+    let is_in_all = |full: &str| !matches!(full, "upgrade" | "cut-off");
     let is_meant =
-        |full: String| (name == "all" && full != "upgrade") || full == name || full.split('-').next() == Some(name);
+        |full: String| (name == "all" && is_in_all(&full)) || full == name || full.split('-').next() == Some(name);
     let meant: Vec<Nemesis> = all.iter().copied().filter(|nemesis| is_meant(nemesis.to_string())).collect();
     if meant.is_empty() {
         let known = all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -227,7 +229,7 @@ mod tests {
             assert!(schedule.nemeses.iter().all(|nemesis| schedule.topology.allows(*nemesis)));
             chosen.extend(schedule.nemeses);
         }
-        assert_eq!(chosen.len(), Nemesis::value_variants().len() - 1, "all except `upgrade`");
+        assert_eq!(chosen.len(), Nemesis::value_variants().len() - 2, "all except `upgrade` and `cut-off`");
     }
 
     #[test]

@@ -126,7 +126,14 @@ impl Timeline<'_> {
     /// Calls that are pinned to a node are left out when they fail: the strips show those.
     fn draw_latencies(&self) -> Markup {
         let is_pinned = |call: &Call| {
-            matches!(call.client, ClientKind::Probe | ClientKind::Register | ClientKind::Once | ClientKind::Revocation)
+            matches!(
+                call.client,
+                ClientKind::Probe
+                    | ClientKind::Register
+                    | ClientKind::Once
+                    | ClientKind::Revocation
+                    | ClientKind::CutOff
+            )
         };
         let series = |call: &Call| match call.outcome {
             Outcome::Ok | Outcome::Refused if call.operation.is_change() => Some(1),

@@ -4,6 +4,7 @@ mod audit_logs;
 mod availability;
 mod context;
 mod cpu_pressure;
+pub(crate) mod cut_off;
 mod durable;
 mod final_state;
 mod irreversible;
@@ -53,6 +54,8 @@ pub enum Workload {
     Irreversible,
     /// Rotates and uses keys under the rule `rotate_after_backup`. It is not part of `all`, because the rule affects all keys.
     SafeRotation,
+    /// Uses keys through Transit at each node, under the nemesis `cut-off`. It is not part of `all`.
+    CutOff,
 }
 
 /// The arguments of the hidden verb `jepsen client`.
@@ -154,6 +157,7 @@ async fn run_workloads(context: &WorkloadContext) -> Result<()> {
             Workload::Register if is_observer => tasks.push(Box::pin(register::run(context, &nodes))),
             Workload::Once if is_observer => tasks.push(Box::pin(once::run(context, &nodes))),
             Workload::Revocation if is_observer => tasks.push(Box::pin(revocation::run(context))),
+            Workload::CutOff if is_observer => tasks.push(Box::pin(cut_off::run(context))),
             Workload::Truth if is_observer => tasks.push(Box::pin(truth::run(context, &nodes))),
             Workload::Durable if is_first_client => tasks.push(Box::pin(durable::run(context))),
             Workload::SafeRotation if is_first_client => tasks.push(Box::pin(safe_rotation::run(context))),

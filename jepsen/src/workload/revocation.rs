@@ -14,6 +14,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::cell::RefCell;
 use std::net::SocketAddrV4;
+use std::time::Duration;
 
 const NEW_KEY_PERIOD_MS: u64 = 1_500;
 const CALL_PERIOD_MS: u64 = 300;
@@ -91,15 +92,26 @@ async fn call_node(context: &WorkloadContext, node: &LabNode, keys: &Revocations
         let count @ 1.. = keys.borrow().len() else { continue };
         let number = prng.random_range(count.saturating_sub(USABLE_KEYS + REVOKED_KEYS)..count);
         let call = context.begin_call(ClientKind::Revocation, Operation::Encrypt, &key_of_number(number));
-        let result = match tokio::time::timeout(DEADLINE, encrypt(context, node, &mut connection, &call.key)).await {
-            Ok(Ok((status, body))) => classify_response(status, &body),
-            Ok(Err(error)) => Err(CallFailure { outcome: Outcome::Failed, reason: error.to_string() }),
-            Err(_) => Err(CallFailure { outcome: Outcome::Failed, reason: "timed out".into() }),
-        };
+        let result = encrypt_within(DEADLINE, context, node, &mut connection, &call.key).await;
         let (allow_stale_ms, revocation) = (node.allow_stale_ms(), keys.borrow()[number]);
         context.finish_call(Call { node: Some(node.id), allow_stale_ms, revocation, ..call }, result)?;
     }
     Ok(())
+}
+
+/// One call through Transit, as the second service.
+pub(super) async fn encrypt_within(
+    deadline: Duration,
+    context: &WorkloadContext,
+    node: &LabNode,
+    idle: &mut Option<HttpConnection>,
+    key: &str,
+) -> Result<Answer, CallFailure> {
+    match tokio::time::timeout(deadline, encrypt(context, node, idle, key)).await {
+        Ok(Ok((status, body))) => classify_response(status, &body),
+        Ok(Err(error)) => Err(CallFailure { outcome: Outcome::Failed, reason: error.to_string() }),
+        Err(_) => Err(CallFailure { outcome: Outcome::Failed, reason: "timed out".into() }),
+    }
 }
 
 /// Keeps the connection in `idle` only after a whole response.

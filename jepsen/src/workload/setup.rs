@@ -2,7 +2,7 @@
 
 use super::availability::writer_key;
 use super::context::{WorkloadContext, create_key_request, key_name, short_name};
-use super::{KEY_MATERIAL, Workload, safe_rotation};
+use super::{KEY_MATERIAL, Workload, cut_off, safe_rotation};
 use claviger_client::{Error, v1};
 use claviger_harness::{ErrorContext, Result};
 use std::time::Duration;
@@ -33,6 +33,9 @@ pub async fn create_keys_and_roles(context: &WorkloadContext) -> Result<()> {
 
     if run.workloads.contains(&Workload::SafeRotation) {
         safe_rotation::set_up(&administrator).await?;
+    }
+    if run.workloads.contains(&Workload::CutOff) {
+        cut_off::set_up(&administrator, &run.services[1].uri).await?;
     }
 
     let kind = v1::ObjectKind::SymmetricKey.into();
