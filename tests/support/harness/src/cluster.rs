@@ -187,7 +187,7 @@ impl ProcessCluster {
         self.folder.join(format!("shares/{}.share", custodian.name))
     }
 
-    /// Opens all running nodes: three custodians offer their shares to the first sealed node.
+    /// Opens all running nodes but the witnesses: three custodians offer their shares to the first sealed node.
     pub async fn open_with_shares(&self) -> Result<()> {
         let sealed = self.find_sealed_node().await?;
         let accepted = self.holders_of_accepted_shares(sealed.id()).await?;
@@ -201,7 +201,9 @@ impl ProcessCluster {
                 )));
             }
         }
-        let is_open = |n: &NodeStatus| !n.reachable || matches!(n.state(), SealState::Open | SealState::Uninitialized);
+        let is_open = |n: &NodeStatus| {
+            !n.reachable || n.witness || matches!(n.state(), SealState::Open | SealState::Uninitialized)
+        };
         self.wait_for_node_statuses("open", |nodes| nodes.iter().all(is_open)).await.map(drop)
     }
 
@@ -215,7 +217,7 @@ impl ProcessCluster {
 
     async fn find_sealed_node(&self) -> Result<&NodeProcess> {
         // Just after its start, a node may still be unreachable for the node that is asked.
-        let is_sealed = |n: &NodeStatus| n.reachable && n.state() == SealState::Sealed;
+        let is_sealed = |n: &NodeStatus| n.reachable && !n.witness && n.state() == SealState::Sealed;
         let status = self.wait_for_node_statuses("one node sealed", |nodes| nodes.iter().any(is_sealed)).await?;
         let sealed = status.nodes.iter().find(|n| is_sealed(n));
         let id = sealed.context("no node is sealed")?.node;

@@ -5,8 +5,9 @@ use crate::cluster::{ProcessCluster, SETTLED_WITHIN};
 use crate::error::{ErrorContext, HarnessError, Result};
 use crate::pki::TestCredentials;
 use crate::process::LOOK_EVERY;
-use claviger_client::{Client, Config, Error, Files, v1};
+use claviger_client::{Client, Config, Files, v1};
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub struct LoadWorker {
     pub journal: PathBuf,
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
+    failed: Arc<AtomicU64>,
     task: JoinHandle<Result<()>>,
 }
 
@@ -42,6 +44,11 @@ impl LoadWorker {
     /// Successes so far.
     pub fn success_count(&self) -> u64 {
         self.done.load(Ordering::Acquire)
+    }
+
+    /// Failures so far.
+    pub fn failure_count(&self) -> u64 {
+        self.failed.load(Ordering::Acquire)
     }
 
     /// Waits for `count` more successes. The timeout restarts with each success, so a slow machine does not fail it.
@@ -101,30 +108,38 @@ pub fn spawn_create_key_worker(client: Client, prefix: &str, journal: &Path) -> 
 }
 
 /// Spawns a worker that repeats `call`. `call` returns the key's name, and a future for the response's revision.
-fn spawn_worker<Called>(journal: &Path, call: impl Fn(u64) -> (String, Called) + Send + 'static) -> Result<LoadWorker>
+pub fn spawn_worker<Called, E>(
+    journal: &Path,
+    call: impl Fn(u64) -> (String, Called) + Send + 'static,
+) -> Result<LoadWorker>
 where
-    Called: Future<Output = Result<u64, Error>> + Send + 'static,
+    Called: Future<Output = Result<u64, E>> + Send + 'static,
+    E: Display + 'static,
 {
     let mut lines = Journal::create(journal)?;
     let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let (ended, counted) = (stop.clone(), done.clone());
+    let failed = Arc::new(AtomicU64::new(0));
+    let failures = failed.clone();
     let task = tokio::spawn(async move {
         let mut number = 0;
         while !ended.load(Ordering::Acquire) {
             number += 1;
-            let attempt = run_attempt(call(number)).await;
+            let (what, called) = call(number);
+            let attempt = run_attempt(what, called).await;
             lines.append(&attempt)?;
             counted.fetch_add(u64::from(attempt.ok), Ordering::AcqRel);
             if !attempt.ok {
+                failures.fetch_add(1, Ordering::AcqRel);
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         }
         Ok(())
     });
-    Ok(LoadWorker { journal: journal.to_owned(), stop, done, task })
+    Ok(LoadWorker { journal: journal.to_owned(), stop, done, failed, task })
 }
 
-async fn run_attempt<Called: Future<Output = Result<u64, Error>>>((what, called): (String, Called)) -> CallAttempt {
+async fn run_attempt<E: Display>(what: String, called: impl Future<Output = Result<u64, E>>) -> CallAttempt {
     let asked_us = now_us();
     let answer = called.await;
     let answered_us = now_us();

@@ -1,16 +1,17 @@
-//! Simulates two regions on one machine, for one cluster of real processes. Each region's nodes listen for peers on
-//! their own loopback address. A shim redirects connections to the other region through a relay, which delays every
-//! byte.
+//! Simulates regions on one machine, for one cluster of real processes. Each region's nodes listen for peers on their
+//! own loopback address. A shim redirects connections to another region through a relay, which delays every byte.
 
 mod relay;
 
 pub use relay::RegionLink;
 
+use crate::approval::run_with_approvals;
 use crate::attempts::{longest_success_gap_ms, now_us, read_journal};
-use crate::cluster::ProcessCluster;
+use crate::cluster::{ProcessCluster, THRESHOLD};
 use crate::disk::compile_preload_library;
 use crate::error::{ErrorContext, Result};
 use crate::load::LoadWorker;
+use crate::metrics::wait_for_metric;
 use crate::node::NodeProcess;
 use claviger_proto::v1::{NodeStatus, SealState};
 use relay::Relay;
@@ -30,6 +31,8 @@ pub enum SimulatedRegion {
     First,
     /// The region of the remote nodes.
     Second,
+    /// A third location, whose nodes are witnesses.
+    Witness,
 }
 
 impl SimulatedRegion {
@@ -37,6 +40,7 @@ impl SimulatedRegion {
         match self {
             SimulatedRegion::First => Ipv4Addr::LOCALHOST,
             SimulatedRegion::Second => Ipv4Addr::new(127, 0, 0, 2),
+            SimulatedRegion::Witness => Ipv4Addr::new(127, 0, 0, 4),
         }
     }
 
@@ -44,11 +48,12 @@ impl SimulatedRegion {
         match self {
             SimulatedRegion::First => "eu-west",
             SimulatedRegion::Second => "us-east",
+            SimulatedRegion::Witness => "eu-north",
         }
     }
 }
 
-/// Both regions, and the relays between them.
+/// The regions, and the relays between them.
 pub struct Regions {
     /// The simulated latency between the regions. It starts at zero.
     pub link: Arc<RegionLink>,
@@ -67,13 +72,13 @@ impl Regions {
         Regions::start_cluster(purpose, environment, [SimulatedRegion::First; 3]).await
     }
 
-    /// The same, with the three voters in these regions.
-    pub async fn start_cluster(
+    /// The same, with one voter for each of `places`.
+    pub async fn start_cluster<const VOTERS: usize>(
         purpose: &str,
         mut environment: Vec<(String, String)>,
-        places: [SimulatedRegion; 3],
+        places: [SimulatedRegion; VOTERS],
     ) -> Result<(ProcessCluster, Regions)> {
-        let mut cluster = ProcessCluster::prepare_without_starting(3, purpose)?;
+        let mut cluster = ProcessCluster::prepare_without_starting(VOTERS as u64, purpose)?;
         environment.push(("LD_PRELOAD".into(), compile_preload_library(&cluster.folder, "detour", DETOUR_SOURCE)?));
         let mut regions = Regions { link: Arc::default(), environment, relays: Vec::new() };
         for (node, region) in cluster.nodes.iter_mut().zip(places) {
@@ -121,6 +126,22 @@ impl Regions {
         cluster.open_with_shares().await
     }
 
+    /// Breaks the link, and waits until these learners use keys without a leader.
+    pub async fn cut_off(&self, cluster: &ProcessCluster, learners: &[u64]) -> Result<()> {
+        self.link.set_outage(true);
+        for node in learners {
+            wait_for_metric(cluster, *node, "claviger_cut_off", 1.0).await?;
+        }
+        Ok(())
+    }
+
+    /// Repairs the link, and waits until these nodes serve current data.
+    pub async fn reconnect(&self, cluster: &ProcessCluster, nodes: &[u64]) -> Result<()> {
+        self.link.set_outage(false);
+        let serves = |all: &[NodeStatus], id: u64| all.iter().any(|n| n.node == id && n.serving == Some(true));
+        cluster.wait_for_node_statuses("serving", |all| nodes.iter().all(|id| serves(all, *id))).await.map(drop)
+    }
+
     /// Puts a node that does not run yet into a region.
     async fn assign_region(&mut self, node: &mut NodeProcess, region: SimulatedRegion) -> Result<()> {
         let id = node.id();
@@ -131,11 +152,22 @@ impl Regions {
         node.environment.extend(self.environment.iter().cloned());
         node.environment.push(("CLAVIGER_SHIM_REGION".into(), region.loopback_ip().to_string()));
         node.environment.push(("CLAVIGERD_NODE_LOCATION".into(), region.location_name().into()));
+        if region == SimulatedRegion::Witness {
+            node.environment.push(("CLAVIGERD_NODE_WITNESS".into(), "true".into()));
+        }
         node.write_config()?;
         let relay = SocketAddrV4::new(RELAY_ADDRESS, listens.port());
         self.relays.push(Relay::start(relay, listens, self.link.clone()).await?);
         Ok(())
     }
+}
+
+/// Turns the rule `serve_cut_off` on, with the custodians' approval. `time` is in hours, or has a unit.
+pub async fn allow_serving_when_cut_off(cluster: &ProcessCluster, time: &str) -> Result<()> {
+    cluster.wait_for_newest_feature_level().await?;
+    let args = ["key", "policy", "--serve-cut-off", time];
+    let ran = run_with_approvals(cluster, &cluster.custodians[..THRESHOLD], &args)?;
+    ran.stderr.is_empty().then_some(()).context(format!("the rule may not hold everywhere: {}", ran.stderr))
 }
 
 /// Moves the votes from the nodes `demoted` to the nodes `promoted` while a client writes. Returns the longest gap
