@@ -13,7 +13,7 @@ pub async fn recover_single_survivor(drill: &mut DrillState) -> Result<()> {
         drill.cluster.node_mut(id)?.kill()?;
     }
     drill.cluster.nodes.truncate(1);
-    drill.recover_node_under_mandate(1, &[]).await?;
+    drill.recover_node_under_mandate(1).await?;
     drill.narrator.print_note("node 1 has started generation 2");
     drill.check_all_nodes_decrypt().await
 }
@@ -27,7 +27,7 @@ pub async fn recover_from_snapshot(drill: &mut DrillState) -> Result<()> {
     recovery::replace_all_with_empty_node(&mut drill.cluster, 9).await?;
     recovery::restore_snapshot(&drill.cluster, 9, &file)?;
     drill.narrator.print_note("the snapshot was saved before the last node was lost; it is restored on the new node 9");
-    drill.recover_node_under_mandate(9, &[]).await?;
+    drill.recover_node_under_mandate(9).await?;
     drill.check_all_nodes_decrypt().await
 }
 

@@ -157,10 +157,9 @@ impl DrillState {
         self.narrator.check_and_print(true, "every node decrypts the ciphertext from the start of the drill")
     }
 
-    /// Recovers `node`, together with the nodes `with`, under the custodians' mandate. The node exits, is restarted,
-    /// and is opened.
-    async fn recover_node_under_mandate(&mut self, node: u64, with: &[u64]) -> Result<()> {
-        let digest = recovery::request_mandate(&self.cluster, node, with)?;
+    /// Recovers `node` under the custodians' mandate. The node exits, is restarted, and is opened.
+    async fn recover_node_under_mandate(&mut self, node: u64) -> Result<()> {
+        let digest = recovery::request_mandate(&self.cluster, node, &[])?;
         self.narrator.print_note(format_args!("node {node} asks for a mandate: {}..", &digest[..16]));
         for who in &self.holders[..self.threshold] {
             recovery::sign_mandate(&self.cluster, node, who, &self.share_path(who), &digest)?;
