@@ -8,8 +8,8 @@ use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
 use claviger_harness::fixture::ensure_key;
 use claviger_proto::v1::{
-    BatchEncryptRequest, EncryptRequest, PipelineRequest, batch_encrypt_result, crypto_client::CryptoClient,
-    pipeline_request, pipeline_response,
+    BatchEncryptRequest, EncryptRequest, PipelineRequest, ReadOptions, batch_encrypt_result,
+    crypto_client::CryptoClient, pipeline_request, pipeline_response,
 };
 use futures_util::{Stream, StreamExt, stream};
 use prost::Message;
@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 /// The key that is used.
 pub const KEY: &str = "tenants/default/keys/bench";
 /// Bytes of a plaintext: a key, or a token.
-const SMALL_BYTES: usize = 32;
+pub const SMALL_BYTES: usize = 32;
 /// Items of a batch.
 const ITEMS: usize = 100;
 /// Batches in flight.
@@ -96,7 +96,16 @@ fn empty_call_case(target: &BenchTarget, place: &str, in_flight: usize) -> Bench
 
 /// Unary encryptions of one size.
 pub fn encrypt_case(target: &BenchTarget, name: &str, bytes: usize, in_flight: usize) -> BenchCase {
-    let request = encrypt_request(bytes);
+    repeat_encryption(target, name, encrypt_request(bytes), in_flight)
+}
+
+/// Small encryptions that a node may answer without asking the leader.
+pub fn local_encrypt_case(target: &BenchTarget, name: &str, in_flight: usize) -> BenchCase {
+    let read = Some(ReadOptions { allow_stale_ms: 2_000, ..Default::default() });
+    repeat_encryption(target, name, EncryptRequest { read, ..encrypt_request(SMALL_BYTES) }, in_flight)
+}
+
+fn repeat_encryption(target: &BenchTarget, name: &str, request: EncryptRequest, in_flight: usize) -> BenchCase {
     target.case(name, in_flight, move |channel, _| {
         let request = request.clone();
         async move {

@@ -10,6 +10,7 @@ pub mod backups;
 pub mod builds;
 pub mod bulk;
 pub mod calls;
+mod cut_off;
 pub mod etcd;
 pub mod failover;
 pub mod far_calls;
@@ -86,8 +87,10 @@ pub enum BenchPart {
     Disks,
     /// A distant voter, a narrow link, and a network outage.
     Links,
-    /// A second region, and a restore.
+    /// A second region, a restore, and the part `cut-off`.
     Regions,
+    /// A cut-off node against local answers, and the rule `serve_cut_off` against no rule.
+    CutOff,
     /// Fifty tenants: lists of keys and grants, and an encryption through a pattern.
     Teams,
     /// An encryption, against another build of the node.
@@ -255,6 +258,10 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
     if has(BenchPart::Links) {
         print_line(format_args!("bench: a distant voter, a narrow link, and an outage"));
         slow_links::measure_slow_links(plan, results).await?;
+    }
+    if has(BenchPart::CutOff) || has(BenchPart::Regions) {
+        print_line(format_args!("bench: a cut-off node, and the cost of its rule"));
+        cut_off::measure_cut_off_rule(plan, results).await?;
     }
     if has(BenchPart::Regions) {
         regions::measure_remote_nodes(plan, results).await?;

@@ -40,7 +40,7 @@ struct BenchArgs {
     /// Threads of every server process, ours and the other system's; 0 leaves it to them [default: 1, but 0 for `openbao` and `overload`].
     #[arg(long)]
     threads: Option<usize>,
-    /// Parts of it alone. Without this, all but `regions`, `teams`, `builds` and `audit`.
+    /// Parts of it alone. Without this, all but `regions`, `cut-off`, `teams`, `builds` and `audit`.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<BenchPart>,
     /// The node that `openbao`, `overload`, `teams` and `builds` measure [default: the one beside this program].
@@ -62,7 +62,8 @@ impl BenchArgs {
     fn to_plan(&self) -> BenchPlan {
         let mut parts = self.only.clone();
         if parts.is_empty() {
-            let on_request = [BenchPart::Regions, BenchPart::Teams, BenchPart::Builds, BenchPart::Audit];
+            let on_request =
+                [BenchPart::Regions, BenchPart::CutOff, BenchPart::Teams, BenchPart::Builds, BenchPart::Audit];
             parts.extend(BenchPart::value_variants().iter().filter(|part| !on_request.contains(part)));
         }
 
