@@ -9,6 +9,7 @@ use claviger_harness::ports;
 use claviger_harness::process::LOOK_EVERY;
 use claviger_harness::recovery;
 use claviger_harness::regions::{Regions, SimulatedRegion};
+use claviger_harness::tool::Tool;
 use claviger_proto::v1::{NodeStatus, SealState};
 use std::time::{Duration, Instant};
 
@@ -49,6 +50,32 @@ fn member_list_shows_locations_even_of_unreachable_nodes() {
         let tool = cluster.cli_as(&cluster.service).with("CLAVIGER_ADDR", addresses);
         let sealed = tool.run_with_input(&["encrypt", "--key", TEST_KEY], b"from afar").unwrap();
         assert_eq!(sealed.code, 0, "{}", sealed.stderr);
+    });
+}
+
+/// An operator may have sealed a node because its location is no longer safe.
+#[test]
+fn ceremony_for_a_restarted_node_does_not_open_a_node_that_an_operator_has_sealed() {
+    block_on_test_with_timeout(async {
+        let mut cluster = ProcessCluster::start_open(3, "stays-sealed").await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        cluster.cli_at_node_as(2, &cluster.operator).unwrap().must_line("operator seal").unwrap();
+        cluster.node_mut(3).unwrap().kill().unwrap();
+        cluster.start_stopped_node(3).await.unwrap();
+
+        let addresses = Vec::from_iter(cluster.nodes.iter().map(|node| node.client_address()));
+        for who in &cluster.custodians[..THRESHOLD] {
+            let offer = who.spawn_offer_share(&addresses, &cluster.share_path(who), &[]).unwrap();
+            let offered = Tool::wait_for_output(offer).unwrap();
+            assert_eq!(offered.code, 0, "{}", offered.stderr);
+        }
+
+        encrypt_as_service(&cluster, 3, TEST_KEY, b"open").await.unwrap();
+        let refused = encrypt_as_service(&cluster, 2, TEST_KEY, b"sealed").await.unwrap_err();
+        assert!(refused.to_string().contains("sealed"), "{refused}");
+
+        cluster.open_with_shares().await.unwrap();
+        encrypt_as_service(&cluster, 2, TEST_KEY, b"open").await.unwrap();
     });
 }
 

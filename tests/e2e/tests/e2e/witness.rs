@@ -1,0 +1,174 @@
+//! A witness votes and stores ciphertext, but never gets the root key.
+
+use claviger_harness::canaries::{MemoryCanary, derive_canaries};
+use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
+use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, decrypt_as, encrypt_as_service, ensure_key};
+use claviger_harness::load::{new_client, spawn_encrypt_worker, stop_worker_expecting_no_failure};
+use claviger_harness::memory::find_values_in_process_memory;
+use claviger_harness::metrics::read_metric;
+use claviger_harness::pki::path;
+use claviger_harness::process::LOOK_EVERY;
+use claviger_harness::regions::Regions;
+use claviger_harness::regions::SimulatedRegion::{First, Second, Witness};
+use claviger_proto::v1::{NodeStatus, SealState};
+use memchr::memmem;
+use std::path::Path;
+use std::time::Instant;
+
+const WITNESS: u64 = 5;
+const FIRST_LOCATION: &[u64] = &[1, 2];
+const SECOND_LOCATION: &[u64] = &[3, 4];
+const LATE_KEY: &str = "tenants/default/keys/late";
+
+fn kill(cluster: &mut ProcessCluster, nodes: &[u64]) {
+    for node in nodes {
+        cluster.node_mut(*node).unwrap().kill().unwrap();
+    }
+}
+
+async fn restart(cluster: &mut ProcessCluster, nodes: &[u64]) {
+    for node in nodes {
+        cluster.start_stopped_node(*node).await.unwrap();
+    }
+    let are_reachable = |all: &[NodeStatus]| all.iter().all(|one| one.reachable || !nodes.contains(&one.node));
+    cluster.wait_for_node_statuses("reachable", are_reachable).await.unwrap();
+}
+
+async fn assert_is_sealed_witness(cluster: &ProcessCluster, node: u64) {
+    let status = cluster.status_at(node).await.unwrap();
+    let own = status.nodes.iter().find(|one| one.node == node).unwrap();
+    assert!(own.witness);
+    assert_eq!(own.state(), SealState::Sealed);
+    assert_eq!(read_metric(cluster, node, "claviger_witness").unwrap(), Some(1.0));
+}
+
+/// The present root key first, then the keys below it, and the unsealing secret.
+fn derive_secrets(cluster: &ProcessCluster, name: &str) -> Vec<MemoryCanary> {
+    let snapshot = cluster.folder.join(format!("{name}.snapshot"));
+    cluster.cli_as(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)]).unwrap();
+
+    let canaries = derive_canaries(cluster, &snapshot, &[TEST_KEY]).unwrap();
+    canaries.held.into_iter().chain([canaries.unsealing]).collect()
+}
+
+fn find_secrets_in_memory<'a>(cluster: &ProcessCluster, node: u64, secrets: &'a [MemoryCanary]) -> Vec<&'a str> {
+    let wanted = Vec::from_iter(secrets.iter().map(|secret| secret.bytes));
+    let places = find_values_in_process_memory(cluster.node(node).unwrap().pid().unwrap(), &wanted).unwrap();
+    secrets.iter().zip(places).filter(|(_, places)| !places.is_empty()).map(|(secret, _)| &*secret.name).collect()
+}
+
+fn assert_no_secret_in_folder(folder: &Path, secrets: &[MemoryCanary]) {
+    for entry in std::fs::read_dir(folder).unwrap() {
+        let file = entry.unwrap().path();
+        if file.is_dir() {
+            assert_no_secret_in_folder(&file, secrets);
+            continue;
+        }
+
+        let bytes = std::fs::read(&file).unwrap();
+        for secret in secrets {
+            assert_eq!(memmem::find(&bytes, &secret.bytes), None, "{} is in {}", secret.name, file.display());
+        }
+    }
+}
+
+#[test]
+fn three_locations_survive_the_loss_of_each_and_the_witness_never_gets_a_key() {
+    block_on_test_with_timeout(async {
+        let places = [First, First, Second, Second, Witness];
+        let (mut cluster, _regions) = Regions::start_cluster("witness", Vec::new(), places).await.unwrap();
+        cluster.wait_for_newest_feature_level().await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let root = cluster.cli_as(&cluster.administrator);
+        let mut secrets = derive_secrets(&cluster, "first-root");
+
+        let client = new_client(&cluster, &cluster.service).unwrap();
+        let program = spawn_encrypt_worker(client, TEST_KEY, &cluster.folder.join("logs/program.jsonl")).unwrap();
+        // The witness goes first, so that its memory is searched after everything else.
+        for location in [&[WITNESS], FIRST_LOCATION] {
+            root.must_line("operator transfer-leader --to 1").unwrap();
+            kill(&mut cluster, location);
+            program.wait_for_more_successes(10).await.unwrap();
+            restart(&mut cluster, location).await;
+        }
+        cluster.open_with_shares().await.unwrap();
+        root.must_line("operator rotate-root").unwrap();
+        root.must_line("operator status --wait 20").unwrap();
+        secrets.extend(derive_secrets(&cluster, "second-root"));
+
+        root.must_line("operator transfer-leader --to 3").unwrap();
+        kill(&mut cluster, SECOND_LOCATION);
+        stop_worker_expecting_no_failure(program).await.unwrap();
+
+        check_witness_bridges_two_losses(&mut cluster).await;
+
+        assert_is_sealed_witness(&cluster, WITNESS).await;
+        if rustix::process::geteuid().is_root() {
+            assert!(find_secrets_in_memory(&cluster, 3, &secrets).contains(&"the root key R"));
+            assert_eq!(find_secrets_in_memory(&cluster, WITNESS, &secrets), [""; 0]);
+        } else {
+            claviger_needs::skip("root, to read the memory of a node");
+        }
+        kill(&mut cluster, &[WITNESS]);
+        assert_no_secret_in_folder(&cluster.node(WITNESS).unwrap().settings.data, &secrets);
+    });
+}
+
+/// The second location is down. It returns after the first is lost, so only the witness has the newest changes, and must lead.
+async fn check_witness_bridges_two_losses(cluster: &mut ProcessCluster) {
+    ensure_key(cluster, LATE_KEY).await.unwrap();
+    let sealed = encrypt_as_service(cluster, 1, LATE_KEY, b"late").await.unwrap();
+
+    kill(cluster, FIRST_LOCATION);
+    restart(cluster, SECOND_LOCATION).await;
+    let began = Instant::now();
+    while cluster.status_at(3).await.unwrap().leader != WITNESS {
+        assert!(began.elapsed() < SETTLED_WITHIN, "the witness does not lead");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+
+    cluster.open_with_shares().await.unwrap();
+    cluster.wait_for_leader(Some(WITNESS)).await.unwrap();
+    assert_eq!(decrypt_as(cluster, 3, &cluster.service, LATE_KEY, &sealed).await.unwrap(), b"late");
+}
+
+#[test]
+fn ticket_makes_a_witness_that_votes_but_takes_neither_shares_nor_the_lead() {
+    const JOINED: u64 = 4;
+
+    block_on_test_with_timeout(async {
+        let mut cluster = ProcessCluster::start_open(3, "witness-joins").await.unwrap();
+        cluster.wait_for_newest_feature_level().await.unwrap();
+        let root = cluster.cli_as(&cluster.administrator);
+
+        let ticket = cluster.folder.join("witness.ticket");
+        root.must_line(&format!("operator join {JOINED} --witness --ticket {}", path(&ticket))).unwrap();
+        cluster.add_stopped_node(JOINED).unwrap().ticket = Some(ticket);
+        cluster.start_stopped_node(JOINED).await.unwrap();
+        let has_joined = |all: &[NodeStatus]| all.iter().any(|one| one.witness && one.state() == SealState::Sealed);
+        cluster.wait_for_node_statuses("joined", has_joined).await.unwrap();
+
+        root.must_line(&format!("operator promote {JOINED} --wait 60")).unwrap();
+        root.must_line("operator demote 3 --wait 60").unwrap();
+        let nodes = cluster.status_at(1).await.unwrap().nodes;
+        assert_eq!(Vec::from_iter(nodes.iter().filter(|one| one.votes).map(|one| one.node)), [1, 2, JOINED]);
+
+        for successor in [2, 1] {
+            root.must_line(&format!("operator transfer-leader --to {successor}")).unwrap();
+            assert_eq!(cluster.status_at(successor).await.unwrap().leader, successor);
+        }
+        for (successor, reason) in [(3, "does not vote"), (JOINED, "is a witness")] {
+            let refused = root.run_line(&format!("operator transfer-leader --to {successor}")).unwrap();
+            assert!(refused.stderr.contains(reason), "{refused:?}");
+        }
+
+        let custodian = &cluster.custodians[0];
+        let address = cluster.node(JOINED).unwrap().client_address();
+        let refused = custodian.offer_share(address, &cluster.share_path(custodian)).unwrap();
+        assert_ne!(refused.code, 0);
+        assert!(refused.stderr.contains("witness"), "{}", refused.stderr);
+
+        cluster.cli_as(&cluster.operator).must_line("operator status --wait 20").unwrap();
+        assert_is_sealed_witness(&cluster, JOINED).await;
+    });
+}
