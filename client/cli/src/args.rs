@@ -245,6 +245,7 @@ mod tests {
             "ALGORITHM",
             "FIELD",
             "LEVEL",
+            "HOURS",
             "NAMESPACE/RELEASE",
             "ID",
         ];
@@ -276,7 +277,7 @@ mod tests {
             "claviger operator init --threshold 2",
             "claviger operator init --abandon --threshold 2",
             "claviger operator unseal --share alice.share",
-            "claviger custodian offer alice.share",
+            "claviger custodian offer --stay --no-stay",
             "claviger encrypt --context novalue",
             "claviger encrypt --context =x",
             "claviger reencrypt --in-place",

@@ -59,6 +59,12 @@ pub fn pluralize<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> Str
     format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
+/// `node 2`, or `nodes 1, 2 and 3`.
+pub fn format_nodes<'a>(nodes: impl Iterator<Item = &'a u64>) -> String {
+    let nodes: Vec<String> = nodes.map(u64::to_string).collect();
+    format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, join_short_names(&nodes))
+}
+
 /// As commands take a list of nodes: `4,5,6`.
 pub fn join_with_commas(nodes: &[u64]) -> String {
     Vec::from_iter(nodes.iter().map(u64::to_string)).join(",")

@@ -1,6 +1,6 @@
 //! What the loss of each location would do. `plan` asks this about a plan, and `doctor` about the running cluster.
 
-use crate::commands::audit::logs::format_nodes;
+use crate::display::format_nodes;
 use crate::period;
 use claviger_client::v1::{MemberRole, NodeStatus};
 use std::collections::BTreeSet;

@@ -105,12 +105,13 @@ fn scrape_metrics(address: &str) -> String {
 
 /// Compares names and types in docs/metrics.md with a scrape, in both directions.
 fn assert_metrics_match_docs(scrape: &str) {
-    // These appear only later: with the first request, a barrier, a follower, an HSM, the first check of its keys, custodians, or
-    // feature level 9.
+    // These appear only later: with the first request, a barrier, a follower, an HSM, the first check of its keys, custodians,
+    // feature level 9, or a cut.
     let later = [
         "claviger_audit_top_caller_ratio",
         "claviger_clock_offset_seconds",
         "claviger_confirmed_backup_revision",
+        "claviger_cut_off_time_left_seconds",
         "claviger_key_material_without_backup",
         "claviger_shares_without_backup",
         "claviger_requests_total",

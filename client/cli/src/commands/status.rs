@@ -1,8 +1,10 @@
 //! The status of the nodes and of the cluster.
 
-use crate::commands::audit::logs::{OTHERS_WAIT, format_nodes};
+use crate::commands::audit::logs::OTHERS_WAIT;
 use crate::commands::members::table::{member_state_label, table_with_locations, wanted_role_label};
-use crate::display::{ceremony_json, ceremony_text, describe_missing_hsm_keys, is_ceremony_running, seal_state_label};
+use crate::display::{
+    ceremony_json, ceremony_text, describe_missing_hsm_keys, format_nodes, is_ceremony_running, seal_state_label,
+};
 use crate::failure::{EXIT_FAILED, EXIT_NOT_SERVING, EXIT_SEALED, Failure};
 use crate::output::{CommandReport, Printer, format_table};
 use claviger_client::{Client, Endpoint, Error, v1};

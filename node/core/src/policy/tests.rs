@@ -128,7 +128,7 @@ fn a_sealed_node_answers_ceremonies_and_status() {
     let all = rights_with_roles(&[RoleKind::Administrator, RoleKind::Operator, RoleKind::Custodian, RoleKind::Auditor]);
     assert_eq!(
         allowed_operation_names(&all, NodeSealState::Sealed),
-        "GetSealStatus GetClusterStatus BeginUnseal GetCeremony OfferShare SealNode ListSlots ListShares ListTranscripts SaveSnapshot ConfirmSnapshot BeginRecovery GetRecovery \
+        "GetSealStatus GetClusterStatus BeginUnseal GetCeremony OfferShare SealNode ListSlots ListShares ListTranscripts TransferLeader SaveSnapshot ConfirmSnapshot BeginRecovery GetRecovery \
          ConsentToRecovery"
     );
     let denial = |seal| authorize::<CreateKey>(&all, acme_key_name("a"), seal).err();

@@ -6,10 +6,10 @@ mod output_file;
 
 use super::coverage::describe_cut_log;
 use super::follow::{FollowEvent, LogCall, LogFollower};
-use super::logs::format_nodes;
 use super::record_format::audit_record_json;
 use super::scope::tenant_to_read;
 use crate::clock;
+use crate::display::format_nodes;
 use crate::failure::Failure;
 use crate::files::file_error;
 use crate::output::{CommandReport, warn};

@@ -1,7 +1,8 @@
 //! Reads the audit logs of all nodes in `--addr` as they grow. After an interruption, it goes on where it was.
 
-use super::logs::{Members, format_nodes};
+use super::logs::Members;
 use super::scope::read_audit_failure;
+use crate::display::format_nodes;
 use crate::failure::Failure;
 use crate::output::warn;
 use bytes::Bytes;

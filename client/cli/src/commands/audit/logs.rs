@@ -3,7 +3,7 @@
 pub use super::coverage::SearchGaps;
 use super::progress::ReadProgress;
 use super::scope::read_audit_failure;
-use crate::display::{join_short_names, to_unix_ms};
+use crate::display::{format_nodes, to_unix_ms};
 use crate::failure::Failure;
 use claviger_client::{AuditFeed, AuditMatches, Client, Endpoint, Error, v1};
 use claviger_core::name::Segment;
@@ -196,12 +196,6 @@ pub(super) fn describe_retired_nodes(nodes: &[u64]) -> Option<String> {
         let nodes = format_nodes(nodes.iter());
         format!("{nodes} left the cluster: what was recorded there is not in this answer, but in the files audit-* on that disk")
     })
-}
-
-/// `node 2`, or `nodes 1, 2 and 3`.
-pub fn format_nodes<'a>(nodes: impl Iterator<Item = &'a u64>) -> String {
-    let nodes: Vec<String> = nodes.map(u64::to_string).collect();
-    format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, join_short_names(&nodes))
 }
 
 /// The log of one node, as far as it was read.

@@ -2,14 +2,14 @@
 
 use super::counts::{CallCounts, CountBy};
 use super::key_lookup::{self, KeyLookup};
-use super::logs::{LogQuery, MergedLogs, SearchGaps, WHOLE_PERIOD, format_nodes};
+use super::logs::{LogQuery, MergedLogs, SearchGaps, WHOLE_PERIOD};
 use super::operations::{access_operations, explain_batch_operations, operations_for_word, repeats_its_items};
 use super::progress::ReadProgress;
 use super::record_printer::RecordPrinter;
 use super::scope::tenant_to_read;
 use crate::clock;
 use crate::commands::credential;
-use crate::display::{format_timestamp, pluralize, to_unix_ms};
+use crate::display::{format_nodes, format_timestamp, pluralize, to_unix_ms};
 use crate::failure::Failure;
 use crate::output::{CommandReport, warn, write_stdout_unless_closed};
 use crate::rights::read::OwnRights;

@@ -2,10 +2,10 @@
 
 use super::coverage::describe_cut_log;
 use super::follow::{FollowEvent, LogCall, LogFollower};
-use super::logs::{describe_retired_nodes, format_nodes};
+use super::logs::describe_retired_nodes;
 use super::record_format::{audit_record_json, audit_record_line};
 use super::scope::{read_audit_failure, tenant_to_read};
-use crate::display::pluralize;
+use crate::display::{format_nodes, pluralize};
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, warn};
 use crate::settings::CliSettings;

@@ -6,11 +6,11 @@ mod state;
 
 pub use history::{UsageHistory, hour_start, to_hour};
 
-use super::logs::{MergedLogs, SearchGaps, format_nodes};
+use super::logs::{MergedLogs, SearchGaps};
 use super::progress::ReadProgress;
 use super::search::parse_time;
 use crate::clock;
-use crate::display::{format_time_to_the_second, pluralize, shell_quote, to_timestamp, to_unix_ms};
+use crate::display::{format_nodes, format_time_to_the_second, pluralize, shell_quote, to_timestamp, to_unix_ms};
 use crate::failure::{EXIT_UNUSUAL, Failure};
 use crate::files::{self, ReadableBy};
 use crate::output::{CommandReport, Printer, warn};

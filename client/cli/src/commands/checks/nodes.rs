@@ -2,9 +2,8 @@
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, Severity};
-use crate::commands::audit::logs::format_nodes;
 use crate::commands::status::{GatheredStatus, describe_auto_unseal_problem, describe_feature_level_wait};
-use crate::display::{describe_missing_hsm_keys, pluralize, shell_quote};
+use crate::display::{describe_missing_hsm_keys, format_nodes, pluralize, shell_quote};
 use claviger_client::v1::{GetClusterStatusResponse, GetSealStatusResponse, NodeStatus, SealState};
 use std::collections::BTreeMap;
 

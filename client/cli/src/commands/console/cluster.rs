@@ -5,12 +5,13 @@ use super::layout::{
     command_list, custodian_file_names, row_with_state, section_or_error, table_or_empty_note, text_cells,
 };
 use crate::clock;
-use crate::commands::audit::logs::format_nodes;
 use crate::commands::checks::Severity;
 use crate::commands::checks::nodes::{check_restarts, find_rehearsals, next_node_number};
 use crate::commands::members::table::member_state_label;
 use crate::commands::status::{GatheredStatus, endpoint_row, version_and_commit};
-use crate::display::{format_time_to_the_second, format_timestamp_seconds, group_digits_in_fours, pluralize};
+use crate::display::{
+    format_nodes, format_time_to_the_second, format_timestamp_seconds, group_digits_in_fours, pluralize,
+};
 use crate::failure::Failure;
 use crate::html::{Tone, badge, definition_list, readable};
 use crate::settings::CliSettings;

@@ -1,13 +1,12 @@
 //! Offers a share to a ceremony, after the cluster's signed genesis has proven that the ceremony is its own.
 
 use crate::clock::now;
-use crate::commands::audit::logs::format_nodes;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
 use crate::commands::custody::custodian::{CustodianFiles, check_share_is_current};
 use crate::commands::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
 use crate::commands::custody::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::commands::status::{self, GatheredStatus};
-use crate::display::{ceremony_json, ceremony_text};
+use crate::display::{ceremony_json, ceremony_text, format_nodes};
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, warn};
 use crate::random;
@@ -22,7 +21,7 @@ use claviger_core::drbg::Drbg;
 use claviger_core::name::{CeremonyId, Digest, Identity, Lineage, Signature};
 use claviger_core::time::UnixMs;
 use serde_json::json;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -170,6 +169,7 @@ pub async fn offer_decrypted_share(
         options,
         private_file: &files.private,
         last_ceremony: Cell::new(None),
+        open_before: OnceCell::new(),
     };
     if options.stays {
         offer_until_open(client, &offer, out).await
@@ -185,26 +185,20 @@ async fn offer_until_open(
     offer: &PendingShareOffer<'_>,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    // A survivor was sealed a moment ago.
-    let mut before = offer.options.mandate.map(|_| BTreeSet::new());
     let mut last_progress = String::new();
+    let mut opening_polls = 0;
     loop {
-        if let Some(report) = status::report_if_all_open(client).await {
+        // Asking for a ceremony while the last one opens the nodes would begin another.
+        let is_opening = offer.is_last_ceremony_complete(client).await;
+        if let Some(report) = offer.report_if_opened(client).await {
             return Ok(report);
         }
-        if let Ok(status) = GatheredStatus::gather_seal_statuses(client).await {
-            let open = status.open_nodes();
-            let before = before.get_or_insert_with(|| open.clone());
-            if !open.is_subset(before) {
-                let json = json!({ "ceremony": null, "opened": true, "opened_nodes": open });
-                let sealed = status.sealed_nodes();
-                let text = match sealed.is_empty() {
-                    true => "the cluster is open: your share is not needed any more".to_owned(),
-                    false => format!("the cluster is open. {}", still_sealed_text(&sealed)),
-                };
-                return Ok(CommandReport::new(json, text));
-            }
+        opening_polls = if is_opening { opening_polls + 1 } else { 0 };
+        if (1..=OPEN_POLLS_MAX).contains(&opening_polls) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
         }
+
         let news = match offer_with_one_retry(client, offer, out).await {
             Ok(report) if report.json["opened"] == true => return Ok(report),
             Ok(report) => {
@@ -246,6 +240,7 @@ struct PendingShareOffer<'a> {
     private_file: &'a Path,
     /// The ceremony that had the share last.
     last_ceremony: Cell<Option<CeremonyIdentity>>,
+    open_before: OnceCell<BTreeSet<u64>>,
 }
 
 /// A ceremony, with the generation and the seal epoch of the cluster that it opens.
@@ -257,6 +252,36 @@ struct CeremonyIdentity {
 }
 
 impl PendingShareOffer<'_> {
+    async fn is_last_ceremony_complete(&self, client: &Client) -> bool {
+        let Some(last) = self.last_ceremony.get() else { return false };
+        let answer = client.ceremony(last.id.to_bytes()).await;
+        answer.is_ok_and(|answer| answer.ceremony.is_some_and(|ceremony| ceremony.complete))
+    }
+
+    /// A report if a node is open that was not open when this was first called.
+    async fn report_if_opened(&self, client: &Client) -> Option<CommandReport> {
+        if let Some(report) = status::report_if_all_open(client).await {
+            return Some(report);
+        }
+
+        let status = GatheredStatus::gather_seal_statuses(client).await.ok()?;
+        let open = status.open_nodes();
+        // A survivor was sealed a moment ago.
+        let before = self
+            .open_before
+            .get_or_init(|| if self.options.mandate.is_some() { BTreeSet::new() } else { open.clone() });
+        if open.is_subset(before) {
+            return None;
+        }
+
+        let sealed = status.sealed_nodes();
+        let text = match sealed.is_empty() {
+            true => "the cluster is open: your share is not needed any more".to_owned(),
+            false => format!("the cluster is open. {}", still_sealed_text(&sealed)),
+        };
+        Some(CommandReport::new(json!({ "ceremony": null, "opened": true, "opened_nodes": open }), text))
+    }
+
     /// True if a first share was dealt to other keys than its holder's. Holders of later shares checked that when they
     /// proved them.
     fn was_dealt_to_other_keys(&self, founders: &[CustodianKeys]) -> bool {
@@ -302,6 +327,9 @@ async fn try_offer(
     }
     let verified = verify_ceremony(begin_ceremony(client).await?, Some(opened.file.context.lineage()), now())?;
     if options.mandate.is_some() && options.mandate != verified.mandate.as_ref().map(Mandate::digest) {
+        if let Some(report) = wait_until_opened_by_others(client).await {
+            return Ok(Ok(report));
+        }
         return Err(Failure::new(
             "your share was not sent: the node has started without the mandate that you have signed",
         )
@@ -321,6 +349,12 @@ async fn try_offer(
         seal_epoch: verified.key.seal_epoch,
     };
     let before = offer.last_ceremony.get();
+    if options.stays
+        && before.is_some_and(|before| before.id != current.id)
+        && let Some(report) = offer.report_if_opened(client).await
+    {
+        return Ok(Ok(report));
+    }
     if before.is_some_and(|before| CeremonyIdentity { id: current.id, ..before } != current) {
         let message = "your share was not sent: the cluster was sealed, or has begun another generation, since this \
                    command started";

@@ -5,13 +5,12 @@ mod restart;
 mod survivor;
 
 use crate::clock;
-use crate::commands::audit::logs::format_nodes;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
 use crate::commands::custody::custodian::CustodianFiles;
 use crate::commands::custody::custodian_files::{self, DecryptedShare};
 use crate::commands::custody::offer_share::{OfferOptions, check_caller_is_holder, offer_decrypted_share};
 use crate::confirm::{confirm_only_if_interactive, is_interactive};
-use crate::display::{format_expiry, format_timestamp, matches_typed_digest, signers_json, signers_text};
+use crate::display::{format_expiry, format_nodes, format_timestamp, matches_typed_digest, signers_json, signers_text};
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, warn};
 use crate::revocation;

@@ -1,8 +1,7 @@
 //! `claviger operator seal`: seals one node or all nodes.
 
-use crate::commands::audit::logs::format_nodes;
 use crate::commands::status::{self, GatheredStatus};
-use crate::display::name_node;
+use crate::display::{format_nodes, name_node};
 use crate::failure::{EXIT_FAILED, EXIT_SEALED, Failure};
 use crate::output::CommandReport;
 use crate::revocation;

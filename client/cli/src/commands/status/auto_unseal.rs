@@ -1,6 +1,6 @@
 //! Says in words whether nodes could open themselves with their HSMs or programs.
 
-use crate::commands::audit::logs::format_nodes;
+use crate::display::format_nodes;
 use claviger_client::v1::{NodeStatus, SealState};
 
 /// None if the node does not say.

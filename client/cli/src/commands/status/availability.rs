@@ -1,8 +1,8 @@
 //! Decides from a status which nodes can answer calls that use keys, and says why the others cannot.
 
 use super::GatheredStatus;
-use crate::commands::audit::logs::format_nodes;
 use crate::commands::members::table::{NO_DATA_LABEL, member_state_label};
+use crate::display::format_nodes;
 use claviger_client::v1::{self, MemberRole, SealState};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,7 @@
 //! Reads from a status how far a takeover has come, and names the next command.
 
 use super::GatheredStatus;
-use crate::commands::audit::logs::format_nodes;
-use crate::display::join_with_commas;
+use crate::display::{format_nodes, join_with_commas};
 use crate::period;
 use claviger_client::v1::{MemberRole, NodeStatus, SealState};
 

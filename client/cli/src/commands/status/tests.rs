@@ -158,3 +158,38 @@ fn a_serving_leader_that_was_not_asked_has_a_majority() {
     status.views[0].nodes[4].serving = Some(true);
     assert!(status.is_serving());
 }
+
+/// Nodes 1 to 3 vote and are lost. Nodes 4 and 5 are cut off.
+fn status_of_lost_region() -> GatheredStatus {
+    let mut status = status_with_reachability(5, &[4, 5], &[4, 5]);
+    status.views[0].leader = 1;
+    for node in &mut status.views[0].nodes {
+        node.votes = node.node <= 3;
+        node.set_wanted(if node.votes { v1::MemberRole::Voter } else { v1::MemberRole::Learner });
+    }
+    for learner in &mut status.views[0].nodes[3..] {
+        learner.not_serving_reason = "cut_off".into();
+        learner.cut_off_time_left = Some(crate::period::from_ms(36_000_000));
+    }
+    status
+}
+
+#[test]
+fn status_names_each_command_of_a_takeover() {
+    let next_command = |status: &GatheredStatus| status.next_takeover_step().map(|step| step.command);
+    let mut status = status_of_lost_region();
+    assert!(status.to_text().contains("keep using keys at nodes 4 and 5 (cut off) for up to 10 hours"));
+    assert_eq!(next_command(&status).unwrap(), "claviger operator recover");
+
+    status.nodes[0].1.as_mut().unwrap().has_recovery = Some(true);
+    assert_eq!(next_command(&status).unwrap(), "claviger custodian consent");
+
+    status.nodes[0].1.as_mut().unwrap().generation = 2;
+    status.views[0].nodes.drain(..3);
+    status.views[0].nodes[0].votes = true;
+    status.views[0].nodes[0].set_wanted(v1::MemberRole::Voter);
+    assert_eq!(next_command(&status).unwrap(), "claviger operator promote 5");
+
+    status.views[0].nodes[1].set_wanted(v1::MemberRole::Voter);
+    assert_eq!(next_command(&status), None);
+}
