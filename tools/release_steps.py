@@ -126,6 +126,7 @@ STEPS = {
     "powercut": step("powercut", NODE, HARNESS, JEPSEN),
     "jepsen-planted": step("jepsen-planted", HARNESS, JEPSEN),
     "jepsen-restore": step(f"{SAFE_ROTATION} REGIONS=1 NEMESIS=partition-leader,kill-leader,disk-power-cut,recovery-backup", *UNDER_JEPSEN),
+    "jepsen-cut-off": step("jepsen WORKLOAD=cut-off NEMESIS=cut-off TIME=60", *UNDER_JEPSEN),
     "jepsen-takeover": step(f"{SAFE_ROTATION} REGIONS=2 NEMESIS=partition-regions,kill-leader,disk-power-cut,recovery", *UNDER_JEPSEN),
     **{f"jepsen-{run}": jepsen_step(run) for run in range(1, len(JEPSEN_RUNS) + 1)},
     # Both write bench.json, and `make bench-chart` needs the results of the whole run.

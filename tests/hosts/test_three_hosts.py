@@ -67,6 +67,7 @@ def test_page_with_reboot_backup_and_restore(boot: Boot, package: Path) -> None:
 
     for host in cluster.hosts.values():
         host.destroy()
+    wait_until("the check of every minute sends mail", lambda: "Claviger does not answer" in cluster.mailbox.read_text(), seconds=120)
     assert "cannot be checked" in cluster.run_daily_doctor()
 
     restore(cluster, boot)

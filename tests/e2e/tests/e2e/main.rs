@@ -31,6 +31,7 @@ mod list_settings;
 mod log_context;
 mod members;
 mod memory;
+mod night;
 mod one_address;
 mod power_loss;
 mod refuses_callers;
