@@ -64,7 +64,7 @@ drill-custody: setup-drill-custody ## Rehearse everything that custodians do
 	$(BUILT)/claviger-drill custody
 
 .PHONY: drill-region
-drill-region: setup-drill-region ## Rehearse a switch of regions, a disaster and a restore
+drill-region: setup-drill-region ## Rehearse a cut link, a takeover and the return
 	$(PROGRAMS)
 	$(BUILT)/claviger-drill region
 

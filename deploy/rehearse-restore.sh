@@ -104,14 +104,14 @@ restore_backup() {
   mandate=$(claviger operator recover --rehearsal --addr "$address" --output json | jq --raw-output .mandate.digest)
 
   echo "Read the digest aloud. Waiting for $threshold custodians to sign:"
-  echo "  claviger custodian consent NAME.share --private-file NAME.custodian --addr $address --rehearsal --mandate $mandate"
+  echo "  claviger custodian consent NAME.share --private-file NAME.custodian --addr $address --rehearsal --no-stay --mandate $mandate"
   wait "$session" || true
   grep -q 'have given their mandate' "$work/log" || fail_with_log "the node has ended before enough custodians signed; run this command again"
 }
 
 open_copy() {
   echo "Waiting for $threshold custodians to open the copy:"
-  echo "  claviger custodian offer NAME.share --private-file NAME.custodian --addr $address"
+  echo "  claviger custodian offer NAME.share --private-file NAME.custodian --addr $address --no-stay"
   wait_for_node '.state == "open"' $((SECONDS + NODE_SECONDS_MAX))
 }
 

@@ -14,7 +14,7 @@ as() { CLAVIGER_CERT=$1.crt CLAVIGER_KEY_FILE=$1.key claviger "${@:2}"; }
 issue() { claviger cert issue --ca "$1" --out "$2" --uri "$uri/$3" --days 36499 "${@:4}"; }
 
 as_custodians() {
-  for who in ada ben; do as $who custodian "$1" shares/$who.share --private-file $who.custodian "${@:2}"; done
+  for who in ada ben; do as $who custodian "$1" shares/$who.share --private-file $who.custodian "${@:2}" < /dev/null; done
 }
 
 configure() {

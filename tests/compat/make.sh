@@ -161,7 +161,7 @@ cluster() {
   claviger operator init --threshold 2 --out shares --administrator $uri/operator/root \
     --custodian people/ada.custodian.pub --custodian people/ben.custodian.pub \
     --custodian people/cleo.custodian.pub --custodian people/dan.custodian.pub
-  for who in ada cleo; do as $who; claviger custodian offer shares/$who.share --identity people/$who.custodian; done
+  for who in ada cleo; do as $who; claviger custodian offer shares/$who.share --identity people/$who.custodian < /dev/null; done
   as root
   claviger operator status --wait 60
   for who in ben dan; do as $who; claviger custodian rehearse shares/$who.share --identity people/$who.custodian; done

@@ -16,7 +16,7 @@ struct DrillArgs {
 enum DrillKind {
     /// Everything that custodians do.
     Custody,
-    /// A second region takes over, and a backup is restored.
+    /// A second region keeps programs running, and takes over.
     Region,
 }
 
