@@ -267,10 +267,10 @@ fn check_response_audited<T>(
 }
 
 /// True if the response matches its audit record. A response that grew too old after its record was written, or whose
-/// node was sealed since, is replaced by an error. That counts as a match.
+/// node was sealed since, is replaced by an error. So is a refusal of a cut-off node. That counts as a match.
 fn matches_audit_outcome<T>(answer: &Result<T, Error>, written: OutcomeCode) -> bool {
-    let is_withheld =
-        matches!(answer, Err(Error::Unavailable(UnavailableReason::Overloaded | UnavailableReason::Sealed)));
+    use UnavailableReason::{CutOff, Overloaded, Sealed};
+    let is_withheld = matches!(answer, Err(Error::Unavailable(Overloaded | Sealed | CutOff)));
     is_withheld || OutcomeCode::from_result(answer) == written
 }
 

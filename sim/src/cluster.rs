@@ -187,14 +187,6 @@ impl SimCluster {
         self.mark_permanently_lost(id, LOST_BY_RETIREMENT);
     }
 
-    /// Adds a new machine on which to restore a snapshot. It is configured with the addresses of all earlier nodes.
-    pub fn add_machine_for_snapshot_restore(&self) -> NodeId {
-        let number = self.plan.highest_node_id() + 1;
-        let machine = SimMachine::new(&self.plan, &self.trace, number, true);
-        self.machines.lock().insert(NodeId(number), machine);
-        NodeId(number)
-    }
-
     /// Crashes a node and removes it, with its disk, from the simulation.
     pub async fn destroy_node(&self, id: NodeId) {
         self.crash_node(id).await;
@@ -496,6 +488,8 @@ impl SimCluster {
         addresses: BTreeMap<NodeId, String>,
     ) -> NodeConfig {
         let hsm = Arc::new(SimHsm { node, device, token: self.hsm_token.clone() });
+        let ticket = ticket.and_then(|text| JoinTicket::from_text(text).ok());
+        let has_hsm = self.plan.hsms && !ticket.as_ref().is_some_and(|ticket| ticket.is_for_witness);
         NodeConfig {
             node,
             cluster: "sim".parse().expect("a good name"),
@@ -507,7 +501,7 @@ impl SimCluster {
             founders: vec![self.founder.clone()],
             unseal: UnsealMethod::Custodians,
             by_peers: self.plan.unseal_by_peers,
-            hsm: self.plan.hsms.then(|| NodeHsm { hsm, required: false, extra_wait: Duration::ZERO }),
+            hsm: has_hsm.then(|| NodeHsm { hsm, required: false, extra_wait: Duration::ZERO }),
             timings: self.plan.timings,
             strict_audit: self.plan.strict_audit,
             audit_retention: Default::default(),
@@ -526,7 +520,7 @@ impl SimCluster {
             feature_level: FeatureLevel::SUPPORTED,
             feature_level_max: None,
             period_min: crate::key_lifecycle::SCHEDULE_SCAN_INTERVAL,
-            ticket: ticket.and_then(|text| JoinTicket::from_text(text).ok()),
+            ticket,
         }
     }
 

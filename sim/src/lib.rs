@@ -35,6 +35,7 @@ pub mod oracle;
 pub mod plan;
 pub mod prng;
 pub mod recovery;
+mod regions;
 pub mod report;
 mod request_expiry;
 pub mod resharing;

@@ -75,6 +75,7 @@ pub fn remove_workloads_unrelated_to(mutant: Mutant, plan: &mut RunPlan) {
     plan.audit_summaries &= mutant == Mutant::SummaryIndexWrong;
     plan.leadership_checks &= needs_leadership_checks(mutant);
     plan.safe_rotation &= needs_safe_rotation(mutant);
+    plan.region_checks &= needs_region_checks(mutant);
 
     if !needs_local_answers(mutant) {
         plan.allow_stale_ms = 0;
@@ -115,6 +116,13 @@ fn needs_safe_rotation(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::RotatedBeforeBackup | Mutant::RotatedBeforeSecondRegion)
 }
 
+fn needs_region_checks(mutant: Mutant) -> bool {
+    matches!(
+        mutant,
+        Mutant::CutOffWithoutRule | Mutant::CutOffNeverEnds | Mutant::LeaseNotReported | Mutant::WitnessOpens
+    )
+}
+
 /// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
 fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
     let has = |kinds: &[FaultKind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
@@ -134,6 +142,7 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         _ if needs_aliases(mutant) => plan.aliases && !plan.upgrade,
         _ if needs_hsm_keys(mutant) => plan.hsm_keys && !plan.upgrade,
         _ if needs_leadership_checks(mutant) => plan.leadership_checks,
+        _ if needs_region_checks(mutant) => plan.region_checks && !plan.upgrade,
         _ if needs_local_answers(mutant) => plan.allow_stale_ms > 0 && !plan.upgrade,
         Mutant::SummaryIndexWrong => plan.audit_summaries && !plan.upgrade,
         Mutant::CredentialNotWatched => plan.tokens && !plan.upgrade,

@@ -244,6 +244,8 @@ pub struct RunPlan {
     pub leadership_checks: bool,
     /// Whether a run without another disaster ends with rotations under the rule `rotate_after_backup`, and a recovery.
     pub safe_rotation: bool,
+    /// Whether a witness and more learners join after the final checks, and the learners are cut off. This replaces the disasters.
+    pub region_checks: bool,
     /// The nodes' `[protocols] allow_stale_ms`. If it is above 0, half of the clients' uses of keys come through another protocol.
     pub allow_stale_ms: u32,
     /// How operators, custodians and the attacker behave.
@@ -293,6 +295,7 @@ impl RunPlan {
             audit_summaries: Prng::new(seed, "audit summaries").is_true_once_in(3),
             leadership_checks: Prng::new(seed, "leadership").is_true_once_in(2),
             safe_rotation: false,
+            region_checks: false,
             allow_stale_ms: *Prng::new(seed, "stale reads")
                 .pick(&[0, 0, 0, 0, 0, 0, 0, 0, 700, 2_000])
                 .expect("not empty"),
@@ -315,6 +318,7 @@ impl RunPlan {
             plan.hsms && plan.newcomers == 0 && Prng::new(seed, "custodians and HSMs").is_true_once_in(2);
         // The HSM of a node that restores a backup has no slot either.
         plan.safe_rotation = !plan.may_require_both;
+        plan.region_checks = !plan.may_require_both && Prng::new(seed, "region checks").is_true_once_in(5);
         plan.maybe_add_slow_disks_and_links(&Prng::new(seed, "slow disks"), &Prng::new(seed, "thin links"));
         let region = Prng::new(seed, "far nodes");
         plan.maybe_add_remote_region(&region);
@@ -425,6 +429,7 @@ impl RunPlan {
             aliases: false,
             audit_summaries: false,
             leadership_checks: false,
+            region_checks: false,
             allow_stale_ms: 0,
             disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,

@@ -34,6 +34,7 @@ use crate::prng::derive_u64;
 use crate::recovery::{
     check_revived_node_learns_of_removal, maybe_lose_quorum_and_recover, maybe_split_brain_and_check_both_stop,
 };
+use crate::regions::maybe_add_regions_and_cut_them_off;
 use crate::resharing::run_resharing_workload;
 use crate::root_rotation::run_root_rotation_workload;
 use crate::safe_rotation::maybe_rotate_and_recover;
@@ -212,7 +213,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
             check_add_grants_waits_like_set_role(&runner.sim).await;
             runner.run_final_checks().await;
             maybe_cut_links_and_check_leadership(&runner.sim).await;
-            if options.interrupt.is_none() {
+            if options.interrupt.is_none() && !Box::pin(maybe_add_regions_and_cut_them_off(&runner.sim)).await {
                 runner.run_disaster_scenarios().await;
             }
         }

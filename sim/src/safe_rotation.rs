@@ -196,7 +196,7 @@ impl RotationScenario<'_> {
 }
 
 /// Runs both futures, and drops `background` when `main` has finished.
-async fn with_background<T>(main: impl Future<Output = T>, background: impl Future) -> T {
+pub(crate) async fn with_background<T>(main: impl Future<Output = T>, background: impl Future) -> T {
     let mut main = Box::pin(main);
     tokio::select! {
         biased;

@@ -50,6 +50,7 @@ impl SimCluster {
         let others = match node.0 {
             founder if founder <= self.plan.nodes => self.plan.nodes,
             newcomer if newcomer <= self.plan.highest_node_id() => 0,
+            _ if machines[&node].ticket.is_some() => 0,
             last => last - 1,
         };
         let moves = self.plan.address_change_once_in > 0;

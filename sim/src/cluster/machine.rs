@@ -1,6 +1,6 @@
 //! The simulator's record of one node, whether it is up or down.
 
-use super::SimProcess;
+use super::{SimCluster, SimProcess};
 use crate::clock::SkewedClock;
 use crate::credentials::node_key_and_certificate;
 use crate::disk::SimDisk;
@@ -114,5 +114,23 @@ impl SimMachine {
     /// True if its disk was neither wiped nor rolled back.
     pub fn has_original_disk(&self) -> bool {
         !self.is_wiped && !self.is_rolled_back
+    }
+}
+
+impl SimCluster {
+    /// Adds a new machine on which to restore a snapshot. It is configured with the addresses of all earlier nodes.
+    pub fn add_machine_for_snapshot_restore(&self) -> NodeId {
+        let number = self.plan.highest_node_id() + 1;
+        let machine = SimMachine::new(&self.plan, &self.trace, number, true);
+        self.machines.lock().insert(NodeId(number), machine);
+        NodeId(number)
+    }
+
+    /// Adds a machine beyond the plan. It starts when it has a join ticket.
+    pub fn add_machine_for_join(&self) -> NodeId {
+        let mut machines = self.machines.lock();
+        let id = NodeId(machines.len() as u64 + 1);
+        machines.insert(id, SimMachine::new(&self.plan, &self.trace, id.0, false));
+        id
     }
 }

@@ -7,6 +7,7 @@ pub mod at_most_once;
 pub mod audit;
 pub mod bounded_time;
 pub mod ciphertexts;
+pub mod cut_off;
 pub mod durability;
 pub mod forgery;
 pub mod hand_over;
@@ -55,11 +56,11 @@ pub enum Invariant {
     /// No two messages share salt and nonce.
     UniqueNonces,
     /// A key, right or credential stops working once its revocation is acknowledged, within the three bounds in `revocation.rs`.
-    /// A right that several grants cover ends with the last of them.
+    /// A right that several grants cover ends with the last of them. Under the rule `serve_cut_off`, the bounds in `cut_off.rs` apply.
     Revocation,
     /// A tenant administrator changes and reads nothing of another tenant, and no acknowledged grant is lost.
     Tenants,
-    /// A sealed node serves no data plane request.
+    /// A sealed node serves no data plane request. A witness never opens, and never gets the root key.
     Sealed,
     /// Fewer shares than the threshold never open the cluster, and the threshold always does.
     Threshold,
@@ -72,7 +73,7 @@ pub enum Invariant {
     /// Each leader id has one leader, logs match and are in order, committed entries never change, and vote and term
     /// never go back.
     RaftSafety,
-    /// A leader whose disk hangs, or that is cut off from a voter, is replaced if another voter can do better.
+    /// A leader whose disk hangs, or that is cut off from a voter, is replaced if another voter can do better. So is a witness.
     HandOver,
     /// A follower that is cut off from all other nodes starts no election, so it does not depose the leader when it returns.
     StableLeader,
