@@ -13,6 +13,7 @@ mod commands;
 mod confirm;
 mod display;
 mod failure;
+mod feature_level;
 mod file_modes;
 mod files;
 mod global_args;

@@ -2,9 +2,9 @@
 //! interrupted and given again: it continues where it stopped.
 
 use crate::clock::now;
-use crate::commands::status::require_feature_level;
 use crate::display::pluralize;
 use crate::failure::Failure;
+use crate::feature_level::require_feature_level;
 use crate::files::{self, ReadableBy, file_error};
 use crate::output::{CommandReport, Printer};
 use crate::revocation;

@@ -8,6 +8,7 @@ use crate::commands::status::{self, GatheredStatus};
 use crate::commands::{diagnose, members, snapshot};
 use crate::display::{ceremony_json, ceremony_text, group_digits_in_fours, name_node};
 use crate::failure::Failure;
+use crate::feature_level::require_feature_level;
 use crate::output::{CommandReport, Printer};
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
@@ -290,7 +291,7 @@ async fn transfer_leader(successor: Option<u64>, settings: &CliSettings) -> Resu
     let (mut messages, mut last) = (Vec::new(), Failure::new("no node was asked"));
     let client = settings.new_client()?;
     if successor.is_some() {
-        status::require_feature_level(&client, FeatureLevel::WITNESSES, "--to").await?;
+        require_feature_level(&client, FeatureLevel::WITNESSES, "--to").await?;
     }
 
     // All at once first: one after another, each silent node would cost its own timeout.

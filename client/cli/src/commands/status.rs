@@ -25,7 +25,7 @@ mod tests;
 pub use auto_unseal::describe_auto_unseal_problem;
 use auto_unseal::{describe_auto_unseal, opens_itself};
 use availability::{is_working_witness, not_serving_reason_in_words, self_reported_not_serving_reason};
-pub use feature_level::{describe_feature_level_wait, require_feature_level};
+pub use feature_level::describe_feature_level_wait;
 
 /// Pause between two reads of a status that is watched or awaited, in milliseconds.
 const WATCH_MS: u64 = 500;

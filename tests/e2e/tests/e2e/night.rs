@@ -3,6 +3,7 @@
 use claviger_harness::ProcessCluster;
 use claviger_harness::cluster::THRESHOLD;
 use claviger_harness::pki::path;
+use claviger_harness::tool::binary;
 use std::fs;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,6 +27,7 @@ async fn power_cut_is_reported_once_with_the_line_that_opens_the_cluster() {
 
     // At a terminal, the command waits by default.
     let line = message.lines().find(|line| line.contains("claviger custodian")).unwrap().replace("--stay", "");
+    let program = binary("claviger").unwrap();
     std::thread::scope(|scope| {
         for custodian in &cluster.custodians[..THRESHOLD] {
             let config = cluster.folder.join(format!("{}.toml", custodian.name));
@@ -33,7 +35,7 @@ async fn power_cut_is_reported_once_with_the_line_that_opens_the_cluster() {
             fs::write(&config, format!("share_file = {share:?}\nprivate_file = {:?}", custodian.private)).unwrap();
 
             let tool = cluster.cli_as(&custodian.credentials).with("CLAVIGER_CONFIG", config);
-            let line = format!("{line} && claviger operator status --wait 5");
+            let line = format!("{line} && claviger operator status --wait 5").replace("claviger", path(&program));
             scope.spawn(move || {
                 let ran = tool.run_at_terminal(&line, "").unwrap();
                 assert_eq!(ran.code, 0, "{}", ran.text());

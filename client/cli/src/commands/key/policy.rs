@@ -2,10 +2,10 @@
 
 use crate::backup_status::{BackupGap, rotates_after_backup};
 use crate::clock;
-use crate::commands::status::require_feature_level;
 use crate::confirm::confirm_only_if_interactive;
 use crate::display::{format_timestamp, format_timestamp_seconds, to_unix_ms};
 use crate::failure::Failure;
+use crate::feature_level::require_feature_level;
 use crate::key_rules;
 use crate::output::{CommandReport, format_table, warn};
 use crate::period;
@@ -248,7 +248,7 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
     let mut json = json!({ "policy": key_rules::to_json(rules), "revision": status.revision });
     json["allow_kmip_without_backup_until"] = json!(override_end.map(|end| format_timestamp(Some(&end))));
     json["policy"]["rotate_after_backup"] = is_on.into();
-    json["policy"]["serve_cut_off_seconds"] = json!(period::to_seconds(cut_off));
+    json["serve_cut_off_seconds"] = json!(period::to_seconds(cut_off));
     if tenant.is_some() {
         json["tenant_rules"] = key_rules::to_json(own_rules);
     }

@@ -1,19 +1,7 @@
 //! Says why the cluster's feature level has not risen.
 
-use crate::failure::Failure;
-use claviger_client::Client;
 use claviger_client::v1::{GetClusterStatusResponse, MemberRole, NodeStatus, SealState};
 use claviger_core::feature_level::FeatureLevel;
-
-/// For an option that an older node would ignore.
-pub async fn require_feature_level(client: &Client, level: FeatureLevel, option: &str) -> Result<(), Failure> {
-    if client.cluster_status().await?.feature_level >= level.0 {
-        return Ok(());
-    }
-    Err(Failure::new(format!("{option} needs feature level {}, which this cluster has not reached", level.0))
-        .with_reason("bad_request")
-        .with_next_step("`claviger operator status` says what the level waits for"))
-}
 
 /// None if no member supports a higher level, or if the level is about to rise.
 pub fn describe_feature_level_wait(cluster: &GetClusterStatusResponse) -> Option<String> {
