@@ -34,7 +34,7 @@ pub fn check_regions(
         findings.extend(find_small_disk(status, learner, rule_ms));
         findings.extend(find_far_hsm(status, learner, slots));
     }
-    CheckResult::new(findings, "All nodes are in one location. If it is lost, only a backup brings the keys back.")
+    CheckResult::new(findings, "The nodes name no second location. If theirs is lost, only a backup is left.")
 }
 
 fn find_unconfirmed_learner(client: &Client, node: &NodeStatus) -> Option<CheckFinding> {
