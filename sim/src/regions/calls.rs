@@ -261,7 +261,9 @@ impl<'a> RegionCalls<'a> {
         let mut outcome = None;
 
         let attempt = async || {
-            let (node, handler, key) = (self.voter(), handler.clone(), key.clone());
+            let node = self.voter();
+            let handler = handler.clone();
+            let key = key.clone();
             match call.run_on_node(node, move |process, ctx| handler(process, ctx, key)).await.answer {
                 Some(Ok(done)) => outcome = Some(done),
                 Some(Err(Error::InvalidRequest(InvalidRequest::Unapproved(..)))) => {

@@ -195,7 +195,8 @@ impl Round<'_> {
 
     /// Returns when the rule's time is well over.
     async fn inject_fault(&self) -> Option<()> {
-        let (cluster, victim) = (&self.sim.cluster, self.victim);
+        let cluster = &self.sim.cluster;
+        let victim = self.victim;
         let end = sleep(self.rule + OVERTIME);
         self.pause(0..10_000).await;
 

@@ -69,7 +69,8 @@ impl<'a> Witness<'a> {
         let Some(leader) = cluster.leader().and_then(|id| cluster.running_process(id)) else { return false };
 
         if leader.id != self.id {
-            let (ledger, id) = (leader.node.ledger().clone(), self.id);
+            let ledger = leader.node.ledger().clone();
+            let id = self.id;
             let _ = leader.context.spawn(async move { ledger.transfer_leader_to(id, TRANSFER_WAIT).await }).await;
         }
         cluster.leader() == Some(self.id)

@@ -33,7 +33,8 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
         }
     }
     for node in plan.planned_nodes() {
-        let (number, host) = (node.id(), node.host);
+        let number = node.id();
+        let host = node.host;
         let is_installed = !out.join(host_folder(number)).join("tls/peer.key").exists();
         if is_installed && last.find_node(number).is_some_and(|old| old.is_witness != node.is_witness) {
             let problem =

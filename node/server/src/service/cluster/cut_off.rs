@@ -136,7 +136,7 @@ impl Service {
         Some(Ok(AgeLimit::for_cut_off_node(now)))
     }
 
-    /// Refuses a tenant that has opted out, if the view is that of a cut-off node.
+    /// While this node is cut off, refuses the tenants that have opted out of the rule.
     pub(in crate::service) fn check_tenant_allows_view(
         &self,
         tenant: Option<&Segment>,
