@@ -7,7 +7,7 @@ use claviger_core::error::Error;
 use claviger_core::name::{NodeId, Revision};
 use claviger_env::network::FrameKind;
 use claviger_env::{entropy, runtime};
-use claviger_ledger::RaftRole;
+use claviger_ledger::{LedgerView, RaftRole};
 use claviger_proto::peer::v1 as peer;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -35,6 +35,9 @@ struct LeaseState {
     held: Option<HeldLease>,
     /// In boottime.
     paused_until: Duration,
+    /// A cut-off node needs the rule for each call, so it decodes the key policy only once per revision.
+    rule: Duration,
+    rule_read_at: Option<Revision>,
 }
 
 #[derive(Clone, Copy)]
@@ -49,6 +52,11 @@ impl OwnLease {
         state.held = held;
         self.is_held.store(held.is_some(), Ordering::Relaxed);
     }
+}
+
+fn read_rule(view: &LedgerView) -> Duration {
+    let policy = ClusterKeyPolicy::from_view(view);
+    Duration::from_millis(policy.map_or(0, |policy| policy.serve_cut_off_ms))
 }
 
 pub(crate) async fn maintain_lease_loop(service: Weak<Service>) {
@@ -68,8 +76,16 @@ impl Service {
 
     /// Until when this node may use keys without a leader, if its last confirmed round began at `confirmed_at`. Both are in boottime.
     pub(super) fn end_of_own_lease(&self, confirmed_at: Duration) -> Option<Duration> {
-        let held = self.lease.state.lock().held?;
-        let allowed = held.serve_cut_off.min(self.serve_cut_off_rule());
+        let view = self.ledger.view();
+        let revision = view.applied_position().revision;
+
+        let mut state = self.lease.state.lock();
+        let held = state.held?;
+        if state.rule_read_at != Some(revision) {
+            state.rule = read_rule(&view);
+            state.rule_read_at = Some(revision);
+        }
+        let allowed = held.serve_cut_off.min(state.rule);
 
         let latest_start = held.requested_at + Duration::from_millis(LEASE_HOLDER_SLACK_MS);
         Some(confirmed_at.min(latest_start) + allowed)
@@ -77,8 +93,7 @@ impl Service {
 
     /// By this node's own records. Zero if the rule is off.
     pub(crate) fn serve_cut_off_rule(&self) -> Duration {
-        let policy = ClusterKeyPolicy::from_view(&self.ledger.view());
-        Duration::from_millis(policy.map_or(0, |policy| policy.serve_cut_off_ms))
+        read_rule(&self.ledger.view())
     }
 
     /// By this node's own records.
