@@ -15,26 +15,45 @@ from google.api_core.exceptions import MethodNotImplemented
 from kmip_requests import LOCATE
 
 
-def test_a_client_needs_a_certificate_and_tls_1_3_except_for_kmip_in_development(node: Node, tenant: str):
+def test_a_client_needs_a_certificate_and_tls_1_3_except_for_kmip_and_transit_in_development(node: Node, tenant: str):
     for port in (node.kmip, node.transit):
         with pytest.raises(ssl.SSLError, match="CERTIFICATE_REQUIRED"):
             node.connect(port, who=None).recv(1)
     with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
-        node.connect(node.transit, newest=ssl.TLSVersion.TLSv1_2)
+        node.connect(node.grpc, newest=ssl.TLSVersion.TLSv1_2)
+    assert node.connect(node.transit, newest=ssl.TLSVersion.TLSv1_2).version() == "TLSv1.2"
     assert exchange(node.connect(node.kmip, newest=ssl.TLSVersion.TLSv1_2), LOCATE).result_status == 0
 
 
-def test_a_configured_node_refuses_tls_1_2_for_kmip_and_names_the_setting(tmp_path: Path):
+def test_a_configured_node_refuses_tls_1_2_and_names_the_setting_that_allows_it(tmp_path: Path):
     node = DevelopmentNode(tmp_path)
-    with node.started():
-        node.configure({})
+    ports = {"transit.listen": node.transit, "tokens.transit": node.token_transit, "tokens.aws": node.token_aws}
+    listeners = {setting: f"127.0.0.1:{port}" for setting, port in ports.items()}
+
+    def check_refuses(*refusing: int) -> None:
+        for port in refusing:
+            with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
+                node.connect(port, newest=ssl.TLSVersion.TLSv1_2)
 
     with node.started():
-        for _ in range(2):
-            with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
-                node.connect(node.kmip, newest=ssl.TLSVersion.TLSv1_2)
+        node.configure(listeners)
+
+    with node.started():
+        check_refuses(node.kmip, node.kmip, node.transit, node.token_transit)
         node.admin("operator", "status")
-        assert node.log.read_text().count("tls12 = true") == 1
+        assert node.log.read_text().count("[kmip] tls12 = true") == 1
+        assert node.log.read_text().count("[transit] tls12 = true") == 1
+        node.configure(listeners | {"transit.tls12": True})
+
+    with node.started():
+        check_refuses(node.kmip, node.token_aws, node.grpc)
+        for port in node.transit, node.token_transit:
+            with node.connect(port, newest=ssl.TLSVersion.TLSv1_2) as stream:
+                stream.sendall(b"GET /v1/sys/seal-status HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                assert stream.recv(12) == b"HTTP/1.1 200"
+
+        with pytest.raises(ssl.SSLError):
+            node.connect(node.transit, who=None, newest=ssl.TLSVersion.TLSv1_2).recv(1)
 
 
 def test_curl_fails_at_the_grpc_port(node: Node):

@@ -68,7 +68,7 @@ pub enum DaemonVerb {
         /// Also serve KMIP on this address, such as 127.0.0.1:5696. This port also accepts TLS 1.2.
         #[arg(long, value_name = "ADDR")]
         kmip: Option<SocketAddr>,
-        /// Also serve Vault's Transit API on this address, such as 127.0.0.1:8200.
+        /// Also serve Vault's Transit API on this address, such as 127.0.0.1:8200. Both Transit ports also accept TLS 1.2.
         #[arg(long, value_name = "ADDR")]
         transit: Option<SocketAddr>,
         /// Also serve the Google Cloud KMS API on the gRPC addresses.

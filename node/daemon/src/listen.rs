@@ -24,12 +24,14 @@ use hyper::{
     Method, StatusCode,
     header::{CONTENT_TYPE, HeaderValue},
 };
+use parking_lot::Mutex;
 use rustls::{CertificateError, ServerConfig};
 use std::{
+    collections::BTreeMap,
     future::{Ready, ready},
     io,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Once},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -259,7 +261,10 @@ async fn handshake_and_admit<I: ToHolder>(
     let generation = tls.reload_generation();
     let stream = match tokio::time::timeout(limit, accept_tls(stream, tls.configs().server_config(port))).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return audit_if_certificate_refused(&listener_config, address, &error),
+        Ok(Err(error)) => {
+            log_tls_incompatibility(port, address, &error);
+            return audit_if_certificate_refused(&listener_config, address, &error);
+        }
         Err(_) => return,
     };
     if stream.get_ref().1.alpn_protocol().unwrap_or(NO_ALPN) != listener_config.protocol {
@@ -314,33 +319,42 @@ fn peer_leaf_certificate(stream: &TlsStream<TcpStream>) -> Option<(Bytes, LeafCe
 
 async fn accept_tls(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<TlsStream<TcpStream>> {
     stream.set_nodelay(true)?;
-    TlsAcceptor::from(tls).accept(stream).await.inspect_err(log_tls_incompatibility)
+    TlsAcceptor::from(tls).accept(stream).await
 }
 
-/// Logs the causes that a client's own message does not explain. Each only once, since any stranger can cause them.
-fn log_tls_incompatibility(error: &io::Error) {
+/// Logs the causes that a client's own message does not explain. Any stranger can cause them, so each is logged only once an hour.
+fn log_tls_incompatibility(port: ListenerKind, address: IpAddr, error: &io::Error) {
     use rustls::PeerIncompatible::*;
-    static LOGGED: [Once; 3] = [const { Once::new() }; 3];
+    const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
+    static LOGGED_AT: Mutex<BTreeMap<&str, Instant>> = Mutex::new(BTreeMap::new());
+
     let Some(rustls::Error::PeerIncompatible(reason)) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
         return;
     };
-    let (once, advice) = match reason {
-        SupportedVersionsExtensionRequired | Tls12NotOfferedOrEnabled => {
-            (&LOGGED[0], "it has no TLS 1.3; for KMIP you can set [kmip] tls12 = true")
+    let advice = match reason {
+        SupportedVersionsExtensionRequired | Tls12NotOfferedOrEnabled => match port {
+            ListenerKind::Kmip => "it has no TLS 1.3; for KMIP you can set [kmip] tls12 = true",
+            ListenerKind::Transit | ListenerKind::TokenTransit => {
+                "it has no TLS 1.3; for Transit you can set [transit] tls12 = true"
+            }
+            _ => "it has no TLS 1.3, which this port needs",
+        },
+        NoSignatureSchemesInCommon => {
+            "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens], or RSA in [tls.kmip]"
         }
-        NoSignatureSchemesInCommon => (
-            &LOGGED[1],
-            "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens], or RSA in [tls.kmip]",
-        ),
         // A client with only RSA key exchange sends no groups, and rustls notices that first.
-        NoCipherSuitesInCommon | NoKxGroupsInCommon => (
-            &LOGGED[2],
+        NoCipherSuitesInCommon | NoKxGroupsInCommon => {
             "it has no cipher suite in common with this node, which needs ECDHE with AES-GCM or ChaCha20; the client may \
-             also need an RSA server certificate, which [tls.kmip] can hold",
-        ),
+             also need an RSA server certificate, which [tls.kmip] can hold"
+        }
         _ => return,
     };
-    once.call_once(|| tracing::warn!("a client could not connect: {advice}"));
+
+    let mut logged_at = LOGGED_AT.lock();
+    if logged_at.get(advice).is_none_or(|time| time.elapsed() >= LOG_INTERVAL) {
+        logged_at.insert(advice, Instant::now());
+        tracing::warn!(%address, "a client could not connect: {advice}");
+    }
 }
 
 #[cfg(test)]

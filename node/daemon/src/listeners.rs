@@ -97,8 +97,14 @@ impl RunningListeners {
             (protocols::kmip::serve_connection, protocols::transit::serve_connection, protocols::aws::serve_connection);
         callers.start("KMIP", sockets.kmip, ListenerKind::Kmip, of_kmip, kmip);
         callers.start("Transit", sockets.transit, ListenerKind::Transit, of_transit, transit);
-        callers.start("Transit with tokens", sockets.token_transit, ListenerKind::TokenHttp, of_token_transit, transit);
-        callers.start("AWS KMS", sockets.token_aws, ListenerKind::TokenHttp, of_token_aws, aws);
+        callers.start(
+            "Transit with tokens",
+            sockets.token_transit,
+            ListenerKind::TokenTransit,
+            of_token_transit,
+            transit,
+        );
+        callers.start("AWS KMS", sockets.token_aws, ListenerKind::TokenAws, of_token_aws, aws);
         let port = TokenGrpcPort { routes: with_google(node.routes_for_tokens()).prepare(), limits: config.limits };
         let grpc =
             move |stream, session, in_flight, stop| port.clone().serve_connection(stream, session, in_flight, stop);

@@ -32,8 +32,15 @@ fn main() -> ExitCode {
             token_aws,
         } => {
             let tokens = clavigerd::TokenPorts { transit: token_transit, grpc: token_grpc, aws: token_aws };
-            let protocols =
-                clavigerd::Protocols { kmip, kmip_tls12: true, transit, google, tokens, ..Default::default() };
+            let protocols = clavigerd::Protocols {
+                kmip,
+                kmip_tls12: true,
+                transit,
+                transit_tls12: true,
+                google,
+                tokens,
+                ..Default::default()
+            };
             clavigerd::run_dev_node(&data, listen, short_periods, protocols)
         }
         DaemonVerb::Version => print_to_stdout(&format!("clavigerd {}\n", claviger_version::VERSION)),

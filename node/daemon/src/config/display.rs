@@ -24,10 +24,12 @@ impl fmt::Display for DaemonConfig {
         if let Some(address) = self.protocols.kmip {
             writeln!(f, "[kmip]\nlisten = \"{address}\"\ntls12 = {}\n", self.protocols.kmip_tls12)?;
         }
-        if let Some(address) = self.protocols.transit {
-            writeln!(f, "[transit]\nlisten = \"{address}\"\n")?;
-        }
         let tokens = self.protocols.tokens;
+        if self.protocols.transit.or(tokens.transit).is_some() || self.protocols.transit_tls12 {
+            writeln!(f, "[transit]")?;
+            self.protocols.transit.iter().try_for_each(|address| writeln!(f, "listen = \"{address}\""))?;
+            writeln!(f, "tls12 = {}\n", self.protocols.transit_tls12)?;
+        }
         if tokens != TokenPorts::default() {
             writeln!(f, "[tokens]")?;
             for (key, address) in [("transit", tokens.transit), ("grpc", tokens.grpc), ("aws", tokens.aws)] {

@@ -104,6 +104,8 @@ pub struct Protocols {
     /// Whether KMIP clients may use TLS 1.2.
     pub kmip_tls12: bool,
     pub transit: Option<SocketAddr>,
+    /// Whether clients of both Transit ports may use TLS 1.2.
+    pub transit_tls12: bool,
     /// Whether the gRPC listeners also serve Google Cloud KMS.
     pub google: bool,
     pub tokens: TokenPorts,
@@ -381,6 +383,7 @@ fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Optio
         Some(address)
     });
     let (kmip_tls12, google) = (r.read_bool("kmip", "tls12", false), r.read_bool("listen", "google", false));
+    let transit_tls12 = r.read_bool("transit", "tls12", false);
     let allow_stale_ms = r.read_number("protocols", "allow_stale_ms", Some(0), 0..=u64::from(STALE_MS_MAX))? as u32;
     let tokens = TokenPorts { transit: token_transit?, grpc: grpc?, aws: aws? };
     let (kmip, transit, google) = (kmip?, transit?, google?);
@@ -391,7 +394,15 @@ fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Optio
             "this applies only to Transit, AWS, Google and KMIP, which are all off; turn one on, or remove this",
         );
     }
-    Some(Protocols { kmip, kmip_tls12: kmip_tls12?, transit, google, tokens, allow_stale_ms })
+    Some(Protocols {
+        kmip,
+        kmip_tls12: kmip_tls12?,
+        transit,
+        transit_tls12: transit_tls12?,
+        google,
+        tokens,
+        allow_stale_ms,
+    })
 }
 
 fn read_token_certificate(r: &mut ConfigReader, protocols: Option<&Protocols>) -> Option<Option<CertificateFiles>> {

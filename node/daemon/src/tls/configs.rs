@@ -31,14 +31,14 @@ pub enum ListenerKind {
     Transit,
     Peers,
     TokenGrpc,
-    /// Transit or AWS KMS, with tokens.
-    TokenHttp,
+    TokenTransit,
+    TokenAws,
 }
 
 impl ListenerKind {
     /// Such a listener never asks for a certificate.
     pub fn is_for_tokens(self) -> bool {
-        matches!(self, ListenerKind::TokenGrpc | ListenerKind::TokenHttp)
+        matches!(self, ListenerKind::TokenGrpc | ListenerKind::TokenTransit | ListenerKind::TokenAws)
     }
 }
 
@@ -49,7 +49,8 @@ pub struct TlsConfigs {
     pub kmip: Arc<ServerConfig>,
     pub transit: Arc<ServerConfig>,
     pub token_grpc: Arc<ServerConfig>,
-    pub token_http: Arc<ServerConfig>,
+    pub token_transit: Arc<ServerConfig>,
+    pub token_aws: Arc<ServerConfig>,
     /// For the peers' listener.
     pub peers: Arc<ServerConfig>,
     /// For calls to peers.
@@ -105,16 +106,18 @@ impl TlsConfigs {
         expiries.extend(kmip.as_ref().map(|kmip| ("tls.kmip", ValidityPeriod::of(&kmip.cert_info))));
 
         let kmip = kmip.as_ref().unwrap_or(clients);
-        let for_callers = |protocol| clients.to_server_config(&provider, callers.clone(), protocol, false);
-        let for_tokens = |protocol| {
-            tokens.as_ref().unwrap_or(clients).to_server_config(&provider, Arc::new(NoClientAuth), protocol, false)
+        let transit_tls12 = config.protocols.transit_tls12;
+        let for_callers = |protocol, tls12| clients.to_server_config(&provider, callers.clone(), protocol, tls12);
+        let for_tokens = |protocol, tls12| {
+            tokens.as_ref().unwrap_or(clients).to_server_config(&provider, Arc::new(NoClientAuth), protocol, tls12)
         };
         Ok(TlsConfigs {
-            clients: for_callers(listen::HTTP2)?,
+            clients: for_callers(listen::HTTP2, false)?,
             kmip: kmip.to_server_config(&provider, callers.clone(), listen::NO_ALPN, config.protocols.kmip_tls12)?,
-            transit: for_callers(listen::NO_ALPN)?,
-            token_grpc: for_tokens(listen::HTTP2)?,
-            token_http: for_tokens(listen::NO_ALPN)?,
+            transit: for_callers(listen::NO_ALPN, transit_tls12)?,
+            token_grpc: for_tokens(listen::HTTP2, false)?,
+            token_transit: for_tokens(listen::NO_ALPN, transit_tls12)?,
+            token_aws: for_tokens(listen::NO_ALPN, false)?,
             peers: peers.to_server_config(&provider, logging_nodes_verifier.clone(), peer_framing::PROTOCOL, false)?,
             dial: peers.to_client_config(&provider, nodes)?,
             identity,
@@ -134,7 +137,8 @@ impl TlsConfigs {
             ListenerKind::Transit => &self.transit,
             ListenerKind::Peers => &self.peers,
             ListenerKind::TokenGrpc => &self.token_grpc,
-            ListenerKind::TokenHttp => &self.token_http,
+            ListenerKind::TokenTransit => &self.token_transit,
+            ListenerKind::TokenAws => &self.token_aws,
         })
     }
 
@@ -143,7 +147,7 @@ impl TlsConfigs {
         let verifier = match port {
             ListenerKind::Clients | ListenerKind::Kmip | ListenerKind::Transit => &self.callers_verifier,
             ListenerKind::Peers => &self.peers_verifier,
-            ListenerKind::TokenGrpc | ListenerKind::TokenHttp => return false,
+            ListenerKind::TokenGrpc | ListenerKind::TokenTransit | ListenerKind::TokenAws => return false,
         };
         chain.split_first().is_some_and(|(leaf, rest)| verifier.verify_client_cert(leaf, rest, UnixTime::now()).is_ok())
     }

@@ -36,7 +36,10 @@ pub struct KmipPlan {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransitPlan {
-    listen: Located<SocketAddr>,
+    /// None if only the port for tokens serves Transit.
+    listen: Option<Located<SocketAddr>>,
+    #[serde(default)]
+    tls12: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -106,14 +109,15 @@ impl AuditLimits {
 
 fn list_addresses(plan: &ClusterPlan) -> impl Iterator<Item = &Located<SocketAddr>> {
     let kmip = plan.kmip.iter().map(|kmip| &kmip.listen);
-    let transit = plan.transit.iter().map(|transit| &transit.listen);
+    let transit = plan.transit.iter().flat_map(|transit| &transit.listen);
     kmip.chain(transit).chain(plan.tokens.addresses().map(|(_, address)| address))
 }
 
 /// A caller of gRPC asks for local answers itself.
 pub fn has_protocol_besides_grpc(plan: &ClusterPlan) -> bool {
     let TokensPlan { transit, aws, .. } = &plan.tokens;
-    plan.listen.google || plan.kmip.is_some() || plan.transit.is_some() || transit.is_some() || aws.is_some()
+    let has_transit_port = plan.transit.as_ref().is_some_and(|transit| transit.listen.is_some());
+    plan.listen.google || plan.kmip.is_some() || has_transit_port || transit.is_some() || aws.is_some()
 }
 
 /// Such as "7001, 8200".
@@ -155,7 +159,9 @@ pub fn render_sections(plan: &ClusterPlan, audit: Option<AuditLimits>) -> String
         text += &format!("\n[kmip]\nlisten = \"{}\"\ntls12 = {}\n", kmip.listen.value, kmip.tls12);
     }
     if let Some(transit) = &plan.transit {
-        text += &format!("\n[transit]\nlisten = \"{}\"\n", transit.listen.value);
+        text += "\n[transit]\n";
+        text.extend(transit.listen.iter().map(|listen| format!("listen = \"{}\"\n", listen.value)));
+        text.extend(transit.tls12.then_some("tls12 = true\n"));
     }
 
     let tokens: String =
