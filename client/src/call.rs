@@ -154,6 +154,18 @@ impl Client {
         self.with_header(claviger_proto::headers::LEAKED, AsciiMetadataValue::from_static("true"))
     }
 
+    /// A client whose imports date each version as another server did, in seconds since 1970. Nodes before 0.6.0 ignore this.
+    #[must_use]
+    pub fn with_creation_time(&self, seconds: u64) -> Client {
+        self.with_header(claviger_proto::headers::CREATED, seconds.into())
+    }
+
+    /// A client whose new access keys have logins that last this long, up to 32 days. Nodes before 0.6.0 ignore this.
+    #[must_use]
+    pub fn with_login_lifetime(&self, lifetime: std::time::Duration) -> Client {
+        self.with_header(claviger_proto::headers::LOGIN_LIFETIME, lifetime.as_secs().into())
+    }
+
     pub(crate) fn with_header(&self, name: &'static str, value: AsciiMetadataValue) -> Client {
         Client { header: Some((name, value)), ..self.clone() }
     }

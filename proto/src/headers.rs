@@ -8,3 +8,7 @@ pub const WITNESS: &str = "claviger-witness";
 pub const LEAKED: &str = "claviger-leaked";
 /// A node's number in `TransferLeader`: the voter that gets the lead.
 pub const SUCCESSOR: &str = "claviger-successor";
+/// Seconds since 1970 in `ImportKey`: when another server made the version.
+pub const CREATED: &str = "claviger-created";
+/// Seconds in `CreateCredential`: how long a login with the access key lasts.
+pub const LOGIN_LIFETIME: &str = "claviger-login-lifetime";

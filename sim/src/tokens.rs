@@ -106,7 +106,8 @@ impl Program {
         let created = call.retry_until_acknowledged(
             &self.sim,
             |process, ctx, idempotency_key| {
-                let new = NewCredential { identity, tenant: None, subject: None, lifetime_ms: None };
+                let new =
+                    NewCredential { identity, tenant: None, subject: None, lifetime_ms: None, login_lifetime_ms: None };
                 Box::pin(async move { process.node.service().create_credential(ctx, new, idempotency_key).await })
             },
             |_| (),

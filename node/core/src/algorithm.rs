@@ -189,7 +189,7 @@ impl Algorithm {
         )
     }
 
-    /// True for the symmetric keys that only an import from Vault's Transit engine creates.
+    /// True for the symmetric keys in the format of Vault's Transit engine.
     pub fn is_transit(self) -> bool {
         matches!(self.family(), Transit(..) | TransitHmac)
     }

@@ -18,6 +18,7 @@ use crate::spiffe::SpiffeId;
 use crate::time::{DAY_MS, UnixMs};
 use data_encoding::BASE32_NOPAD;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::{fmt, str::FromStr};
 
 pub const CREDENTIALS_MAX: usize = 4_096;
@@ -25,12 +26,16 @@ pub const CREDENTIALS_MAX: usize = 4_096;
 pub const SUBJECT_SLOTS: u8 = 32;
 pub const ACCESS_KEY_LIFETIME_MS_DEFAULT: u64 = 90 * DAY_MS;
 pub const LIFETIME_MS_MAX: u64 = 36_525 * DAY_MS;
+/// The limit is Vault's default, for programs that log in once and never again.
+pub const LOGIN_LIFETIME_MS: RangeInclusive<u64> = 1_000..=32 * DAY_MS;
 const CLAIMS_MAX: usize = 8;
 /// Longest name or value of a claim.
 const CLAIM_BYTES_MAX: usize = 512;
 
 const FORMAT: u16 = 1;
 const FORMAT_WITH_NESTED_CLAIMS: u16 = 2;
+/// Only for access keys, which have no claims.
+const FORMAT_WITH_LOGIN_LIFETIME: u16 = 3;
 const ID_PREFIX: &str = "CLAV";
 const KEY_HASH_DOMAIN: &[u8] = b"claviger/v1/credential\0";
 
@@ -167,31 +172,54 @@ pub struct Credential {
     pub expires: Option<UnixMs>,
     pub created_by: Identity,
     pub created: UnixMs,
+    /// Only for an access key.
+    pub login_lifetime_ms: Option<u64>,
+}
+
+impl Credential {
+    /// The default and the limit for the life of a login token.
+    pub fn login_ms_max(&self) -> u64 {
+        self.login_lifetime_ms.unwrap_or(LOGIN_MS_MAX)
+    }
+
+    fn format(&self) -> u16 {
+        if self.login_lifetime_ms.is_some() {
+            FORMAT_WITH_LOGIN_LIFETIME
+        } else if self.has_nested_claims {
+            FORMAT_WITH_NESTED_CLAIMS
+        } else {
+            FORMAT
+        }
+    }
 }
 
 impl Canonical for Credential {
     fn write(&self, w: &mut Writer) {
-        self.id.write(w.u16(if self.has_nested_claims { FORMAT_WITH_NESTED_CLAIMS } else { FORMAT }));
+        self.id.write(w.u16(self.format()));
         self.identity.write(w);
         w.option(self.tenant.as_ref()).option(self.subject.as_ref()).option(self.expires.as_ref());
         self.created_by.write(w);
         self.created.write(w);
+        if let Some(lifetime_ms) = self.login_lifetime_ms {
+            w.u64(lifetime_ms);
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let has_nested_claims = match r.u16()? {
-            FORMAT => false,
-            FORMAT_WITH_NESTED_CLAIMS => true,
-            _ => return Err(Malformed::Unknown("a credential has an unknown format")),
-        };
+        let format = r.u16()?;
+        if !(FORMAT..=FORMAT_WITH_LOGIN_LIFETIME).contains(&format) {
+            return Err(Malformed::Unknown("a credential has an unknown format"));
+        }
+
         Ok(Credential {
             id: CredentialId::read(r)?,
             identity: SpiffeId::read(r)?,
             tenant: r.option()?,
             subject: r.option()?,
-            has_nested_claims,
+            has_nested_claims: format == FORMAT_WITH_NESTED_CLAIMS,
             expires: r.option()?,
             created_by: Identity::read(r)?,
             created: UnixMs::read(r)?,
+            login_lifetime_ms: (format == FORMAT_WITH_LOGIN_LIFETIME).then(|| r.u64()).transpose()?,
         })
     }
 }

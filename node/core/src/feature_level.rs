@@ -69,6 +69,10 @@ impl FeatureLevel {
     pub const CUT_OFF: FeatureLevel = FeatureLevel(10);
     /// Members that never get the root key.
     pub const WITNESSES: FeatureLevel = FeatureLevel(10);
+    /// Tenants that are shared with a Vault server, or have moved from one.
+    pub const TRANSIT_MOVE: FeatureLevel = FeatureLevel(10);
+    /// Access keys with a login lifetime of their own.
+    pub const LOGIN_LIFETIMES: FeatureLevel = FeatureLevel(10);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(10);
 

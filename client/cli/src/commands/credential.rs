@@ -7,6 +7,7 @@ mod token_output;
 use crate::clock;
 use crate::display::{format_key_hash, format_timestamp, format_timestamp_seconds, quote_unless_plain, to_unix_ms};
 use crate::failure::Failure;
+use crate::feature_level::require_feature_level;
 use crate::output::{CommandReport, format_table, warn, write_all_to_stdout_or_fail};
 use crate::output_format::OutputFormat;
 use crate::pairs::parse_name_value_pair;
@@ -17,7 +18,8 @@ use crate::settings::CliSettings;
 use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Error, NewCredential, SecretText, v1};
-use claviger_core::credential::CredentialId;
+use claviger_core::credential::{CredentialId, LOGIN_LIFETIME_MS};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::spiffe::{Grantee, SpiffeId};
 use prost_types::Duration;
 use serde_json::{Value, json};
@@ -54,6 +56,7 @@ By default, custodians must approve the request. After they approve it, run the 
 Examples:
   claviger credential create spiffe://example.org/claviger/service/app -o app.key
   claviger credential create spiffe://example.org/claviger/service/app --expires 30 --output json
+  claviger credential create spiffe://example.org/claviger/service/app --login-lifetime 32 -o app.key
   claviger credential create spiffe://example.org/claviger/service/app \\
       --issuer prod --subject system:serviceaccount:shop:app \\
       --claim /kubernetes.io/serviceaccount/uid=7d3f2c1e-5b8a-4e69-9c04-1a2b3c4d5e6f
@@ -107,6 +110,10 @@ pub struct CredentialCreateArgs {
     /// [default: 90 for an access key, never for a subject].
     #[arg(long, value_name = "DAYS", value_parser = parse_lifetime)]
     expires: Option<Lifetime>,
+    /// How long a login with the access key lasts, for programs that log in only once: up to 32 days, or hours such as 12h
+    /// [default: 1h].
+    #[arg(long, value_name = "DAYS", value_parser = parse_login_lifetime, conflicts_with = "issuer")]
+    login_lifetime: Option<std::time::Duration>,
     /// Write the access key to this new file (mode 0600) instead of printing it.
     #[arg(long, short, value_name = "FILE", conflicts_with = "issuer")]
     out: Option<PathBuf>,
@@ -136,6 +143,17 @@ fn parse_lifetime(text: &str) -> Result<Lifetime, String> {
     period
         .map(Lifetime::Limited)
         .ok_or_else(|| "write a number of days such as 90, hours such as 36h, or `never`".into())
+}
+
+fn parse_login_lifetime(text: &str) -> Result<std::time::Duration, String> {
+    let lifetime_ms = period::to_ms(Some(period::parse(text)?));
+    if !LOGIN_LIFETIME_MS.contains(&lifetime_ms) {
+        return Err(
+            "write up to 32 days, or hours such as 12h; a program that needs more can use the access key as its token"
+                .into(),
+        );
+    }
+    Ok(std::time::Duration::from_millis(lifetime_ms))
 }
 
 /// `what` names the argument in the error.
@@ -190,7 +208,16 @@ async fn create(args: &CredentialCreateArgs, settings: &CliSettings) -> Result<C
         let issuer = issuers.iter().find(|issuer| issuer.name == subject.issuer);
         risks::check_subject(subject, issuer).iter().for_each(|warning| warn(warning));
     }
-    let new = client.create_credential(request).await.map_err(explain_failed_creation)?;
+
+    let creator = match args.login_lifetime {
+        Some(lifetime) => {
+            // An older node would ignore the header.
+            require_feature_level(&client, FeatureLevel::LOGIN_LIFETIMES, "--login-lifetime").await?;
+            client.with_login_lifetime(lifetime)
+        }
+        None => client.clone(),
+    };
+    let new = creator.create_credential(request).await.map_err(explain_failed_creation)?;
     let report = deliver_secret(&new, file, settings.output).map_err(|failure| {
         let id = &new.credential.id;
         let delete = format!("its secret is lost: run `claviger credential delete {id}`, and create another");
@@ -254,7 +281,13 @@ fn describe_new_credential(credential: &v1::Credential) -> String {
     let until = expire_time.map_or("for ever".into(), |end| format!("until {}", format_timestamp_seconds(Some(&end))));
     let account =
         if tenant.is_empty() { String::new() } else { format!("; its AWS account is {aws_account} ({tenant})") };
-    format!("{what} {until}{account}")
+    format!("{what} {until}{}{account}", describe_login_lifetime(credential))
+}
+
+/// Empty for the default.
+fn describe_login_lifetime(credential: &v1::Credential) -> String {
+    let describe = |lifetime| format!(", with logins of {}", period::to_text(lifetime));
+    credential.login_lifetime.map(describe).unwrap_or_default()
 }
 
 /// Best effort, after a subject's credential was created.
@@ -429,7 +462,7 @@ pub fn credential_row(credential: &v1::Credential, denied: &[v1::DeniedCertifica
         last_use_date(credential).unwrap_or_else(|| "none stored".into()),
         credential.tenant.clone(),
         match &credential.subject {
-            None => "its access key".into(),
+            None => format!("its access key{}", describe_login_lifetime(credential)),
             Some(one) if one.claims.is_empty() || credential.has_nested_claims => {
                 format!("JWTs of {}", describe_subject(one))
             }
@@ -446,7 +479,7 @@ fn credential_json(credential: &v1::Credential) -> Value {
         "id": id, "identity": identity, "key_hash": format_key_hash(key_hash), "tenant": tenant, "aws_account": aws_account,
         "subject": subject, "expire_time": expire_time.map(|end| format_timestamp(Some(&end))), "created_by": created_by,
         "create_time": format_timestamp(credential.create_time.as_ref()), "last_use": last_use_date(credential),
-        "has_nested_claims": credential.has_nested_claims,
+        "has_nested_claims": credential.has_nested_claims, "login_lifetime_seconds": period::to_seconds(credential.login_lifetime),
     })
 }
 

@@ -8,7 +8,7 @@ use crate::secret::{Secret, SecretBytes};
 use data_encoding::BASE32_NOPAD;
 
 pub const TOKEN_BYTES_MAX: usize = 8 << 10;
-/// How long a login token lives, at most.
+/// The longest life of a login token, unless its access key has a login lifetime.
 pub const LOGIN_MS_MAX: u64 = 3_600_000;
 
 const TOKEN_PREFIX: &str = "claviger_";

@@ -8,7 +8,7 @@ use super::{Decision, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::credential::{
     CREDENTIALS_MAX, Credential, CredentialId, CredentialRecord, CredentialSecret, CredentialUse, Issuers,
-    LIFETIME_MS_MAX, SUBJECT_SLOTS, Subject,
+    LIFETIME_MS_MAX, LOGIN_LIFETIME_MS, SUBJECT_SLOTS, Subject,
 };
 use crate::decide::subject;
 use crate::drbg::Drbg;
@@ -30,6 +30,8 @@ pub struct NewCredential {
     pub subject: Option<Subject>,
     /// None: for ever.
     pub lifetime_ms: Option<u64>,
+    /// None: an hour.
+    pub login_lifetime_ms: Option<u64>,
 }
 
 pub struct CredentialList {
@@ -64,6 +66,7 @@ pub fn create_credential(
     if new.lifetime_ms.is_some_and(|ms| !(1..=LIFETIME_MS_MAX).contains(&ms)) {
         return Err(InvalidRequest::BadField("lifetime", "must be more than 0 and up to 100 years").into());
     }
+    check_login_lifetime(txn_ctx, new)?;
     check_may_hold_credential(txn_ctx, &new.identity)?;
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
@@ -112,11 +115,24 @@ pub fn create_credential(
         expires: new.lifetime_ms.map(|ms| lifetime_start.plus_ms(ms)),
         created_by: permit.caller().identity()?.clone(),
         created,
+        login_lifetime_ms: new.login_lifetime_ms,
     };
 
     let record = CredentialRecord { credential, secret: CredentialSecret::from_fresh(drbg.fresh()) };
     draft.put_sealed(record_key, record.to_plaintext().expose(), drbg);
     Ok(draft.finish_into_decision(metadata, &id.0, id, drbg))
+}
+
+/// Custodians do not see this setting. It gives no new right: the access key itself lasts at least as long as its logins.
+fn check_login_lifetime(txn_ctx: &TxnContext<'_>, new: &NewCredential) -> Result<(), InvalidRequest> {
+    let Some(lifetime_ms) = new.login_lifetime_ms else { return Ok(()) };
+    if new.subject.is_some() {
+        return Err(InvalidRequest::BadField("the login lifetime", "is only for access keys"));
+    }
+    if !LOGIN_LIFETIME_MS.contains(&lifetime_ms) {
+        return Err(InvalidRequest::BadField("the login lifetime", "must be between one second and 32 days"));
+    }
+    txn_ctx.require_feature_level(FeatureLevel::LOGIN_LIFETIMES)
 }
 
 /// The id for a further credential of this subject. The precondition on all credentials covers these reads.

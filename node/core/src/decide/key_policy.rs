@@ -8,7 +8,7 @@ use crate::drbg::Drbg;
 use crate::encrypted_records::read_clear;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
-use crate::keys::key::TenantPolicy;
+use crate::keys::key::{TenantPolicy, TransitMove};
 use crate::keys::rules::{KeyRules, KeyRulesChange, OtherRuleChanges, RuleDates};
 use crate::name::{KeyName, Segment};
 use crate::policy::{Permit, UpdateKeyPolicy};
@@ -51,6 +51,8 @@ pub struct UpdateKeyPolicyRequest {
     pub exemption: Option<ExemptionChange>,
     /// A tenant can only opt out with 0, or follow the cluster again with the cluster's value.
     pub serve_cut_off_ms: Option<u64>,
+    /// Only for a tenant. False finishes its move from Vault.
+    pub is_shared_with_old_server: Option<bool>,
 }
 
 /// Exempts a key from the rule `max_rotation_period`, or ends its exemption.
@@ -174,7 +176,19 @@ pub fn update_key_policy(
         }
 
         let stops_when_cut_off = req.serve_cut_off_ms.map_or(policy.stops_when_cut_off, |ms| ms == 0);
-        let record = TenantPolicy { rules: after.rules, rule_dates: after.rule_dates, stops_when_cut_off, ..policy };
+        let transit_move = match req.is_shared_with_old_server {
+            Some(true) => TransitMove::Shared,
+            Some(false) => TransitMove::Finished,
+            None => policy.transit_move,
+        };
+
+        let record = TenantPolicy {
+            rules: after.rules,
+            rule_dates: after.rule_dates,
+            stops_when_cut_off,
+            transit_move,
+            ..policy
+        };
         draft.changes_nothing = record == policy;
         draft.require_unchanged(&ClusterKeyPolicy::record_key());
         draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(tenant), &record.to_bytes(), drbg);
@@ -194,7 +208,8 @@ fn check_request(txn_ctx: &TxnContext<'_>, req: &UpdateKeyPolicyRequest) -> Resu
     let sets_rule = req.rotate_after_backup.is_some()
         || req.rules != KeyRulesChange::default()
         || req.objects_need_no_backup_ms.is_some()
-        || req.serve_cut_off_ms.is_some();
+        || req.serve_cut_off_ms.is_some()
+        || req.is_shared_with_old_server.is_some();
     if !sets_rule && req.exemption.is_none() {
         return Err(InvalidRequest::BadField("the request", "sets no rule; set at least one"));
     }
@@ -207,6 +222,9 @@ fn check_request(txn_ctx: &TxnContext<'_>, req: &UpdateKeyPolicyRequest) -> Resu
     if req.tenant.is_some() && req.objects_need_no_backup_ms.is_some() {
         return Err(InvalidRequest::BadField("allow_objects_without_backup", ONLY_FOR_CLUSTER));
     }
+    if req.tenant.is_none() && req.is_shared_with_old_server.is_some() {
+        return Err(InvalidRequest::BadField("shared_with_old_server", "applies to one tenant; name that tenant"));
+    }
     if req.objects_need_no_backup_ms.is_some_and(|ms| ms > NO_BACKUP_MS_MAX) {
         return Err(InvalidRequest::BadField("allow_objects_without_backup", "must be up to 7 days"));
     }
@@ -216,6 +234,9 @@ fn check_request(txn_ctx: &TxnContext<'_>, req: &UpdateKeyPolicyRequest) -> Resu
 
     if req.serve_cut_off_ms.is_some() {
         txn_ctx.require_feature_level(FeatureLevel::CUT_OFF)?;
+    }
+    if req.is_shared_with_old_server.is_some() {
+        txn_ctx.require_feature_level(FeatureLevel::TRANSIT_MOVE)?;
     }
     if req.exemption.is_some() || req.objects_need_no_backup_ms.is_some() {
         txn_ctx.require_feature_level(FeatureLevel::KEY_POLICY_EXCEPTIONS)?;

@@ -16,6 +16,7 @@ use crate::keys::material::Origin;
 use crate::name::{KeyId, KeyName, MaterialId, Revision};
 use crate::policy::{ExportKeyVersion, ImportKey, Permit};
 use crate::secret::SecretBytes;
+use crate::time::UnixMs;
 
 const NOT_KEY_OF_SAMPLE: InvalidRequest = InvalidRequest::FailedPrecondition(
     "this key has not made the sample ciphertext, so nothing was changed; check the key's file, and the context of a large sample",
@@ -87,6 +88,8 @@ pub struct ImportKeyRequest {
     pub version_id: Option<VersionId>,
     /// Takes the place of `version_id`.
     pub sample: Option<CiphertextSample>,
+    /// When another server made this version. None, or a time in the future, means now.
+    pub created: Option<UnixMs>,
 }
 
 impl ImportKeyRequest {
@@ -194,7 +197,9 @@ pub fn import_key(
         return Err(InvalidRequest::BadField("version_id", "names a version that this cluster has already").into());
     }
 
-    let version = KeyVersion { origin: Origin::Imported, ..KeyVersion::new(number, material, txn_ctx.display_time()) };
+    let now = txn_ctx.display_time();
+    let created = req.created.map_or(now, |created| created.min(now));
+    let version = KeyVersion { origin: Origin::Imported, ..KeyVersion::new(number, material, created) };
     add_version_with_material(txn_ctx, &mut draft, &mut key, version, secret, drbg)?;
     let written = write_key_and_finish(draft, txn_ctx, key, metadata, drbg)?;
     Ok(written.map_outcome(|key| ImportOutcome { key, existing: None }))
@@ -293,6 +298,7 @@ mod tests {
             labels: Labels::new(),
             version_id: None,
             sample: None,
+            created: None,
         };
         let secret = SecretBytes::from_vec(vec![1; 32]);
 

@@ -6,6 +6,7 @@ use super::hsm_keys::{NO_SCHEDULE, add_hsm_version, check_new_hsm_key};
 use super::key_policy::rely_on_key_rules;
 use super::pending_rotations::PendingRotation;
 use super::tenants::charge_key_quota;
+use super::transit_move::{check_may_create_key, check_may_rotate};
 use super::version_numbers::next_version_number;
 use super::{Decision, TxnContext, TxnMetadata};
 use crate::algorithm::Purpose;
@@ -18,7 +19,7 @@ use crate::feature_level::FeatureLevel;
 use crate::keyring::Keyring;
 use crate::keys::key::{
     Algorithm, DESTROY_WAIT_MS, KeyPolicy, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, RotationSchedule,
-    TenantPolicy, VERSIONS_MAX, VersionState,
+    TenantPolicy, TransitMove, VERSIONS_MAX, VersionState,
 };
 use crate::keys::material::{Material, MaterialContext, Origin, UsageMask, WrappingKeys};
 use crate::keys::rules::{KeyProperties, KeyRules};
@@ -50,6 +51,8 @@ pub struct KeyOptions {
     pub exportable: bool,
     /// The key is generated in an HSM, and never leaves it.
     pub in_hsm: bool,
+    /// Set by the Transit API: the tenant's state, for which it has chosen the algorithm.
+    pub transit_move: Option<TransitMove>,
 }
 
 /// The request is valid. Generate a key, and decide again with [`TxnContext::rsa_key`].
@@ -94,7 +97,7 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     req: CreateKeyRequest,
     drbg: &mut Drbg,
 ) -> Result<KeyRecord, Error> {
-    if req.algorithm.is_transit() {
+    if req.algorithm.is_transit() && req.options.transit_move.is_none() {
         let problem =
             "is only for keys from `claviger key import-transit`; for a new key, choose AES_256_GCM or an HMAC";
         return Err(InvalidRequest::BadField("algorithm", problem).into());
@@ -111,7 +114,8 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     let now = txn_ctx.display_time();
     generate_new_primary_version(txn_ctx, draft, &mut key, now, drbg)?;
     set_next_rotation(&mut key, next_rotation, now)?;
-    if key.algorithm == Algorithm::Aes256Gcm {
+    let has_own_schedule = key.algorithm.is_transit() && key.policy.rotation.is_some();
+    if key.algorithm == Algorithm::Aes256Gcm || has_own_schedule {
         rely_on_key_rules(txn_ctx, draft, &key.name.tenant)?.check_schedule(&key, now)?;
     }
     Ok(key)
@@ -156,6 +160,7 @@ pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
     }
     reserve_name_for_key(txn_ctx, draft, permit, record_key.tenant, drbg)?;
     txn_ctx.check_shares_verified_for_new_keys()?;
+    check_may_create_key(txn_ctx, &name.tenant, algorithm, options.transit_move)?;
 
     let rules = rely_on_key_rules(txn_ctx, draft, &name.tenant)?;
     let properties = KeyProperties {
@@ -208,7 +213,8 @@ fn choose_key_policy(
     let is_aes = algorithm == Algorithm::Aes256Gcm;
     let default_period_ms =
         if is_aes && !options.in_hsm { rules.limit_rotation_period(tenant.rotation_period_ms) } else { 0 };
-    let rotation = build_rotation_schedule(is_aes, now, options.rotation_period_ms.unwrap_or(default_period_ms))?;
+    let period_ms = options.rotation_period_ms.unwrap_or(default_period_ms);
+    let rotation = build_rotation_schedule(algorithm.names_version_in_outputs(), now, period_ms)?;
 
     Ok(KeyPolicy {
         exportable: options.exportable,
@@ -261,6 +267,8 @@ pub fn prepare_next_signing_key_version(
     txn_ctx.require_feature_level(FeatureLevel::NEXT_VERSIONS)?;
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    check_may_rotate(txn_ctx, &mut draft, &key)?;
+
     let primary = key.primary;
     // A version that waits for a backup becomes the next version, and no longer becomes primary by itself.
     if PendingRotation::find(txn_ctx, &key.name)?.is_some() {
@@ -365,6 +373,10 @@ pub fn update_key(
     }
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    if key.policy.rotation.is_some() && key.policy.rotation != before.policy.rotation {
+        check_may_rotate(txn_ctx, &mut draft, &key)?;
+    }
+
     let is_for_rule = can_rotate_by_rule(&key);
 
     // Administrators can end a schedule that the rule would not have set, because that schedule may break the key's users.

@@ -37,6 +37,7 @@ mod security_keys;
 pub mod subject;
 mod tenant_list;
 mod tenants;
+mod transit_move;
 mod version_numbers;
 
 pub use aliases::{AliasList, AliasQuery, create_alias, delete_alias, list_aliases, read_alias, update_alias};

@@ -10,6 +10,7 @@ use super::hsm_keys::promote_next_hsm_version;
 use super::key_policy::ClusterKeyPolicy;
 use super::keys::{generate_new_primary_version, read_existing_key, write_key_and_finish};
 use super::pending_rotations::PendingRotation;
+use super::transit_move::{check_may_rotate, is_shared_key};
 use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
@@ -100,7 +101,7 @@ pub fn force_rotation(
     rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
 }
 
-/// Rotates a key that is due, or prepares its rotation. None if a rotation waits already.
+/// Rotates a key that is due, or prepares its rotation. None if a rotation waits already, or if the old server shares the key.
 pub(super) fn rotate_by_schedule(
     txn_ctx: &TxnContext<'_>,
     key: KeyRecord,
@@ -108,6 +109,10 @@ pub(super) fn rotate_by_schedule(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Option<Decision<KeyRecord>>, Error> {
+    if is_shared_key(txn_ctx, &key)? {
+        return Ok(None);
+    }
+
     let rotation = Rotation::begin(txn_ctx, TxnDraft::for_scheduled_change(txn_ctx, Operation::RotateKey), key)?;
     if rotation.is_pending() && rotation.enabled_next_version().is_some() {
         Ok(None)
@@ -126,6 +131,10 @@ pub fn finish_waiting_rotation(
     drbg: &mut Drbg,
 ) -> Result<Option<Decision<KeyRecord>>, Error> {
     let Some((key, _)) = read_key(txn_ctx, name)? else { return Ok(None) };
+    if is_shared_key(txn_ctx, &key)? {
+        return Ok(None);
+    }
+
     let mut rotation = Rotation::begin(txn_ctx, TxnDraft::for_scheduled_change(txn_ctx, Operation::RotateKey), key)?;
     let Some(pending) = rotation.pending.clone().filter(|pending| pending.is_waiting(&rotation.key)) else {
         return Ok(None);
@@ -190,6 +199,8 @@ struct Rotation<'d, 'a> {
 
 impl<'d, 'a> Rotation<'d, 'a> {
     fn begin(txn_ctx: &'d TxnContext<'a>, mut draft: TxnDraft<'d, 'a>, key: KeyRecord) -> Result<Self, Error> {
+        check_may_rotate(txn_ctx, &mut draft, &key)?;
+
         draft.require_unchanged(&ClusterKeyPolicy::record_key());
         let must_wait = ClusterKeyPolicy::from_view(txn_ctx.view)?.rotate_after_backup;
         let pending = PendingRotation::find(txn_ctx, &key.name)?;

@@ -24,7 +24,8 @@ const PAIRS: [&[GrantUse]; 7] = [
 ];
 const KEY_USES: &[&str] =
     &["encrypt", "decrypt", "encrypt,decrypt", "sign", "verify", "sign,verify", "manage", "reencrypt", "administer"];
-const RULE_SWITCHES: [&str; 4] = ["rotate_after_backup", "forbid_exportable", "forbid_import", "require_hsm"];
+const RULE_SWITCHES: [&str; 5] =
+    ["rotate_after_backup", "forbid_exportable", "forbid_import", "require_hsm", "shared_with_old_server"];
 const OBJECT_USES: &[&str] = &["create", "use", "create,use", "export", "destroy", "export,destroy"];
 
 /// The detail of a `SetIssuerKeys` that changes the keys.
@@ -111,7 +112,13 @@ pub fn for_key_policy_update(update: &UpdateKeyPolicyRequest) -> Vec<String> {
     let algorithms = rules.algorithms.map(|_| "set allowed_algorithms".to_owned());
     let wait = rules.destroy_wait_min_ms.map(|ms| days_setting_text("min_destroy_wait", ms));
 
-    let values = [update.rotate_after_backup, rules.forbid_exportable, rules.forbid_import, rules.require_hsm];
+    let values = [
+        update.rotate_after_backup,
+        rules.forbid_exportable,
+        rules.forbid_import,
+        rules.require_hsm,
+        update.is_shared_with_old_server,
+    ];
     let switches = RULE_SWITCHES.into_iter().zip(values).map(|(rule, is_on)| Some(format!("set {rule} {}", is_on?)));
     let no_backup = update.objects_need_no_backup_ms.map(|ms| format!("set allow_objects_without_backup {}", ms > 0));
     let exemption = update.exemption.as_ref().map(|change| format!("set rotation_exempt {}", change.is_exempt));

@@ -7,7 +7,7 @@ mod tenant;
 pub use last_use::{LastUse, UseKind};
 pub(super) use lifecycle::CLOCKS_APART_MS_MAX;
 pub use lifecycle::{DESTROY_WAIT_MS, KeyPolicy, RotationSchedule, VersionState};
-pub use tenant::{KEYS_MAX, TenantPolicy};
+pub use tenant::{KEYS_MAX, TenantPolicy, TransitMove};
 
 use crate::codec::{Canonical, Malformed, Reader, Writer, labeled_enum};
 use crate::crypto::hsm_key::HsmKeyType;
@@ -196,6 +196,11 @@ impl KeyRecord {
     /// True if an import created the key. Later versions may have been generated here.
     pub fn is_imported(&self) -> bool {
         self.versions.iter().any(|version| version.origin == Origin::Imported)
+    }
+
+    /// True if the key may also exist on a Vault server: it was imported, or has Vault's format.
+    pub fn answers_like_vault(&self) -> bool {
+        self.algorithm.is_transit() || self.is_imported()
     }
 
     /// True if no version has material any more.

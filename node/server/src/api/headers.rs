@@ -3,17 +3,22 @@
 use super::GrpcResult;
 use crate::service::CallOptions;
 use claviger_core::name::NodeId;
+use claviger_core::time::UnixMs;
 use claviger_proto::headers;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-/// A successor that is not a number becomes node 0, which no cluster has.
+/// A malformed number becomes 0. No cluster has that node, no login has that lifetime, and that date is left out.
 pub(super) fn parse_call_options(metadata: &MetadataMap) -> CallOptions {
-    let parse_node = |value: &MetadataValue<_>| value.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+    let parse_number = |value: &MetadataValue<_>| value.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+    let find_number = |name| metadata.get(name).map(parse_number);
+    let seconds_to_ms = |seconds: u64| seconds.saturating_mul(1_000);
 
     CallOptions {
         is_for_witness: metadata.get(headers::WITNESS).is_some_and(|value| value == "true"),
         is_leaked: metadata.get(headers::LEAKED).is_some_and(|value| value == "true"),
-        successor: metadata.get(headers::SUCCESSOR).map(parse_node).map(NodeId),
+        successor: find_number(headers::SUCCESSOR).map(NodeId),
+        created: find_number(headers::CREATED).filter(|seconds| *seconds > 0).map(seconds_to_ms).map(UnixMs),
+        login_lifetime_ms: find_number(headers::LOGIN_LIFETIME).map(seconds_to_ms),
     }
 }
 

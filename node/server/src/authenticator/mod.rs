@@ -11,8 +11,8 @@ mod key_set;
 pub use key_set::{KeySet, SkippedKey};
 
 use claviger_core::credential::{
-    CREDENTIALS_MAX, Credential, CredentialId, CredentialSecret, CredentialUse, Issuers, LOGIN_MS_MAX, OwnToken,
-    SUBJECT_SLOTS, SigV4Request, TOKEN_BYTES_MAX,
+    CREDENTIALS_MAX, Credential, CredentialId, CredentialSecret, CredentialUse, Issuers, OwnToken, SUBJECT_SLOTS,
+    SigV4Request, TOKEN_BYTES_MAX,
 };
 use claviger_core::crypto::sha256;
 use claviger_core::decide::{self, CredentialUses};
@@ -190,7 +190,9 @@ impl Authenticator<'_> {
         let end = UnixMs(end.saturating_mul(1_000));
         match end.ms_since(self.now) {
             0 => Err(opened.refuse(TokenRefused::Expired)),
-            left_ms if left_ms > LOGIN_MS_MAX + LEEWAY_MS => Err(opened.refuse(TokenRefused::NotYetValid)),
+            left_ms if left_ms > opened.credential.login_ms_max() + LEEWAY_MS => {
+                Err(opened.refuse(TokenRefused::NotYetValid))
+            }
             _ => Ok((opened, Some(end))),
         }
     }

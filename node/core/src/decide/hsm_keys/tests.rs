@@ -13,6 +13,7 @@ const IN_HSM: KeyOptions = KeyOptions {
     protected: false,
     exportable: false,
     in_hsm: true,
+    transit_move: None,
 };
 
 fn cluster_at(level: FeatureLevel) -> TestCluster {
@@ -105,7 +106,8 @@ fn a_key_in_an_hsm_gets_no_schedule_and_no_import() {
         decide::update_key(ctx, permit, schedule, metadata, drbg)
     });
     assert_eq!(updated, Err(NO_SCHEDULE.into()));
-    let import = ImportKeyRequest { algorithm: ALGORITHM, labels: Labels::new(), version_id: None, sample: None };
+    let import =
+        ImportKeyRequest { algorithm: ALGORITHM, labels: Labels::new(), version_id: None, sample: None, created: None };
     let secret = SecretBytes::from_vec(vec![1; 32]);
     let imported = change(&mut cluster, None, |ctx, permit, metadata, drbg| {
         decide::import_key(ctx, permit, &import, &secret, metadata, drbg)

@@ -1,5 +1,7 @@
 //! The rules of the key policy at their edges.
 
+mod transit_move;
+
 use super::*;
 use crate::algorithm::{Algorithm, AlgorithmSet};
 use crate::crypto::hsm_key::{HsmExport, HsmKey};
@@ -87,7 +89,7 @@ fn create_plain(cluster: &mut TestCluster, name: &str, algorithm: Algorithm) -> 
 }
 
 fn import(cluster: &mut TestCluster, name: &str, algorithm: Algorithm, byte: u8) -> Result<KeyRecord, Error> {
-    let req = ImportKeyRequest { algorithm, labels: Labels::new(), version_id: None, sample: None };
+    let req = ImportKeyRequest { algorithm, labels: Labels::new(), version_id: None, sample: None, created: None };
     let secret = SecretBytes::from_vec(vec![byte; 32]);
     let imported = change_key(cluster, name, |txn_ctx, permit, metadata, drbg| {
         decide::import_key(txn_ctx, permit, &req, &secret, metadata, drbg)

@@ -14,6 +14,19 @@ const FORMAT_WITH_COUNTS: u16 = 3;
 const FORMAT_WITH_RULES: u16 = 4;
 /// Adds the dates of the rules, and `stops_when_cut_off`. Written only if there is one.
 const FORMAT_WITH_DATES: u16 = 5;
+/// Adds `transit_move`. Written only if there is one.
+const FORMAT_WITH_MOVE: u16 = 6;
+
+/// How far the move of a tenant from Vault's Transit engine has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TransitMove {
+    #[default]
+    None,
+    /// The old server still serves the tenant's keys.
+    Shared,
+    /// Keys that Transit creates have Vault's format.
+    Finished,
+}
 
 /// 0 means "not set" in every field. A tenant without a record has none set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,11 +51,14 @@ pub struct TenantPolicy {
     pub rule_dates: RuleDates,
     /// The tenant has opted out of the cluster's rule `serve_cut_off`.
     pub stops_when_cut_off: bool,
+    pub transit_move: TransitMove,
 }
 
 impl TenantPolicy {
     fn lowest_format_that_fits(&self) -> u16 {
-        if self.rule_dates != RuleDates::default() || self.stops_when_cut_off {
+        if self.transit_move != TransitMove::None {
+            FORMAT_WITH_MOVE
+        } else if self.rule_dates != RuleDates::default() || self.stops_when_cut_off {
             FORMAT_WITH_DATES
         } else if self.rules != KeyRules::default() {
             FORMAT_WITH_RULES
@@ -77,10 +93,13 @@ impl Canonical for TenantPolicy {
             self.rule_dates.write(w);
             w.bool(self.stops_when_cut_off);
         }
+        if format >= FORMAT_WITH_MOVE {
+            w.bool(self.transit_move == TransitMove::Shared);
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
-        if !(FORMAT..=FORMAT_WITH_DATES).contains(&format) {
+        if !(FORMAT..=FORMAT_WITH_MOVE).contains(&format) {
             return Err(Malformed::Unknown("a tenant record has an unknown format"));
         }
         let (rotation_period_ms, destroy_wait_ms, keys_max, keys) = (r.u64()?, r.u64()?, r.u32()?, r.u32()?);
@@ -99,6 +118,9 @@ impl Canonical for TenantPolicy {
         if format >= FORMAT_WITH_DATES {
             policy.rule_dates = RuleDates::read(r)?;
             policy.stops_when_cut_off = r.bool()?;
+        }
+        if format >= FORMAT_WITH_MOVE {
+            policy.transit_move = if r.bool()? { TransitMove::Shared } else { TransitMove::Finished };
         }
         if policy.lowest_format_that_fits() == format {
             Ok(policy)

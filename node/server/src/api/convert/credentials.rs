@@ -46,6 +46,7 @@ fn credential_to_proto(credential: Credential, last_use: Option<CredentialUse>) 
         expire_time: credential.expires.map(timestamp_to_proto),
         created_by: credential.created_by.to_string(),
         create_time: Some(timestamp_to_proto(credential.created)),
+        login_lifetime: credential.login_lifetime_ms.and_then(duration_to_proto),
         last_use_time: last_use.map(|day| timestamp_to_proto(day.start_of_day())),
     }
 }
@@ -67,6 +68,7 @@ pub(in crate::api) fn parse_create_credential(
         tenant: parse_optional_name("tenant", &req.tenant)?,
         subject: req.subject.map(parse_subject).transpose()?,
         lifetime_ms,
+        login_lifetime_ms: None,
     };
     Ok((new, idempotency_key))
 }

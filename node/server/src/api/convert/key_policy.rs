@@ -44,6 +44,7 @@ pub(in crate::api) fn parse_update_key_policy(
         objects_need_no_backup_ms: parse_duration_ms("allow_objects_without_backup", req.allow_objects_without_backup)?,
         exemption,
         serve_cut_off_ms: parse_duration_ms("serve_cut_off", req.serve_cut_off)?,
+        is_shared_with_old_server: req.shared_with_old_server,
     };
     Ok(UpdateKeyPolicyParams { change, idempotency_key })
 }

@@ -109,6 +109,7 @@ pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> Convert
             labels: parse_labels(req.labels.clone())?,
             version_id,
             sample,
+            created: None,
         },
         wrapping_key: parse_name("wrapping_key", &req.wrapping_key)?,
         wrapped: parse_bounded_bytes("wrapped_key", req.wrapped_key.clone(), VALUE_BYTES_MAX)?,

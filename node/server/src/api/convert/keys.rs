@@ -25,6 +25,7 @@ pub(in crate::api) fn parse_create_key(mut req: v1::CreateKeyRequest) -> Convert
         protected: req.deletion_protected,
         exportable: req.exportable,
         in_hsm: false,
+        transit_move: None,
     };
     Ok(CreateKeyParams {
         name: parse_key_name(&req.name)?,

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::service::{OptionalIdempotencyKey, ReadOptions, TenantWithRevision};
 use claviger_core::decide::{TenantList, UpdateTenantRequest};
+use claviger_core::keys::key::TransitMove;
 use claviger_core::name::{Revision, Segment};
 use claviger_core::record::TenantTag;
 use claviger_proto::v1;
@@ -73,6 +74,12 @@ fn parse_tenant_name(name: &str) -> ConvertResult<Segment> {
 }
 
 fn tenant_to_proto(TenantWithRevision { tenant, policy, .. }: TenantWithRevision) -> v1::Tenant {
+    let transit_move = match policy.transit_move {
+        TransitMove::None => v1::TransitMove::Unspecified,
+        TransitMove::Shared => v1::TransitMove::Shared,
+        TransitMove::Finished => v1::TransitMove::Finished,
+    };
+
     v1::Tenant {
         name: format!("tenants/{tenant}"),
         rotation_period: duration_to_proto(policy.rotation_period_ms),
@@ -84,5 +91,6 @@ fn tenant_to_proto(TenantWithRevision { tenant, policy, .. }: TenantWithRevision
         key_rules: super::key_policy::key_rules_to_proto(policy.rules),
         rule_change_times: super::key_policy::rule_dates_to_proto(policy.rule_dates),
         stops_when_cut_off: policy.stops_when_cut_off,
+        transit_move: transit_move.into(),
     }
 }

@@ -40,6 +40,16 @@ impl TestNode {
         (id, token)
     }
 
+    /// Returns the token.
+    async fn create_key_with_logins_of(&self, seconds: &str) -> Result<String, Status> {
+        let identity = self.app.identity.to_string();
+        let mut request = self.admin.request(v1::CreateCredentialRequest { identity, ..Default::default() });
+        request.metadata_mut().insert(claviger_proto::headers::LOGIN_LIFETIME, seconds.parse().unwrap());
+
+        let created = self.credentials_client().create_credential(request).await?.into_inner();
+        Ok(format!("claviger_{}_{}", created.credential.unwrap().id, created.secret))
+    }
+
     pub(super) async fn delete_credential(&self, id: &str) {
         let req = v1::DeleteCredentialRequest { id: id.into(), ..Default::default() };
         self.credentials_client().delete_credential(self.admin.request(req)).await.unwrap();
@@ -121,6 +131,28 @@ fn login_ends_no_later_than_its_parent_or_its_credential() {
         assert_eq!(node.authenticate(&parent.token).await.err(), Some(TokenRefused::Expired.into()));
         runtime::sleep(Duration::from_secs(91)).await;
         assert_eq!(node.authenticate(&token).await.err(), Some(TokenRefused::CredentialExpired.into()));
+    });
+}
+
+#[test]
+fn login_lasts_as_long_as_its_access_key_says() {
+    const DAYS_32: i64 = 32 * 86_400;
+
+    run_with_paused_clock(async {
+        let node = TestNode::start_open_with_keys().await;
+        for bad in ["0", "32d", &(DAYS_32 + 1).to_string()] {
+            assert_eq!(node.create_key_with_logins_of(bad).await.unwrap_err().code(), tonic::Code::InvalidArgument);
+        }
+
+        let token = node.create_key_with_logins_of(&DAYS_32.to_string()).await.unwrap();
+        let in_a_minute = node.login(&token, seconds(60)).await.expire_time.unwrap().seconds;
+        for asked in [None, seconds(2 * DAYS_32)] {
+            let login = node.login(&token, asked).await;
+            let lifetime = login.expire_time.unwrap().seconds - (in_a_minute - 60);
+
+            assert!((DAYS_32..DAYS_32 + 5).contains(&lifetime), "{lifetime}");
+            assert!(node.authenticate(&login.token).await.is_ok());
+        }
     });
 }
 

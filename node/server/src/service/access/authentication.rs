@@ -4,7 +4,7 @@ use crate::authenticator::{Authenticator, FailedAuthentication, PresentedCredent
 use crate::connection::ClientConnection;
 use crate::seal::UnsealedKeys;
 use crate::service::{ReadOptions, RequestContext, Service};
-use claviger_core::credential::{CredentialId, LOGIN_MS_MAX};
+use claviger_core::credential::CredentialId;
 use claviger_core::decide;
 use claviger_core::error::{Error, InvalidRequest, TokenRefused, Unauthenticated};
 use claviger_core::feature_level::FeatureLevel;
@@ -88,8 +88,8 @@ impl Service {
         connection.caller().is_some_and(|caller| caller.is_credential_deleted(&self.ledger.view()))
     }
 
-    /// The login ends after `lifetime_ms`, an hour, the credential or the login token of the call, whichever comes first. Otherwise a
-    /// stolen login token could renew itself for ever.
+    /// The login ends after `lifetime_ms`, the credential's login lifetime, the credential or the login token of the call, whichever
+    /// comes first. Otherwise a stolen login token could renew itself for ever.
     pub async fn login(&self, ctx: &RequestContext, lifetime_ms: Option<u64>) -> Result<LoginOutput, Error> {
         if lifetime_ms.is_some_and(|ms| ms < 1_000) {
             return Err(InvalidRequest::BadField("lifetime", "must be at least one second").into());
@@ -104,7 +104,8 @@ impl Service {
         let secret = &authenticator.open_credential(&id)?.ok_or(TokenRefused::Invalid)?.secret;
 
         let limit = if token.is_from_login { token.expires } else { token.credential.expires };
-        let wanted = authenticator.now.plus_ms(lifetime_ms.map_or(LOGIN_MS_MAX, |ms| ms.min(LOGIN_MS_MAX)));
+        let longest_ms = token.credential.login_ms_max();
+        let wanted = authenticator.now.plus_ms(lifetime_ms.map_or(longest_ms, |ms| ms.min(longest_ms)));
         let end = limit.map_or(wanted, |limit| limit.min(wanted)).0 / 1_000;
 
         Ok(LoginOutput {

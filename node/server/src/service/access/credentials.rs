@@ -66,6 +66,7 @@ impl Service {
         idempotency_key: OptionalIdempotencyKey,
     ) -> Result<CreatedCredential, Error> {
         ctx.set_audit_subject(new.identity.to_string());
+        let new = NewCredential { login_lifetime_ms: ctx.options().login_lifetime_ms, ..new };
 
         let change = self.commit_change::<CreateCredential, _>(
             ctx,

@@ -284,9 +284,10 @@ impl Service {
             && self.inspect_key_locally(caller, name, |_| ()) == Err(InvalidRequest::NotFound.into())
     }
 
-    /// True if this node has an imported key of this name, and the caller may see it. Only a hint: it authorizes nothing.
+    /// True if this node has a key of this name that is imported or has Vault's format, and the caller may see it. Only a hint: it
+    /// authorizes nothing.
     pub fn has_imported_key(&self, caller: &Caller, name: &KeyName) -> bool {
-        self.inspect_key_locally(caller, name, KeyRecord::is_imported) == Ok(true)
+        self.inspect_key_locally(caller, name, KeyRecord::answers_like_vault) == Ok(true)
     }
 
     /// None if the key is absent or hidden from the caller. This authorizes nothing, so this node's own records are good enough if

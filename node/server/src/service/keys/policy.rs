@@ -5,6 +5,7 @@ use crate::service::{RequestContext, Service};
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, ClusterKeyPolicy, UpdateKeyPolicyRequest, subject};
 use claviger_core::error::Error;
+use claviger_core::keys::key::TransitMove;
 use claviger_core::keys::rules::KeyRules;
 use claviger_core::name::{Revision, Segment};
 use claviger_core::policy::Cluster;
@@ -47,5 +48,10 @@ impl Service {
     /// From this node's own records, to choose a default. The change itself is checked against the current rules.
     pub fn read_local_key_rules(&self, tenant: &Segment) -> Result<KeyRules, Error> {
         self.inspect_local_records(|txn_ctx| Ok(decide::read_key_rules(txn_ctx, tenant)?))
+    }
+
+    /// From this node's own records, to choose a new key's format. The change itself is checked against the current state.
+    pub fn read_local_transit_move(&self, tenant: &Segment) -> Result<TransitMove, Error> {
+        self.inspect_local_records(|txn_ctx| Ok(decide::read_tenant_policy(txn_ctx, tenant)?.transit_move))
     }
 }

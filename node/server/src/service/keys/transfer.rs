@@ -56,8 +56,9 @@ impl Service {
 
         let fingerprint = self.seal.unsealed_keys()?.keyring.keyed_fingerprint_of_secret(&secret);
         let idempotency_key = (req.make_idempotency_key)(fingerprint)?;
+        let key = ImportKeyRequest { created: ctx.options().created, ..req.key };
         self.commit_change(ctx, req.name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-            decide::import_key(txn_ctx, permit, &req.key, &secret, metadata, drbg)
+            decide::import_key(txn_ctx, permit, &key, &secret, metadata, drbg)
         })
         .await
     }

@@ -1,0 +1,61 @@
+//! Keeps a tenant readable for the Vault server that it shares its keys with.
+//!
+//! The old server never learns of a key or a version that is made here. It would later make its own under the same name, and
+//! neither server could read the other's data.
+
+use super::TxnContext;
+use super::draft::TxnDraft;
+use super::tenants::read_tenant_policy;
+use crate::algorithm::Algorithm;
+use crate::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use crate::keys::key::{KeyRecord, TransitMove};
+use crate::name::Segment;
+
+const NO_NEW_KEY: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "the key does not exist, and this tenant is shared with the old server, which could not read a key from here; create the key \
+     there with exportable=true and repeat `claviger key import-transit MOUNT --yes`, or, once no program uses the old server, run \
+     `claviger key policy --tenant TENANT --shared-with-old-server=false`",
+);
+const NO_NEW_VERSION: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "this key cannot rotate, because its tenant is shared with the old server, which could not read a version from here; rotate the \
+     key there and repeat `claviger key import-transit MOUNT --yes`, or, once no program uses the old server, run `claviger key policy \
+     --tenant TENANT --shared-with-old-server=false`",
+);
+
+/// `assumed` is the state for which the Transit API has chosen the algorithm. None for the other APIs.
+///
+/// The caller's transaction must rely on the tenant's policy.
+pub(super) fn check_may_create_key(
+    txn_ctx: &TxnContext<'_>,
+    tenant: &Segment,
+    algorithm: Algorithm,
+    assumed: Option<TransitMove>,
+) -> Result<(), Error> {
+    let Some(assumed) = assumed else { return Ok(()) };
+
+    let has_vault_format = assumed != TransitMove::None;
+    match read_tenant_policy(txn_ctx, tenant)?.transit_move {
+        TransitMove::Shared => Err(NO_NEW_KEY.into()),
+        TransitMove::Finished if has_vault_format => Ok(()),
+        TransitMove::None if !algorithm.is_transit() => Ok(()),
+        // The node has chosen from older records, and the client's retry finds newer ones.
+        TransitMove::Finished | TransitMove::None => Err(UnavailableReason::Contended.into()),
+    }
+}
+
+/// True if the old server also serves this key.
+pub(super) fn is_shared_key(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> Result<bool, InternalError> {
+    Ok(key.answers_like_vault() && read_tenant_policy(txn_ctx, &key.name.tenant)?.transit_move == TransitMove::Shared)
+}
+
+/// The transaction then applies only if the tenant has not become shared meanwhile.
+pub(super) fn check_may_rotate(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    key: &KeyRecord,
+) -> Result<(), Error> {
+    if key.answers_like_vault() {
+        draft.require_unchanged(&txn_ctx.keyring.tenant_policy_record_key(&key.name.tenant));
+    }
+    if is_shared_key(txn_ctx, key)? { Err(NO_NEW_VERSION.into()) } else { Ok(()) }
+}
