@@ -135,6 +135,7 @@ def test_a_bad_token_is_refused_with_its_reason(node: Node, key: dict):
     assert len(messages) == 1 and "not valid" in messages.pop()
     for fields in ({}, dict(role_id=key["id"]), dict(jwt="a", role_id=key["id"], secret_id=key["secret"])):
         assert "either jwt, or role_id and secret_id" in post(node, "auth/cert/login", **fields).text
+    assert "[transit] listen" in post(node, "auth/cert/login").text
     assert post(node, "auth/jwt/login", jwt="a" * 32768).status_code == 413
 
 

@@ -156,6 +156,7 @@ def test_a_sealed_node_never_says_unauthenticated(node: LimitedNode):
     node.admin("operator", "seal", "--all")
     send = lambda method, path, **more: requests.request(method, f"{node.token_url}/v1/{path}", verify=node.ca, **more)
     assert send("GET", "sys/health").status_code == 503 and send("GET", "sys/seal-status").json()["sealed"]
+    assert send("GET", "sys/health?activecode=201&sealedcode=299&uninitcode=298").status_code == 299
     assert send("POST", "auth/approle/login", json=dict(role_id=made["id"], secret_id=made["secret"])).status_code == 503
     for token in (made["token"], "garbage", ""):
         answer = send("POST", "default/encrypt/k", headers={"X-Vault-Token": token})

@@ -4,8 +4,8 @@
 use crate::PAGES_MAX;
 use crate::fields::RequestFields;
 use crate::reply::{RouteResult, TransitReply};
-use crate::tokens::refuse_restrictions_of_child;
-use claviger_core::error::InvalidRequest::{BadField, TooMany};
+use crate::tokens::{auth_reply, describe_token, refuse_restrictions_of_child, take_ttl_ms};
+use claviger_core::error::InvalidRequest::{self, BadField, BadRequest, TooMany};
 use claviger_core::name::Segment;
 use claviger_core::policy::NodeSealState;
 use claviger_core::record::TenantTag;
@@ -16,6 +16,10 @@ use serde_json::{Map, Value, json};
 /// Terraform chooses its requests by Vault's version.
 const VERSION: &str = "1.14.0+claviger";
 const TOKEN: &str = "certificate";
+/// Vault's default. The token never ends, but OpenBao's agent reads a lease of 0 as ended, and logs in again without a pause.
+const LEASE_SECONDS: u64 = 32 * 86_400;
+/// Strangers can read the status, so it hides the cluster's real name.
+const CLUSTER_NAME: &str = "claviger";
 
 /// The routes under `sys/` that report the state of this node.
 #[derive(Clone, Copy)]
@@ -38,23 +42,67 @@ impl StatusRoute {
 
 pub fn report_status(session: &Session, route: StatusRoute, query: &str) -> TransitReply {
     match route {
-        StatusRoute::Health => health(session, query),
+        StatusRoute::Health => health(session, query).unwrap_or_else(TransitReply::from),
         StatusRoute::SealStatus => seal_status(session),
         StatusRoute::Leader => fixed_no_ha_leader_reply(),
     }
 }
 
-fn seal_status(session: &Session) -> TransitReply {
+/// The fields that `health` and `seal-status` share.
+fn describe_node(session: &Session) -> Value {
     let seal = session.current_seal_state();
-    let json = json!({
+    json!({
         "type": "claviger", "initialized": seal != NodeSealState::Uninitialized, "sealed": seal != NodeSealState::Open,
         "standby": false, "performance_standby": false, "server_time_utc": session.now().0 / 1_000, "version": VERSION,
-    });
+        "cluster_name": CLUSTER_NAME, "cluster_id": "",
+    })
+}
+
+/// No share can be offered through Transit, so the numbers of shares are 0.
+fn seal_status(session: &Session) -> TransitReply {
+    let mut json = describe_node(session);
+    for count in ["t", "n", "progress"] {
+        json[count] = 0.into();
+    }
+    for flag in ["migration", "recovery_seal"] {
+        json[flag] = false.into();
+    }
+    for text in ["nonce", "build_date", "commit_date"] {
+        json[text] = "".into();
+    }
+    json["storage_type"] = "claviger".into();
+
     TransitReply::new(200, json)
 }
 
-fn health(session: &Session, query: &str) -> TransitReply {
-    seal_status(session).with_status(session.http_health_status(query))
+/// Go's client asks for `sealedcode=299`, and reads the body only then. An open node that cannot serve always answers 503.
+fn health(session: &Session, query: &str) -> Result<TransitReply, InvalidRequest> {
+    let mut parameters = RequestFields::from_query(query);
+    let if_active = take_status(&mut parameters, "activecode")?;
+    let if_sealed = take_status(&mut parameters, "sealedcode")?;
+    let if_uninitialized = take_status(&mut parameters, "uninitcode")?;
+
+    let status = session.http_health_status(query);
+    let mut json = describe_node(session);
+    json["replication_performance_mode"] = "disabled".into();
+    json["replication_dr_mode"] = "disabled".into();
+
+    let wanted = match status {
+        200 => if_active,
+        501 => if_uninitialized,
+        _ if json["sealed"] == true => if_sealed,
+        _ => None,
+    };
+    Ok(TransitReply::new(wanted.unwrap_or(status), json))
+}
+
+fn take_status(parameters: &mut RequestFields, name: &'static str) -> Result<Option<u16>, InvalidRequest> {
+    let Some(text) = parameters.take_text(name)? else { return Ok(None) };
+
+    match text.parse() {
+        Ok(status @ 200..=999) => Ok(Some(status)),
+        _ => Err(BadField(name, "must be an HTTP status from 200 to 999")),
+    }
 }
 
 /// Every open node answers calls itself, so clients need not look for an active one.
@@ -64,7 +112,9 @@ fn fixed_no_ha_leader_reply() -> TransitReply {
 
 pub async fn list_mounts(session: &Session) -> RouteResult {
     let mount = json!({
-        "type": "transit", "description": "a tenant of Claviger", "accessor": "", "options": null, "local": false, "seal_wrap": false,
+        "type": "transit", "description": "a tenant of Claviger", "accessor": "", "options": {}, "local": false, "seal_wrap": false,
+        "uuid": "", "external_entropy_access": false, "deprecation_status": "supported",
+        "plugin_version": "", "running_plugin_version": "", "running_sha256": "",
         "config": { "default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false },
     });
     let (mut mounts, mut after) = (Map::new(), TenantTag::default());
@@ -74,10 +124,19 @@ pub async fn list_mounts(session: &Session) -> RouteResult {
         mounts.extend(tenants.iter().map(|tenant| (format!("{tenant}/"), mount.clone())));
         match next {
             Some(next) => after = next,
-            None => return Ok(TransitReply::with_data(mounts.into())),
+            None => return Ok(reply_with_mounts(mounts)),
         }
     }
     Err(TooMany("there are too many tenants for one response; use `claviger tenant list`").into())
+}
+
+/// Vault repeats the mounts beside `data`, where older programs look for them.
+fn reply_with_mounts(mounts: Map<String, Value>) -> TransitReply {
+    let mut reply = TransitReply::with_data(mounts.clone().into());
+    for (path, mount) in mounts {
+        reply.json[path] = mount;
+    }
+    reply
 }
 
 /// Changes nothing, as a tenant begins with its first key. Succeeds if the caller can use the mount.
@@ -91,10 +150,7 @@ pub async fn check_mount_is_usable(session: &Session, tenant: Segment, fields: &
 }
 
 pub fn describe_caller_as_token(session: &Session) -> RouteResult {
-    Ok(TransitReply::with_data(json!({
-        "id": TOKEN, "accessor": "", "display_name": session.caller()?.id().to_string(), "policies": [],
-        "ttl": 0, "expire_time": null, "renewable": false, "type": "service",
-    })))
+    describe_token(session, TOKEN, "auth/cert/login", session.now(), None)
 }
 
 /// The token grants nothing, so a restriction on it is no reason to fail.
@@ -103,15 +159,27 @@ pub fn create_dummy_token(fields: &mut RequestFields) -> TransitReply {
         "the token's restrictions were ignored: on this port, the client certificate alone decides the rights".into()
     });
 
-    reply_with_dummy_token(fields).with_warning(warning)
+    let mut reply = lease_dummy_token(fields, "ttl");
+    reply.json["auth"]["orphan"] = false.into();
+    reply.with_warning(warning)
 }
 
+/// For a login at any mount, and for a renewal.
 pub fn reply_with_dummy_token(fields: &mut RequestFields) -> TransitReply {
+    // The caller would believe that it has the rights of that credential.
+    if fields.take("role_id").is_some() || fields.take("jwt").is_some() {
+        return BadRequest("this port identifies callers by their certificate: send role_id or jwt to the token port")
+            .into();
+    }
+
+    lease_dummy_token(fields, "increment")
+}
+
+/// Grants the time that the field `lifetime` asks for, and ignores all other fields.
+fn lease_dummy_token(fields: &mut RequestFields, lifetime: &'static str) -> TransitReply {
+    let wanted_ms = take_ttl_ms(fields, lifetime).ok().flatten();
+    let seconds = wanted_ms.map_or(LEASE_SECONDS, |ms| ms.div_ceil(1_000).min(LEASE_SECONDS));
     *fields = RequestFields::default();
-    let mut reply = TransitReply::with_data(Value::Null);
-    reply.json["auth"] = json!({
-        "client_token": TOKEN, "accessor": "", "policies": [], "token_policies": [], "metadata": {},
-        "lease_duration": 0, "renewable": false,
-    });
-    reply
+
+    auth_reply(TOKEN, "", json!({}), seconds)
 }

@@ -5,6 +5,7 @@
 use crate::fields::{RequestFields, parse_duration_ms};
 use crate::reply::{RouteResult, TransitReply};
 use crate::system::StatusRoute;
+use claviger_core::credential::{Credential, OwnToken};
 use claviger_core::error::InvalidRequest::{self, BadField, BadRequest};
 use claviger_core::error::TokenRefused;
 use claviger_core::time::UnixMs;
@@ -15,6 +16,8 @@ use std::time::{Duration, UNIX_EPOCH};
 pub const LOGIN_BYTES_MAX: usize = 32 << 10;
 /// A mount that ends with `ttl-10m` shortens the life of its tokens. Unlike a field, a mount can be set in every client.
 const TTL_MOUNT_PREFIX: &str = "ttl-";
+const NO_CREDENTIAL: &str =
+    "a login needs either jwt, or role_id and secret_id; for a client certificate, use the port in [transit] listen";
 
 /// A request that needs no token in its header.
 pub enum StrangerRoute {
@@ -43,7 +46,7 @@ pub async fn authenticate_login(stranger: &Session, body: &[u8]) -> Result<Clien
     let presented = match (jwt, id, secret) {
         (Some(jwt), None, None) => PresentedCredential::Token(jwt.as_bytes()),
         (None, Some(id), Some(secret)) => PresentedCredential::KeyPair { id, secret },
-        _ => return Err(BadRequest("a login needs either jwt, or role_id and secret_id").into()),
+        _ => return Err(BadRequest(NO_CREDENTIAL).into()),
     };
     Ok(stranger.authenticate(presented).await?)
 }
@@ -76,7 +79,10 @@ pub async fn handle(
                 return Err(TokenRefused::Expired.into());
             }
             let [ttl, lease, max] = ["ttl", "lease", "explicit_max_ttl"].map(|name| take_ttl_ms(fields, name));
-            issue_login_token(session, &[parent, ttl?, lease?, max?]).await
+
+            let mut reply = issue_login_token(session, &[parent, ttl?, lease?, max?]).await?;
+            reply.json["auth"]["orphan"] = false.into();
+            Ok(reply)
         }
         ("GET" | "POST", ["token", "lookup-self"], Some(token)) => look_up_own_token(session, &token).await,
         ("POST", ["token", "renew-self"], Some(token)) => {
@@ -93,6 +99,9 @@ pub async fn handle(
             Ok(reply_with_token(session, &token, end)?.with_warning(warning))
         }
         ("POST", ["token", "revoke-self"], _) => Ok(TransitReply::empty()),
+        (_, ["token", "create" | "lookup-self" | "renew-self" | "revoke-self"] | [_, .., "login"], _) => {
+            Err(TransitReply::error(405, "unsupported operation: this path takes POST"))
+        }
         _ => Err(TransitReply::error(
             404,
             "unsupported path or method: Claviger serves the auth paths MOUNT/login, token/create, token/lookup-self, \
@@ -102,7 +111,7 @@ pub async fn handle(
 }
 
 /// In Vault, 0 means the default.
-fn take_ttl_ms(fields: &mut RequestFields, name: &'static str) -> Result<Option<u64>, InvalidRequest> {
+pub fn take_ttl_ms(fields: &mut RequestFields, name: &'static str) -> Result<Option<u64>, InvalidRequest> {
     Ok(fields.take_duration_ms(name)?.filter(|ms| *ms > 0))
 }
 
@@ -138,24 +147,66 @@ async fn confirm_caller(session: &Session) -> Result<(), TransitReply> {
 
 async fn look_up_own_token(session: &Session, token: &str) -> RouteResult {
     confirm_caller(session).await?;
+
     let end = session.connection.token_expires_at();
-    let format = |end: UnixMs| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(end.0)).to_string();
-    Ok(TransitReply::with_data(json!({
-        "id": token, "accessor": credential_id(session), "display_name": session.caller()?.id().to_string(),
-        "policies": [], "ttl": seconds_left(session, end), "expire_time": end.map(format), "renewable": end.is_some(),
-        "num_uses": 0, "type": "service",
-    })))
+    let (path, created) = match session.connection.credential() {
+        Some(credential) => estimate_origin(credential, token, end, session.now()),
+        None => ("auth/token/create", session.now()),
+    };
+    describe_token(session, token, path, created, end)
+}
+
+/// The path and time of a token's creation. A login token records only its end, so this assumes that it got the full lifetime.
+fn estimate_origin(credential: &Credential, token: &str, end: Option<UnixMs>, now: UnixMs) -> (&'static str, UnixMs) {
+    if matches!(OwnToken::parse(token), Some(OwnToken::AccessKey { .. })) {
+        return ("auth/token/create", credential.created);
+    }
+
+    let path = if credential.subject.is_some() { "auth/jwt/login" } else { "auth/approle/login" };
+    let earliest = UnixMs(end.map_or(0, |end| end.0.saturating_sub(credential.login_ms_max())));
+    (path, earliest.max(credential.created).min(now))
+}
+
+/// The answer to `lookup-self`.
+pub fn describe_token(session: &Session, token: &str, path: &str, created: UnixMs, end: Option<UnixMs>) -> RouteResult {
+    let identity = session.caller()?.id().to_string();
+    let (creation_time, now) = (created.0 / 1_000, session.now());
+    let creation_ttl = end.map_or(0, |end| (end.0 / 1_000).saturating_sub(creation_time));
+
+    let mut data = json!({
+        "id": token, "accessor": credential_id(session), "display_name": identity, "meta": { "identity": identity },
+        "path": path, "policies": [], "entity_id": "", "orphan": true, "num_uses": 0, "type": "service",
+        "creation_time": creation_time, "issue_time": format_time(created), "creation_ttl": creation_ttl,
+        "ttl": seconds_left(session, end), "expire_time": end.map(format_time), "explicit_max_ttl": 0,
+        "renewable": end.is_some(),
+    });
+
+    // node-vault-client adds `ttl` to this time, or else to `creation_time`. It would then give up a token at half its lifetime.
+    if end.is_some() {
+        data["last_renewal_time"] = (now.0 / 1_000).into();
+        data["last_renewal"] = format_time(now).into();
+    }
+    Ok(TransitReply::with_data(data))
+}
+
+fn format_time(time: UnixMs) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(time.0)).to_string()
+}
+
+fn reply_with_token(session: &Session, token: &str, end: Option<UnixMs>) -> RouteResult {
+    let metadata = json!({ "identity": session.caller()?.id().to_string() });
+    Ok(auth_reply(token, &credential_id(session), metadata, seconds_left(session, end)))
 }
 
 /// Spring Vault replaces only tokens that are `renewable`: it logs in again when a renewal leaves little time.
-fn reply_with_token(session: &Session, token: &str, end: Option<UnixMs>) -> RouteResult {
+pub fn auth_reply(token: &str, accessor: &str, metadata: Value, lease_seconds: u64) -> TransitReply {
     let mut reply = TransitReply::with_data(Value::Null);
     reply.json["auth"] = json!({
-        "client_token": token, "accessor": credential_id(session), "policies": [], "token_policies": [],
-        "metadata": { "identity": session.caller()?.id().to_string() },
-        "lease_duration": seconds_left(session, end), "renewable": end.is_some(),
+        "client_token": token, "accessor": accessor, "policies": [], "token_policies": [], "metadata": metadata,
+        "lease_duration": lease_seconds, "renewable": lease_seconds > 0,
+        "entity_id": "", "token_type": "service", "orphan": true, "mfa_requirement": null, "num_uses": 0,
     });
-    Ok(reply)
+    reply
 }
 
 fn credential_id(session: &Session) -> String {
