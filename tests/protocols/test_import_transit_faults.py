@@ -4,9 +4,11 @@ import base64
 import contextlib
 import json
 import os
+import re
 import runpy
 import threading
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -15,7 +17,7 @@ import requests
 from claviger_tests import TOP, Node, b64, run
 from claviger_tests.aws import AwsCaller, aws_refusal
 from claviger_tests.clients import connect_google
-from claviger_tests.openbao import TOKEN, OldServer, Refused, Transit, connect_to_node
+from claviger_tests.openbao import TOKEN, OldServer, Refused, Transit, connect_to_node, end_sharing
 from claviger_tests.transit_values import CARD, CONTEXT
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -33,6 +35,18 @@ def target(node: Node, tenant: str) -> Transit:
 def list_versions(node: Node, tenant: str) -> dict[str, list[int]]:
     keys = node.admin("key", "list", "--tenant", tenant)["keys"]
     return {key["name"].split("/")[-1]: [version["number"] for version in key["versions"]] for key in keys if "claviger-import" not in key["name"]}
+
+
+def create_reader_token(old: OldServer, mount: str) -> str:
+    """It has only the rights that the import cannot do without."""
+    policy = f'path "{mount}/keys*" {{ capabilities = ["read", "list"] }}\npath "{mount}/export/*" {{ capabilities = ["read"] }}'
+    old.connect("sys").post(f"policies/acl/{mount}", policy=policy)
+    return old.connect("auth").send("POST", "token/create", dict(policies=[mount]))["auth"]["client_token"]
+
+
+def certify(private_key: str) -> str:
+    flags = "-subj", "/CN=signer", "-addext", "basicConstraints=CA:FALSE"
+    return run("openssl", "req", "-x509", "-key", "/dev/stdin", *flags, input=private_key)
 
 
 @contextlib.contextmanager
@@ -106,6 +120,7 @@ def test_a_second_import_adds_new_versions_and_refuses_other_secrets(old: OldSer
     for name in "behind", "both", "other":
         source.create(name, 2)
     old.import_keys(node, tenant, "--yes")
+    end_sharing(node, tenant)
     target.post("keys/behind/config", min_decryption_version=2)
     source.post("keys/behind/rotate")
     source.post("keys/both/rotate")
@@ -115,15 +130,75 @@ def test_a_second_import_adds_new_versions_and_refuses_other_secrets(old: OldSer
     source.create("other", 4)
 
     keys = old.import_keys(node, tenant, "--yes")
-    assert keys["behind"]["state"] == "copied"
     assert "both servers have rotated this key" in keys["both"]["reason"]
     assert "another key has this name" in keys["other"]["reason"]
     assert list_versions(node, tenant) == dict(behind=[1, 2, 3], both=[1, 2, 3], other=[1, 2])
     assert target.get("keys/behind")["min_decryption_version"] == 2
-    assert "--min-decrypt-version 1" in keys["behind"]["warnings"][0]
+    assert "--min-decrypt-version 1" in keys["behind"]["drift"][0]["message"]
 
     source.post("keys/other/config", min_decryption_version=3)
     assert "shares no version" in old.import_keys(node, tenant, "other", "--yes")["other"]["reason"]
+
+
+def test_old_versions_keep_their_dates_and_move_without_an_hmac_key(old: OldServer, node: Node, source: Transit, target: Transit, tenant: str):
+    """Vault before 0.6.2 made no HMAC keys."""
+    dates = {"1": 1_450_000_000, "2": 1_500_000_000}
+    for name, options in dict(cipher={}, signer=dict(type="ed25519")).items():
+        source.create(name, 2, allow_plaintext_backup=True, **options)
+        backup = json.loads(base64.b64decode(source.get(f"backup/{name}")["backup"]))
+        for number, seconds in dates.items():
+            backup["policy"]["keys"][number] |= dict(creation_time=seconds, time=datetime.fromtimestamp(seconds, UTC).isoformat())
+        backup["policy"]["keys"]["1"]["hmac_key"] = None
+        source.post(f"restore/{name}", backup=b64(json.dumps(backup).encode()), force=True)
+    source.create("mac", 8, type="hmac", key_size=32)
+    stored = source.post("encrypt/cipher", plaintext=CARD, key_version=1)["ciphertext"]
+
+    keys = old.import_keys(node, tenant, "--yes")
+    assert {key["state"] for key in keys.values()} == {"copied"}
+    assert "no HMAC key for version 1" in keys["cipher"]["warnings"][0]
+    assert target.post("decrypt/cipher", ciphertext=stored)["plaintext"] == CARD
+    assert target.post("hmac/cipher", input=CARD) == source.post("hmac/cipher", input=CARD)
+    assert {key["state"] for key in old.import_keys(node, tenant, "--yes").values()} == {"unchanged"}
+
+    def list_dates(name: str) -> list[float]:
+        versions = node.admin("key", "get", name, "--tenant", tenant)["key"]["versions"]
+        return [datetime.fromisoformat(version["create_time"]).timestamp() for version in versions]
+
+    assert list_dates("cipher") == list(dates.values())
+    assert list_dates("signer") == list(dates.values())
+    assert list_dates("mac") == sorted(list_dates("mac")), "the old server shows no dates for this type"
+
+
+def test_the_plan_names_the_settings_that_do_not_move_and_those_it_may_not_read(old: OldServer, node: Node, source: Transit, tenant: str):
+    def plan(**variables: str) -> dict:
+        done = old.run_import(node, tenant, "--output", "json", **variables)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return json.loads(done.stdout)
+
+    source.create("plain")
+    usual = plan()["differences"]
+
+    source.post("config/keys", disable_upsert=True)
+    source.post("cache-config", size=500)
+    source.get("wrapping_key")
+    old.connect("sys").post(f"mounts/{tenant}/tune", default_lease_ttl="1h", audit_non_hmac_request_keys=["context"])
+    source.create("saved", allow_plaintext_backup=True, auto_rotate_period="48h")
+    source.create("signer", 2, type="ecdsa-p256")
+    source.post("keys/signer/set-certificate", certificate_chain=certify(source.get("export/signing-key/signer")["keys"]["2"]))
+
+    report = plan()
+    expected = [
+        r"HMACs of asymmetric keys \(signer\)", r"certificate chains.*\(signer\)",
+        r"allow_plaintext_backup.*\(saved\)", r"auto_rotate_period.*\(saved\)", "disable_upsert", "cache size of 500", "wrapping_key",
+        "default_lease_ttl of 3600", r"audit_non_hmac_request_keys \(context\)",
+    ]
+    for pattern, line in zip(expected, report["differences"][len(usual) :], strict=True):
+        assert re.search(pattern, line)
+    assert [key["name"] for key in report["keys"]] == ["plain", "saved", "signer"]
+    assert report["unread_settings"] == []
+
+    unread = plan(VAULT_TOKEN=create_reader_token(old, tenant))["unread_settings"]
+    assert unread == [f"{tenant}/config/keys", f"{tenant}/cache-config", f"sys/mounts/{tenant}/tune"]
 
 
 def test_an_interrupted_import_continues_and_no_secret_is_printed(old: OldServer, node: Node, source: Transit, tenant: str):
@@ -168,10 +243,7 @@ def test_probes_catch_an_export_that_is_not_the_key_in_use(old: OldServer, node:
         keys = old.import_keys(node, tenant, "--yes", VAULT_ADDR=address)
     assert all("unknown format" in key["reason"] for key in keys.values()), keys
 
-    policy = f'path "{tenant}/keys*" {{ capabilities = ["read", "list"] }}\npath "{tenant}/export/*" {{ capabilities = ["read"] }}'
-    old.connect("sys").post("policies/acl/reader", policy=policy)
-    token = old.connect("auth").send("POST", "token/create", dict(policies=["reader"]))["auth"]["client_token"]
-    keys = old.import_keys(node, tenant, "--yes", VAULT_TOKEN=token)
+    keys = old.import_keys(node, tenant, "--yes", VAULT_TOKEN=create_reader_token(old, tenant))
     assert keys["cipher"]["state"] == "copied" and "was not tested" in keys["cipher"]["warnings"][0]
     assert f"not valid for {tenant}/hmac/mac" in keys["mac"]["reason"]
 
@@ -186,6 +258,7 @@ def test_the_command_reads_the_settings_of_bao_and_explains_wrong_ones(old: OldS
     )
     done = old.run_import(node, "Teams/a b/", "--tenant", tenant, "--yes", **settings)
     assert f"programs must use the mount {tenant}" in done.stdout, done.stderr
+    assert "the namespace shop: programs must stop sending it" in done.stdout
     assert list_versions(node, tenant) == dict(inside=[1])
 
     source.create("k")
@@ -218,6 +291,7 @@ def test_ciphertexts_are_read_as_vault_reads_them(old: OldServer, node: Node, so
     source.create("rsa", type="rsa-2048")
     source.post("keys/plain/config", min_encryption_version=2)
     old.import_keys(node, tenant, "--rsa-decrypt=rsa", "--yes")
+    end_sharing(node, tenant)
 
     # The nonce is the start of one of our headers, and the version is that of Vault's first releases.
     nonce, key = b"CLAV\1\1\0\0" + os.urandom(4), base64.b64decode(source.get("export/encryption-key/plain")["keys"]["1"])
@@ -249,7 +323,6 @@ def test_ciphertexts_are_read_as_vault_reads_them(old: OldServer, node: Node, so
         ("does not sign", "sign/plain", dict(input=CARD)),
         ("cannot sign", "sign/rsa", dict(input=CARD)),
         ("type", "keys/new", dict(type="TRANSIT_AES_256_GCM_CONVERGENT")),
-        ("not supported", "keys/new", dict(derived=True, convergent_encryption=True)),
     ]:
         with pytest.raises(Refused, match=f"^400.*{message}"):
             target.post(path, **fields)

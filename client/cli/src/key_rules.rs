@@ -42,12 +42,6 @@ pub async fn fetch_cluster_rules(client: &Client) -> Result<KeyRules, Failure> {
     Ok(from_proto(policy.unwrap_or_default().rules.as_ref()))
 }
 
-/// Only the tenant's own rules, without the cluster's.
-pub async fn fetch_tenant_rules(client: &Client, tenant: &str) -> Result<KeyRules, Failure> {
-    let policy = client.get_tenant(&format!("tenants/{tenant}")).await?.tenant;
-    Ok(from_proto(policy.unwrap_or_default().key_rules.as_ref()))
-}
-
 /// The rules that apply to this key of their tenant.
 pub fn for_key(rules: KeyRules, key: &v1::Key) -> KeyRules {
     if key.exempt_time.is_some() { KeyRules { rotation_period_max_ms: 0, ..rules } } else { rules }
@@ -133,8 +127,34 @@ pub fn explain_request(request: &v1::UpdateKeyPolicyRequest) -> String {
             period::to_text(time)
         )
     });
+    let transit_move = match request.shared_with_old_server {
+        Some(true) => " The tenant becomes shared with its old Vault server, so its imported keys stop rotating.",
+        Some(false) => {
+            " The tenant's move from Vault ends, so programs can create and rotate keys that the old server lacks."
+        }
+        None => "",
+    };
+
     format!(
-        "The call changes the rules for the keys of {scope}, and may loosen them.{values}{}",
+        "The call changes the rules for the keys of {scope}, and may loosen them.{values}{}{transit_move}",
         cut_off.unwrap_or_default()
     )
+}
+
+/// The value in JSON. None if no move has begun.
+pub fn transit_move_name(state: v1::TransitMove) -> Option<&'static str> {
+    match state {
+        v1::TransitMove::Unspecified => None,
+        v1::TransitMove::Shared => Some("shared"),
+        v1::TransitMove::Finished => Some("finished"),
+    }
+}
+
+/// The value of `shared_with_old_server`, with its meaning. None if no move has begun.
+pub fn describe_transit_move(state: v1::TransitMove) -> Option<&'static str> {
+    match state {
+        v1::TransitMove::Unspecified => None,
+        v1::TransitMove::Shared => Some("on: Transit creates no key, and imported keys do not rotate"),
+        v1::TransitMove::Finished => Some("off: the move is finished, and new Transit keys have Vault's format"),
+    }
 }

@@ -19,6 +19,7 @@ mod regions;
 pub mod rotation_age;
 #[cfg(test)]
 mod tests;
+mod transit_move;
 
 pub use finding::{CheckFinding, CheckKind, CheckResult, FindingSubject, Severity};
 

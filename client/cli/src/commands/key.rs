@@ -22,6 +22,7 @@ mod versions;
 
 pub use alias::{TenantAliases, list_all_aliases, parse_alias_name};
 pub use hsm::{confirm_backup_command, warn_to_back_up};
+pub use import_transit::{format_share_command, has_imported_version, is_import_wrapping_key};
 pub use key_file::read_public_key;
 pub use list::{TenantKeys, describe_unreadable};
 

@@ -104,6 +104,8 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
         }
         TenantVerb::Set(args) => update_policy(&client, args.named.full_name(settings)?, &args).await?,
     };
+    let tenant = tenant.unwrap_or_default();
+    let transit_move = tenant.transit_move();
     let v1::Tenant {
         name,
         rotation_period,
@@ -113,13 +115,14 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
         objects_max,
         objects,
         ..
-    } = tenant.unwrap_or_default();
+    } = tenant;
     crate::tenant_typo::warn_if_tenant_is_empty(&client, &name).await;
     let has_quota = keys_max > 0;
     let json = json!({
         "name": name, "rotation_period_seconds": period::to_seconds(rotation_period), "destroy_scheduled_seconds": period::to_seconds(wait),
         "keys_max": has_quota.then_some(keys_max), "keys": has_quota.then_some(keys),
         "objects_max": (objects_max > 0).then_some(objects_max), "objects": (objects_max > 0).then_some(objects),
+        "transit_move": crate::key_rules::transit_move_name(transit_move),
     });
     let row = [
         Some(name),
@@ -129,10 +132,12 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
         (objects_max > 0).then(|| format!("{objects} of {objects_max}")),
     ];
     let row = row.map(|cell| cell.unwrap_or_else(|| "not set".into())).to_vec();
-    Ok(CommandReport::new(
-        json!({ "tenant": json, "revision": revision }),
-        format_table(&["tenant", "rotate every", "destroy after", "quota", "objects"], &[row]),
-    ))
+    let mut text = format_table(&["tenant", "rotate every", "destroy after", "quota", "objects"], &[row]);
+    if let Some(state) = crate::key_rules::describe_transit_move(transit_move) {
+        text += &format!("\n\nshared_with_old_server is {state}");
+    }
+
+    Ok(CommandReport::new(json!({ "tenant": json, "revision": revision }), text))
 }
 
 /// The quota of objects has a call of its own.

@@ -4,6 +4,7 @@
 use super::finding::{EXPIRES_SOON_MS, Severity};
 use super::objects::{is_object_in_use, object_age_ms};
 use super::rotation_age::{RotationAge, rotation_age};
+use super::transit_move::is_convergent;
 use crate::commands::key::confirm_backup_command;
 use crate::display::{is_in_hsm, pluralize, primary_version, shell_quote, to_unix_ms};
 use crate::{key_rules, period};
@@ -108,7 +109,7 @@ fn find_rotation_violation(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Optio
         }
         _ if age.ms > max_ms && age.is_overdue => (
             format!("its primary version is {} old", pluralize(age.ms / DAY_MS, "day")),
-            suggest_rotation_with_risks(key),
+            suggest_exemption_for_lookups(key).unwrap_or_else(|| suggest_rotation_with_risks(key)),
         ),
         Some(_) if to_unix_ms(key.next_rotation_time.as_ref()) > newest.plus_ms(max_ms + DAY_MS).max(now) => {
             ("its next rotation is too late".to_owned(), set_period)
@@ -137,6 +138,18 @@ pub fn suggest_rotation(key: &v1::Key) -> String {
         );
     }
     format!("claviger key rotate {name}")
+}
+
+/// For a Transit key whose outputs programs usually look up. After a rotation, they would find no stored row.
+pub(super) fn suggest_exemption_for_lookups(key: &v1::Key) -> Option<String> {
+    let is_looked_up = is_convergent(key) || key.algorithm == Algorithm::TransitHmac as i32;
+
+    is_looked_up.then(|| {
+        format!(
+            "claviger key policy --exempt {}  # a rotation breaks lookups by HMAC or convergent ciphertext, unless programs send key_version",
+            shell_quote(&key.name)
+        )
+    })
 }
 
 fn suggest_rotation_with_risks(key: &v1::Key) -> String {

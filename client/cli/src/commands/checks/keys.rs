@@ -5,16 +5,17 @@ use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, FindingSubject};
 use super::key_policy::{
     RuleViolation, choose_severity_before_breach, describe_old_signer, find_key_violations, find_object_violations,
-    suggest_rotation, suggest_search_for_old_signers,
+    suggest_exemption_for_lookups, suggest_rotation, suggest_search_for_old_signers,
 };
 use super::nodes::on_host;
 use super::objects::{describe_object, find_old_object};
-use super::rotation_age::{is_transit_cipher, rotation_age};
+use super::rotation_age::rotation_age;
+use super::transit_move::{ImportTraces, explain_pause, find_imported_primary, is_convergent, is_rotation_paused};
 use crate::commands::key::{TenantAliases, describe_unreadable};
 use crate::commands::object::{TenantObjects, fetch_restorable_objects};
 use crate::display::{format_relative, name_with_aliases, pluralize, shell_quote, version_state_label};
 use crate::failure::Failure;
-use crate::key_rules::{self, fetch_cluster_rules, fetch_tenant_rules};
+use crate::key_rules::{self, fetch_cluster_rules};
 use crate::rights::read::OwnRights;
 use crate::tenant_typo::list_all_tenants;
 use claviger_client::{Client, v1};
@@ -37,8 +38,9 @@ pub async fn check_keys(
         };
         let cluster_rules = fetch_cluster_rules(client).await?;
         for tenant in tenants {
-            let rules = cluster_rules.combine(fetch_tenant_rules(client, &tenant).await?);
-            scan.check_keys(client, &tenant, rules, now).await?;
+            let policy = client.get_tenant(&format!("tenants/{tenant}")).await?.tenant.unwrap_or_default();
+            let rules = cluster_rules.combine(key_rules::from_proto(policy.key_rules.as_ref()));
+            scan.check_keys(client, &tenant, rules, policy.transit_move(), now).await?;
             scan.check_objects(client, &tenant, rules, now).await?;
         }
         Ok::<_, Failure>(())
@@ -85,23 +87,35 @@ struct KeyScan {
 }
 
 impl KeyScan {
-    async fn check_keys(&mut self, client: &Client, tenant: &str, rules: KeyRules, now: UnixMs) -> Result<(), Failure> {
+    async fn check_keys(
+        &mut self,
+        client: &Client,
+        tenant: &str,
+        rules: KeyRules,
+        transit_move: v1::TransitMove,
+        now: UnixMs,
+    ) -> Result<(), Failure> {
         let aliases = TenantAliases::fetch(client, tenant).await?;
         let mut request =
             v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: 256, ..Default::default() };
         let mut unreadable = 0;
+        let mut traces = ImportTraces::default();
         loop {
             let page = client.list_keys(request.clone()).await?;
             for key in &page.keys {
                 let short = describe_key(&key.name, aliases.of_key(&key.name));
-                self.findings.extend(find_key_risks(key, &short, rules, now));
+                self.findings.extend(find_key_risks(key, &short, rules, transit_move, now));
+                traces.add_key(key);
+
+                if page.waiting_rotations.contains(&key.name) {
+                    let waiting = describe_waiting_rotation(&key.name, aliases.of_key(&key.name));
+                    let is_paused = is_rotation_paused(key, transit_move);
+                    self.findings.push(if is_paused { explain_pause(waiting, key) } else { waiting });
+                }
                 self.destructions.extend(PendingDestruction::list_for_key(key, &short));
                 self.unscheduled_keys +=
                     usize::from(key.rotation_period.is_none() && rotation_age(key, rules, now).is_some());
             }
-            self.findings.extend(
-                page.waiting_rotations.iter().map(|name| describe_waiting_rotation(name, aliases.of_key(name))),
-            );
             self.keys += page.keys.len();
             unreadable += u64::from(page.unreadable_keys);
             if page.next_page_token.is_empty() {
@@ -110,6 +124,7 @@ impl KeyScan {
             request.page_token = page.next_page_token;
         }
 
+        self.findings.extend(traces.describe_move(tenant, transit_move));
         self.add_unreadable(tenant, unreadable, "key");
         Ok(())
     }
@@ -182,6 +197,7 @@ pub(super) fn find_key_risks(
     key: &v1::Key,
     short: &str,
     rules: KeyRules,
+    transit_move: v1::TransitMove,
     now: UnixMs,
 ) -> impl Iterator<Item = CheckFinding> {
     let rules = key_rules::for_key(rules, key);
@@ -189,13 +205,6 @@ pub(super) fn find_key_risks(
 
     let mut findings = Vec::new();
     let primary = crate::display::primary_version(key).filter(|primary| version_state_label(primary) == "enabled");
-    if is_transit_cipher(key) && primary.is_some_and(|primary| primary.imported) {
-        let message = format!(
-            "{short} still encrypts with a version from Vault or OpenBao, whose age and use are unknown here. Rotate it after the \
-             old server has stopped serving it. Programs that look up its convergent ciphertexts or HMACs must first send key_version."
-        );
-        findings.push(Note.finding(message, format!("claviger key rotate {quoted}")));
-    }
 
     let awaits_backup = |object: &v1::HsmObject| object.version == key.primary_version && object.awaits_backup;
     if primary.is_some() && key.hsm_objects.iter().any(awaits_backup) {
@@ -204,11 +213,23 @@ pub(super) fn find_key_risks(
         findings.push(Note.finding(message, confirm));
     }
 
+    let is_paused = is_rotation_paused(key, transit_move);
+    let imported_primary = find_imported_primary(key, short).filter(|_| !is_paused);
+    // Without a schedule or a rule, age alone is no reason to rotate these keys, or one that already has a note.
+    let is_age_ignored = is_paused || is_convergent(key) || imported_primary.is_some();
+    let must_rotate = key.rotation_period.is_some() || rules.rotation_period_max_ms > 0;
+    findings.extend(imported_primary);
+
     let violations = find_key_violations(key, rules, now);
-    if violations.iter().all(|violation| violation.rule != "max_rotation_period") {
-        findings.extend(find_late_rotation(key, short, rules, now));
+    if violations.iter().all(|violation| violation.rule != "max_rotation_period") && (must_rotate || !is_age_ignored) {
+        let late = find_late_rotation(key, short, rules, now);
+        findings.extend(late.map(|finding| if is_paused { explain_pause(finding, key) } else { finding }));
     }
-    findings.extend(violations.into_iter().map(|violation| describe_violation(short, violation)));
+    for violation in violations {
+        let needs_rotation = ["max_rotation_period", "forbid_import"].contains(&violation.rule);
+        let finding = describe_violation(short, violation);
+        findings.push(if needs_rotation && is_paused { explain_pause(finding, key) } else { finding });
+    }
 
     findings.into_iter().map(|finding| finding.about(FindingSubject::Key(key.name.clone())))
 }
@@ -225,9 +246,8 @@ fn find_late_rotation(key: &v1::Key, short: &str, rules: KeyRules, now: UnixMs) 
              max_rotation_period {}, unless you rotate it.",
             describe_due_time(due, now)
         );
-        return Some(
-            choose_severity_before_breach(due, max_ms, now).finding(message, suggest_rotation(key)).due_at(due),
-        );
+        let fix = suggest_exemption_for_lookups(key).unwrap_or_else(|| suggest_rotation(key));
+        return Some(choose_severity_before_breach(due, max_ms, now).finding(message, fix).due_at(due));
     }
 
     if age.version < key.primary_version {

@@ -185,7 +185,9 @@ fn signing_key_is_judged_by_the_versions_that_sign() {
 
 #[test]
 fn doctor_warns_two_weeks_before_a_key_breaks_the_rule_unless_it_is_exempt() {
-    let judge = |key: &v1::Key| severities(keys::find_key_risks(key, "k", rule_of_90_days(), NOW));
+    let judge = |key: &v1::Key| {
+        severities(keys::find_key_risks(key, "k", rule_of_90_days(), v1::TransitMove::Unspecified, NOW))
+    };
     let of_age = |days: u64| signing_key(&[(1_000 - days, None)], 1, None);
     assert_eq!([75, 76, 91].map(|days| judge(&of_age(days))), [[Note], [Warning], [Warning]]);
     assert_eq!(judge(&v1::Key { exempt_time: day(999), ..of_age(400) }), []);
@@ -200,6 +202,34 @@ fn doctor_warns_two_weeks_before_a_key_breaks_the_rule_unless_it_is_exempt() {
         severities(objects::find_old_object(&object, rule_of_90_days(), NOW))
     };
     assert_eq!([75, 76].map(judge_object), [vec![], vec![Warning]]);
+}
+
+#[test]
+fn doctor_advises_no_rotation_that_breaks_lookups_or_that_the_nodes_refuse() {
+    use v1::Algorithm::{TransitAes256Gcm, TransitAes256GcmConvergent, TransitHmac};
+    use v1::TransitMove::{Finished, Shared};
+
+    let list_fixes = |algorithm: v1::Algorithm, period_days, rules, transit_move| {
+        let mut key = signing_key(&[(100, None)], 1, period_days);
+        key.name = "tenants/a/keys/k".into();
+        key.set_algorithm(algorithm);
+        key.versions[0].imported = true;
+
+        let findings = keys::find_key_risks(&key, "k", rules, transit_move, NOW);
+        Vec::from_iter(findings.map(|finding| finding.fix.split("  #").next().unwrap().to_owned()))
+    };
+    let no_rules = KeyRules::default();
+    let end_sharing = ["claviger key policy --tenant a --shared-with-old-server=false"];
+    let exempt = ["claviger key policy --exempt tenants/a/keys/k"];
+
+    assert_eq!(list_fixes(TransitAes256Gcm, None, no_rules, Finished), ["claviger key rotate tenants/a/keys/k"]);
+    assert!(list_fixes(TransitAes256GcmConvergent, None, no_rules, Finished).is_empty());
+    assert_eq!(list_fixes(TransitAes256GcmConvergent, None, rule_of_90_days(), Finished), exempt);
+    assert_eq!(list_fixes(TransitHmac, None, rule_of_90_days(), Finished), exempt);
+
+    assert!(list_fixes(TransitAes256Gcm, None, no_rules, Shared).is_empty());
+    assert_eq!(list_fixes(TransitAes256Gcm, Some(30), no_rules, Shared), end_sharing);
+    assert_eq!(list_fixes(TransitAes256Gcm, None, rule_of_90_days(), Shared), end_sharing);
 }
 
 #[test]

@@ -1,11 +1,18 @@
 //! `claviger key import-transit`: copies the keys of a Transit mount from Vault or OpenBao.
 
+mod compare;
 mod copy;
+mod differences;
+mod drift;
 mod export;
+mod mark;
 mod old_server;
+mod outcome;
 mod plan;
 mod report;
 mod tls;
+
+pub use mark::{format_share_command, has_imported_version, is_import_wrapping_key};
 
 use super::TenantKeys;
 use crate::display::{pluralize, quote_unless_plain};
@@ -14,31 +21,45 @@ use crate::key_rules;
 use crate::output::{CommandReport, warn};
 use crate::settings::CliSettings;
 use clap::Args;
-use claviger_client::{Client, v1};
+use claviger_client::{Client, Error, v1};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::keys::rules::KeyRules;
 use claviger_core::name::{KeyName, Segment};
+use compare::{KeyComparer, find_key};
 use copy::KeyImporter;
+use differences::MountSettings;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use mark::{TenantMark, find_earlier_import};
 use old_server::{OldServer, OldServerError};
+use outcome::{KeyOutcome, KeyState};
 use plan::{KeyPlan, OldKey, RsaUse};
-use report::{KeyOutcome, KeyState};
+use report::ImportReport;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const EXAMPLES: &str = "\
-Without --yes, the command only shows what it would copy. It never changes the old server, and you can run it again at \
-any time. It exits 1 if it skips a key, or if a key waits for approval. The tenant is the mount's name, unless you give \
---tenant.
+Without --yes, the command only shows what it would copy, and what does not move. It never changes the old server, and \
+you can run it again at any time. The tenant is the mount's name, unless you give --tenant.
+
+The first import marks the tenant as shared with the old server. Programs then create no key in it through Transit, and \
+imported keys do not rotate. To end that, run `claviger key policy --tenant TENANT --shared-with-old-server=false`.
+
+Each later run compares both servers, version by version. Without --yes, it compares dates and public keys, but no \
+secrets. The command exits 1 if the servers have drifted apart, if it skips a key, or if a change waits for approval. A \
+version that is missing here counts as drift. Unless you name keys, so does a key that only one server has.
 
 The command finds the old server as `vault` and `bao` do. It reads VAULT_ADDR, VAULT_TOKEN or ~/.vault-token, \
 VAULT_NAMESPACE, VAULT_CACERT, VAULT_CAPATH, VAULT_CLIENT_CERT, VAULT_CLIENT_KEY and VAULT_TLS_SERVER_NAME. The same \
-names with BAO_ come first. The token must be able to list and read MOUNT/keys, and to read MOUNT/export.
+names with BAO_ come first. The token must be able to list and read MOUNT/keys, and to read MOUNT/export. To show the \
+mount's settings, it must read MOUNT/config/keys, MOUNT/cache-config and sys/mounts/MOUNT/tune.
 
 Examples:
   claviger key import-transit transit
   claviger key import-transit transit --rsa-sign releases --rsa-decrypt sops --yes
   claviger key import-transit teams/shop orders invoices --tenant shop --yes";
 
+/// The old server lists this beside the keys, once a caller has read `wrapping_key`.
+const WRAPPING_KEY_FOLDER: &str = "import/";
 const CONCURRENT_KEYS: usize = 8;
 /// Without a terminal, a line of progress is printed after this many keys.
 const KEYS_PER_PROGRESS_LINE: u64 = 100;
@@ -49,7 +70,7 @@ pub struct ImportTransitArgs {
     /// The path of the Transit engine on the old server.
     #[arg(value_name = "MOUNT")]
     mount: String,
-    /// Copy only these keys [default: all].
+    /// Copy and compare only these keys [default: all].
     #[arg(value_name = "KEY")]
     names: Vec<String>,
     /// An RSA key that signs. Each RSA key has only one use here, which you cannot change. Can be repeated.
@@ -92,34 +113,64 @@ pub async fn run(args: ImportTransitArgs, settings: &CliSettings) -> Result<Comm
     let server = OldServer::from_environment(mount)?;
     let client = settings.client_for_slow_calls()?;
 
-    let rules = fetch_rules(&client, &tenant).await?;
-
-    let names = match args.names.is_empty() {
-        true => server.list_keys().await?,
-        false => args.names.iter().cloned().collect(),
+    // A caller with only the right `manage` may not read the tenant.
+    let policy = match client.get_tenant(&format!("tenants/{tenant}")).await {
+        Err(Error::Denied { .. }) => None,
+        answer => answer?.tenant,
     };
-    let rsa_uses = collect_rsa_uses(&args, &names)?;
-    let existing = TenantKeys::fetch(&client, tenant.as_str()).await?.keys;
+    let rules = fetch_rules(&client, policy.as_ref()).await?;
+    let level = FeatureLevel(client.cluster_status().await?.feature_level);
+    let mut existing = TenantKeys::fetch_without_aliases(&client, tenant.as_str()).await?.keys;
+    let mut mark = TenantMark::new(policy.as_ref(), &existing, level);
 
-    let planner = KeyPlanner { server: &server, tenant: &tenant, existing: &existing, rsa_uses, rules };
-    let mut outcomes = run_with_progress("read", &names, |name| planner.plan_key(name)).await?;
-    if args.yes && outcomes.iter().any(|outcome| outcome.plan.is_some()) {
-        outcomes = copy_keys(&server, &client, &tenant, outcomes).await?;
+    let is_whole_mount = args.names.is_empty();
+    let mut names = if is_whole_mount { server.list_keys().await? } else { args.names.iter().cloned().collect() };
+    let has_wrapping_key = is_whole_mount && names.remove(WRAPPING_KEY_FOLDER);
+    if names.is_empty() && find_earlier_import(&existing).is_none() {
+        return Err(server.describe_empty_mount());
     }
 
-    Ok(report::build_report(&server, &tenant, &outcomes, args.yes))
+    let rsa_uses = collect_rsa_uses(&args, &names)?;
+    let planner = KeyPlanner { server: &server, tenant: &tenant, existing: &existing, rsa_uses, rules };
+    let mut outcomes = run_with_progress("read", &names, |name| planner.plan_key(name)).await?;
+    let mount_settings = MountSettings::read(&server, has_wrapping_key).await;
+
+    if args.yes && outcomes.iter().any(|outcome| outcome.plan.is_some()) {
+        let marks_tenant = mark == TenantMark::Planned;
+        let importer = KeyImporter::new(&client, &tenant, marks_tenant).await?;
+        if marks_tenant {
+            mark = TenantMark::set(&client, &tenant).await?;
+        }
+
+        outcomes = copy_keys(&server, &importer, outcomes).await?;
+        existing = TenantKeys::fetch_without_aliases(&client, tenant.as_str()).await?.keys;
+    }
+
+    let comparer = KeyComparer { client: &client, keys: &existing, is_whole_mount };
+    let comparisons = stream::iter(outcomes).map(|outcome| comparer.compare_key(outcome));
+    let mut outcomes: Vec<_> = comparisons.buffered(CONCURRENT_KEYS).try_collect().await?;
+    outcomes.extend(comparer.list_keys_only_here(&outcomes));
+
+    let report = ImportReport {
+        server: &server,
+        tenant: &tenant,
+        settings: mount_settings,
+        mark,
+        outcomes,
+        has_copied: args.yes,
+    };
+    Ok(report::build_report(&report))
 }
 
 /// The plan must know what the nodes will refuse, because the user cannot undo making a key exportable.
-async fn fetch_rules(client: &Client, tenant: &Segment) -> Result<KeyRules, Failure> {
+async fn fetch_rules(client: &Client, tenant: Option<&v1::Tenant>) -> Result<KeyRules, Failure> {
     let Some(status) = client.backup_status().await? else {
         return Err(Failure::new("Transit keys need a higher feature level")
             .with_next_step("finish the upgrade; `claviger operator status` shows what the level waits for"));
     };
 
     let cluster_rules = key_rules::from_proto(status.key_policy.unwrap_or_default().rules.as_ref());
-    // A caller with only the right `manage` may not read the tenant's rules.
-    let tenant_rules = key_rules::fetch_tenant_rules(client, tenant.as_str()).await.unwrap_or_default();
+    let tenant_rules = key_rules::from_proto(tenant.and_then(|tenant| tenant.key_rules.as_ref()));
 
     Ok(cluster_rules.combine(tenant_rules))
 }
@@ -170,18 +221,24 @@ impl KeyPlanner<'_> {
             Ok(key) => KeyName { tenant: self.tenant.clone(), key },
             Err(problem) => return Ok(KeyOutcome::unread(name, format!("its name is not valid here: {problem}"))),
         };
-        let old: OldKey = match self.server.read(&["keys", name]).await.map_err(KeyError::from) {
+        let old: OldKey = match self.server.read(&["keys", name]).await {
             Ok(old) => old,
-            Err(KeyError::Skipped(reason)) => return Ok(KeyOutcome::unread(name, reason)),
-            Err(KeyError::Fatal(failure)) => return Err(failure),
+            Err(OldServerError::Unavailable(failure)) => return Err(failure),
+            Err(absent @ OldServerError::NotFound(_)) => {
+                return Ok(KeyOutcome::absent(name, KeyState::Skipped(absent.to_string())));
+            }
+            Err(refusal) => return Ok(KeyOutcome::unread(name, refusal.to_string())),
         };
         if old.is_from_claviger() {
             return Err(Failure::new(format!("{} is a Claviger node", self.server.address()))
                 .with_next_step("set VAULT_ADDR or BAO_ADDR, and the token, to the values for the old server"));
         }
 
-        let full_name = name_here.to_string();
-        let existing = self.existing.binary_search_by(|key| key.name.cmp(&full_name)).ok().map(|at| &self.existing[at]);
+        let existing = find_key(self.existing, name);
+        if existing.is_some_and(|here| old.is_copy_of_generated_key(here)) {
+            return Ok(KeyOutcome::without_plan(name, old, KeyState::Unchanged));
+        }
+
         let plan = KeyPlan::new(name_here, &old, existing, self.rsa_uses.get(name).copied(), self.rules);
         Ok(KeyOutcome::planned(name, old, plan))
     }
@@ -189,18 +246,16 @@ impl KeyPlanner<'_> {
 
 async fn copy_keys(
     server: &OldServer,
-    client: &Client,
-    tenant: &Segment,
+    importer: &KeyImporter<'_>,
     planned: Vec<KeyOutcome>,
 ) -> Result<Vec<KeyOutcome>, Failure> {
-    let importer = KeyImporter::new(client, tenant).await?;
-
     let copy_key = async |mut outcome: KeyOutcome| {
         let Some(plan) = &outcome.plan else { return Ok(outcome) };
         let copied = async {
             let exported = export::export_and_check(server, plan, &outcome.old).await?;
             outcome.is_unchecked = exported.is_unchecked;
-            importer.import_key(plan, &outcome.old, &exported.secrets).await
+            outcome.versions_without_hmac_key = exported.versions_without_hmac_key;
+            importer.import_key(plan, &outcome.old, &exported.secrets, &mut outcome.matches).await
         };
 
         outcome.state = match copied.await {

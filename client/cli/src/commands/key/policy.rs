@@ -35,6 +35,7 @@ Examples:
   claviger key policy --rotate-after-backup
   claviger key policy --serve-cut-off 12
   claviger key policy --tenant cards --serve-cut-off 0
+  claviger key policy --tenant transit --shared-with-old-server=false
   claviger key policy --exempt root-ca
   claviger key policy --forbid-exportable=false --max-rotation-period 0";
 
@@ -73,6 +74,10 @@ pub struct KeyPolicyArgs {
     /// them meanwhile. With --tenant, 0 opts out, and the cluster's value opts in again.
     #[arg(long, value_name = "HOURS", value_parser = period::parse_hours)]
     serve_cut_off: Option<Duration>,
+    /// With --tenant: the Vault server that the keys come from still serves them, so Transit creates no key here, and imported keys
+    /// do not rotate. `false` finishes the move: new Transit keys then have Vault's format.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    shared_with_old_server: Option<bool>,
     /// Exempt a key that must not rotate from --max-rotation-period, and end its schedule. Custodians must approve.
     #[arg(long, value_name = "KEY", conflicts_with = "end_exemption")]
     exempt: Option<String>,
@@ -111,6 +116,7 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
     let sets_rule = args.rotate_after_backup.is_some()
         || args.allow_kmip_without_backup.is_some()
         || args.serve_cut_off.is_some()
+        || args.shared_with_old_server.is_some()
         || change != KeyRulesChange::default();
 
     if let Some(key) = args.exempt.as_ref().or(args.end_exemption.as_ref()) {
@@ -133,11 +139,15 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
         // An older node would ignore the field.
         require_feature_level(&client, FeatureLevel::CUT_OFF, "--serve-cut-off").await?;
     }
+    if let Some(is_shared) = args.shared_with_old_server {
+        check_may_change_move(&client, tenant, is_shared).await?;
+    }
     if sets_rule {
         let mut request = key_rules::to_request(tenant, &change);
         request.rotate_after_backup = args.rotate_after_backup;
         request.allow_objects_without_backup = args.allow_kmip_without_backup;
         request.serve_cut_off = args.serve_cut_off;
+        request.shared_with_old_server = args.shared_with_old_server;
         client.update_key_policy(request).await?;
     }
     if change.rotation_period_max_ms.is_some_and(|ms| ms > 0) {
@@ -152,6 +162,23 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
         await_leases(&client).await?;
     }
     Ok(revocation::await_all_nodes(&client, report).await)
+}
+
+async fn check_may_change_move(client: &Client, tenant: Option<&str>, is_shared: bool) -> Result<(), Failure> {
+    let tenant = tenant.ok_or_else(|| {
+        Failure::new("--shared-with-old-server applies to one tenant").with_next_step("name it with --tenant")
+    })?;
+    // An older node would ignore the field.
+    require_feature_level(client, FeatureLevel::TRANSIT_MOVE, "--shared-with-old-server").await?;
+
+    if is_shared {
+        return Ok(());
+    }
+    let warning = format!(
+        "Programs can then create and rotate keys in {tenant}, which the old server cannot read. First block the old server's mount, \
+         and repeat `claviger key import-transit`: a key that is missing here would be created again, with other material."
+    );
+    confirm_only_if_interactive(&warning, "finish the move")
 }
 
 /// The rule protects a learner only once that learner has stored its lease.
@@ -206,10 +233,12 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
     let cluster_rules = key_rules::from_proto(status.key_policy.as_ref().and_then(|policy| policy.rules.as_ref()));
     let mut own_rules = KeyRules::default();
     let mut has_opted_out = false;
+    let mut transit_move = v1::TransitMove::Unspecified;
     if let Some(tenant) = tenant {
         let policy = client.get_tenant(&format!("tenants/{tenant}")).await?.tenant.unwrap_or_default();
         own_rules = key_rules::from_proto(policy.key_rules.as_ref());
         has_opted_out = policy.stops_when_cut_off;
+        transit_move = policy.transit_move();
         warn_if_tenant_is_empty(client, &format!("tenants/{tenant}")).await;
     }
     let rules = cluster_rules.combine(own_rules);
@@ -236,6 +265,10 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
     };
     rows.push(vec!["serve_cut_off".into(), cut_off_text]);
 
+    if let Some(text) = key_rules::describe_transit_move(transit_move) {
+        rows.push(vec!["shared_with_old_server".into(), text.into()]);
+    }
+
     let override_end = status.key_policy.as_ref().and_then(|policy| policy.allow_objects_without_backup_until);
     let override_end = override_end.filter(|end| to_unix_ms(Some(end)) > clock::now());
     if let Some(end) = &override_end {
@@ -251,6 +284,7 @@ async fn show(client: &Client, tenant: Option<&str>) -> Result<CommandReport, Fa
     json["serve_cut_off_seconds"] = json!(period::to_seconds(cut_off));
     if tenant.is_some() {
         json["tenant_rules"] = key_rules::to_json(own_rules);
+        json["transit_move"] = json!(key_rules::transit_move_name(transit_move));
     }
 
     let scope = tenant.map_or("in the whole cluster".to_owned(), |tenant| format!("in the tenant {tenant}"));

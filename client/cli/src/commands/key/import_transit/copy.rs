@@ -1,8 +1,10 @@
 //! Imports the versions and settings of one key. Each call can be repeated, and is the same call for custodians each time.
 
 use super::KeyError;
-use super::plan::{KeyPlan, NAME_TAKEN, OldKey, is_destroyed};
-use super::report::KeyState;
+use super::drift::{MaterialMatches, creation_seconds, describe_conflict, is_destroyed, name_versions};
+use super::mark::{MARKS_TENANT_LABEL, WRAPPING_KEY};
+use super::outcome::KeyState;
+use super::plan::{KeyPlan, OldKey};
 use crate::commands::key::transfer::{fetch_wrapping_key, wrap_key};
 use crate::failure::{Failure, find_approval_request};
 use claviger_client::{Client, Error, v1};
@@ -15,7 +17,6 @@ use claviger_core::name::Segment;
 use claviger_core::secret::SecretBytes;
 use std::collections::BTreeMap;
 
-const WRAPPING_KEY: &str = "claviger-import";
 /// The `key_size` that nodes report for an HMAC key without a label.
 const USUAL_KEY_BYTES: u32 = 32;
 
@@ -26,7 +27,7 @@ pub struct KeyImporter<'a> {
 }
 
 /// Why a call was not carried out yet.
-enum PendingApproval {
+pub enum PendingApproval {
     Request(String),
     /// The caller has as many requests as the cluster allows.
     NotRequested,
@@ -34,24 +35,29 @@ enum PendingApproval {
 
 impl<'a> KeyImporter<'a> {
     /// Creates the tenant's wrapping key, unless an earlier run has.
-    pub async fn new(client: &'a Client, tenant: &Segment) -> Result<KeyImporter<'a>, Failure> {
+    pub async fn new(client: &'a Client, tenant: &Segment, marks_tenant: bool) -> Result<KeyImporter<'a>, Failure> {
         let wrapping_key = format!("tenants/{tenant}/keys/{WRAPPING_KEY}");
         if crate::commands::key::is_key_missing(client, &wrapping_key).await {
-            let algorithm = Algorithm::RsaOaep4096Sha256Aes256 as i32;
-            client
-                .create_key(v1::CreateKeyRequest { name: wrapping_key.clone(), algorithm, ..Default::default() })
-                .await?;
+            let request = v1::CreateKeyRequest {
+                name: wrapping_key.clone(),
+                algorithm: Algorithm::RsaOaep4096Sha256Aes256 as i32,
+                labels: marks_tenant.then(|| (MARKS_TENANT_LABEL.into(), "true".into())).into_iter().collect(),
+                ..Default::default()
+            };
+            client.create_key(request).await?;
         }
 
         let recipient = fetch_wrapping_key(client, &wrapping_key).await?;
         Ok(KeyImporter { client, wrapping_key, recipient })
     }
 
+    /// Adds to `matches` each version that the nodes have compared.
     pub async fn import_key(
         &self,
         plan: &KeyPlan,
         old: &OldKey,
         secrets: &BTreeMap<u32, SecretBytes>,
+        matches: &mut MaterialMatches,
     ) -> Result<KeyState, KeyError> {
         // The versions that are here come first: they prove that this is the same key, before any version is added to it. Then the
         // newest comes, so that an interrupted import does not encrypt with an old version.
@@ -63,13 +69,20 @@ impl<'a> KeyImporter<'a> {
         let mut is_changed = false;
         let mut requests = Vec::new();
         for (&number, secret) in versions {
-            match self.client.import_key(self.build_request(plan, number, secret)?).await {
+            let dated =
+                choose_creation_seconds(old, &key, number).map(|seconds| self.client.with_creation_time(seconds));
+            let client = dated.as_ref().unwrap_or(self.client);
+
+            match client.import_key(self.build_request(plan, number, secret)?).await {
                 Ok(answer) => {
+                    matches.insert(number, true);
                     is_changed |= answer.existing_version == 0;
                     key = answer.key.unwrap_or_default();
                 }
                 Err(error) if error.to_string().contains("holds other key material") => {
-                    return Err(KeyError::Skipped(describe_conflict(plan, number)));
+                    matches.insert(number, false);
+                    let is_imported = plan.find_existing_version(number).is_some_and(|version| version.imported);
+                    return Err(KeyError::Skipped(describe_conflict(&name_versions(&[number]), is_imported)));
                 }
                 Err(error) => match classify_refusal(error)? {
                     PendingApproval::Request(request) => requests.push(request),
@@ -110,24 +123,27 @@ impl<'a> KeyImporter<'a> {
     }
 }
 
-fn describe_conflict(plan: &KeyPlan, number: u32) -> String {
-    if plan.find_existing_version(number).is_some_and(|version| version.imported) {
-        return NAME_TAKEN.into();
+/// If the old server shows no date, a version gets the date of the next higher one, which was imported before it.
+fn choose_creation_seconds(old: &OldKey, here: &v1::Key, number: u32) -> Option<u64> {
+    let next_higher = || here.versions.iter().find(|version| version.number > number);
+    old.creation_seconds(number).or_else(|| next_higher().map(creation_seconds))
+}
+
+pub fn find_pending_approval(error: &Error) -> Option<PendingApproval> {
+    let is_limit_reached =
+        matches!(error, Error::Refused { message, .. } if message.contains("that wait for approval"));
+
+    match find_approval_request(error) {
+        Some(request) => Some(PendingApproval::Request(request.into())),
+        None => is_limit_reached.then_some(PendingApproval::NotRequested),
     }
-    format!(
-        "both servers have rotated this key, so version {number} differs; stop encrypting on the old server, and copy the key into \
-         another --tenant to decrypt what it has written"
-    )
 }
 
 fn classify_refusal(error: Error) -> Result<PendingApproval, KeyError> {
-    let Error::Refused { message, .. } = &error else { return Err(KeyError::Fatal(error.into())) };
-
-    match find_approval_request(&error) {
-        Some(request) => Ok(PendingApproval::Request(request.into())),
-        _ if message.contains("that wait for approval") => Ok(PendingApproval::NotRequested),
-        _ => Err(KeyError::Skipped(message.clone())),
-    }
+    find_pending_approval(&error).ok_or_else(|| match error {
+        Error::Refused { message, .. } => KeyError::Skipped(message),
+        other => KeyError::Fatal(other.into()),
+    })
 }
 
 /// Only makes settings stricter, so that a later run does not undo what was changed here. None if nothing is to change.

@@ -6,10 +6,10 @@ use super::plan::{KeyPlan, OldKey};
 use crate::commands::key::key_file::parse_private_key;
 use crate::random;
 use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, Purpose};
-use claviger_core::crypto::key_encoding;
 use claviger_core::crypto::private::{PrivateKey, SignInput};
 use claviger_core::crypto::scheme::{OaepHash, SignaturePadding, SignatureScheme};
 use claviger_core::crypto::transit::TransitContext;
+use claviger_core::crypto::{key_encoding, sha256_of_secret};
 use claviger_core::secret::SecretBytes;
 use data_encoding::BASE64;
 use serde::{Deserialize, Deserializer};
@@ -25,6 +25,8 @@ pub struct ExportedKey {
     pub secrets: BTreeMap<u32, SecretBytes>,
     /// True if the token may not make the old server use the key.
     pub is_unchecked: bool,
+    /// Vault before 0.6.2 made no HMAC keys, and gives one only to a key's latest version.
+    pub versions_without_hmac_key: Vec<u32>,
 }
 
 #[derive(Deserialize)]
@@ -42,14 +44,12 @@ impl<'de> Deserialize<'de> for ExportedText {
 }
 
 pub async fn export_and_check(server: &OldServer, plan: &KeyPlan, old: &OldKey) -> Result<ExportedKey, KeyError> {
-    let mut secrets = export_secrets(server, plan).await?;
-    secrets.retain(|number, _| number >= old.usable_versions().start());
-    if secrets.last_key_value().is_none_or(|(newest, _)| *newest != old.latest_version) {
+    let mut exported = export_secrets(server, plan, old).await?;
+    if exported.secrets.last_key_value().is_none_or(|(newest, _)| *newest != old.latest_version) {
         return Err(KeyError::Skipped("the old server has just rotated it; run the command again".into()));
     }
 
-    let mut is_unchecked = false;
-    for (&version, secret) in &secrets {
+    for (&version, secret) in &exported.secrets {
         let stored = key_encoding::decode(plan.algorithm, secret).ok();
         let key =
             stored.and_then(|stored| PrivateKey::parse(plan.algorithm, &stored)).ok_or_else(|| malformed(version))?;
@@ -59,6 +59,7 @@ pub async fn export_and_check(server: &OldServer, plan: &KeyPlan, old: &OldKey) 
         }
 
         let probe = Probe { server, plan, old, key, version };
+        let lacks_hmac_key = exported.versions_without_hmac_key.contains(&version);
         for route in ProbeRoute::all_for(plan.algorithm) {
             match probe.gives_same_result(route).await {
                 Ok(true) => {}
@@ -69,15 +70,19 @@ pub async fn export_and_check(server: &OldServer, plan: &KeyPlan, old: &OldKey) 
                     )));
                 }
                 // Vault before 1.14 exports the wrong key for the type `hmac`, which only the probe reveals.
-                Err(OldServerError::Forbidden(_)) if plan.algorithm != Algorithm::TransitHmac => is_unchecked = true,
+                Err(OldServerError::Forbidden(_)) if plan.algorithm != Algorithm::TransitHmac => {
+                    exported.is_unchecked = true
+                }
+                // This confirms that the version has never made an HMAC.
+                Err(OldServerError::Refused { .. }) if lacks_hmac_key && matches!(route, ProbeRoute::Hmac) => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
-    Ok(ExportedKey { secrets, is_unchecked })
+    Ok(exported)
 }
 
-async fn export_secrets(server: &OldServer, plan: &KeyPlan) -> Result<BTreeMap<u32, SecretBytes>, KeyError> {
+async fn export_secrets(server: &OldServer, plan: &KeyPlan, old: &OldKey) -> Result<ExportedKey, KeyError> {
     let kinds: &[&str] = match plan.algorithm.family() {
         Family::Transit(..) => &["encryption-key", "hmac-key"],
         Family::TransitHmac => &["hmac-key"],
@@ -90,11 +95,24 @@ async fn export_secrets(server: &OldServer, plan: &KeyPlan) -> Result<BTreeMap<u
     }
 
     let mut secrets = BTreeMap::new();
-    for &version in exports[0].keys() {
+    let mut versions_without_hmac_key = Vec::new();
+    for (&version, _) in exports[0].range(old.usable_versions().start()..) {
         let parts = Vec::from_iter(exports.iter().filter_map(|export| Some(export.get(&version)?.0.expose())));
-        secrets.insert(version, decode_secret(plan.algorithm, version, &parts)?);
+        let mut secret = decode_secret(plan.algorithm, version, &parts)?;
+
+        if let [_, []] = parts[..] {
+            secret = append_hmac_key(&secret);
+            versions_without_hmac_key.push(version);
+        }
+        secrets.insert(version, secret);
     }
-    Ok(secrets)
+    Ok(ExportedKey { secrets, is_unchecked: false, versions_without_hmac_key })
+}
+
+/// The HMAC key follows from the cipher's key, so that a repeated import finds the same secret.
+fn append_hmac_key(cipher_key: &SecretBytes) -> SecretBytes {
+    let hmac_key = Zeroizing::new(sha256_of_secret(&[b"claviger/v1/transit-hmac-key\0", cipher_key.expose()]).0);
+    SecretBytes::from_vec([cipher_key.expose(), &hmac_key[..]].concat())
 }
 
 fn decode_secret(algorithm: Algorithm, version: u32, parts: &[&[u8]]) -> Result<SecretBytes, KeyError> {

@@ -31,13 +31,20 @@ pub struct OldServer {
     http: reqwest::Client,
     address: Url,
     mount: String,
+    namespace: Option<String>,
 }
 
 /// The strings are the path of the request, below `/v1/`.
 pub enum OldServerError {
     Forbidden(String),
+    /// The mount has no such item.
     NotFound(String),
-    Refused { path: String, reason: String },
+    /// There is no such mount, or it has no such path.
+    NoRoute(String),
+    Refused {
+        path: String,
+        reason: String,
+    },
     Unavailable(Failure),
 }
 
@@ -69,6 +76,7 @@ impl OldServer {
             return Err(Failure::new("MOUNT must be a path such as transit or teams/shop"));
         }
         let address = read_address()?;
+        let namespace = read_variable("NAMESPACE");
 
         let policy = redirect::Policy::custom(|attempt| match protects_keys(attempt.url()) {
             true if attempt.previous().len() <= REDIRECTS_MAX => attempt.follow(),
@@ -77,7 +85,7 @@ impl OldServer {
         });
         let mut builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls::build_config()?)
-            .default_headers(build_headers()?)
+            .default_headers(build_headers(namespace.as_deref())?)
             .redirect(policy)
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT);
@@ -86,7 +94,7 @@ impl OldServer {
         }
 
         let http = builder.build().map_err(|error| Failure::new(describe_with_causes(&error)))?;
-        Ok(OldServer { http, address, mount: mount.into() })
+        Ok(OldServer { http, address, mount: mount.into(), namespace })
     }
 
     pub fn address(&self) -> &str {
@@ -97,11 +105,16 @@ impl OldServer {
         &self.mount
     }
 
+    pub fn namespace(&self) -> Option<&str> {
+        self.namespace.as_deref()
+    }
+
     /// The command that the user probably has, for advice.
     pub fn program_name(&self) -> &'static str {
         if std::env::var_os("BAO_ADDR").is_some_and(|value| !value.is_empty()) { "bao" } else { "vault" }
     }
 
+    /// Also lists the folders of the engine's own keys, whose names end with a slash.
     pub async fn list_keys(&self) -> Result<BTreeSet<String>, Failure> {
         let mut url = self.url_of(&["keys"]);
         url.set_query(Some("list=true"));
@@ -110,20 +123,27 @@ impl OldServer {
         match self.call::<KeyList>(Method::GET, url, None).await {
             Ok(list) => Ok(list.keys),
             Err(OldServerError::Unavailable(failure)) => Err(failure),
-            Err(OldServerError::NotFound(_)) => {
-                let message = format!("{} has no Transit keys at {}", self.address(), quote_unless_plain(&self.mount));
-                Err(Failure::new(message)
-                    .with_next_step(format!("check the mount and the namespace: `{program} secrets list`")))
-            }
+            Err(OldServerError::NotFound(_)) => Ok(BTreeSet::new()),
+            Err(OldServerError::NoRoute(_)) => Err(self.describe_empty_mount()),
             Err(refusal) => Err(Failure::new(refusal.to_string()).with_next_step(format!(
                 "check the mount and the namespace, and your token with `{program} token lookup`"
             ))),
         }
     }
 
+    pub fn describe_empty_mount(&self) -> Failure {
+        Failure::new(format!("{} has no Transit keys at {}", self.address(), quote_unless_plain(&self.mount)))
+            .with_next_step(format!("check the mount and the namespace: `{} secrets list`", self.program_name()))
+    }
+
     /// The field `data` of the answer. `path` is relative to the mount.
     pub async fn read<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T, OldServerError> {
         self.call(Method::GET, self.url_of(path), None).await
+    }
+
+    /// As [`OldServer::read`], for a path below `/v1/`.
+    pub async fn read_outside_mount<T: DeserializeOwned>(&self, path: &str) -> Result<T, OldServerError> {
+        self.call(Method::GET, self.url_below_root(path.split('/')), None).await
     }
 
     /// As [`OldServer::read`], with a body.
@@ -132,9 +152,13 @@ impl OldServer {
     }
 
     fn url_of(&self, path: &[&str]) -> Url {
+        self.url_below_root(self.mount.split('/').chain(path.iter().copied()))
+    }
+
+    fn url_below_root<'a>(&self, path: impl Iterator<Item = &'a str>) -> Url {
         let mut url = self.address.clone();
         if let Ok(mut segments) = url.path_segments_mut() {
-            segments.pop_if_empty().push("v1").extend(self.mount.split('/')).extend(path);
+            segments.pop_if_empty().push("v1").extend(path);
         }
         url
     }
@@ -157,7 +181,8 @@ impl OldServer {
                 }
             },
             403 => Err(OldServerError::Forbidden(path)),
-            404 => Err(OldServerError::NotFound(path)),
+            404 if has_empty_errors(&answer) => Err(OldServerError::NotFound(path)),
+            404 => Err(OldServerError::NoRoute(path)),
             429 | 502.. => {
                 let message =
                     format!("{} does not serve requests: {}", self.address(), describe_refusal(status, &answer));
@@ -216,7 +241,7 @@ impl fmt::Display for OldServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             OldServerError::Forbidden(path) => write!(f, "your token for the old server is not valid for {path}"),
-            OldServerError::NotFound(path) => write!(f, "the old server has no {path}"),
+            OldServerError::NotFound(path) | OldServerError::NoRoute(path) => write!(f, "the old server has no {path}"),
             OldServerError::Refused { path, reason } => write!(f, "the old server failed on {path}: {reason}"),
             OldServerError::Unavailable(failure) => f.write_str(&failure.message),
         }
@@ -251,7 +276,7 @@ fn is_loopback(url: &Url) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-fn build_headers() -> Result<HeaderMap, Failure> {
+fn build_headers(namespace: Option<&str>) -> Result<HeaderMap, Failure> {
     let to_value = |what: &str, text: &str| {
         HeaderValue::from_str(text.trim())
             .map_err(|_| Failure::new(format!("the old server's {what} must be one line of text")))
@@ -264,8 +289,8 @@ fn build_headers() -> Result<HeaderMap, Failure> {
     headers.insert("x-vault-token", token);
     // Vault's agent and proxy can require this header.
     headers.insert("x-vault-request", HeaderValue::from_static("true"));
-    if let Some(namespace) = read_variable("NAMESPACE") {
-        headers.insert("x-vault-namespace", to_value("namespace", &namespace)?);
+    if let Some(namespace) = namespace {
+        headers.insert("x-vault-namespace", to_value("namespace", namespace)?);
     }
     Ok(headers)
 }
@@ -281,6 +306,10 @@ fn read_token() -> Result<Zeroizing<String>, Failure> {
             "run `vault login` or `bao login`; with a token helper, export VAULT_TOKEN=$(vault print token)",
         )),
     }
+}
+
+fn has_empty_errors(answer: &[u8]) -> bool {
+    serde_json::from_slice::<ErrorAnswer>(answer).is_ok_and(|answer| answer.errors.is_empty())
 }
 
 /// Repeats only the field `errors`: any other text may come from a proxy, or hold a key.

@@ -1,5 +1,7 @@
 //! Decides from metadata what a key of the old server becomes here, or why it cannot move.
 
+use super::drift::{is_destroyed, is_taken_back, list_missing_versions};
+use super::mark::has_imported_version;
 use crate::display::{algorithm_label, quote_unless_plain};
 use claviger_client::v1;
 use claviger_core::algorithm::{Algorithm, Family, RsaScheme, TransitCipher, TransitMode};
@@ -10,10 +12,11 @@ use claviger_core::keys::rules::{KeyProperties, KeyRules};
 use claviger_core::name::{KeyId, KeyName};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-pub const NAME_TAKEN: &str = "another key has this name here; copy it into another --tenant";
+const NAME_TAKEN: &str = "another key has this name here; copy it into another --tenant";
 
 /// The answer to `keys/KEY`.
 #[derive(Default, Deserialize)]
@@ -27,7 +30,11 @@ pub struct OldKey {
     /// -1 for keys that were created with version 3.
     convergent_encryption_version: i32,
     exportable: bool,
-    soft_deleted: bool,
+    pub allow_plaintext_backup: bool,
+    /// Only for a key that was imported into the old server.
+    pub imported_key_allow_rotation: Option<bool>,
+    pub restore_info: Option<RestoreInfo>,
+    pub soft_deleted: bool,
     pub deletion_allowed: bool,
     pub latest_version: u32,
     pub min_available_version: u32,
@@ -36,10 +43,17 @@ pub struct OldKey {
     /// In seconds.
     pub auto_rotate_period: u64,
     pub key_size: u32,
-    /// Absent for the type `hmac`.
-    keys: Option<BTreeMap<String, IgnoredAny>>,
+    /// By version: a date in seconds for a cipher, and an object for an asymmetric key. Absent for the type `hmac`.
+    keys: Option<BTreeMap<u32, Value>>,
     /// Only Claviger sends this.
     protection_level: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct RestoreInfo {
+    /// The latest version in the backup.
+    pub version: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -93,9 +107,59 @@ impl OldKey {
         self.min_decryption_version.max(1)..=self.latest_version
     }
 
-    /// The versions that still exist on the old server, but do not decrypt.
-    pub fn retired_versions(&self) -> RangeInclusive<u32> {
-        self.min_available_version.max(1)..=self.min_decryption_version.saturating_sub(1)
+    /// The numbers of a restored key can have gaps.
+    pub fn has_usable_version(&self, number: u32) -> bool {
+        self.usable_versions().contains(&number) && self.keys.as_ref().is_none_or(|keys| keys.contains_key(&number))
+    }
+
+    /// Ascending. Cut short for an HMAC key that has too many versions to move.
+    pub fn list_usable_versions(&self) -> Vec<u32> {
+        match &self.keys {
+            Some(keys) => keys.keys().copied().filter(|number| self.has_usable_version(*number)).collect(),
+            None => self.usable_versions().take(VERSIONS_MAX).collect(),
+        }
+    }
+
+    /// The versions that still exist on the old server, but do not decrypt, and are below the lowest one that was copied.
+    pub fn retired_versions_below(&self, lowest_copied: Option<u32>) -> RangeInclusive<u32> {
+        let end = self.min_decryption_version.min(lowest_copied.unwrap_or(u32::MAX));
+        self.min_available_version.max(1)..=end.saturating_sub(1)
+    }
+
+    /// Since 1970. None if the old server shows no date.
+    pub fn creation_seconds(&self, number: u32) -> Option<u64> {
+        let version = self.keys.as_ref()?.get(&number)?;
+        let seconds = match version["creation_time"].as_str() {
+            Some(date) => date.parse::<prost_types::Timestamp>().ok()?.seconds.try_into().ok(),
+            None => version.as_u64(),
+        };
+        seconds.filter(|seconds| *seconds > 0)
+    }
+
+    pub fn public_key(&self, number: u32) -> Option<&str> {
+        self.keys.as_ref()?.get(&number)?["public_key"].as_str()
+    }
+
+    pub fn has_certificate_chain(&self) -> bool {
+        let has_chain = |version: &Value| version["certificate_chain"].as_str().is_some_and(|chain| !chain.is_empty());
+        self.keys.iter().flat_map(BTreeMap::values).any(has_chain)
+    }
+
+    /// True for a key that Claviger has generated, and that custodians have restored on the old server. It accepts no import.
+    pub fn is_copy_of_generated_key(&self, here: &v1::Key) -> bool {
+        let mut shared = here.versions.iter().filter(|version| self.has_usable_version(version.number));
+        let has_algorithm =
+            |rsa_use| self.choose_algorithm(rsa_use).is_ok_and(|chosen| chosen as i32 == here.algorithm);
+
+        !has_imported_version(here)
+            && (has_algorithm(RsaUse::Sign) || has_algorithm(RsaUse::Decrypt))
+            && self.restore_info.is_some()
+            && list_missing_versions(self, Some(here)).is_empty()
+            && shared.all(|version| is_taken_back(self, version))
+    }
+
+    pub fn is_asymmetric(&self) -> bool {
+        self.is_rsa() || self.key_type == "ed25519" || self.key_type.starts_with("ecdsa-")
     }
 
     pub fn is_rsa(&self) -> bool {
@@ -219,10 +283,6 @@ impl KeyPlan {
     }
 }
 
-pub fn is_destroyed(version: &v1::KeyVersion) -> bool {
-    version.state() == v1::KeyVersionState::Destroyed
-}
-
 fn check_policy_allows(algorithm: Algorithm, rules: KeyRules) -> Result<(), String> {
     let properties = KeyProperties { algorithm, is_imported: true, is_exportable: false, is_in_hsm: false };
 
@@ -234,7 +294,7 @@ fn check_policy_allows(algorithm: Algorithm, rules: KeyRules) -> Result<(), Stri
 
 /// Only the import of a version that both keys have can prove that they are the same.
 fn check_may_be_same_key(existing: &v1::Key, algorithm: Algorithm, old: &OldKey) -> Result<(), String> {
-    if !existing.versions.iter().any(|version| version.imported) {
+    if !has_imported_version(existing) {
         return Err(NAME_TAKEN.into());
     }
     if existing.algorithm != algorithm as i32 {
@@ -257,7 +317,7 @@ fn check_may_be_same_key(existing: &v1::Key, algorithm: Algorithm, old: &OldKey)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     fn plan_key(fields: Value) -> Result<Algorithm, Obstacle> {
         plan_key_under(KeyRules::default(), fields)
@@ -281,6 +341,38 @@ mod tests {
             assert!(obstacle.reason.contains("forbid_import"), "{obstacle:?}");
             assert!(!obstacle.needs_exportable);
         }
+    }
+
+    #[test]
+    fn reads_the_date_of_each_kind_of_version() {
+        let keys = json!({
+            "1": 1_600_000_000, "2": { "creation_time": "2020-09-13T14:26:40.999999999+02:00" },
+            "3": 0, "4": { "creation_time": "0001-01-01T00:00:00Z" }, "5": "the name of an external key",
+        });
+        let old: OldKey = serde_json::from_value(json!({ "keys": keys })).unwrap();
+
+        let dates = [1, 2, 3, 4, 5, 6].map(|number| old.creation_seconds(number));
+        assert_eq!(dates, [Some(1_600_000_000), Some(1_600_000_000), None, None, None, None]);
+    }
+
+    #[test]
+    fn a_key_that_was_generated_here_is_recognized_only_after_a_restore() {
+        let create_time = Some(prost_types::Timestamp { seconds: 500, nanos: 7 });
+        let here = v1::Key {
+            algorithm: Algorithm::TransitAes256Gcm as i32,
+            versions: vec![v1::KeyVersion { number: 1, create_time, ..Default::default() }],
+            ..Default::default()
+        };
+        let is_copy = |key_type: &str, date: u64, restore_info: Value| {
+            let metadata =
+                json!({ "type": key_type, "latest_version": 1, "keys": { "1": date }, "restore_info": restore_info });
+            serde_json::from_value::<OldKey>(metadata).unwrap().is_copy_of_generated_key(&here)
+        };
+
+        assert!(is_copy("aes256-gcm96", 500, json!({ "version": 1 })));
+        assert!(!is_copy("aes256-gcm96", 500, Value::Null));
+        assert!(!is_copy("aes256-gcm96", 499, json!({ "version": 1 })));
+        assert!(!is_copy("aes128-gcm96", 500, json!({ "version": 1 })));
     }
 
     /// OpenBao can no longer create most of these keys.
