@@ -56,7 +56,7 @@ By default, custodians must approve the request. After they approve it, run the 
 Examples:
   claviger credential create spiffe://example.org/claviger/service/app -o app.key
   claviger credential create spiffe://example.org/claviger/service/app --expires 30 --output json
-  claviger credential create spiffe://example.org/claviger/service/app --login-lifetime 32 -o app.key
+  claviger credential create spiffe://example.org/claviger/service/app --login-lifetime 32
   claviger credential create spiffe://example.org/claviger/service/app \\
       --issuer prod --subject system:serviceaccount:shop:app \\
       --claim /kubernetes.io/serviceaccount/uid=7d3f2c1e-5b8a-4e69-9c04-1a2b3c4d5e6f
