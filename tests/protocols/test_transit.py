@@ -8,7 +8,7 @@ import hvac
 import pytest
 import requests
 import tink
-from claviger_tests import APP, Node, b64
+from claviger_tests import APP, Node, b64, wait_until
 from tink import aead
 from tink.integration import hcvault
 
@@ -74,6 +74,53 @@ def test_a_batch_keeps_its_order_and_names_the_item_that_failed(send: Send):
     partly = send("decrypt/k", dict(batch_input=made, partial_failure_response_code=207))
     assert partly.status_code == 207
     assert [one["reference"] for one in partly.json()["data"]["batch_results"] if "error" in one] == ["120"]
+
+
+def test_a_bad_item_of_a_rewrap_fails_alone_but_a_bad_key_fails_the_request(node: Node, tenant: str, send: Send):
+    good = dict(ciphertext=send("encrypt/k", dict(plaintext="")).json()["data"]["ciphertext"])
+    batch = dict(batch_input=[good, dict(ciphertext="vault:v1:", reference=7), good])
+
+    answer = send("rewrap/k", batch)
+    assert answer.status_code == 200
+    assert [one["reference"] for one in answer.json()["data"]["batch_results"] if "error" in one] == ["7"]
+    assert send("rewrap/k", dict(batch, partial_failure_response_code=400)).status_code == 400
+
+    assert send("rewrap/absent", batch).status_code == 400
+    node.admin("key", "disable", f"tenants/{tenant}/keys/k")
+    assert send("rewrap/k", batch).status_code == 400
+    node.admin("role", "set", APP, "--grant", f"tenants/{tenant}/keys/other=encrypt")
+    assert "permission denied" in send("rewrap/k", dict(good)).json()["errors"][0]
+    assert send("rewrap/k", dict(batch_input=[good])).status_code == 403
+
+
+def test_fields_that_vault_ignores_give_a_warning(send: Send):
+    made = send("encrypt/k", dict(plaintext="", nonce=b64(bytes(12)))).json()
+    assert "nonce" in made["warnings"][0]
+
+    answer = send("decrypt/k", dict(made["data"], nonce=b64(bytes(12)), convergent_encryption=True))
+    assert answer.json()["warnings"] == ["these fields were ignored: convergent_encryption, nonce"]
+
+
+def test_an_rsa_key_refuses_another_padding_than_oaep(node: Node, tenant: str, send: Send):
+    node.admin("key", "create", f"tenants/{tenant}/keys/rsa", "--algorithm", "RSA_DECRYPT_OAEP_2048_SHA256")
+
+    assert send("encrypt/rsa", dict(plaintext="", padding_scheme="oaep")).json()["warnings"] is None
+    assert "must be oaep" in send("encrypt/rsa", dict(plaintext="", padding_scheme="pkcs1v15")).json()["errors"][0]
+
+
+def test_a_long_batch_holds_its_callers_memory_until_the_caller_leaves(node: Node, tenant: str, send: Send):
+    node.admin("role", "grant", APP, f"tenants/{tenant}/keys/*=sign,manage")
+    assert send("keys/slow", dict(type="rsa-2048")).ok
+    body = json.dumps(dict(batch_input=[dict(input="")] * 50_000)).encode()
+    head = f"POST /v1/{tenant}/sign/slow HTTP/1.1\r\nHost: node\r\nContent-Length: {len(body)}\r\n\r\n"
+
+    with node.connect(node.transit) as connection:
+        connection.sendall(head.encode() + body)
+        wait_until("the batch has begun", lambda: APP in node.audit("--key", f"tenants/{tenant}/keys/slow", "--operation", "sign", "--by", "caller"))
+        assert send("sign/absent", body).status_code == 429
+        assert send("encrypt/k", dict(batch_input=[dict(plaintext="")] * 1000)).ok
+
+    wait_until("the batch has ended", lambda: send("sign/absent", body).status_code == 400)
 
 
 def test_managing_and_using_are_separate_rights(node: Node, tenant: str, send: Send):
@@ -201,18 +248,19 @@ def test_bad_input_is_named_and_not_repeated(send: Send):
         (400, "JSON", "encrypt/k", b"plaintext=SECRET"),
         (400, "JSON", "encrypt/k", '{"plaintext": ""}'.encode("utf-16")),
         (400, "levels", "encrypt/k", b'{"a":' * 9 + b"1" + b"}" * 9),
-        (400, "values", "encrypt/k", dict(a=[0] * 20000)),
+        (400, "values", "encrypt/k", dict(a=[0] * 300_001)),
         (400, "base64", "encrypt/k", dict(plaintext="SECRET!")),
         (400, "missing", "encrypt/k", {}),
         (400, "too long", "encrypt/k", dict(plaintext=b64(bytes(65537)))),
-        (400, "nonce", "encrypt/k", dict(plaintext="", nonce=b64(bytes(12)))),
-        (400, "batch_input", "encrypt/k", dict(batch_input=[{}] * 1001)),
+        (400, "convergent", "encrypt/k", dict(plaintext="", convergent_encryption=True)),
+        (400, "batch_input", "encrypt/k", dict(batch_input=[{}] * 50_001)),
         (400, "each item", "encrypt/k", dict(context="YQ==", batch_input=[dict(plaintext="")])),
         (400, "must be aes256", "encrypt/absent", dict(plaintext="", type="ed25519")),
         (400, "valid name", "encrypt/SECRET!", dict(plaintext="")),
         (400, "valid name", "keys/" + "SECRET".ljust(129, "k"), {}),
         (400, "not made by Claviger", "decrypt/k", dict(ciphertext="vault:v1:" + b64(bytes(60)))),
         (400, "convergent", "keys/new", dict(derived=True, convergent_encryption=1)),
+        (400, "exportable", "keys/new", dict(exportable=True)),
         (400, "not derived", "keys/k", dict(derived=True)),
         (400, "base64", "encrypt/k", dict(plaintext="", context="user12")),
         (400, "base64", "encrypt/k", dict(plaintext="", context="====")),

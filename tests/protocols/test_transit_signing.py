@@ -97,8 +97,32 @@ def test_batch_of_macs_answers_each_item(vault: hvac.Client, transit: Transit):
     made = post(vault, "hmac/mac/sha2-256", batch_input=[dict(input=INPUT, reference="a"), dict(input="")])["batch_results"]
     assert made[0] == dict(hmac=mac, reference="a") and made[1]["hmac"] != mac
     items = [dict(input=INPUT, hmac=mac), dict(input="", hmac=mac), dict(input="!", hmac=mac)]
-    checked = post(vault, "verify/mac", batch_input=items, partial_failure_response_code=200)["batch_results"]
+    checked = post(vault, "verify/mac", batch_input=items)["batch_results"]
     assert [item.get("valid") for item in checked] == [True, False, None] and "base64" in checked[2]["error"]
+
+
+def test_signing_ignores_what_vault_ignores_and_marks_only_the_bad_item(vault: hvac.Client):
+    post(vault, "keys/lenient", type="ed25519")
+    signature = post(vault, "sign/lenient", input=INPUT)["signature"]
+
+    for name, value in dict(context="YQ==", prehashed=True).items():
+        answer = vault.write_data("transit/sign/lenient", data={"input": INPUT, name: value})
+        assert answer["data"]["signature"] == signature
+        assert name in answer["warnings"][0]
+
+    results = post(vault, "sign/lenient", batch_input=[{}] + [dict(input=INPUT)] * 150)["batch_results"]
+    assert [one.get("signature") for one in results] == [None] + [signature] * 150
+
+
+def test_keys_that_do_not_come_from_vault_keep_their_hash_and_salt(node: Node, vault: hvac.Client, transit: Transit, tmp_path: Path):
+    post(vault, "keys/own-mac", type="HMAC_SHA512")
+    assert len(post(vault, "hmac/own-mac", input=INPUT, hash_algorithm="sha2-512")["hmac"]) == len("vault:v1:") + 88
+
+    run("openssl", "genpkey", "-algorithm", "RSA", "-out", "rsa.pem", cwd=tmp_path)
+    node.admin("key", "create", "wrapper", "--algorithm", "RSA_OAEP_4096_SHA256_AES_256", "--tenant", "transit")
+    node.admin("key", "import", "brought", tmp_path / "rsa.pem", "--algorithm", "RSA_SIGN_2048", "--wrapping-key", "wrapper", "--tenant", "transit")
+    signature = post(vault, "sign/brought", input=INPUT)["signature"]
+    load_public_key(transit, "brought").verify(base64.b64decode(signature.removeprefix("vault:v1:")), DATA, PSS, hashes.SHA256())
 
 
 def test_request_that_does_not_fit_the_key_names_what_would(vault: hvac.Client):
@@ -108,7 +132,6 @@ def test_request_that_does_not_fit_the_key_names_what_would(vault: hvac.Client):
         ("sha2-256, sha2-384 or sha2-512", "sign/p384/sha1", {}),
         ("must be sha2-256.*RSA_SIGN_2048", "sign/pss/sha2-512", dict(hash_algorithm="sha2-256")),
         ("must be a digest", "sign/p384/sha2-384", dict(prehashed=True)),
-        ("send the data", "sign/ed", dict(prehashed=True)),
         ("RSA_SIGN_2048", "sign/pss", dict(signature_algorithm="pkcs1v15")),
         ("auto or hash", "sign/pss", dict(salt_length=20)),
         ("auto or hash", "sign/pss", dict(salt_length=222)),
@@ -118,15 +141,14 @@ def test_request_that_does_not_fit_the_key_names_what_would(vault: hvac.Client):
         ("must be of type hmac", "verify/ed", dict(hmac="vault:v1:AAAA")),
         ("cannot sign", "sign/aes", {}),
         ("no key", "sign/absent", {}),
-        ("context is not supported", "sign/ed", dict(context="YQ==")),
         ("asn1 or jws", "sign/ed", dict(marshaling_algorithm="SECRET")),
         ("vault:vN", "verify/ed", dict(signature="SECRET")),
         ("not both", "verify/ed", dict(signature="vault:v1:AAAA", hmac="vault:v1:AAAA")),
-        ("100 items", "sign/ed", dict(batch_input=[dict(input="")] * 101)),
+        ("must be sha2-512", "hmac/mac512", dict(batch_input=[dict(input="")])),
         ("ecdsa-p521", "keys/new", dict(type="ecdsa-p224")),
         ("derived", "keys/new", dict(type="ed25519", derived=True)),
-        ("1,024", "random/1025", {}),
-        ("platform", "random/seal/8", {}),
+        ("131,072", "random/131073", {}),
+        ("platform", "random/dice/8", {}),
     ]:
         with pytest.raises(hvac.exceptions.InvalidRequest, match=wanted) as refused:
             post(vault, path, input=INPUT, **fields)

@@ -1,14 +1,14 @@
 //! `encrypt`, `decrypt`, `rewrap` and `datakey`. A ciphertext is `vault:v{version}:` and its bytes in base64.
 
-use crate::fields::{RequestFields, decode_base64, ignored_fields_warning};
+use crate::batch::{BatchStyle, batch_reply, check_batch_time};
+use crate::fields::{RequestFields, decode_base64};
 use crate::key_format::KeyFormat;
-use crate::reply::{RouteResult, TransitReply, http_status_for_error};
-use claviger_core::crypto::PLAINTEXT_BYTES_MAX;
+use crate::reply::{RouteResult, TransitReply};
 use claviger_core::error::{
     Error,
     InvalidRequest::{self, BadField},
 };
-use claviger_core::keys::ciphertext::{Ciphertext, EncryptionContext, OVERHEAD_BYTES};
+use claviger_core::keys::ciphertext::{Ciphertext, OVERHEAD_BYTES};
 use claviger_core::name::KeyName;
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
@@ -18,17 +18,23 @@ use claviger_server::{DecryptOutput, EncryptOutput, ReEncryptOutput, Session, ca
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
-/// The format of a key that `encrypt` creates, before it is known whether the key is derived.
-const NEW_KEY: KeyFormat = KeyFormat::Claviger { is_derived: false };
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CipherRoute {
+    Encrypt,
+    Decrypt,
+    Rewrap,
+}
 
-/// A route that takes one item, or `batch_input`. If it `$encrypts`, a stale read does not miss the version in `key_version`.
+/// A route that takes one item, or `batch_input`. When it encrypts, a stale read does not miss the version in `key_version`.
 macro_rules! route {
-    ($route:ident, $one:ident $call_one:ident, $many:ident $call_many:ident, $parse:expr, $show:expr, $encrypts:expr) => {
-        pub async fn $route(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
+    ($function:ident, $route:ident, $one:ident $call_one:ident, $many:ident $call_many:ident, $parse:expr, $show:expr) => {
+        pub async fn $function(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
+            let route = CipherRoute::$route;
             let Some(mut items) = fields.take_batch_input()? else {
                 return Ok(TransitReply::with_data(call!(session, $one, |service, ctx| {
                     let format = KeyFormat::look_up(service, ctx, &name).await?;
-                    if $encrypts && !format.is_headerless() {
+                    format.accept_loose_types(fields);
+                    if route == CipherRoute::Encrypt && !format.is_headerless() {
                         service.await_primary_version(ctx, &name, expected_version(fields)).await?;
                     }
 
@@ -37,23 +43,22 @@ macro_rules! route {
                 })?));
             };
 
+            let began = session.now();
+            let mut format = KeyFormat::Unusable;
             let mut results = Vec::with_capacity(items.len());
             for start in (0..items.len()).step_by(BATCH_ITEMS_MAX) {
+                check_batch_time(session, began)?;
+
                 let range = start..items.len().min(start + BATCH_ITEMS_MAX);
                 let done = call!(session, $many, |service, ctx| {
-                    let format = KeyFormat::look_up(service, ctx, &name).await?;
-                    if format.parse_context(fields)? != EncryptionContext::empty() {
-                        return Err(
-                            BadField("context", "and associated_data must be set in each item of batch_input").into()
-                        );
-                    }
-                    // Vault ignores a version beside the batch, and both servers must give the same convergent ciphertexts.
-                    if !format.is_headerless() {
-                        fields.move_version_into(&mut items)?;
+                    format = KeyFormat::look_up(service, ctx, &name).await?;
+                    format.apply_shared_fields(fields, &mut items)?;
+                    if route == CipherRoute::Encrypt {
+                        format.check_convergence(fields)?;
                     }
 
                     let some = &mut items[range.clone()];
-                    if $encrypts && !format.is_headerless() {
+                    if route == CipherRoute::Encrypt && !format.is_headerless() {
                         let newest = some.iter().map(expected_version).max().unwrap_or(0);
                         service.await_primary_version(ctx, &name, newest).await?;
                     }
@@ -62,17 +67,32 @@ macro_rules! route {
                     let batch = BatchRequest::new(requests, ReadOptions::default())?;
                     service.$call_many(ctx, batch).await
                 })?;
-                results
-                    .extend(done.answers.into_iter().zip(&mut items[range]).map(|(answer, item)| $show(answer?, item)));
+
+                let answers = done.answers.into_iter().zip(&mut items[range]);
+                results.extend(answers.map(|(answer, item)| $show(answer?, item)));
             }
-            batch_reply(fields, items, results)
+
+            batch_reply(&route.batch_style(format), fields, items, results)
         }
     };
 }
 
-route!(encrypt, Encrypt encrypt, BatchEncrypt batch_encrypt, parse_encrypt_request, encrypted_to_json, true);
-route!(decrypt, Decrypt decrypt, BatchDecrypt batch_decrypt, parse_decrypt_request, decrypted_to_json, false);
-route!(rewrap, ReEncrypt re_encrypt, BatchReEncrypt batch_re_encrypt, parse_rewrap_request, rewrapped_to_json, false);
+route!(encrypt, Encrypt, Encrypt encrypt, BatchEncrypt batch_encrypt, parse_encrypt_request, encrypted_to_json);
+route!(decrypt, Decrypt, Decrypt decrypt, BatchDecrypt batch_decrypt, parse_decrypt_request, decrypted_to_json);
+route!(rewrap, Rewrap, ReEncrypt re_encrypt, BatchReEncrypt batch_re_encrypt, parse_rewrap_request, rewrapped_to_json);
+
+impl CipherRoute {
+    /// As in Vault, a failed item gives the status 400 in `encrypt` and `decrypt`, so that a client cannot overlook it.
+    fn batch_style(self, format: KeyFormat) -> BatchStyle {
+        let has_empty_plaintext = self == CipherRoute::Decrypt && format.answers_like_vault();
+
+        BatchStyle {
+            failure_status: if self == CipherRoute::Rewrap && format != KeyFormat::Unusable { 200 } else { 400 },
+            failed_item: if has_empty_plaintext { json!({ "plaintext": "" }) } else { json!({}) },
+            repeats_error: !format.answers_like_vault(),
+        }
+    }
+}
 
 /// 0 if `key_version` is absent or malformed. [`encrypted_to_json`] checks the field.
 fn expected_version(fields: &RequestFields) -> u32 {
@@ -97,6 +117,7 @@ pub async fn generate_data_key(
         };
 
         let format = KeyFormat::look_up(service, ctx, &name).await?;
+        format.accept_loose_types(fields);
         format.require_context_if_derived(fields).inspect_err(|_| ctx.set_audited_key(&name))?;
         if !format.is_headerless() {
             service.await_primary_version(ctx, &name, expected_version(fields)).await?;
@@ -120,21 +141,33 @@ pub async fn generate_data_key(
     })?))
 }
 
-/// Whether a key that is created for this request to encrypt is derived. None if the request would be refused even then.
-pub fn derived_if_new_key_would_serve(name: &KeyName, mut fields: RequestFields) -> Option<bool> {
-    let items = match fields.take_batch_input().ok()? {
-        Some(mut items) => {
-            fields.move_version_into(&mut items).ok()?;
-            Some(items).filter(|_| NEW_KEY.parse_context(&mut fields) == Ok(EncryptionContext::empty()))?
+/// True if this request to encrypt has a context in each of its items. A key that is created for it is then derived.
+pub fn has_context_everywhere(mut fields: RequestFields) -> bool {
+    let items = fields.take_batch_input().ok().flatten().unwrap_or_else(|| vec![fields]);
+    items.iter().all(|item| !item.is_absent_or_empty("context"))
+}
+
+/// False if a new key of this format would refuse this request to encrypt.
+pub fn new_key_would_serve(name: &KeyName, format: KeyFormat, is_convergent: bool, mut fields: RequestFields) -> bool {
+    let items = match fields.take_batch_input() {
+        Ok(Some(mut items)) => {
+            if format.apply_shared_fields(&mut fields, &mut items).is_err() {
+                return false;
+            }
+            items
         }
-        None => vec![fields],
+        Ok(None) => {
+            format.accept_loose_types(&mut fields);
+            vec![fields]
+        }
+        Err(_) => return false,
     };
-    let derived = items.iter().all(|item| !item.is_absent_or_empty("context"));
-    let is_valid = |mut item: RequestFields| {
-        parse_encrypt_request(name, NEW_KEY, &mut item).is_ok()
+
+    items.into_iter().all(|mut item| {
+        (!is_convergent || item.is_absent_or_empty("associated_data"))
+            && parse_encrypt_request(name, format, &mut item).is_ok()
             && matches!(item.take_number("key_version"), Ok(None | Some(0 | 1)))
-    };
-    items.into_iter().all(is_valid).then_some(derived)
+    })
 }
 
 pub fn parse_encrypt_request(
@@ -144,11 +177,12 @@ pub fn parse_encrypt_request(
 ) -> Result<EncryptRequest, Error> {
     // A ciphertext opens only with the context that it was made with, so `decrypt` and `rewrap` need no such check.
     format.require_context_if_derived(fields)?;
+    format.check_convergence(fields)?;
 
-    let plaintext = fields.take_base64("plaintext", PLAINTEXT_BYTES_MAX)?.ok_or(BadField("plaintext", "is missing"))?;
+    let plaintext = fields.take_base64("plaintext", format.plaintext_bytes_max())?;
     Ok(EncryptRequest {
         name: name.clone(),
-        plaintext: SecretBytes::from_vec(plaintext),
+        plaintext: SecretBytes::from_vec(plaintext.ok_or(BadField("plaintext", "is missing"))?),
         version: chosen_version(format, fields),
         context: format.parse_context(fields)?,
         read: ReadOptions::default(),
@@ -163,7 +197,7 @@ pub fn parse_decrypt_request(
     let text = fields.take_text("ciphertext")?.ok_or(BadField("ciphertext", "is missing"))?;
     let parts = text.strip_prefix("vault:v").and_then(|rest| rest.split_once(':'));
     let (version, encoded) = parts.ok_or(BadField("ciphertext", "must have the form vault:vN:BASE64"))?;
-    let ciphertext = decode_base64("ciphertext", encoded, PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES)?;
+    let ciphertext = decode_base64("ciphertext", encoded, format.plaintext_bytes_max() + OVERHEAD_BYTES)?;
     let version: u32 = version.parse().map_err(|_| InvalidRequest::Undecryptable)?;
 
     if let KeyFormat::Claviger { .. } = format {
@@ -191,6 +225,9 @@ fn parse_rewrap_request(
     format: KeyFormat,
     fields: &mut RequestFields,
 ) -> Result<ReEncryptRequest, Error> {
+    // Unlike `encrypt` and `decrypt`, Vault's `rewrap` also accepts them in a batch.
+    format.accept_loose_types(fields);
+
     let DecryptRequest { name, ciphertext, version, context, read } = parse_decrypt_request(name, format, fields)?;
     let new_version = chosen_version(format, fields);
     Ok(ReEncryptRequest { name, ciphertext, version, context, destination: None, new_version, new_context: None, read })
@@ -228,38 +265,4 @@ fn rewrapped_to_json(
     fields: &mut RequestFields,
 ) -> Result<Value, Error> {
     encrypted_to_json(EncryptOutput { ciphertext, version }, fields)
-}
-
-/// One failed item fails the call, so that a client cannot overlook it, unless it has asked for another status.
-pub fn batch_reply(
-    fields: &mut RequestFields,
-    items: Vec<RequestFields>,
-    results: Vec<Result<Value, Error>>,
-) -> RouteResult {
-    let asked = fields.take_number("partial_failure_response_code")?.filter(|status| (200..600).contains(status));
-    let worst = results
-        .iter()
-        .filter_map(|result| result.as_ref().err())
-        .max_by_key(|error| http_status_for_error(error))
-        .cloned();
-    let status = match (worst.as_ref().map_or(200, http_status_for_error), asked) {
-        (400, Some(asked)) if results.iter().any(Result::is_ok) => asked as u16,
-        (status, _) => status,
-    };
-    let (mut shown, mut succeeded) = (Vec::with_capacity(results.len()), Vec::new());
-    for (mut item, result) in items.into_iter().zip(results) {
-        let reference = item.take_text("reference")?.unwrap_or_default();
-        // A failed item also keeps known fields, as it was not read to its end.
-        succeeded.extend(result.is_ok().then_some(item));
-        let mut one = result.unwrap_or_else(|error| json!({ "error": error.to_string() }));
-        one["reference"] = reference.into();
-        shown.push(one);
-    }
-    let warning = ignored_fields_warning("these fields in batch_input", &succeeded);
-    let mut reply =
-        TransitReply::with_data(json!({ "batch_results": shown })).with_status(status).with_warning(warning);
-    if let Some(error) = worst.filter(|_| status >= 400) {
-        reply.json["errors"] = json!([error.to_string()]);
-    }
-    Ok(reply)
 }

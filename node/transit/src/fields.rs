@@ -6,9 +6,16 @@ use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 const DEPTH_MAX: usize = 8;
-const VALUES_MAX: usize = 16_384;
+const VALUES_MAX: usize = 300_000;
 const WORD_BYTES_MAX: usize = 64;
-const BATCH_ITEMS_MAX: usize = 1_000;
+const BATCH_ITEMS_MAX: usize = 50_000;
+
+/// A request within both numbers needs so little memory that it is not counted.
+const UNCOUNTED_CONTAINERS_MAX: usize = 1_024;
+const UNCOUNTED_VALUES_MAX: usize = 16_384;
+/// The memory for an item and for its result: two nodes of a B-tree, and an error's message.
+const CONTAINER_BYTES: usize = 1_536;
+const VALUE_BYTES: usize = 128;
 
 type FieldResult<T> = Result<T, InvalidRequest>;
 
@@ -50,11 +57,31 @@ impl RequestFields {
             .is_none_or(|value| value.is_null() || value.as_str().is_some_and(|text| text.trim_ascii().is_empty()))
     }
 
+    /// Does not remove the field.
+    pub fn is_true(&self, name: &str) -> bool {
+        match self.0.get(name) {
+            Some(Value::String(text)) => parse_bool(text) == Some(true),
+            Some(value) => *value == true || *value == 1,
+            None => false,
+        }
+    }
+
     /// None if the field is absent or malformed. Does not remove it.
     pub fn peek_number(&self, name: &str) -> Option<u32> {
         match self.0.get(name)? {
             Value::String(text) => text.parse().ok(),
             value => value.as_u64()?.try_into().ok(),
+        }
+    }
+
+    /// Reads these fields as Vault does: null is the empty string, and a number is its digits, which can be base64.
+    pub fn convert_to_text(&mut self, names: &[&str]) {
+        for (_, value) in self.0.iter_mut().filter(|(name, _)| names.contains(&name.as_str())) {
+            if value.is_null() {
+                *value = "".into();
+            } else if value.is_u64() && value.to_string().len().is_multiple_of(4) {
+                *value = value.to_string().into();
+            }
         }
     }
 
@@ -126,7 +153,7 @@ impl RequestFields {
     }
 
     pub fn take_batch_input(&mut self) -> FieldResult<Option<Vec<RequestFields>>> {
-        const BAD: InvalidRequest = BadField("batch_input", "must be a list of 1 to 1,000 objects");
+        const BAD: InvalidRequest = BadField("batch_input", "must be a list of 1 to 50,000 objects");
         let item = |item| if let Value::Object(fields) = item { Ok(RequestFields(fields)) } else { Err(BAD) };
         match self.take("batch_input") {
             None => Ok(None),
@@ -184,23 +211,55 @@ pub fn decode_base64(name: &'static str, text: &str, bytes_max: usize) -> FieldR
     if bytes.len() <= bytes_max { Ok(bytes) } else { Err(too_long) }
 }
 
-/// Checks depth and number of values before the parser allocates: each value costs it 32 bytes or more.
-fn check_json_limits(body: &[u8]) -> FieldResult<()> {
-    let (mut bytes, mut in_text, mut depth, mut values) = (body.iter(), false, 0_usize, 0);
+/// The memory that parsing and answering `body` takes, in bytes, beside its texts. 0 for all but long batches.
+pub fn estimate_working_bytes(body: &[u8]) -> usize {
+    // Each value has at least one byte, and a comma.
+    if body.len() <= 2 * UNCOUNTED_CONTAINERS_MAX {
+        return 0;
+    }
+
+    match check_json_limits(body) {
+        Ok(size) if size.containers > UNCOUNTED_CONTAINERS_MAX || size.values > UNCOUNTED_VALUES_MAX => {
+            size.containers * CONTAINER_BYTES + size.values * VALUE_BYTES
+        }
+        Ok(_) | Err(_) => 0,
+    }
+}
+
+#[derive(Default)]
+struct JsonSize {
+    /// Objects and lists.
+    containers: usize,
+    values: usize,
+}
+
+/// Checks depth and number of values before the parser allocates.
+fn check_json_limits(body: &[u8]) -> FieldResult<JsonSize> {
+    let mut size = JsonSize::default();
+    let mut bytes = body.iter();
+    let mut in_text = false;
+    let mut depth = 0_usize;
+
     while let Some(byte) = bytes.next() {
         match (in_text, byte) {
             (_, b'"') => in_text = !in_text,
             (true, b'\\') => _ = bytes.next(),
-            (false, b'[' | b'{') => (depth, values) = (depth + 1, values + 1),
+            (false, b'[' | b'{') => {
+                depth += 1;
+                size.containers += 1;
+                size.values += 1;
+            }
             (false, b']' | b'}') => depth = depth.saturating_sub(1),
-            (false, b',') => values += 1,
-            _ => {}
+            (false, b',') => size.values += 1,
+            _ => continue,
         }
-        if depth > DEPTH_MAX || values > VALUES_MAX {
+
+        // The body and `batch_input` are containers too.
+        if depth > DEPTH_MAX || size.values > VALUES_MAX || size.containers > BATCH_ITEMS_MAX + 2 {
             return Err(TooManyInRequest(
-                "the JSON has too many levels or values; it can have up to 8 levels and 16,384 values",
+                "the JSON is too large; it can have up to 8 levels, 300,000 values, and 50,000 items in batch_input",
             ));
         }
     }
-    Ok(())
+    Ok(size)
 }

@@ -3,8 +3,8 @@
 use crate::crypto::{parse_decrypt_request, parse_encrypt_request};
 use crate::fields::{RequestFields, ignored_fields_warning};
 use crate::key_format::KeyFormat;
-use crate::signatures::{SignatureOptions, SignatureRoute, parse_signature};
-use claviger_core::crypto::PLAINTEXT_BYTES_MAX;
+use crate::signature_options::{SignatureOptions, SignatureRoute};
+use crate::signatures::parse_signature;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
 use claviger_core::keys::ciphertext::OVERHEAD_BYTES;
 
@@ -26,19 +26,23 @@ fn fuzz_request_body(bytes: &[u8]) {
     let Ok(mut fields) = RequestFields::parse(bytes) else { return };
     let name = "tenants/acme/keys/orders".parse().expect("a constant name");
     let _ = fields.take_duration_ms("auto_rotate_period");
-    let format = [KeyFormat::Claviger { is_derived: false }, KeyFormat::Vault { is_derived: true }, KeyFormat::Rsa]
-        [bytes.len() % 3];
+    let format = [
+        KeyFormat::Claviger { is_derived: false },
+        KeyFormat::Vault { is_derived: true },
+        KeyFormat::Rsa { is_imported: true },
+    ][bytes.len() % 3];
+    format.accept_loose_types(&mut fields);
     let options = SignatureOptions::parse(SignatureRoute::Verify, None, &mut fields);
     for mut item in fields.take_batch_input().into_iter().flatten().flatten().chain([fields]) {
         assert!(
             parse_encrypt_request(&name, format, &mut item)
                 .iter()
-                .all(|req| req.plaintext.size_bytes() <= PLAINTEXT_BYTES_MAX)
+                .all(|req| req.plaintext.size_bytes() <= format.plaintext_bytes_max())
         );
         assert!(
             parse_decrypt_request(&name, format, &mut item)
                 .iter()
-                .all(|req| req.ciphertext.len() <= PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES)
+                .all(|req| req.ciphertext.len() <= format.plaintext_bytes_max() + OVERHEAD_BYTES)
         );
         if let Some((signed, _)) = options.as_ref().ok().and_then(|options| parse_signature(options, &mut item).ok()) {
             assert!(signed.version > 0 && signed.signature.len() <= VALUE_BYTES_MAX);

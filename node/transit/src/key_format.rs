@@ -2,6 +2,7 @@
 
 use crate::fields::RequestFields;
 use claviger_core::algorithm::{Algorithm, Family, TransitMode};
+use claviger_core::crypto::{PLAINTEXT_BYTES_MAX, transit};
 use claviger_core::error::Error;
 use claviger_core::error::InvalidRequest::{self, BadField};
 use claviger_core::keys::ciphertext::{CONTEXT_BYTES_MAX, EncryptionContext};
@@ -16,11 +17,13 @@ pub enum KeyFormat {
     Claviger {
         is_derived: bool,
     },
-    /// The ciphertexts of an imported key.
+    /// The ciphertexts of an imported key, or of one that was created after the move.
     Vault {
         is_derived: bool,
     },
-    Rsa,
+    Rsa {
+        is_imported: bool,
+    },
     /// The key is absent, hidden from the caller, or does not encrypt. The service says which.
     Unusable,
 }
@@ -34,14 +37,31 @@ impl KeyFormat {
         match key.algorithm.family() {
             Family::Aes => KeyFormat::Claviger { is_derived: is_derived(key) },
             Family::Transit(..) => KeyFormat::Vault { is_derived: is_derived(key) },
-            Family::Rsa(..) => KeyFormat::Rsa,
+            Family::Rsa(..) => KeyFormat::Rsa { is_imported: key.is_imported() },
             _ => KeyFormat::Unusable,
         }
     }
 
     /// True if the service needs the number from the prefix `vault:vN:`, and may encrypt with an older version.
     pub fn is_headerless(self) -> bool {
-        matches!(self, KeyFormat::Vault { .. } | KeyFormat::Rsa)
+        matches!(self, KeyFormat::Vault { .. } | KeyFormat::Rsa { .. })
+    }
+
+    pub fn answers_like_vault(self) -> bool {
+        matches!(self, KeyFormat::Vault { .. } | KeyFormat::Rsa { is_imported: true })
+    }
+
+    pub fn plaintext_bytes_max(self) -> usize {
+        match self {
+            KeyFormat::Vault { .. } => transit::PLAINTEXT_BYTES_MAX,
+            _ => PLAINTEXT_BYTES_MAX,
+        }
+    }
+
+    pub fn accept_loose_types(self, fields: &mut RequestFields) {
+        if self.answers_like_vault() {
+            fields.convert_to_text(&["plaintext", "context", "associated_data"]);
+        }
     }
 
     /// Refuses to encrypt without a context if the key's label asks for one. An imported key checks that itself.
@@ -52,16 +72,56 @@ impl KeyFormat {
         Ok(())
     }
 
-    /// `context` and `associated_data` become pairs with those names, and their values in base64. Stored ciphertexts depend on this.
-    pub fn parse_context(self, fields: &mut RequestFields) -> Result<EncryptionContext, InvalidRequest> {
+    /// Vault reads `convergent_encryption` only when `encrypt` creates the key. Our own keys refuse it, as lookups would find nothing.
+    pub fn check_convergence(self, fields: &mut RequestFields) -> Result<(), InvalidRequest> {
         if self.is_headerless() {
-            // Vault reads this field only when `encrypt` creates the key.
             fields.take_bool("convergent_encryption")?;
         }
-        fields.refuse_unsupported_if_set(&["nonce", "convergent_encryption"])?;
+        fields.refuse_unsupported_if_set(&["convergent_encryption"])
+    }
+
+    /// A caller that asks for another padding must not get OAEP. Keys other than RSA have no padding, and ignore these fields.
+    pub fn check_padding(self, fields: &mut RequestFields) -> Result<(), InvalidRequest> {
+        if !matches!(self, KeyFormat::Rsa { .. }) {
+            return Ok(());
+        }
+
+        for name in ["padding_scheme", "encrypt_padding_scheme", "decrypt_padding_scheme"] {
+            if fields.take_word(name)?.is_some_and(|padding| !padding.eq_ignore_ascii_case("oaep")) {
+                return Err(BadField(name, "must be oaep, or left out: RSA keys do not encrypt with pkcs1v15"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the fields beside `batch_input`, and gives the items those that hold for all of them.
+    pub fn apply_shared_fields(
+        self,
+        fields: &mut RequestFields,
+        items: &mut [RequestFields],
+    ) -> Result<(), InvalidRequest> {
+        self.check_padding(fields)?;
+
+        // Vault ignores a context here, so stored ciphertexts do not depend on it. New ones would be unbound against the caller's will.
+        if !self.answers_like_vault() && self.parse_context(fields)? != EncryptionContext::empty() {
+            return Err(BadField("context", "and associated_data must be set in each item of batch_input"));
+        }
+
+        // Vault also ignores a version here, and both servers must give the same convergent ciphertexts.
+        if self.is_headerless() { Ok(()) } else { fields.move_version_into(items) }
+    }
+
+    /// `context` and `associated_data` become pairs with those names, and their values in base64. Stored ciphertexts depend on this.
+    pub fn parse_context(self, fields: &mut RequestFields) -> Result<EncryptionContext, InvalidRequest> {
+        self.check_padding(fields)?;
+
+        // Vault reads this field only for old convergent versions. Clients also send it empty, which needs no warning.
+        if fields.is_absent_or_empty("nonce") {
+            fields.take("nonce");
+        }
 
         // Vault ignores the context of a key that is not derived. The field stays unread, so the answer has a warning.
-        let ignores_context = matches!(self, KeyFormat::Vault { is_derived: false } | KeyFormat::Rsa);
+        let ignores_context = matches!(self, KeyFormat::Vault { is_derived: false } | KeyFormat::Rsa { .. });
         let names: &[&str] = match ignores_context && !fields.is_absent_or_empty("context") {
             true => &["associated_data"],
             false => &["context", "associated_data"],
@@ -72,7 +132,7 @@ impl KeyFormat {
             let bytes = fields.take_base64(name, CONTEXT_BYTES_MAX)?.filter(|bytes| !bytes.is_empty());
             pairs.extend(bytes.map(|bytes| (name, BASE64.encode(&bytes))));
         }
-        if self == KeyFormat::Rsa && !pairs.is_empty() {
+        if matches!(self, KeyFormat::Rsa { .. }) && !pairs.is_empty() {
             return Err(BadField("associated_data", "cannot be used with an RSA key"));
         }
 

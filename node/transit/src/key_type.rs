@@ -1,6 +1,6 @@
 //! Vault's types of keys, and our algorithms behind them.
 
-use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme, TransitCipher};
+use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme, TransitCipher, TransitMode};
 use claviger_core::error::InvalidRequest::{self, BadField};
 
 /// Vault's RSA keys do everything. These have only the scheme that Vault signs with by default, because clients of 0.3.0
@@ -29,6 +29,21 @@ pub fn parse_key_type(name: &str) -> Result<Algorithm, InvalidRequest> {
         "must be aes256-gcm96, ed25519, ecdsa-p256, ecdsa-p384, ecdsa-p521, rsa-2048, rsa-3072, rsa-4096, hmac, or an algorithm of Claviger that \
          signs, such as RSA_SIGN_2048",
     ))
+}
+
+/// The algorithm that has Vault's format, for a tenant that has moved from there. None if [`parse_key_type`] has the answer.
+pub fn find_vault_algorithm(name: &str, mode: TransitMode) -> Option<Algorithm> {
+    let cipher = match name {
+        "aes128-gcm96" => TransitCipher::Aes128Gcm,
+        "aes256-gcm96" => TransitCipher::Aes256Gcm,
+        "chacha20-poly1305" => TransitCipher::ChaCha20Poly1305,
+        "hmac" => return Some(Algorithm::TransitHmac),
+        "rsa-2048" => return Some(Algorithm::RsaSign2048),
+        "rsa-3072" => return Some(Algorithm::RsaSign3072),
+        "rsa-4096" => return Some(Algorithm::RsaSign4096),
+        _ => return None,
+    };
+    Algorithm::ALL.iter().copied().find(|algorithm| algorithm.family() == Family::Transit(cipher, mode))
 }
 
 /// Vault's name, if it has one for such keys; else ours. Clients choose their parser for the public key by it.

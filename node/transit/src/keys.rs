@@ -1,138 +1,43 @@
-//! `keys`: create, read, list, rotate, configure, delete. A key counts as deleted once all its versions are scheduled for destruction.
+//! `keys`: read, list, rotate, configure, delete. A key counts as deleted once all its versions are scheduled for destruction.
 
 use crate::PAGES_MAX;
-use crate::crypto::derived_if_new_key_would_serve;
 use crate::fields::RequestFields;
 use crate::key_format::{is_convergent, is_derived};
-use crate::key_type::{has_public_keys, is_asymmetric_signing_key, key_size_bytes, key_type_name, parse_key_type};
+use crate::key_type::{has_public_keys, is_asymmetric_signing_key, key_size_bytes, key_type_name};
 use crate::public_keys;
 use crate::reply::{RouteResult, TransitReply};
 use claviger_core::algorithm::{Family, Purpose};
-use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
+use claviger_core::decide::UpdateKeyRequest;
 use claviger_core::error::InvalidRequest::{self, BadField};
-use claviger_core::keys::key::{Algorithm, KEY_SIZE_LABEL, KeyRecord, KeyVersion, Labels, MIN_ENCRYPTION_LABEL};
+use claviger_core::keys::key::{KEY_SIZE_LABEL, KeyRecord, KeyVersion, Labels, MIN_ENCRYPTION_LABEL, TransitMove};
 use claviger_core::name::{KeyName, Segment};
-use claviger_server::ServiceError;
 use claviger_server::service::{
-    CreateKeyParams, DERIVED_LABEL, KeyRequest, KeyVersionRequest, KeyWithRevision, ListKeysParams, ReadOptions,
-    UpdateKeyParams,
+    KeyRequest, KeyVersionRequest, KeyWithRevision, ListKeysParams, ReadOptions, UpdateKeyParams,
 };
-use claviger_server::{Session, call};
+use claviger_server::{ServiceError, Session, call};
 use serde_json::{Map, Value, json};
 
 const PAGE: usize = 256;
-const KEY_EXISTS: &str = "the key exists already, and was not changed";
-
-/// What a request to create a key asks for.
-struct NewKeyOptions {
-    algorithm: Algorithm,
-    derived: bool,
-    rotation_period_ms: Option<u64>,
-}
-
-/// As in Vault, a key that exists is no error, and a new key cannot be deleted.
-pub async fn create_or_return_existing_key(
-    session: &Session,
-    name: KeyName,
-    fields: &mut RequestFields,
-) -> RouteResult {
-    let options = match parse_new_key_options(fields) {
-        Ok(options) => options,
-        Err(refusal) => return reply_with_imported_key(session, name, refusal).await,
-    };
-    if let Some(key) = create_key_unless_it_exists(session, &name, &options).await? {
-        return Ok(changed_key_reply(session, &key).await);
-    }
-
-    let refused = |message| Err(TransitReply::error(400, message));
-    match get_undeleted_key(session, name).await? {
-        Some((key, _)) if options.derived && key.algorithm.is_transit() && !is_derived(&key) => {
-            refused("the key exists, and is not derived, so it ignores the context: choose another name")
-        }
-        Some((key, _)) if options.derived && !is_derived(&key) => refused(
-            "the key exists, and is not derived: choose another name, or see `claviger key update --label transit-derived=true`",
-        ),
-        Some((key, _)) => {
-            let is_same_type = key.algorithm == options.algorithm
-                || (key.is_imported() && key_type_name(key.algorithm) == key_type_name(options.algorithm));
-            let other_type = if is_same_type { "" } else { ": it has another type" };
-            Ok(key_reply(session, &key).await?.with_warning(Some(format!("{KEY_EXISTS}{other_type}"))))
-        }
-        None => refused(
-            "a deleted key keeps its name, or an alias has it: choose another, or see `claviger key restore KEY --all --enable` and `claviger key alias list`",
-        ),
-    }
-}
-
-fn parse_new_key_options(fields: &mut RequestFields) -> Result<NewKeyOptions, InvalidRequest> {
-    let algorithm = fields.take_word("type")?.map_or(Ok(Algorithm::Aes256Gcm), |name| parse_key_type(&name))?;
-    let derived = fields.take_bool("derived")? == Some(true);
-    if derived && algorithm != Algorithm::Aes256Gcm {
-        return Err(BadField("derived", "is only for keys of type aes256-gcm96"));
-    }
-
-    fields.refuse_unsupported_if_set(&["convergent_encryption", "exportable", "allow_plaintext_backup"])?;
-    if fields.take_word("protection_level")?.is_some_and(|level| !level.eq_ignore_ascii_case("software")) {
-        return Err(BadField("protection_level", "must be software here; use `claviger key create --protection hsm`"));
-    }
-    // Vault needs `key_size` for the type hmac, so its clients send it.
-    if fields.take_number("key_size")?.is_some_and(|size| size != 0 && Some(size) != key_size_bytes(algorithm)) {
-        return Err(BadField("key_size", "must be 32 for the type hmac, and left out for others"));
-    }
-
-    Ok(NewKeyOptions { algorithm, derived, rotation_period_ms: fields.take_duration_ms("auto_rotate_period")? })
-}
-
-/// Many programs create their key each time they start. That must still succeed after an import, even with options that no new
-/// key can have here.
-async fn reply_with_imported_key(session: &Session, name: KeyName, refusal: InvalidRequest) -> RouteResult {
-    if !session.service.has_imported_key(&session.caller()?, &name) {
-        return Err(refusal.into());
-    }
-
-    let (key, _) = get_undeleted_key(session, name).await?.ok_or(refusal)?;
-    Ok(key_reply(session, &key).await?.with_warning(Some(KEY_EXISTS.into())))
-}
-
-/// As in Vault, `encrypt` creates a missing key if its caller may do that. The key is derived if the request has a context. Returns a
-/// warning if it did: a misspelt name would otherwise go unnoticed.
-pub async fn create_missing_key_for_encryption(
-    session: &Session,
-    name: &KeyName,
-    fields: &mut RequestFields,
-) -> Result<Option<String>, TransitReply> {
-    let key_type = fields.take_word("type")?;
-    if !session.service.may_create_missing_key(&session.caller()?, name) {
-        return Ok(None);
-    }
-    // A key keeps its name for ever, so a request that is refused must not leave one behind.
-    let Some(derived) = derived_if_new_key_would_serve(name, fields.clone()) else { return Ok(None) };
-    if key_type.is_some_and(|name| parse_key_type(&name) != Ok(Algorithm::Aes256Gcm)) {
-        return Err(BadField("type", "must be aes256-gcm96 for a key that encrypt creates").into());
-    }
-    let options = NewKeyOptions { algorithm: Algorithm::Aes256Gcm, derived, rotation_period_ms: None };
-    let created = create_key_unless_it_exists(session, name, &options).await?;
-    Ok(created.map(|_| format!("the key {} did not exist, and was created", name.key)))
-}
-
-async fn create_key_unless_it_exists(
-    session: &Session,
-    name: &KeyName,
-    options: &NewKeyOptions,
-) -> Result<Option<KeyRecord>, TransitReply> {
-    let NewKeyOptions { algorithm, derived, rotation_period_ms } = *options;
-    let labels = derived.then(|| (parse_label(DERIVED_LABEL), parse_label("true"))).into_iter().collect();
-    let options = KeyOptions { rotation_period_ms, protected: true, ..KeyOptions::default() };
-    let req = CreateKeyParams { name: name.clone(), algorithm, labels, options, idempotency_key: None };
-    match call!(session, CreateKey, |service, ctx| service.create_key(ctx, req).await) {
-        Err(failed) if failed.error == InvalidRequest::AlreadyExists.into() => Ok(None),
-        created => Ok(Some(created.map_err(suggest_auto_rotate_period)?.0)),
-    }
-}
 
 /// Terraform's provider sends 0, which means no rotation, unless its configuration has a period.
-fn suggest_auto_rotate_period(failed: ServiceError) -> ServiceError {
+pub fn suggest_auto_rotate_period(failed: ServiceError) -> ServiceError {
     failed.suggest_rotation_setting(|longest| format!("for example, auto_rotate_period = {}", longest.as_secs()))
+}
+
+/// A sealed node has no records. The call that follows then fails, and is audited.
+pub fn read_transit_move(session: &Session, name: &KeyName) -> TransitMove {
+    session.service.read_local_transit_move(&name.tenant).unwrap_or_default()
+}
+
+/// No key can be exported through Transit. Programs that come from Vault had to ask for that before the import, so there the fields
+/// only stay unread, which gives a warning.
+pub fn check_export_settings(transit_move: TransitMove, fields: &mut RequestFields) -> Result<(), InvalidRequest> {
+    for name in ["exportable", "allow_plaintext_backup"] {
+        if transit_move == TransitMove::None || !fields.is_true(name) {
+            fields.refuse_unsupported_if_set(&[name])?;
+        }
+    }
+    Ok(())
 }
 
 pub async fn get_undeleted_key(session: &Session, name: KeyName) -> Result<Option<KeyWithRevision>, TransitReply> {
@@ -202,7 +107,7 @@ pub async fn rotate(session: &Session, name: KeyName) -> RouteResult {
 }
 
 pub async fn update_changed_key_settings(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
-    fields.refuse_unsupported_if_set(&["exportable", "allow_plaintext_backup"])?;
+    check_export_settings(read_transit_move(session, &name), fields)?;
     let (key, version) = get_undeleted_key(session, name.clone()).await?.ok_or(InvalidRequest::NotFound)?;
     // Terraform sends all settings each time. Only a real change should need rights and approvals.
     let period_ms = key.rotation_period_ms();
@@ -250,7 +155,7 @@ pub async fn schedule_key_destruction(session: &Session, name: KeyName) -> Route
     }
 }
 
-fn parse_label(text: &str) -> Segment {
+pub fn parse_label(text: &str) -> Segment {
     text.parse().expect("a constant or a number")
 }
 
@@ -273,14 +178,14 @@ fn is_undeleted_version(version: &KeyVersion) -> bool {
 }
 
 /// The change is made, so the answer must not be an error: a client would make it again.
-async fn changed_key_reply(session: &Session, key: &KeyRecord) -> TransitReply {
+pub async fn changed_key_reply(session: &Session, key: &KeyRecord) -> TransitReply {
     key_reply(session, key).await.unwrap_or_else(|_| {
         let warning = "the key was changed, but its public keys cannot be read now: read the key again";
         describe_key(key, Map::new()).with_warning(Some(warning.into()))
     })
 }
 
-async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
+pub async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
     // Clients take the highest entry for the latest version, so a version that waits for a backup is left out.
     let listed = key.min_decrypt..=key.primary;
     let usable =
@@ -313,5 +218,22 @@ fn describe_key(key: &KeyRecord, versions: Map<String, Value>) -> TransitReply {
         data["key_size"] = key.number_in_label(KEY_SIZE_LABEL).unwrap_or(size).into();
     }
 
+    if key.answers_like_vault() {
+        add_fields_of_vault(key, &mut data);
+    }
     TransitReply::with_data(data)
+}
+
+/// These describe the key as the old server did, which had generated it.
+fn add_fields_of_vault(key: &KeyRecord, data: &mut Value) {
+    data["imported_key"] = false.into();
+    data["soft_deleted"] = false.into();
+
+    if key.algorithm.is_transit() && is_derived(key) {
+        data["kdf"] = "hkdf_sha256".into();
+    }
+    if is_convergent(key.algorithm) {
+        // Vault's mark for a key whose versions each record their own scheme.
+        data["convergent_encryption_version"] = (-1).into();
+    }
 }

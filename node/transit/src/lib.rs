@@ -2,21 +2,25 @@
 //!
 //! Must not contain: sockets, TLS, rights, states of keys, the checking of tokens.
 
+mod batch;
 mod crypto;
 mod fields;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod key_creation;
 mod key_format;
 mod key_type;
 mod keys;
 mod public_keys;
 mod random;
 mod reply;
+mod signature_options;
 mod signatures;
 mod system;
 mod tokens;
 
+pub use fields::estimate_working_bytes;
 pub use reply::TransitReply;
 pub use system::{StatusRoute, report_status};
 pub use tokens::{LOGIN_BYTES_MAX, StrangerRoute, authenticate_login};
@@ -27,7 +31,7 @@ use claviger_core::policy::Operation;
 use claviger_server::Session;
 use fields::{RequestFields, ignored_fields_warning};
 use reply::RouteResult;
-use signatures::SignatureRoute;
+use signature_options::SignatureRoute;
 
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 /// Keys and tenants are stored in the order of their hashes, so each list reads all of them. This bounds it to about 100,000.
@@ -122,13 +126,13 @@ async fn dispatch_by_method_and_path(
         }
         ("GET" | "POST", ["auth", "token", "lookup-self"]) => system::describe_caller_as_token(session),
         ("POST", ["auth", "token", "create"]) => Ok(system::create_dummy_token(fields)),
-        ("POST", ["auth", "cert", "login"] | ["auth", "token", "renew-self"]) => {
+        ("POST", ["auth", _, .., "login"] | ["auth", "token", "renew-self"]) => {
             Ok(system::reply_with_dummy_token(fields))
         }
         ("POST", ["auth", "token", "revoke-self"]) => Ok(TransitReply::empty()),
         ("POST", [mount, "encrypt", key]) => {
             let name = parse_key_name(mount, key)?;
-            let warning = keys::create_missing_key_for_encryption(session, &name, fields).await?;
+            let warning = key_creation::create_missing_key_for_encryption(session, &name, fields).await?;
             Ok(crypto::encrypt(session, name, fields).await?.with_warning(warning))
         }
         ("POST", [mount, "decrypt", key]) => crypto::decrypt(session, parse_key_name(mount, key)?, fields).await,
@@ -142,18 +146,18 @@ async fn dispatch_by_method_and_path(
                 "hmac" => SignatureRoute::Hmac,
                 _ => SignatureRoute::Verify,
             };
-            signatures::handle(session, route, (parse_key_name(mount, key)?, hash.first().copied()), fields).await
+            signatures::handle(session, route, parse_key_name(mount, key)?, hash.first().copied(), fields).await
         }
         ("POST", [_, "random", rest @ ..]) if rest.len() <= 2 => random::generate(session, rest, fields).await,
         ("GET", [mount, "export", "public-key", key, version @ ..]) if version.len() <= 1 => {
-            public_keys::export(session, parse_key_name(mount, key)?, version.first().copied()).await
+            public_keys::export(session, parse_key_name(mount, key)?, version.first().copied(), query).await
         }
         ("LIST", [mount, "keys"]) => keys::list(session, parse_segment("the mount", mount)?, query).await,
         ("GET", [mount, "keys", key]) => {
             keys::read_key_metadata(session, parse_key_name(mount, key)?, request.user_agent).await
         }
         ("POST", [mount, "keys", key]) => {
-            keys::create_or_return_existing_key(session, parse_key_name(mount, key)?, fields).await
+            key_creation::create_or_return_existing_key(session, parse_key_name(mount, key)?, fields).await
         }
         ("DELETE", [mount, "keys", key]) => {
             // A field such as `version` may be meant to spare other versions, and this reply has no body for a warning.
@@ -171,12 +175,30 @@ async fn dispatch_by_method_and_path(
             400,
             "keys cannot be exported or imported in plaintext: use `claviger key export` and `claviger key import`",
         )),
+        (_, ["auth", "token", "create" | "lookup-self" | "renew-self" | "revoke-self"])
+        | (_, ["sys", "health" | "seal-status" | "leader" | "mounts"]) => Err(wrong_method_reply()),
+        (_, [_, "random"]) if method != "LIST" => Err(wrong_method_reply()),
+        (_, [mount, "encrypt" | "decrypt" | "rewrap" | "sign" | "hmac" | "verify", key])
+        | (_, [mount, "datakey", "plaintext" | "wrapped", key] | [mount, "keys", key, "rotate" | "config"])
+            if method != "LIST" && is_imported(session, mount, key) =>
+        {
+            Err(wrong_method_reply())
+        }
         _ => Err(TransitReply::error(
             404,
             "unsupported path or method: Claviger serves the Transit paths /v1/TENANT/encrypt, decrypt, rewrap, \
              datakey, sign, verify, hmac, random, export/public-key and keys",
         )),
     }
+}
+
+fn wrong_method_reply() -> TransitReply {
+    TransitReply::error(405, "unsupported operation: this path does not take that method")
+}
+
+fn is_imported(session: &Session, mount: &str, key: &str) -> bool {
+    let (Ok(caller), Ok(name)) = (session.caller(), parse_key_name(mount, key)) else { return false };
+    session.service.has_imported_key(&caller, &name)
 }
 
 fn parse_key_name(mount: &str, key: &str) -> Result<KeyName, Error> {

@@ -1,8 +1,10 @@
 //! The public keys of an asymmetric key's versions: in the answers about a key, and at `export/public-key`.
 
+use crate::fields::RequestFields;
 use crate::key_type::{has_public_keys, is_asymmetric_signing_key, key_type_name, public_key_name};
 use crate::keys::get_undeleted_key;
 use crate::reply::{RouteResult, TransitReply};
+use claviger_core::algorithm::Family;
 use claviger_core::error::InvalidRequest::{self, BadField};
 use claviger_core::keys::key::{Algorithm, KeyRecord, KeyVersion};
 use claviger_core::name::KeyName;
@@ -17,6 +19,15 @@ use std::time::{Duration, UNIX_EPOCH};
 const VERSIONS_MAX: usize = 16;
 /// The key itself is the end of its SubjectPublicKeyInfo (RFC 8410 §4).
 const ED25519_KEY_BYTES: usize = 32;
+
+/// The parameter `format`.
+#[derive(Clone, Copy)]
+enum PublicKeyFormat {
+    /// PEM; for Ed25519 the bare key in base64, as Vault's clients expect.
+    Default,
+    Pem,
+    Der,
+}
 
 fn newest_usable_versions(key: &KeyRecord) -> impl Iterator<Item = &KeyVersion> {
     // Only signing keys publish a version before it is the primary one.
@@ -33,7 +44,7 @@ pub async fn describe_versions(session: &Session, key: &KeyRecord) -> Result<Map
         let created = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(version.created.0));
         let described = json!({
             "name": public_key_name(key.algorithm), "creation_time": created.to_string(), "certificate_chain": "",
-            "public_key": fetch_public_key(session, &key.name, version.number).await?,
+            "public_key": fetch_public_key(session, &key.name, version.number, PublicKeyFormat::Default).await?,
         });
         versions.insert(version.number.to_string(), described);
     }
@@ -41,11 +52,13 @@ pub async fn describe_versions(session: &Session, key: &KeyRecord) -> Result<Map
 }
 
 /// `version`: a number, `latest`, or none for the newest usable ones.
-pub async fn export(session: &Session, name: KeyName, version: Option<&str>) -> RouteResult {
+pub async fn export(session: &Session, name: KeyName, version: Option<&str>, query: &mut RequestFields) -> RouteResult {
     let (key, _) = get_undeleted_key(session, name).await?.ok_or(InvalidRequest::NotFound)?;
     if !has_public_keys(key.algorithm) {
         return Err(BadField("the key", "must be an asymmetric signing key, or an RSA key").into());
     }
+
+    let format = if key.answers_like_vault() { take_format(query)? } else { PublicKeyFormat::Default };
     let numbers: Vec<u32> = match version.map(|version| version.trim_start_matches('v')) {
         None => newest_usable_versions(&key).map(|version| version.number).collect(),
         Some("latest") => vec![key.primary],
@@ -58,21 +71,42 @@ pub async fn export(session: &Session, name: KeyName, version: Option<&str>) -> 
         // The reason why no version can be used.
         key.version_for_decryption(key.primary)?;
     }
+
+    // Vault ends only the PEM of an RSA key with a line break here.
+    let is_trimmed = key.answers_like_vault() && !matches!(key.algorithm.family(), Family::Rsa(..));
     let mut keys = Map::new();
     for number in numbers {
-        keys.insert(number.to_string(), fetch_public_key(session, &key.name, number).await?.into());
+        let text = fetch_public_key(session, &key.name, number, format).await?;
+        keys.insert(number.to_string(), if is_trimmed { text.trim_end() } else { &text }.into());
     }
+
     let (name, key_type) = (key.name.key.as_str(), key_type_name(key.algorithm));
     Ok(TransitReply::with_data(json!({ "name": name, "type": key_type, "keys": keys })))
 }
 
-/// In PEM; for Ed25519 the bare key in base64, as Vault's clients expect.
-async fn fetch_public_key(session: &Session, name: &KeyName, version: u32) -> Result<String, TransitReply> {
+fn take_format(query: &mut RequestFields) -> Result<PublicKeyFormat, InvalidRequest> {
+    match query.take_word("format")?.as_deref() {
+        None | Some("raw") => Ok(PublicKeyFormat::Default),
+        Some("pem") => Ok(PublicKeyFormat::Pem),
+        Some("der") => Ok(PublicKeyFormat::Der),
+        Some(_) => Err(BadField("format", "must be pem, der or raw")),
+    }
+}
+
+async fn fetch_public_key(
+    session: &Session,
+    name: &KeyName,
+    version: u32,
+    format: PublicKeyFormat,
+) -> Result<String, TransitReply> {
     let req = KeyVersionRef { name: name.clone(), version, read: ReadOptions::default() };
     let (key, _) = call!(session, GetPublicKey, |service, ctx| service.get_public_key(ctx, req).await)?;
-    Ok(match key.der.last_chunk::<ED25519_KEY_BYTES>().filter(|_| key.algorithm == Algorithm::EcSignEd25519) {
-        Some(bare) => BASE64.encode(bare),
-        None => {
+
+    let bare = key.der.last_chunk::<ED25519_KEY_BYTES>().filter(|_| key.algorithm == Algorithm::EcSignEd25519);
+    Ok(match (format, bare) {
+        (PublicKeyFormat::Default, Some(bare)) => BASE64.encode(bare),
+        (PublicKeyFormat::Der, _) => BASE64.encode(&key.der),
+        (PublicKeyFormat::Default | PublicKeyFormat::Pem, _) => {
             pem::encode_config(&Pem::new("PUBLIC KEY", key.der), EncodeConfig::new().set_line_ending(LineEnding::LF))
         }
     })

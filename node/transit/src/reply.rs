@@ -5,6 +5,8 @@ use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, Unavailabl
 use claviger_server::ServiceError;
 use serde_json::{Value, json};
 
+const DENIED: &str = "permission denied";
+
 /// No Debug: it may hold a plaintext.
 pub struct TransitReply {
     pub status: u16,
@@ -72,7 +74,13 @@ pub(crate) fn http_status_for_error(error: &Error) -> u16 {
 impl<E: Into<ServiceError>> From<E> for TransitReply {
     fn from(failed: E) -> TransitReply {
         let failed = failed.into();
-        let reply = TransitReply::error(http_status_for_error(&failed.error), &failed.message());
+        let status = http_status_for_error(&failed.error);
+
+        // Programs log in again when they see these words, which are all that Vault says.
+        let message = failed.message();
+        let needs_prefix = status == 403 && !message.starts_with(DENIED);
+        let reply = TransitReply::error(status, &if needs_prefix { format!("{DENIED}: {message}") } else { message });
+
         TransitReply { cause: Some(OutcomeCode::from_result::<()>(&Err(failed.error))), ..reply }
     }
 }

@@ -1,7 +1,7 @@
 //! The ciphertexts and HMACs of Vault's Transit engine, for keys that were imported from it. Section 9 of `docs/formats.md` has the
 //! format. It names no key or version, and does not commit to its key.
 
-use super::{NONCE_BYTES, PLAINTEXT_BYTES_MAX, TAG_BYTES};
+use super::{NONCE_BYTES, TAG_BYTES};
 use crate::algorithm::{Family, HashAlgorithm, TransitCipher, TransitMode};
 use crate::drbg::Fresh;
 use crate::error::InvalidRequest::{self, BadField};
@@ -13,6 +13,8 @@ use data_encoding::BASE64;
 use std::ops::RangeInclusive;
 use zeroize::Zeroizing;
 
+/// More than for our own format: Vault has no such limit, so longer ciphertexts are stored, and `rewrap` encrypts them again.
+pub const PLAINTEXT_BYTES_MAX: usize = 1 << 20;
 /// The HMAC key that follows the cipher's key in a stored secret, and the key that makes convergent nonces.
 pub const HMAC_KEY_BYTES: usize = 32;
 /// The lengths that Vault allows for a key of the type `hmac`.

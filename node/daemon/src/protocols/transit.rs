@@ -3,6 +3,7 @@
 use super::CallerStream;
 use super::bearer::{authenticate, check_feature_level, find_token};
 use super::http1::{BodyError, HttpConnection, HttpResult, find_request_id, read_body};
+use crate::body_limit::ByteReservation;
 use crate::in_flight::InFlightLimit;
 use crate::listen::StopSignal;
 use crate::shares::{Holder, ToHolder};
@@ -91,6 +92,7 @@ async fn read_body_and_dispatch(
         Err(refusal) => Err(refusal),
     };
     match read {
+        Ok(body) if !reserve_working_memory(&counted, &body) => overloaded_reply(),
         Ok(body) => {
             let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default());
             let user_agent = head.headers.get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
@@ -99,6 +101,12 @@ async fn read_body_and_dispatch(
         }
         Err(refusal) => audit_unless_retryable(session, head, refusal).await,
     }
+}
+
+/// A batch of many short items needs far more memory than its body has. False if the node has no room for that now.
+fn reserve_working_memory(counted: &ByteReservation, body: &[u8]) -> bool {
+    let working_bytes = claviger_transit::estimate_working_bytes(body);
+    working_bytes == 0 || counted.grow_to_and_check_fit(body.len() + working_bytes)
 }
 
 /// As at the other listeners, a request over a limit has a counter, but no audit record. Nor has one whose token this
