@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Reads a snapshot without any of the project's code: lists its keys, decrypts files, verifies audit logs.
-It also converts a key that came from Vault or OpenBao into input for their `restore`.
+It also converts keys that have the format of Vault or OpenBao into input for their `restore`.
 
 Written from docs/formats.md and the standards alone, which shows that the page suffices. The primitives are those of make.py.
 Who opens the cluster opens the snapshot: enough custodians, each with share file and private file, or a static key file.
@@ -8,7 +8,8 @@ Who opens the cluster opens the snapshot: enough custodians, each with share fil
     read.py after.snapshot --share ada.share ada.custodian --share cleo.share cleo.custodian
     read.py after.snapshot ... --decrypt letter.clav --context year=2026 > letter
     read.py after.snapshot ... --audit node1/data/files/audit-*
-    read.py after.snapshot ... --transit-backup tenants/transit/keys/orders | bao write transit/restore/orders backup=-
+    read.py after.snapshot ... --transit-backup tenants/transit/keys/orders | bao write NEW_MOUNT/restore/orders backup=-
+    read.py after.snapshot ... --transit-backup tenants/transit | while read -r key backup; do ...; done
 """
 
 import argparse
@@ -23,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from make import bucket_of, canonical, ctx, hkdf_expand, kdf, lp, lthash, mac, public_of, sha256, times
 from make import u8, u16, u32, u64, xwing_decapsulate, xwing_public
-from transit_backup import build_backup
+from transit_backup import build_backup, print_backups
 
 HEADER, SLOT, ROSTER, KEYRING, GENESIS, KEY, MATERIAL, BUCKETS = 1, 2, 3, 8, 9, 128, 129, 130
 REGIONAL = {2, 3, 4, 7, 10, 11, 12, 13, 14, 15, 134, 135}
@@ -342,6 +343,15 @@ class Keys:
         key = next((key for key in self.keys if key["name"] == name), None)
         if not key:
             sys.exit("the snapshot has no such tenants/TENANT/keys/KEY; without --transit-backup, all are listed")
+        return self.convert_key(key, server)
+
+    def print_transit_backups(self, tenant: str, server: str | None) -> None:
+        keys = [key for key in self.keys if f"tenants/{key['tenant']}" == tenant]
+        if not keys:
+            sys.exit("the snapshot has no keys in such a tenants/TENANT; without --transit-backup, all are listed")
+        print_backups(keys, lambda key: self.convert_key(key, server))
+
+    def convert_key(self, key: dict, server: str | None) -> str:
         return build_backup(key, lambda number, material: self.material(key, number, material)[0], server)
 
     def bucket_key(self, chosen_by):
@@ -472,7 +482,10 @@ def main():
     words.add_argument("--decrypt", type=Path, metavar="FILE")
     words.add_argument("--context", action="append", default=[], metavar="NAME=VALUE")
     words.add_argument("--object", metavar="NAME", help="writes the material of tenants/TENANT/objects/ID")
-    words.add_argument("--transit-backup", metavar="NAME", help="writes tenants/TENANT/keys/KEY for Transit's restore")
+    words.add_argument(
+        "--transit-backup", metavar="NAME",
+        help="writes tenants/TENANT/keys/KEY for Transit's restore; for tenants/TENANT, writes a line `KEY BACKUP` for each key",
+    )  # fmt: skip
     words.add_argument("--server", choices=["openbao", "vault"], help="the server that restores an HMAC key")
     words.add_argument("--audit", nargs="+", type=Path, metavar="FILE", help="all files of one node's audit log, in order")
     asked = words.parse_args()
@@ -490,8 +503,11 @@ def main():
         sys.stdout.buffer.write(keys.object(asked.object))
     elif asked.transit_backup:
         if sys.stdout.isatty():
-            words.error("the output holds the key in clear: pipe it into `bao write MOUNT/restore/KEY backup=-`")
-        sys.stdout.write(keys.transit_backup(asked.transit_backup, asked.server))
+            words.error("the output holds keys in clear: pipe it into `bao write NEW_MOUNT/restore/KEY backup=-`")
+        if asked.transit_backup.count("/") == 1:
+            keys.print_transit_backups(asked.transit_backup, asked.server)
+        else:
+            sys.stdout.write(keys.transit_backup(asked.transit_backup, asked.server))
     elif asked.audit:
         for record in verify_audit(asked.audit, keys):
             print(*record)

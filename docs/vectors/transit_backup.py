@@ -1,4 +1,8 @@
-"""Converts a key that read.py has opened into the input of `restore` in the Transit engine of OpenBao or Vault."""
+"""Converts keys that read.py has opened into the input of `restore` in the Transit engine of OpenBao or Vault.
+
+Restore into a new mount. A snapshot lacks the old server's retired versions and the HMAC keys of its asymmetric keys, so a
+restore over the old key would destroy them.
+"""
 
 import base64
 import json
@@ -23,9 +27,15 @@ RSA = {first + size: number for first in (19, 30, 33) for size, number in enumer
 TYPES = {5: ED25519, 47: HMAC} | RSA | {algorithm: row[0] for algorithm, row in (CIPHERS | CURVES).items()}
 DERIVED, CONVERGENT = 1, 2
 HKDF_SHA256 = 1
-ENABLED = 1
+ENABLED, SCHEDULED_FOR_DESTRUCTION = 1, 3
+# The algorithm of the key that `claviger key import-transit` adds to a tenant. It protects no stored data.
+WRAPPING = 29
 # The origins of versions whose secret is in the snapshot.
 GENERATED, IMPORTED = 1, 2
+
+
+class CannotGoBack(SystemExit):
+    """Ends the script with its message, unless other keys can still be converted."""
 
 
 def encode(data: bytes) -> str:
@@ -79,20 +89,20 @@ def read_versions(key: Json, read_secret: Callable[[int, bytes], bytes]) -> dict
 
 def build_backup(key: Json, read_secret: Callable[[int, bytes], bytes], server: str | None = None) -> str:
     if key["algorithm"] not in TYPES or not set(key["origins"].values()) <= {GENERATED, IMPORTED}:
-        sys.exit(f"{key['name']} has a format that Transit cannot read, or is in an HSM; re-encrypt its data instead")
+        raise CannotGoBack(f"{key['name']} has a format that Transit cannot read, or is in an HSM; re-encrypt its data instead")
     if key["state"] != ENABLED:
-        sys.exit(f"{key['name']} is disabled; enable it, and save another snapshot")
+        raise CannotGoBack(f"{key['name']} is disabled; enable it, and save another snapshot")
 
     key_type = TYPES[key["algorithm"]]
     if key_type == HMAC and not server:
-        sys.exit(f"{key['name']} is an HMAC key, whose type the servers number differently; add --server openbao or --server vault")
-    if key_type != HMAC and key["algorithm"] not in CIPHERS:
+        raise CannotGoBack(f"{key['name']} is an HMAC key, whose type the servers number differently; add --server openbao or --server vault")
+    if key_type != HMAC and key["algorithm"] not in CIPHERS and IMPORTED in key["origins"].values():
         warn(key, "it gets new HMAC keys, so its earlier HMACs verify only in the old mount")
 
     versions = read_versions(key, read_secret)
     usable = [number for number in versions if number >= key["min_decrypt"]]
     if not usable:
-        sys.exit(f"{key['name']} has no enabled version; enable one, and save another snapshot")
+        raise CannotGoBack(f"{key['name']} has no enabled version; enable one, and save another snapshot")
 
     # The archive is a list without gaps, and each gap that a recovery leaves would add megabytes to it. So it holds only the
     # last run of numbers. Earlier versions still decrypt, because they are in `keys`.
@@ -123,3 +133,23 @@ def build_backup(key: Json, read_secret: Callable[[int, bytes], bytes], server: 
         "deletion_allowed": not key["protected"],
     }  # fmt: skip
     return encode(json.dumps({"policy": policy, "archived_keys": {"keys": archive}}).encode())
+
+
+def print_backups(keys: list[Json], build: Callable[[Json], str]) -> None:
+    """Prints a line `KEY BACKUP` for each key. Exits 1 at the end if a key that is still in use cannot go back."""
+    left_behind = 0
+    for key in sorted(keys, key=lambda key: key["name"]):
+        if key["algorithm"] == WRAPPING:
+            continue
+        if min(key["states"].values()) >= SCHEDULED_FOR_DESTRUCTION:
+            warn(key, "it is left out, because it was deleted")
+            continue
+
+        try:
+            print(key["key"], build(key))
+        except CannotGoBack as reason:
+            print(reason, file=sys.stderr)
+            left_behind += 1
+
+    if left_behind:
+        sys.exit(f"{left_behind} of the tenant's keys cannot go back; see the lines above")

@@ -10,7 +10,7 @@ from claviger_tests.openbao import start_old_server
 
 
 def test_try_a_move_from_openbao(tmp_path: Path) -> None:
-    """test_import_transit.py rolls back, and tests/e2e/pages/migrating.sh runs the loop for cloud KMSs."""
+    """test_move_customers.py runs the rest of the page."""
     page = (TOP / "docs/migrating.md").read_text().split("\n## Run both\n")[0]
     page = page.replace("127.0.0.1:8443", f"127.0.0.1:{free_port()}")
     page = page.replace("clavigerd dev ", f"clavigerd dev --listen 127.0.0.1:{free_port()} ")

@@ -2,13 +2,12 @@
 
 import json
 import re
-import runpy
+import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-from claviger_tests import APP, CUSTODIANS, SLOW_ELECTIONS, TOP, Cluster, Member
-from claviger_tests.openbao import OldServer, Refused, connect_to_node, start_old_server, take_back_orders
+from claviger_tests import APP, SLOW_ELECTIONS, TOP, Cluster, Member, run
+from claviger_tests.openbao import OldServer, Refused, Transit, connect_to_node, end_sharing, start_old_server, try_roll_back
 from claviger_tests.transit_values import (
     AAD,
     CARD,
@@ -52,7 +51,7 @@ class Move:
 
 @pytest.fixture(scope="module")
 def move(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Move]:
-    with Cluster(tmp_path_factory.mktemp("nodes"), SLOW_ELECTIONS) as cluster, start_old_server(tmp_path_factory.mktemp("old")) as old:
+    with Cluster(tmp_path_factory.mktemp("nodes"), SLOW_ELECTIONS) as cluster, start_old_server(tmp_path_factory.mktemp("old"), raft=True) as old:
         nodes = cluster.start()
         nodes[0].admin("role", "grant", APP, "tenants/transit/keys/*=encrypt,decrypt,sign,verify,manage")
         nodes[0].admin("approval", "policy", "--approvals=2", "--operation=ImportKey", "--operation=UpdateKey")
@@ -109,11 +108,14 @@ def test_convergent_lookups_find_the_ciphertexts_of_the_old_server(move: Move, n
             move.target.post(f"{path}/{name}", **field, **fields)
 
 
-def test_doctor_notes_imported_keys_until_they_rotate_and_custodians_take_them_back(move: Move, monkeypatch: pytest.MonkeyPatch):
+def test_doctor_notes_imported_keys_until_they_rotate_and_custodians_take_them_back(move: Move):
     """Comes last, because it rotates all keys."""
     findings = lambda: json.loads(move.node.inspect("doctor", "--output", "json").stdout)["findings"]
     count_notes = lambda: sum("version from Vault" in finding["message"] for finding in findings())
-    assert count_notes() == len(CIPHERS) + 1
+    assert count_notes() == 0, "shared keys cannot rotate"
+    end_sharing(move.node, "transit")
+    # A rotation would break the lookups by convergent keys.
+    assert count_notes() == sum("convergent" not in name for name in [*CIPHERS, "orders"])
     written = {}
     for name in KEY_OPTIONS:
         if not re.search("3072|4096", name):
@@ -121,32 +123,53 @@ def test_doctor_notes_imported_keys_until_they_rotate_and_custodians_take_them_b
         written[name] = make_values(move.target, name, move.target.get(f"keys/{name}")["latest_version"])
     assert count_notes() == 0
 
-    folder = move.node.cluster.folder
-    take_back_orders(move.node, move.old)
+    move.node.admin("key", "create", "native", "--tenant", "transit")
+    move.target.post("keys/new-signer", type="ed25519")
+    signature = move.target.post("sign/new-signer", input=CARD)["signature"]
+    hmacs = {name: move.source.post(f"hmac/{name}", input=CARD)["hmac"] for name in SIGNERS | RSA_CIPHERS}
 
-    # The script takes a second to open the snapshot, so the other keys share one run.
-    monkeypatch.syspath_prepend(TOP / "docs/vectors")
-    reader = runpy.run_path(str(TOP / "docs/vectors/read.py"))
-    shares = [reader["read_share"](folder / f"shares/{name}.share", folder / f"{name}.custodian") for name in CUSTODIANS[:2]]
-    keys = reader["Keys"](reader["Snapshot"](Path(folder / "now.snapshot")), *reader["locker_of_shares"](shares))
+    # One key that cannot go back does not stop the others.
+    done = try_roll_back(move.node, move.old)
+    assert done.returncode == 1
+    assert re.findall(r"keys/(\S+) has a format that Transit cannot read", done.stderr) == ["native"]
+    restored = move.old.connect("transit-back")
+    assert set(restored.send("LIST", "keys")["data"]["keys"]) == {*KEY_OPTIONS, "new-signer"}
+    assert restored.post("verify/new-signer", input=CARD, signature=signature)["valid"]
+
+    # The old mount keeps the secrets that never moved.
+    assert move.metadata == {name: move.source.get(f"keys/{name}") for name in KEY_OPTIONS}
+    for name, hmac in hmacs.items():
+        assert move.source.post(f"verify/{name}", input=CARD, hmac=hmac)["valid"]
+
     for name in KEY_OPTIONS:
-        if name != "orders":
-            move.source.post(f"restore/{name}", backup=keys.transit_backup(f"tenants/transit/keys/{name}", "openbao"), force=True)
-        check_values(move.source, name, move.stored[name] + written[name])
+        check_restored_key(move, restored, name, move.stored[name] + written[name])
 
-        latest = move.source.get(f"keys/{name}")["latest_version"]
-        check_values(move.target, name, make_values(move.source, name, latest))
-        if not re.search("3072|4096", name):
-            # The restored archive lets the old server rotate, retire versions and bring them back.
-            move.source.post(f"keys/{name}/rotate")
-            for lowest in latest + 1, list_versions(name)[0]:
-                move.source.post(f"keys/{name}/config", min_decryption_version=lowest, min_encryption_version=lowest)
-            check_values(move.source, name, move.stored[name] + written[name])
-
-    for name, message in ("claviger-import", "Transit cannot read"), ("hmac-32", "add --server"):
-        with pytest.raises(SystemExit, match=message):
-            keys.transit_backup(f"tenants/transit/keys/{name}", None)
+    check_single_key_goes_back(move)
 
     # The key can move in again: the version that was generated here is recognized, and only the next one needs approval.
-    move.source.post("keys/orders/config", exportable=True)
-    assert len(move.old.import_keys(move.node, "transit", "orders", "--yes")["orders"]["requests"]) == 1
+    restored.post("keys/orders/config", exportable=True)
+    assert len(move.old.import_keys(move.node, "transit-back", "orders", "--tenant=transit", "--yes")["orders"]["requests"]) == 1
+
+
+def check_single_key_goes_back(move: Move) -> None:
+    shares = "--share shares/ada.share ada.custodian --share shares/ben.share ben.custodian".split()
+    command = sys.executable, "-B", TOP / "docs/vectors/read.py", "now.snapshot", *shares, "--transit-backup", "tenants/transit/keys/hmac-32"
+    with pytest.raises(AssertionError, match="add --server"):
+        run(*command, cwd=move.node.cluster.folder)
+
+    single = move.old.enable("single")
+    single.post("restore/hmac-32", backup=run(*command, "--server=openbao", cwd=move.node.cluster.folder))
+    check_values(single, "hmac-32", move.stored["hmac-32"])
+
+
+def check_restored_key(move: Move, restored: Transit, name: str, values: list) -> None:
+    check_values(restored, name, values)
+    latest = restored.get(f"keys/{name}")["latest_version"]
+    check_values(move.target, name, make_values(restored, name, latest))
+
+    if not re.search("3072|4096", name):
+        # The restored archive lets the old server rotate, retire versions and bring them back.
+        restored.post(f"keys/{name}/rotate")
+        for lowest in latest + 1, list_versions(name)[0]:
+            restored.post(f"keys/{name}/config", min_decryption_version=lowest, min_encryption_version=lowest)
+        check_values(restored, name, values)

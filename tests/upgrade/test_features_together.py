@@ -8,8 +8,8 @@ from pathlib import Path
 from acknowledged import CARDS, FIRMWARE, IMPORTED, INVOICES, TRANSIT_KEYS, Acknowledged
 from claviger_tests import APP, KEYS, P256, refusal, wait_until
 from claviger_tests.hsm import HsmMember, get_object_id
-from claviger_tests.openbao import OldServer, start_old_server, take_back_orders
-from claviger_tests.transit_values import KEY_OPTIONS, check_values
+from claviger_tests.openbao import OldServer, roll_back, start_old_server
+from claviger_tests.transit_values import KEY_OPTIONS
 from two_regions import OLD_VERSION, TwoRegions, use_old_programs
 
 OLD_LEVEL, NEW_LEVEL = 9, 10
@@ -40,7 +40,7 @@ def test_keys_and_their_policy_survive_an_upgrade_a_takeover_and_a_restore(tmp_p
     with use_old_programs():
         cluster = TwoRegions(tmp_path)
 
-    with cluster, start_old_server(tmp_path) as bao:
+    with cluster, start_old_server(tmp_path, raft=True) as bao:
         old_backup = set_up_with_old_release(cluster, bao, acknowledged)
         in_old_backup = copy.deepcopy(acknowledged)
 
@@ -61,8 +61,7 @@ def test_keys_and_their_policy_survive_an_upgrade_a_takeover_and_a_restore(tmp_p
         rotate_all_keys(cluster, above=110_000)
         check_cluster(cluster, acknowledged)
 
-        take_back_orders(cluster.node, bao)
-        check_values(bao.connect("transit"), "orders", acknowledged.transit_values["orders"])
+        acknowledged.check_transit_values(roll_back(cluster.node, bao))
         restore_backup_of_old_release(cluster, old_backup, in_old_backup)
 
 
@@ -119,7 +118,7 @@ def upgrade_under_load(cluster: TwoRegions, acknowledged: Acknowledged) -> None:
         wait_until("the feature level rises", lambda: all(node.read_status()["feature_level"] == NEW_LEVEL for node in cluster.nodes))
 
     acknowledged.check(last)
-    cluster.check_doctor(*BREACHES)
+    cluster.check_doctor(*BREACHES, notes=("tenant transit .* is not marked as shared",))
 
 
 def check_mixed_cluster(cluster: TwoRegions, acknowledged: Acknowledged, new: HsmMember, old: HsmMember) -> None:

@@ -1,7 +1,8 @@
-"""Real OpenBao servers: one that keys move away from, and one that a node unseals."""
+"""Real servers: an OpenBao or Vault that keys move away from, and an OpenBao that a node unseals."""
 
 import contextlib
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -27,6 +28,13 @@ listener "tcp" {{
   address = "{clients}"
   cluster_address = "{peers}"
   tls_disable = true
+}}
+"""
+RAFT = """
+cluster_addr = "https://{peers}"
+storage "raft" {{
+  path = "."
+  performance_multiplier = 1
 }}
 """
 TLS_LISTENER = """
@@ -74,8 +82,10 @@ def connect_to_node(node: Node, mount: str) -> Transit:
 
 
 class OldServer:
-    def __init__(self, folder: Path):
+    def __init__(self, folder: Path, program: str | Path = "bao"):
         self.folder, self.url, self.tls_port = folder, f"http://127.0.0.1:{free_port()}", free_port()
+        self.program = program
+        self.is_openbao = program == "bao"
         self.variables = dict(VAULT_ADDR=self.url, VAULT_TOKEN=TOKEN)
 
     def connect(self, mount: str, **headers: str) -> Transit:
@@ -85,6 +95,11 @@ class OldServer:
         self.connect("sys", **headers).post(f"mounts/{mount}", type="transit")
         return self.connect(mount, **headers)
 
+    def run_lines(self, node: Node, lines: str, cwd: Path | None = None) -> subprocess.CompletedProcess:
+        """Runs shell lines as the administrator of both servers. `vault` and `bao` both are this server's command."""
+        commands = "".join(f'{name}() {{ command {self.program} "$@"; }}\n' for name in ("vault", "bao"))
+        return try_run("bash", "-euo", "pipefail", "-c", commands + lines, env=node.variables("me") | self.variables, cwd=cwd)
+
     def run_import(self, node: Node, *words: str, **variables: str) -> subprocess.CompletedProcess:
         return try_run("claviger", "key", "import-transit", *words, env=node.variables("me") | self.variables | variables)
 
@@ -92,23 +107,30 @@ class OldServer:
         """The outcome of each key. Checks that the exit status fits."""
         done = self.run_import(node, *words, "--output", "json", **variables)
         assert done.stdout, done.stderr
-        keys = {key["name"]: key for key in json.loads(done.stdout)["keys"]}
-        assert done.returncode == any(key["state"] in ("skipped", "waiting") for key in keys.values())
+        report = json.loads(done.stdout)
+        keys = {key["name"]: key for key in report["keys"]}
+
+        # The report of 0.5.0 has neither `mark` nor `drifted`.
+        is_incomplete = any(part.get("state") in ("skipped", "waiting") for part in [report.get("mark", {}), *keys.values()])
+        assert done.returncode == (is_incomplete or report.get("drifted", False)), done.stdout
         return keys
 
 
 @contextlib.contextmanager
-def start_old_server(folder: Path) -> Iterator[OldServer]:
-    """Its second listener has a self-signed certificate for the name `bao.example.org`, and wants the same one from clients."""
-    old = OldServer(folder)
+def start_old_server(folder: Path, program: str | Path = "bao", raft: bool = False) -> Iterator[OldServer]:
+    """Its second listener has a self-signed certificate for the name `bao.example.org`, and wants the same one from clients.
+
+    With `raft`, it starts more slowly, but can save a snapshot.
+    """
+    old = OldServer(folder, program)
     run(
         "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-subj", "/CN=bao",
         "-addext", "subjectAltName=DNS:bao.example.org", "-keyout", "bao.key", "-out", "bao.crt", cwd=folder,
     )
-    (folder / "bao.hcl").write_text(TLS_LISTENER.format(port=old.tls_port))
-    flags = "-dev", "-dev-no-store-token", f"-dev-root-token-id={TOKEN}", f"-dev-listen-address={old.url.removeprefix('http://')}"
+    (folder / "bao.hcl").write_text(TLS_LISTENER.format(port=old.tls_port) + (RAFT.format(peers=free_address()) if raft else ""))
+    flags = "-dev", f"-dev-root-token-id={TOKEN}", f"-dev-listen-address={old.url.removeprefix('http://')}"
     is_ready = lambda: requests.get(f"{old.url}/v1/sys/mounts/secret/tune", headers={"X-Vault-Token": TOKEN}).ok
-    with running(folder / "bao.log", is_ready, "bao", "server", *flags, "-config=bao.hcl", env=dict(HOME=str(folder))):
+    with running(folder / "bao.log", is_ready, program, "server", *flags, "-config=bao.hcl", env=dict(HOME=str(folder))):
         yield old
 
 
@@ -142,8 +164,25 @@ class SealedServer:
         return made.json()["recovery_keys"][0]
 
 
-def take_back_orders(node: Member, old: OldServer) -> None:
-    """Runs the manual's lines that restore the key `orders` on the old server. They leave `now.snapshot` in the cluster's folder."""
-    lines = read_block("docs/migrating.md", language="bash")
+def end_sharing(node: Node, tenant: str) -> None:
+    node.admin("key", "policy", "--tenant", tenant, "--shared-with-old-server=false")
+
+
+def try_roll_back(node: Member, old: OldServer) -> subprocess.CompletedProcess:
+    """Runs the manual's lines that restore the tenant `transit` into the mount `transit-back`. OpenBao needs Raft storage for them."""
+    lines = read_block("docs/migrating.md", "Roll back", "bash")
     lines = lines.replace("python3 read.py", f"{sys.executable} -B {TOP}/docs/vectors/read.py").replace("--share ", "--share shares/")
-    run("bash", "-euo", "pipefail", "-c", f'vault() {{ bao "$@"; }}\n{lines}', env=node.variables("me") | old.variables, cwd=node.cluster.folder)
+    if old.is_openbao:
+        lines = lines.replace("--server vault", "--server openbao")
+    else:
+        # Vault 1.1.3 has no Raft storage.
+        lines = re.sub("vault operator raft .*", "", lines)
+    return old.run_lines(node, lines, cwd=node.cluster.folder)
+
+
+def roll_back(node: Member, old: OldServer) -> Transit:
+    """Returns the new mount."""
+    done = try_roll_back(node, old)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "not restored" not in done.stdout, done.stdout + done.stderr
+    return old.connect("transit-back")

@@ -20,12 +20,12 @@ def list_versions(name: str) -> list[int]:
     return [1] if re.search("3072|4096|orders", name) else [3, 4]
 
 
-def make_values(server: Transit, name: str, version: int) -> list[tuple[str, dict, dict]]:
+def make_values(server: Transit, name: str, version: int, has_associated_data: bool = True) -> list[tuple[str, dict, dict]]:
     """Everything that the key can make. Each value comes as the path and the request that check it, and the expected answer."""
     values: list[tuple[str, dict, dict]] = []
     context = dict(context=CONTEXT) if KEY_OPTIONS[name].get("derived") else {}
     if name not in MACS and name not in SIGNERS:
-        has_aad = name in CIPHERS and "convergent" not in name
+        has_aad = has_associated_data and name in CIPHERS and "convergent" not in name
         for fields in [context, context | dict(associated_data=AAD)][: 1 + has_aad]:
             for plaintext in CARD, "":
                 ciphertext = server.post(f"encrypt/{name}", plaintext=plaintext, key_version=version, **fields)["ciphertext"]
