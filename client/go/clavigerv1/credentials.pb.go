@@ -112,8 +112,10 @@ type Credential struct {
 	// True if the subject was created at feature level 8 or later. A required claim value then also matches an element of a list, and
 	// a claim name that starts with `/` is a JSON pointer (RFC 6901). If false, only top-level claims with a single value can match.
 	HasNestedClaims bool `protobuf:"varint,11,opt,name=has_nested_claims,json=hasNestedClaims,proto3" json:"has_nested_claims,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// How long a login with this access key lasts. Unset for the default of one hour.
+	LoginLifetime *durationpb.Duration `protobuf:"bytes,12,opt,name=login_lifetime,json=loginLifetime,proto3" json:"login_lifetime,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Credential) Reset() {
@@ -221,6 +223,13 @@ func (x *Credential) GetHasNestedClaims() bool {
 		return x.HasNestedClaims
 	}
 	return false
+}
+
+func (x *Credential) GetLoginLifetime() *durationpb.Duration {
+	if x != nil {
+		return x.LoginLifetime
+	}
+	return nil
 }
 
 type CreateCredentialRequest struct {
@@ -1212,7 +1221,7 @@ func (x *SetIssuerKeysResponse) GetFormerKeyIds() []string {
 
 type LoginRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long the login token is valid. The default is one hour, and the node reduces longer values to one hour.
+	// How long the login token is valid. The default and the limit is the credential's `login_lifetime`, or else one hour.
 	Lifetime      *durationpb.Duration `protobuf:"bytes,1,opt,name=lifetime,proto3" json:"lifetime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1320,7 +1329,7 @@ const file_claviger_v1_credentials_proto_rawDesc = "" +
 	"\x06claims\x18\x03 \x03(\v2 .claviger.v1.Subject.ClaimsEntryR\x06claims\x1a9\n" +
 	"\vClaimsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc1\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x04\n" +
 	"\n" +
 	"Credential\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
@@ -1338,7 +1347,8 @@ const file_claviger_v1_credentials_proto_rawDesc = "" +
 	"createTime\x12>\n" +
 	"\rlast_use_time\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\vlastUseTime\x12*\n" +
-	"\x11has_nested_claims\x18\v \x01(\bR\x0fhasNestedClaims\"\xf8\x01\n" +
+	"\x11has_nested_claims\x18\v \x01(\bR\x0fhasNestedClaims\x12@\n" +
+	"\x0elogin_lifetime\x18\f \x01(\v2\x19.google.protobuf.DurationR\rloginLifetime\"\xf8\x01\n" +
 	"\x17CreateCredentialRequest\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12.\n" +
@@ -1471,38 +1481,39 @@ var file_claviger_v1_credentials_proto_depIdxs = []int32{
 	21, // 2: claviger.v1.Credential.expire_time:type_name -> google.protobuf.Timestamp
 	21, // 3: claviger.v1.Credential.create_time:type_name -> google.protobuf.Timestamp
 	21, // 4: claviger.v1.Credential.last_use_time:type_name -> google.protobuf.Timestamp
-	0,  // 5: claviger.v1.CreateCredentialRequest.subject:type_name -> claviger.v1.Subject
-	22, // 6: claviger.v1.CreateCredentialRequest.lifetime:type_name -> google.protobuf.Duration
-	1,  // 7: claviger.v1.CreateCredentialResponse.credential:type_name -> claviger.v1.Credential
-	1,  // 8: claviger.v1.ListCredentialsResponse.credentials:type_name -> claviger.v1.Credential
-	22, // 9: claviger.v1.Issuer.max_age:type_name -> google.protobuf.Duration
-	8,  // 10: claviger.v1.SetIssuerRequest.issuer:type_name -> claviger.v1.Issuer
-	11, // 11: claviger.v1.SetIssuerResponse.skipped:type_name -> claviger.v1.SkippedKey
-	8,  // 12: claviger.v1.ListIssuersResponse.issuers:type_name -> claviger.v1.Issuer
-	11, // 13: claviger.v1.SetIssuerKeysResponse.skipped:type_name -> claviger.v1.SkippedKey
-	22, // 14: claviger.v1.LoginRequest.lifetime:type_name -> google.protobuf.Duration
-	21, // 15: claviger.v1.LoginResponse.expire_time:type_name -> google.protobuf.Timestamp
-	2,  // 16: claviger.v1.Credentials.CreateCredential:input_type -> claviger.v1.CreateCredentialRequest
-	4,  // 17: claviger.v1.Credentials.DeleteCredential:input_type -> claviger.v1.DeleteCredentialRequest
-	6,  // 18: claviger.v1.Credentials.ListCredentials:input_type -> claviger.v1.ListCredentialsRequest
-	9,  // 19: claviger.v1.Credentials.SetIssuer:input_type -> claviger.v1.SetIssuerRequest
-	12, // 20: claviger.v1.Credentials.DeleteIssuer:input_type -> claviger.v1.DeleteIssuerRequest
-	14, // 21: claviger.v1.Credentials.ListIssuers:input_type -> claviger.v1.ListIssuersRequest
-	16, // 22: claviger.v1.Credentials.SetIssuerKeys:input_type -> claviger.v1.SetIssuerKeysRequest
-	18, // 23: claviger.v1.Credentials.Login:input_type -> claviger.v1.LoginRequest
-	3,  // 24: claviger.v1.Credentials.CreateCredential:output_type -> claviger.v1.CreateCredentialResponse
-	5,  // 25: claviger.v1.Credentials.DeleteCredential:output_type -> claviger.v1.DeleteCredentialResponse
-	7,  // 26: claviger.v1.Credentials.ListCredentials:output_type -> claviger.v1.ListCredentialsResponse
-	10, // 27: claviger.v1.Credentials.SetIssuer:output_type -> claviger.v1.SetIssuerResponse
-	13, // 28: claviger.v1.Credentials.DeleteIssuer:output_type -> claviger.v1.DeleteIssuerResponse
-	15, // 29: claviger.v1.Credentials.ListIssuers:output_type -> claviger.v1.ListIssuersResponse
-	17, // 30: claviger.v1.Credentials.SetIssuerKeys:output_type -> claviger.v1.SetIssuerKeysResponse
-	19, // 31: claviger.v1.Credentials.Login:output_type -> claviger.v1.LoginResponse
-	24, // [24:32] is the sub-list for method output_type
-	16, // [16:24] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	22, // 5: claviger.v1.Credential.login_lifetime:type_name -> google.protobuf.Duration
+	0,  // 6: claviger.v1.CreateCredentialRequest.subject:type_name -> claviger.v1.Subject
+	22, // 7: claviger.v1.CreateCredentialRequest.lifetime:type_name -> google.protobuf.Duration
+	1,  // 8: claviger.v1.CreateCredentialResponse.credential:type_name -> claviger.v1.Credential
+	1,  // 9: claviger.v1.ListCredentialsResponse.credentials:type_name -> claviger.v1.Credential
+	22, // 10: claviger.v1.Issuer.max_age:type_name -> google.protobuf.Duration
+	8,  // 11: claviger.v1.SetIssuerRequest.issuer:type_name -> claviger.v1.Issuer
+	11, // 12: claviger.v1.SetIssuerResponse.skipped:type_name -> claviger.v1.SkippedKey
+	8,  // 13: claviger.v1.ListIssuersResponse.issuers:type_name -> claviger.v1.Issuer
+	11, // 14: claviger.v1.SetIssuerKeysResponse.skipped:type_name -> claviger.v1.SkippedKey
+	22, // 15: claviger.v1.LoginRequest.lifetime:type_name -> google.protobuf.Duration
+	21, // 16: claviger.v1.LoginResponse.expire_time:type_name -> google.protobuf.Timestamp
+	2,  // 17: claviger.v1.Credentials.CreateCredential:input_type -> claviger.v1.CreateCredentialRequest
+	4,  // 18: claviger.v1.Credentials.DeleteCredential:input_type -> claviger.v1.DeleteCredentialRequest
+	6,  // 19: claviger.v1.Credentials.ListCredentials:input_type -> claviger.v1.ListCredentialsRequest
+	9,  // 20: claviger.v1.Credentials.SetIssuer:input_type -> claviger.v1.SetIssuerRequest
+	12, // 21: claviger.v1.Credentials.DeleteIssuer:input_type -> claviger.v1.DeleteIssuerRequest
+	14, // 22: claviger.v1.Credentials.ListIssuers:input_type -> claviger.v1.ListIssuersRequest
+	16, // 23: claviger.v1.Credentials.SetIssuerKeys:input_type -> claviger.v1.SetIssuerKeysRequest
+	18, // 24: claviger.v1.Credentials.Login:input_type -> claviger.v1.LoginRequest
+	3,  // 25: claviger.v1.Credentials.CreateCredential:output_type -> claviger.v1.CreateCredentialResponse
+	5,  // 26: claviger.v1.Credentials.DeleteCredential:output_type -> claviger.v1.DeleteCredentialResponse
+	7,  // 27: claviger.v1.Credentials.ListCredentials:output_type -> claviger.v1.ListCredentialsResponse
+	10, // 28: claviger.v1.Credentials.SetIssuer:output_type -> claviger.v1.SetIssuerResponse
+	13, // 29: claviger.v1.Credentials.DeleteIssuer:output_type -> claviger.v1.DeleteIssuerResponse
+	15, // 30: claviger.v1.Credentials.ListIssuers:output_type -> claviger.v1.ListIssuersResponse
+	17, // 31: claviger.v1.Credentials.SetIssuerKeys:output_type -> claviger.v1.SetIssuerKeysResponse
+	19, // 32: claviger.v1.Credentials.Login:output_type -> claviger.v1.LoginResponse
+	25, // [25:33] is the sub-list for method output_type
+	17, // [17:25] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_credentials_proto_init() }

@@ -42,7 +42,8 @@ const (
 // cluster role or administers a tenant (docs/tokens.md). Needs feature level 7.
 type CredentialsClient interface {
 	// Creates a credential: an access key, or a subject of an issuer. A cluster can have up to 4,096 credentials. By default,
-	// custodians must approve this call.
+	// custodians must approve this call. For an access key, the header `claviger-login-lifetime` sets how many seconds a login lasts,
+	// up to 32 days. That header needs feature level 10.
 	CreateCredential(ctx context.Context, in *CreateCredentialRequest, opts ...grpc.CallOption) (*CreateCredentialResponse, error)
 	// Deletes a credential. The credential and all its tokens stop working immediately on every node. This call never needs approval.
 	DeleteCredential(ctx context.Context, in *DeleteCredentialRequest, opts ...grpc.CallOption) (*DeleteCredentialResponse, error)
@@ -160,7 +161,8 @@ func (c *credentialsClient) Login(ctx context.Context, in *LoginRequest, opts ..
 // cluster role or administers a tenant (docs/tokens.md). Needs feature level 7.
 type CredentialsServer interface {
 	// Creates a credential: an access key, or a subject of an issuer. A cluster can have up to 4,096 credentials. By default,
-	// custodians must approve this call.
+	// custodians must approve this call. For an access key, the header `claviger-login-lifetime` sets how many seconds a login lasts,
+	// up to 32 days. That header needs feature level 10.
 	CreateCredential(context.Context, *CreateCredentialRequest) (*CreateCredentialResponse, error)
 	// Deletes a credential. The credential and all its tokens stop working immediately on every node. This call never needs approval.
 	DeleteCredential(context.Context, *DeleteCredentialRequest) (*DeleteCredentialResponse, error)

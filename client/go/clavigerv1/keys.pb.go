@@ -380,6 +380,59 @@ func (KeyVersionState) EnumDescriptor() ([]byte, []int) {
 	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{3}
 }
 
+// How far a tenant's move from the Transit engine of Vault or OpenBao has come. See `UpdateKeyPolicyRequest.shared_with_old_server`.
+type TransitMove int32
+
+const (
+	// No move has begun.
+	TransitMove_TRANSIT_MOVE_UNSPECIFIED TransitMove = 0
+	// The old server still serves the keys. Transit creates no key here, and imported keys do not rotate.
+	TransitMove_TRANSIT_MOVE_SHARED TransitMove = 1
+	// Keys that Transit creates have Vault's format.
+	TransitMove_TRANSIT_MOVE_FINISHED TransitMove = 2
+)
+
+// Enum value maps for TransitMove.
+var (
+	TransitMove_name = map[int32]string{
+		0: "TRANSIT_MOVE_UNSPECIFIED",
+		1: "TRANSIT_MOVE_SHARED",
+		2: "TRANSIT_MOVE_FINISHED",
+	}
+	TransitMove_value = map[string]int32{
+		"TRANSIT_MOVE_UNSPECIFIED": 0,
+		"TRANSIT_MOVE_SHARED":      1,
+		"TRANSIT_MOVE_FINISHED":    2,
+	}
+)
+
+func (x TransitMove) Enum() *TransitMove {
+	p := new(TransitMove)
+	*p = x
+	return p
+}
+
+func (x TransitMove) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (TransitMove) Descriptor() protoreflect.EnumDescriptor {
+	return file_claviger_v1_keys_proto_enumTypes[4].Descriptor()
+}
+
+func (TransitMove) Type() protoreflect.EnumType {
+	return &file_claviger_v1_keys_proto_enumTypes[4]
+}
+
+func (x TransitMove) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use TransitMove.Descriptor instead.
+func (TransitMove) EnumDescriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{4}
+}
+
 type Key struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key's name: `tenants/{tenant}/keys/{key}`. `{key}` matches `[A-Za-z0-9][A-Za-z0-9._-]{0,127}`, and is case-sensitive.
@@ -3161,7 +3214,8 @@ type Tenant struct {
 	// For the tenant's own rules: see KeyPolicy.
 	RuleChangeTimes map[string]*timestamppb.Timestamp `protobuf:"bytes,9,rep,name=rule_change_times,json=ruleChangeTimes,proto3" json:"rule_change_times,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// True if the tenant has opted out of the rule `serve_cut_off`.
-	StopsWhenCutOff bool `protobuf:"varint,10,opt,name=stops_when_cut_off,json=stopsWhenCutOff,proto3" json:"stops_when_cut_off,omitempty"`
+	StopsWhenCutOff bool        `protobuf:"varint,10,opt,name=stops_when_cut_off,json=stopsWhenCutOff,proto3" json:"stops_when_cut_off,omitempty"`
+	TransitMove     TransitMove `protobuf:"varint,11,opt,name=transit_move,json=transitMove,proto3,enum=claviger.v1.TransitMove" json:"transit_move,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -3264,6 +3318,13 @@ func (x *Tenant) GetStopsWhenCutOff() bool {
 		return x.StopsWhenCutOff
 	}
 	return false
+}
+
+func (x *Tenant) GetTransitMove() TransitMove {
+	if x != nil {
+		return x.TransitMove
+	}
+	return TransitMove_TRANSIT_MOVE_UNSPECIFIED
 }
 
 type ListTenantsRequest struct {
@@ -3816,9 +3877,12 @@ type UpdateKeyPolicyRequest struct {
 	EndExemption string `protobuf:"bytes,12,opt,name=end_exemption,json=endExemption,proto3" json:"end_exemption,omitempty"`
 	// Up to 12 hours. Custodians must approve a longer time. A tenant opts out with 0, and opts in again with the cluster's value.
 	// Needs feature level 10.
-	ServeCutOff   *durationpb.Duration `protobuf:"bytes,13,opt,name=serve_cut_off,json=serveCutOff,proto3" json:"serve_cut_off,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ServeCutOff *durationpb.Duration `protobuf:"bytes,13,opt,name=serve_cut_off,json=serveCutOff,proto3" json:"serve_cut_off,omitempty"`
+	// Only for a tenant. True while the Vault server that its keys come from still serves them. False finishes the move: see
+	// TransitMove. Needs feature level 10.
+	SharedWithOldServer *bool `protobuf:"varint,14,opt,name=shared_with_old_server,json=sharedWithOldServer,proto3,oneof" json:"shared_with_old_server,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *UpdateKeyPolicyRequest) Reset() {
@@ -3940,6 +4004,13 @@ func (x *UpdateKeyPolicyRequest) GetServeCutOff() *durationpb.Duration {
 		return x.ServeCutOff
 	}
 	return nil
+}
+
+func (x *UpdateKeyPolicyRequest) GetSharedWithOldServer() bool {
+	if x != nil && x.SharedWithOldServer != nil {
+		return *x.SharedWithOldServer
+	}
+	return false
 }
 
 type AlgorithmList struct {
@@ -5082,7 +5153,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x16.claviger.v1.AlgorithmR\talgorithm\x12\x1d\n" +
 	"\n" +
 	"version_id\x18\x03 \x01(\fR\tversionId\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\xba\x04\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xf7\x04\n" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12B\n" +
 	"\x0frotation_period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x0erotationPeriod\x12W\n" +
@@ -5095,7 +5166,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\tkey_rules\x18\b \x01(\v2\x15.claviger.v1.KeyRulesR\bkeyRules\x12T\n" +
 	"\x11rule_change_times\x18\t \x03(\v2(.claviger.v1.Tenant.RuleChangeTimesEntryR\x0fruleChangeTimes\x12+\n" +
 	"\x12stops_when_cut_off\x18\n" +
-	" \x01(\bR\x0fstopsWhenCutOff\x1a^\n" +
+	" \x01(\bR\x0fstopsWhenCutOff\x12;\n" +
+	"\ftransit_move\x18\v \x01(\x0e2\x18.claviger.v1.TransitMoveR\vtransitMove\x1a^\n" +
 	"\x14RuleChangeTimesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
 	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"3\n" +
@@ -5140,7 +5212,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\rforbid_import\x18\x04 \x01(\bR\fforbidImport\x12\x1f\n" +
 	"\vrequire_hsm\x18\x05 \x01(\bR\n" +
 	"requireHsm\x12C\n" +
-	"\x10min_destroy_wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x0eminDestroyWait\"\x90\x06\n" +
+	"\x10min_destroy_wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x0eminDestroyWait\"\xe5\x06\n" +
 	"\x16UpdateKeyPolicyRequest\x123\n" +
 	"\x13rotate_after_backup\x18\x01 \x01(\bH\x00R\x11rotateAfterBackup\x88\x01\x01\x12\x1d\n" +
 	"\n" +
@@ -5158,11 +5230,13 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\n" +
 	"exempt_key\x18\v \x01(\tR\texemptKey\x12#\n" +
 	"\rend_exemption\x18\f \x01(\tR\fendExemption\x12=\n" +
-	"\rserve_cut_off\x18\r \x01(\v2\x19.google.protobuf.DurationR\vserveCutOffB\x16\n" +
+	"\rserve_cut_off\x18\r \x01(\v2\x19.google.protobuf.DurationR\vserveCutOff\x128\n" +
+	"\x16shared_with_old_server\x18\x0e \x01(\bH\x04R\x13sharedWithOldServer\x88\x01\x01B\x16\n" +
 	"\x14_rotate_after_backupB\x14\n" +
 	"\x12_forbid_exportableB\x10\n" +
 	"\x0e_forbid_importB\x0e\n" +
-	"\f_require_hsm\"G\n" +
+	"\f_require_hsmB\x19\n" +
+	"\x17_shared_with_old_server\"G\n" +
 	"\rAlgorithmList\x126\n" +
 	"\n" +
 	"algorithms\x18\x01 \x03(\x0e2\x16.claviger.v1.AlgorithmR\n" +
@@ -5303,7 +5377,11 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x19KEY_VERSION_STATE_ENABLED\x10\x01\x12\x1e\n" +
 	"\x1aKEY_VERSION_STATE_DISABLED\x10\x02\x12'\n" +
 	"#KEY_VERSION_STATE_DESTROY_SCHEDULED\x10\x03\x12\x1f\n" +
-	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\xfb\x14\n" +
+	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x04*_\n" +
+	"\vTransitMove\x12\x1c\n" +
+	"\x18TRANSIT_MOVE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13TRANSIT_MOVE_SHARED\x10\x01\x12\x19\n" +
+	"\x15TRANSIT_MOVE_FINISHED\x10\x022\xfb\x14\n" +
 	"\x04Keys\x12P\n" +
 	"\tCreateKey\x12\x1d.claviger.v1.CreateKeyRequest\x1a\x1e.claviger.v1.CreateKeyResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
 	"\x06GetKey\x12\x1a.claviger.v1.GetKeyRequest\x1a\x1b.claviger.v1.GetKeyResponse\"\x04\x88\xc3\x1c\x01\x12M\n" +
@@ -5348,243 +5426,245 @@ func file_claviger_v1_keys_proto_rawDescGZIP() []byte {
 	return file_claviger_v1_keys_proto_rawDescData
 }
 
-var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_claviger_v1_keys_proto_goTypes = []any{
 	(Algorithm)(0),                       // 0: claviger.v1.Algorithm
 	(ProtectionLevel)(0),                 // 1: claviger.v1.ProtectionLevel
 	(KeyState)(0),                        // 2: claviger.v1.KeyState
 	(KeyVersionState)(0),                 // 3: claviger.v1.KeyVersionState
-	(*Key)(nil),                          // 4: claviger.v1.Key
-	(*KeyVersion)(nil),                   // 5: claviger.v1.KeyVersion
-	(*HsmObject)(nil),                    // 6: claviger.v1.HsmObject
-	(*CreateKeyRequest)(nil),             // 7: claviger.v1.CreateKeyRequest
-	(*CreateKeyResponse)(nil),            // 8: claviger.v1.CreateKeyResponse
-	(*GetKeyRequest)(nil),                // 9: claviger.v1.GetKeyRequest
-	(*GetKeyResponse)(nil),               // 10: claviger.v1.GetKeyResponse
-	(*ListKeysRequest)(nil),              // 11: claviger.v1.ListKeysRequest
-	(*ListKeysResponse)(nil),             // 12: claviger.v1.ListKeysResponse
-	(*UpdateKeyRequest)(nil),             // 13: claviger.v1.UpdateKeyRequest
-	(*Labels)(nil),                       // 14: claviger.v1.Labels
-	(*UpdateKeyResponse)(nil),            // 15: claviger.v1.UpdateKeyResponse
-	(*EnableKeyRequest)(nil),             // 16: claviger.v1.EnableKeyRequest
-	(*EnableKeyResponse)(nil),            // 17: claviger.v1.EnableKeyResponse
-	(*DisableKeyRequest)(nil),            // 18: claviger.v1.DisableKeyRequest
-	(*DisableKeyResponse)(nil),           // 19: claviger.v1.DisableKeyResponse
-	(*RotateKeyRequest)(nil),             // 20: claviger.v1.RotateKeyRequest
-	(*ForceRotateKeyRequest)(nil),        // 21: claviger.v1.ForceRotateKeyRequest
-	(*RotateKeyResponse)(nil),            // 22: claviger.v1.RotateKeyResponse
-	(*PrepareKeyVersionRequest)(nil),     // 23: claviger.v1.PrepareKeyVersionRequest
-	(*PrepareKeyVersionResponse)(nil),    // 24: claviger.v1.PrepareKeyVersionResponse
-	(*GetPublicKeySetRequest)(nil),       // 25: claviger.v1.GetPublicKeySetRequest
-	(*GetPublicKeySetResponse)(nil),      // 26: claviger.v1.GetPublicKeySetResponse
-	(*GetPublicKeyRequest)(nil),          // 27: claviger.v1.GetPublicKeyRequest
-	(*GetPublicKeyResponse)(nil),         // 28: claviger.v1.GetPublicKeyResponse
-	(*EnableKeyVersionRequest)(nil),      // 29: claviger.v1.EnableKeyVersionRequest
-	(*EnableKeyVersionResponse)(nil),     // 30: claviger.v1.EnableKeyVersionResponse
-	(*DisableKeyVersionRequest)(nil),     // 31: claviger.v1.DisableKeyVersionRequest
-	(*DisableKeyVersionResponse)(nil),    // 32: claviger.v1.DisableKeyVersionResponse
-	(*DestroyKeyVersionRequest)(nil),     // 33: claviger.v1.DestroyKeyVersionRequest
-	(*DestroyKeyVersionResponse)(nil),    // 34: claviger.v1.DestroyKeyVersionResponse
-	(*RestoreKeyVersionRequest)(nil),     // 35: claviger.v1.RestoreKeyVersionRequest
-	(*RestoreKeyVersionResponse)(nil),    // 36: claviger.v1.RestoreKeyVersionResponse
-	(*ImportKeyRequest)(nil),             // 37: claviger.v1.ImportKeyRequest
-	(*ImportKeyResponse)(nil),            // 38: claviger.v1.ImportKeyResponse
-	(*AttachKeyRequest)(nil),             // 39: claviger.v1.AttachKeyRequest
-	(*AttachKeyResponse)(nil),            // 40: claviger.v1.AttachKeyResponse
-	(*ConfirmHsmBackupRequest)(nil),      // 41: claviger.v1.ConfirmHsmBackupRequest
-	(*ConfirmHsmBackupResponse)(nil),     // 42: claviger.v1.ConfirmHsmBackupResponse
-	(*ExportKeyVersionRequest)(nil),      // 43: claviger.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),     // 44: claviger.v1.ExportKeyVersionResponse
-	(*Tenant)(nil),                       // 45: claviger.v1.Tenant
-	(*ListTenantsRequest)(nil),           // 46: claviger.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),          // 47: claviger.v1.ListTenantsResponse
-	(*GetTenantRequest)(nil),             // 48: claviger.v1.GetTenantRequest
-	(*GetTenantResponse)(nil),            // 49: claviger.v1.GetTenantResponse
-	(*UpdateTenantRequest)(nil),          // 50: claviger.v1.UpdateTenantRequest
-	(*UpdateTenantResponse)(nil),         // 51: claviger.v1.UpdateTenantResponse
-	(*KeyPolicy)(nil),                    // 52: claviger.v1.KeyPolicy
-	(*KeyRules)(nil),                     // 53: claviger.v1.KeyRules
-	(*UpdateKeyPolicyRequest)(nil),       // 54: claviger.v1.UpdateKeyPolicyRequest
-	(*AlgorithmList)(nil),                // 55: claviger.v1.AlgorithmList
-	(*UpdateKeyPolicyResponse)(nil),      // 56: claviger.v1.UpdateKeyPolicyResponse
-	(*KeyAnnotations)(nil),               // 57: claviger.v1.KeyAnnotations
-	(*CreateKeyWithOptionsRequest)(nil),  // 58: claviger.v1.CreateKeyWithOptionsRequest
-	(*UpdateKeyAnnotationsRequest)(nil),  // 59: claviger.v1.UpdateKeyAnnotationsRequest
-	(*UpdateKeyAnnotationsResponse)(nil), // 60: claviger.v1.UpdateKeyAnnotationsResponse
-	(*Alias)(nil),                        // 61: claviger.v1.Alias
-	(*CreateAliasRequest)(nil),           // 62: claviger.v1.CreateAliasRequest
-	(*CreateAliasResponse)(nil),          // 63: claviger.v1.CreateAliasResponse
-	(*UpdateAliasRequest)(nil),           // 64: claviger.v1.UpdateAliasRequest
-	(*UpdateAliasResponse)(nil),          // 65: claviger.v1.UpdateAliasResponse
-	(*DeleteAliasRequest)(nil),           // 66: claviger.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),          // 67: claviger.v1.DeleteAliasResponse
-	(*ListAliasesRequest)(nil),           // 68: claviger.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),          // 69: claviger.v1.ListAliasesResponse
-	nil,                                  // 70: claviger.v1.Key.LabelsEntry
-	nil,                                  // 71: claviger.v1.CreateKeyRequest.LabelsEntry
-	nil,                                  // 72: claviger.v1.Labels.LabelsEntry
-	nil,                                  // 73: claviger.v1.ImportKeyRequest.LabelsEntry
-	nil,                                  // 74: claviger.v1.AttachKeyRequest.LabelsEntry
-	nil,                                  // 75: claviger.v1.Tenant.RuleChangeTimesEntry
-	nil,                                  // 76: claviger.v1.KeyPolicy.RuleChangeTimesEntry
-	nil,                                  // 77: claviger.v1.KeyAnnotations.TagsEntry
-	nil,                                  // 78: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	nil,                                  // 79: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	(*timestamppb.Timestamp)(nil),        // 80: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),          // 81: google.protobuf.Duration
-	(*ReadOptions)(nil),                  // 82: claviger.v1.ReadOptions
+	(TransitMove)(0),                     // 4: claviger.v1.TransitMove
+	(*Key)(nil),                          // 5: claviger.v1.Key
+	(*KeyVersion)(nil),                   // 6: claviger.v1.KeyVersion
+	(*HsmObject)(nil),                    // 7: claviger.v1.HsmObject
+	(*CreateKeyRequest)(nil),             // 8: claviger.v1.CreateKeyRequest
+	(*CreateKeyResponse)(nil),            // 9: claviger.v1.CreateKeyResponse
+	(*GetKeyRequest)(nil),                // 10: claviger.v1.GetKeyRequest
+	(*GetKeyResponse)(nil),               // 11: claviger.v1.GetKeyResponse
+	(*ListKeysRequest)(nil),              // 12: claviger.v1.ListKeysRequest
+	(*ListKeysResponse)(nil),             // 13: claviger.v1.ListKeysResponse
+	(*UpdateKeyRequest)(nil),             // 14: claviger.v1.UpdateKeyRequest
+	(*Labels)(nil),                       // 15: claviger.v1.Labels
+	(*UpdateKeyResponse)(nil),            // 16: claviger.v1.UpdateKeyResponse
+	(*EnableKeyRequest)(nil),             // 17: claviger.v1.EnableKeyRequest
+	(*EnableKeyResponse)(nil),            // 18: claviger.v1.EnableKeyResponse
+	(*DisableKeyRequest)(nil),            // 19: claviger.v1.DisableKeyRequest
+	(*DisableKeyResponse)(nil),           // 20: claviger.v1.DisableKeyResponse
+	(*RotateKeyRequest)(nil),             // 21: claviger.v1.RotateKeyRequest
+	(*ForceRotateKeyRequest)(nil),        // 22: claviger.v1.ForceRotateKeyRequest
+	(*RotateKeyResponse)(nil),            // 23: claviger.v1.RotateKeyResponse
+	(*PrepareKeyVersionRequest)(nil),     // 24: claviger.v1.PrepareKeyVersionRequest
+	(*PrepareKeyVersionResponse)(nil),    // 25: claviger.v1.PrepareKeyVersionResponse
+	(*GetPublicKeySetRequest)(nil),       // 26: claviger.v1.GetPublicKeySetRequest
+	(*GetPublicKeySetResponse)(nil),      // 27: claviger.v1.GetPublicKeySetResponse
+	(*GetPublicKeyRequest)(nil),          // 28: claviger.v1.GetPublicKeyRequest
+	(*GetPublicKeyResponse)(nil),         // 29: claviger.v1.GetPublicKeyResponse
+	(*EnableKeyVersionRequest)(nil),      // 30: claviger.v1.EnableKeyVersionRequest
+	(*EnableKeyVersionResponse)(nil),     // 31: claviger.v1.EnableKeyVersionResponse
+	(*DisableKeyVersionRequest)(nil),     // 32: claviger.v1.DisableKeyVersionRequest
+	(*DisableKeyVersionResponse)(nil),    // 33: claviger.v1.DisableKeyVersionResponse
+	(*DestroyKeyVersionRequest)(nil),     // 34: claviger.v1.DestroyKeyVersionRequest
+	(*DestroyKeyVersionResponse)(nil),    // 35: claviger.v1.DestroyKeyVersionResponse
+	(*RestoreKeyVersionRequest)(nil),     // 36: claviger.v1.RestoreKeyVersionRequest
+	(*RestoreKeyVersionResponse)(nil),    // 37: claviger.v1.RestoreKeyVersionResponse
+	(*ImportKeyRequest)(nil),             // 38: claviger.v1.ImportKeyRequest
+	(*ImportKeyResponse)(nil),            // 39: claviger.v1.ImportKeyResponse
+	(*AttachKeyRequest)(nil),             // 40: claviger.v1.AttachKeyRequest
+	(*AttachKeyResponse)(nil),            // 41: claviger.v1.AttachKeyResponse
+	(*ConfirmHsmBackupRequest)(nil),      // 42: claviger.v1.ConfirmHsmBackupRequest
+	(*ConfirmHsmBackupResponse)(nil),     // 43: claviger.v1.ConfirmHsmBackupResponse
+	(*ExportKeyVersionRequest)(nil),      // 44: claviger.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),     // 45: claviger.v1.ExportKeyVersionResponse
+	(*Tenant)(nil),                       // 46: claviger.v1.Tenant
+	(*ListTenantsRequest)(nil),           // 47: claviger.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),          // 48: claviger.v1.ListTenantsResponse
+	(*GetTenantRequest)(nil),             // 49: claviger.v1.GetTenantRequest
+	(*GetTenantResponse)(nil),            // 50: claviger.v1.GetTenantResponse
+	(*UpdateTenantRequest)(nil),          // 51: claviger.v1.UpdateTenantRequest
+	(*UpdateTenantResponse)(nil),         // 52: claviger.v1.UpdateTenantResponse
+	(*KeyPolicy)(nil),                    // 53: claviger.v1.KeyPolicy
+	(*KeyRules)(nil),                     // 54: claviger.v1.KeyRules
+	(*UpdateKeyPolicyRequest)(nil),       // 55: claviger.v1.UpdateKeyPolicyRequest
+	(*AlgorithmList)(nil),                // 56: claviger.v1.AlgorithmList
+	(*UpdateKeyPolicyResponse)(nil),      // 57: claviger.v1.UpdateKeyPolicyResponse
+	(*KeyAnnotations)(nil),               // 58: claviger.v1.KeyAnnotations
+	(*CreateKeyWithOptionsRequest)(nil),  // 59: claviger.v1.CreateKeyWithOptionsRequest
+	(*UpdateKeyAnnotationsRequest)(nil),  // 60: claviger.v1.UpdateKeyAnnotationsRequest
+	(*UpdateKeyAnnotationsResponse)(nil), // 61: claviger.v1.UpdateKeyAnnotationsResponse
+	(*Alias)(nil),                        // 62: claviger.v1.Alias
+	(*CreateAliasRequest)(nil),           // 63: claviger.v1.CreateAliasRequest
+	(*CreateAliasResponse)(nil),          // 64: claviger.v1.CreateAliasResponse
+	(*UpdateAliasRequest)(nil),           // 65: claviger.v1.UpdateAliasRequest
+	(*UpdateAliasResponse)(nil),          // 66: claviger.v1.UpdateAliasResponse
+	(*DeleteAliasRequest)(nil),           // 67: claviger.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),          // 68: claviger.v1.DeleteAliasResponse
+	(*ListAliasesRequest)(nil),           // 69: claviger.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),          // 70: claviger.v1.ListAliasesResponse
+	nil,                                  // 71: claviger.v1.Key.LabelsEntry
+	nil,                                  // 72: claviger.v1.CreateKeyRequest.LabelsEntry
+	nil,                                  // 73: claviger.v1.Labels.LabelsEntry
+	nil,                                  // 74: claviger.v1.ImportKeyRequest.LabelsEntry
+	nil,                                  // 75: claviger.v1.AttachKeyRequest.LabelsEntry
+	nil,                                  // 76: claviger.v1.Tenant.RuleChangeTimesEntry
+	nil,                                  // 77: claviger.v1.KeyPolicy.RuleChangeTimesEntry
+	nil,                                  // 78: claviger.v1.KeyAnnotations.TagsEntry
+	nil,                                  // 79: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	nil,                                  // 80: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	(*timestamppb.Timestamp)(nil),        // 81: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),          // 82: google.protobuf.Duration
+	(*ReadOptions)(nil),                  // 83: claviger.v1.ReadOptions
 }
 var file_claviger_v1_keys_proto_depIdxs = []int32{
 	0,   // 0: claviger.v1.Key.algorithm:type_name -> claviger.v1.Algorithm
 	2,   // 1: claviger.v1.Key.state:type_name -> claviger.v1.KeyState
-	5,   // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
-	70,  // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
-	80,  // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	80,  // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
-	81,  // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	80,  // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	81,  // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	6,   // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
+	71,  // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
+	81,  // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	81,  // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
+	82,  // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	81,  // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	82,  // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	1,   // 9: claviger.v1.Key.protection_level:type_name -> claviger.v1.ProtectionLevel
-	6,   // 10: claviger.v1.Key.hsm_objects:type_name -> claviger.v1.HsmObject
-	80,  // 11: claviger.v1.Key.exempt_time:type_name -> google.protobuf.Timestamp
-	80,  // 12: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	7,   // 10: claviger.v1.Key.hsm_objects:type_name -> claviger.v1.HsmObject
+	81,  // 11: claviger.v1.Key.exempt_time:type_name -> google.protobuf.Timestamp
+	81,  // 12: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
 	3,   // 13: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
-	80,  // 14: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
-	80,  // 15: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
-	80,  // 16: claviger.v1.KeyVersion.last_old_signature_time:type_name -> google.protobuf.Timestamp
+	81,  // 14: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
+	81,  // 15: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
+	81,  // 16: claviger.v1.KeyVersion.last_old_signature_time:type_name -> google.protobuf.Timestamp
 	0,   // 17: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	71,  // 18: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
-	81,  // 19: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	81,  // 20: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	4,   // 21: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
-	82,  // 22: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	4,   // 23: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
-	57,  // 24: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
-	82,  // 25: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
-	4,   // 26: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
-	14,  // 27: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
-	81,  // 28: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	72,  // 29: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
-	4,   // 30: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 31: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 32: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 33: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 34: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
-	82,  // 35: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
-	82,  // 36: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	72,  // 18: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
+	82,  // 19: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	82,  // 20: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	5,   // 21: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
+	83,  // 22: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	5,   // 23: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
+	58,  // 24: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
+	83,  // 25: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
+	5,   // 26: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
+	15,  // 27: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
+	82,  // 28: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	73,  // 29: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
+	5,   // 30: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
+	5,   // 31: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
+	5,   // 32: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
+	5,   // 33: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
+	5,   // 34: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
+	83,  // 35: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
+	83,  // 36: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
 	0,   // 37: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
-	4,   // 38: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
-	4,   // 39: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
-	4,   // 40: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
-	4,   // 41: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
+	5,   // 38: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
+	5,   // 39: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
+	5,   // 40: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
+	5,   // 41: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
 	0,   // 42: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	73,  // 43: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
-	4,   // 44: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
+	74,  // 43: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
+	5,   // 44: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
 	0,   // 45: claviger.v1.AttachKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	74,  // 46: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
-	4,   // 47: claviger.v1.AttachKeyResponse.key:type_name -> claviger.v1.Key
-	4,   // 48: claviger.v1.ConfirmHsmBackupResponse.key:type_name -> claviger.v1.Key
+	75,  // 46: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
+	5,   // 47: claviger.v1.AttachKeyResponse.key:type_name -> claviger.v1.Key
+	5,   // 48: claviger.v1.ConfirmHsmBackupResponse.key:type_name -> claviger.v1.Key
 	0,   // 49: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
-	81,  // 50: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
-	81,  // 51: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	53,  // 52: claviger.v1.Tenant.key_rules:type_name -> claviger.v1.KeyRules
-	75,  // 53: claviger.v1.Tenant.rule_change_times:type_name -> claviger.v1.Tenant.RuleChangeTimesEntry
-	82,  // 54: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
-	45,  // 55: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	81,  // 56: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
-	81,  // 57: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	45,  // 58: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	53,  // 59: claviger.v1.KeyPolicy.rules:type_name -> claviger.v1.KeyRules
-	76,  // 60: claviger.v1.KeyPolicy.rule_change_times:type_name -> claviger.v1.KeyPolicy.RuleChangeTimesEntry
-	80,  // 61: claviger.v1.KeyPolicy.allow_objects_without_backup_until:type_name -> google.protobuf.Timestamp
-	81,  // 62: claviger.v1.KeyPolicy.serve_cut_off:type_name -> google.protobuf.Duration
-	81,  // 63: claviger.v1.KeyRules.max_rotation_period:type_name -> google.protobuf.Duration
-	0,   // 64: claviger.v1.KeyRules.allowed_algorithms:type_name -> claviger.v1.Algorithm
-	81,  // 65: claviger.v1.KeyRules.min_destroy_wait:type_name -> google.protobuf.Duration
-	81,  // 66: claviger.v1.UpdateKeyPolicyRequest.max_rotation_period:type_name -> google.protobuf.Duration
-	55,  // 67: claviger.v1.UpdateKeyPolicyRequest.allowed_algorithms:type_name -> claviger.v1.AlgorithmList
-	81,  // 68: claviger.v1.UpdateKeyPolicyRequest.min_destroy_wait:type_name -> google.protobuf.Duration
-	81,  // 69: claviger.v1.UpdateKeyPolicyRequest.allow_objects_without_backup:type_name -> google.protobuf.Duration
-	81,  // 70: claviger.v1.UpdateKeyPolicyRequest.serve_cut_off:type_name -> google.protobuf.Duration
-	0,   // 71: claviger.v1.AlgorithmList.algorithms:type_name -> claviger.v1.Algorithm
-	52,  // 72: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
-	77,  // 73: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
-	7,   // 74: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
-	78,  // 75: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	1,   // 76: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
-	79,  // 77: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	80,  // 78: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	80,  // 79: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	61,  // 80: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 81: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 82: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
-	61,  // 83: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
-	80,  // 84: claviger.v1.Tenant.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
-	80,  // 85: claviger.v1.KeyPolicy.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
-	7,   // 86: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
-	9,   // 87: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
-	11,  // 88: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
-	13,  // 89: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
-	16,  // 90: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
-	18,  // 91: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
-	20,  // 92: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
-	21,  // 93: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
-	23,  // 94: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
-	25,  // 95: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
-	27,  // 96: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
-	58,  // 97: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
-	59,  // 98: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
-	62,  // 99: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
-	64,  // 100: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
-	66,  // 101: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
-	68,  // 102: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
-	29,  // 103: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
-	31,  // 104: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
-	33,  // 105: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
-	35,  // 106: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
-	37,  // 107: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
-	39,  // 108: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
-	41,  // 109: claviger.v1.Keys.ConfirmHsmBackup:input_type -> claviger.v1.ConfirmHsmBackupRequest
-	43,  // 110: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
-	46,  // 111: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
-	48,  // 112: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
-	50,  // 113: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
-	54,  // 114: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
-	8,   // 115: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
-	10,  // 116: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
-	12,  // 117: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
-	15,  // 118: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
-	17,  // 119: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
-	19,  // 120: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
-	22,  // 121: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
-	22,  // 122: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
-	24,  // 123: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
-	26,  // 124: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
-	28,  // 125: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
-	8,   // 126: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
-	60,  // 127: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
-	63,  // 128: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
-	65,  // 129: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
-	67,  // 130: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
-	69,  // 131: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
-	30,  // 132: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
-	32,  // 133: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
-	34,  // 134: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
-	36,  // 135: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
-	38,  // 136: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
-	40,  // 137: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
-	42,  // 138: claviger.v1.Keys.ConfirmHsmBackup:output_type -> claviger.v1.ConfirmHsmBackupResponse
-	44,  // 139: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
-	47,  // 140: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
-	49,  // 141: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
-	51,  // 142: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
-	56,  // 143: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
-	115, // [115:144] is the sub-list for method output_type
-	86,  // [86:115] is the sub-list for method input_type
-	86,  // [86:86] is the sub-list for extension type_name
-	86,  // [86:86] is the sub-list for extension extendee
-	0,   // [0:86] is the sub-list for field type_name
+	82,  // 50: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
+	82,  // 51: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	54,  // 52: claviger.v1.Tenant.key_rules:type_name -> claviger.v1.KeyRules
+	76,  // 53: claviger.v1.Tenant.rule_change_times:type_name -> claviger.v1.Tenant.RuleChangeTimesEntry
+	4,   // 54: claviger.v1.Tenant.transit_move:type_name -> claviger.v1.TransitMove
+	83,  // 55: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
+	46,  // 56: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	82,  // 57: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
+	82,  // 58: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	46,  // 59: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	54,  // 60: claviger.v1.KeyPolicy.rules:type_name -> claviger.v1.KeyRules
+	77,  // 61: claviger.v1.KeyPolicy.rule_change_times:type_name -> claviger.v1.KeyPolicy.RuleChangeTimesEntry
+	81,  // 62: claviger.v1.KeyPolicy.allow_objects_without_backup_until:type_name -> google.protobuf.Timestamp
+	82,  // 63: claviger.v1.KeyPolicy.serve_cut_off:type_name -> google.protobuf.Duration
+	82,  // 64: claviger.v1.KeyRules.max_rotation_period:type_name -> google.protobuf.Duration
+	0,   // 65: claviger.v1.KeyRules.allowed_algorithms:type_name -> claviger.v1.Algorithm
+	82,  // 66: claviger.v1.KeyRules.min_destroy_wait:type_name -> google.protobuf.Duration
+	82,  // 67: claviger.v1.UpdateKeyPolicyRequest.max_rotation_period:type_name -> google.protobuf.Duration
+	56,  // 68: claviger.v1.UpdateKeyPolicyRequest.allowed_algorithms:type_name -> claviger.v1.AlgorithmList
+	82,  // 69: claviger.v1.UpdateKeyPolicyRequest.min_destroy_wait:type_name -> google.protobuf.Duration
+	82,  // 70: claviger.v1.UpdateKeyPolicyRequest.allow_objects_without_backup:type_name -> google.protobuf.Duration
+	82,  // 71: claviger.v1.UpdateKeyPolicyRequest.serve_cut_off:type_name -> google.protobuf.Duration
+	0,   // 72: claviger.v1.AlgorithmList.algorithms:type_name -> claviger.v1.Algorithm
+	53,  // 73: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
+	78,  // 74: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
+	8,   // 75: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
+	79,  // 76: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	1,   // 77: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
+	80,  // 78: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	81,  // 79: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	81,  // 80: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	62,  // 81: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
+	62,  // 82: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
+	62,  // 83: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
+	62,  // 84: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
+	81,  // 85: claviger.v1.Tenant.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
+	81,  // 86: claviger.v1.KeyPolicy.RuleChangeTimesEntry.value:type_name -> google.protobuf.Timestamp
+	8,   // 87: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
+	10,  // 88: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
+	12,  // 89: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
+	14,  // 90: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
+	17,  // 91: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
+	19,  // 92: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
+	21,  // 93: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
+	22,  // 94: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
+	24,  // 95: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
+	26,  // 96: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
+	28,  // 97: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
+	59,  // 98: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
+	60,  // 99: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
+	63,  // 100: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
+	65,  // 101: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
+	67,  // 102: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
+	69,  // 103: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
+	30,  // 104: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
+	32,  // 105: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
+	34,  // 106: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
+	36,  // 107: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
+	38,  // 108: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
+	40,  // 109: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
+	42,  // 110: claviger.v1.Keys.ConfirmHsmBackup:input_type -> claviger.v1.ConfirmHsmBackupRequest
+	44,  // 111: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
+	47,  // 112: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
+	49,  // 113: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
+	51,  // 114: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
+	55,  // 115: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
+	9,   // 116: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
+	11,  // 117: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
+	13,  // 118: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
+	16,  // 119: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
+	18,  // 120: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
+	20,  // 121: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
+	23,  // 122: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
+	23,  // 123: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
+	25,  // 124: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
+	27,  // 125: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
+	29,  // 126: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
+	9,   // 127: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
+	61,  // 128: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
+	64,  // 129: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
+	66,  // 130: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
+	68,  // 131: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
+	70,  // 132: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
+	31,  // 133: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
+	33,  // 134: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
+	35,  // 135: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
+	37,  // 136: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
+	39,  // 137: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
+	41,  // 138: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
+	43,  // 139: claviger.v1.Keys.ConfirmHsmBackup:output_type -> claviger.v1.ConfirmHsmBackupResponse
+	45,  // 140: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
+	48,  // 141: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
+	50,  // 142: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
+	52,  // 143: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
+	57,  // 144: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
+	116, // [116:145] is the sub-list for method output_type
+	87,  // [87:116] is the sub-list for method input_type
+	87,  // [87:87] is the sub-list for extension type_name
+	87,  // [87:87] is the sub-list for extension extendee
+	0,   // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_keys_proto_init() }
@@ -5602,7 +5682,7 @@ func file_claviger_v1_keys_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_keys_proto_rawDesc), len(file_claviger_v1_keys_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      5,
 			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,

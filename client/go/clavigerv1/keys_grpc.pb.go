@@ -116,6 +116,7 @@ type KeysClient interface {
 	RestoreKeyVersion(ctx context.Context, in *RestoreKeyVersionRequest, opts ...grpc.CallOption) (*RestoreKeyVersionResponse, error)
 	// Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
 	// If the key already holds the material, the call changes nothing. With `version_id`, only the version that it names counts.
+	// The header `claviger-created` gives the version an earlier creation time, in seconds since 1970.
 	ImportKey(ctx context.Context, in *ImportKeyRequest, opts ...grpc.CallOption) (*ImportKeyResponse, error)
 	// Creates a key from an object that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
 	// as its next version. The call needs approval if ImportKey does. Needs feature level 8.
@@ -499,6 +500,7 @@ type KeysServer interface {
 	RestoreKeyVersion(context.Context, *RestoreKeyVersionRequest) (*RestoreKeyVersionResponse, error)
 	// Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
 	// If the key already holds the material, the call changes nothing. With `version_id`, only the version that it names counts.
+	// The header `claviger-created` gives the version an earlier creation time, in seconds since 1970.
 	ImportKey(context.Context, *ImportKeyRequest) (*ImportKeyResponse, error)
 	// Creates a key from an object that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
 	// as its next version. The call needs approval if ImportKey does. Needs feature level 8.

@@ -16,7 +16,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x63laviger/v1/credentials.proto\x12\x0b\x63laviger.v1\x1a\x18\x63laviger/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89\x01\n\x07Subject\x12\x0e\n\x06issuer\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x30\n\x06\x63laims\x18\x03 \x03(\x0b\x32 .claviger.v1.Subject.ClaimsEntry\x1a-\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xcc\x02\n\nCredential\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08identity\x18\x02 \x01(\t\x12\x10\n\x08key_hash\x18\x03 \x01(\x0c\x12\x0e\n\x06tenant\x18\x04 \x01(\t\x12\x13\n\x0b\x61ws_account\x18\x05 \x01(\t\x12%\n\x07subject\x18\x06 \x01(\x0b\x32\x14.claviger.v1.Subject\x12/\n\x0b\x65xpire_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x12\n\ncreated_by\x18\x08 \x01(\t\x12/\n\x0b\x63reate_time\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x31\n\rlast_use_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x19\n\x11has_nested_claims\x18\x0b \x01(\x08\"\xba\x01\n\x17\x43reateCredentialRequest\x12\x10\n\x08identity\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12%\n\x07subject\x18\x03 \x01(\x0b\x32\x14.claviger.v1.Subject\x12+\n\x08lifetime\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x15\n\rnever_expires\x18\x05 \x01(\x08\x12\x12\n\nrequest_id\x18\x06 \x01(\x0c\"i\n\x18\x43reateCredentialResponse\x12+\n\ncredential\x18\x01 \x01(\x0b\x32\x17.claviger.v1.Credential\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\"9\n\x17\x44\x65leteCredentialRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\",\n\x18\x44\x65leteCredentialResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"?\n\x16ListCredentialsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\x0c\"r\n\x17ListCredentialsResponse\x12,\n\x0b\x63redentials\x18\x01 \x03(\x0b\x32\x17.claviger.v1.Credential\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x9d\x01\n\x06Issuer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0b\n\x03iss\x18\x02 \x01(\t\x12\x11\n\taudiences\x18\x03 \x03(\t\x12\x15\n\rsubject_claim\x18\x04 \x01(\t\x12*\n\x07max_age\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x11\n\trefresher\x18\x06 \x01(\t\x12\x0f\n\x07key_ids\x18\x07 \x03(\t\"Y\n\x10SetIssuerRequest\x12#\n\x06issuer\x18\x01 \x01(\x0b\x32\x13.claviger.v1.Issuer\x12\x0c\n\x04keys\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\x0c\"e\n\x11SetIssuerResponse\x12\x14\n\x0cskipped_keys\x18\x01 \x01(\r\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12(\n\x07skipped\x18\x03 \x03(\x0b\x32\x17.claviger.v1.SkippedKey\">\n\nSkippedKey\x12\x10\n\x08position\x18\x01 \x01(\r\x12\x0e\n\x06key_id\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\"7\n\x13\x44\x65leteIssuerRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\"(\n\x14\x44\x65leteIssuerResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"\x14\n\x12ListIssuersRequest\"M\n\x13ListIssuersResponse\x12$\n\x07issuers\x18\x01 \x03(\x0b\x32\x13.claviger.v1.Issuer\x12\x10\n\x08revision\x18\x02 \x01(\x04\"F\n\x14SetIssuerKeysRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04keys\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\x0c\"\xa3\x01\n\x15SetIssuerKeysResponse\x12\x0f\n\x07\x63hanged\x18\x01 \x01(\x08\x12\x14\n\x0cskipped_keys\x18\x02 \x01(\r\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12(\n\x07skipped\x18\x04 \x03(\x0b\x32\x17.claviger.v1.SkippedKey\x12\x0f\n\x07key_ids\x18\x05 \x03(\t\x12\x16\n\x0e\x66ormer_key_ids\x18\x06 \x03(\t\";\n\x0cLoginRequest\x12+\n\x08lifetime\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"O\n\rLoginResponse\x12\r\n\x05token\x18\x01 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xe8\x05\n\x0b\x43redentials\x12\x65\n\x10\x43reateCredential\x12$.claviger.v1.CreateCredentialRequest\x1a%.claviger.v1.CreateCredentialResponse\"\x04\x88\xc3\x1c\x01\x12\x65\n\x10\x44\x65leteCredential\x12$.claviger.v1.DeleteCredentialRequest\x1a%.claviger.v1.DeleteCredentialResponse\"\x04\x88\xc3\x1c\x01\x12\x62\n\x0fListCredentials\x12#.claviger.v1.ListCredentialsRequest\x1a$.claviger.v1.ListCredentialsResponse\"\x04\x88\xc3\x1c\x01\x12P\n\tSetIssuer\x12\x1d.claviger.v1.SetIssuerRequest\x1a\x1e.claviger.v1.SetIssuerResponse\"\x04\x88\xc3\x1c\x01\x12Y\n\x0c\x44\x65leteIssuer\x12 .claviger.v1.DeleteIssuerRequest\x1a!.claviger.v1.DeleteIssuerResponse\"\x04\x88\xc3\x1c\x01\x12V\n\x0bListIssuers\x12\x1f.claviger.v1.ListIssuersRequest\x1a .claviger.v1.ListIssuersResponse\"\x04\x88\xc3\x1c\x01\x12\\\n\rSetIssuerKeys\x12!.claviger.v1.SetIssuerKeysRequest\x1a\".claviger.v1.SetIssuerKeysResponse\"\x04\x88\xc3\x1c\x01\x12\x44\n\x05Login\x12\x19.claviger.v1.LoginRequest\x1a\x1a.claviger.v1.LoginResponse\"\x04\x88\xc3\x1c\x01\x42\x18Z\x16\x63laviger/v1;clavigerv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x63laviger/v1/credentials.proto\x12\x0b\x63laviger.v1\x1a\x18\x63laviger/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89\x01\n\x07Subject\x12\x0e\n\x06issuer\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x30\n\x06\x63laims\x18\x03 \x03(\x0b\x32 .claviger.v1.Subject.ClaimsEntry\x1a-\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xff\x02\n\nCredential\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08identity\x18\x02 \x01(\t\x12\x10\n\x08key_hash\x18\x03 \x01(\x0c\x12\x0e\n\x06tenant\x18\x04 \x01(\t\x12\x13\n\x0b\x61ws_account\x18\x05 \x01(\t\x12%\n\x07subject\x18\x06 \x01(\x0b\x32\x14.claviger.v1.Subject\x12/\n\x0b\x65xpire_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x12\n\ncreated_by\x18\x08 \x01(\t\x12/\n\x0b\x63reate_time\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x31\n\rlast_use_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x19\n\x11has_nested_claims\x18\x0b \x01(\x08\x12\x31\n\x0elogin_lifetime\x18\x0c \x01(\x0b\x32\x19.google.protobuf.Duration\"\xba\x01\n\x17\x43reateCredentialRequest\x12\x10\n\x08identity\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12%\n\x07subject\x18\x03 \x01(\x0b\x32\x14.claviger.v1.Subject\x12+\n\x08lifetime\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x15\n\rnever_expires\x18\x05 \x01(\x08\x12\x12\n\nrequest_id\x18\x06 \x01(\x0c\"i\n\x18\x43reateCredentialResponse\x12+\n\ncredential\x18\x01 \x01(\x0b\x32\x17.claviger.v1.Credential\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\"9\n\x17\x44\x65leteCredentialRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\",\n\x18\x44\x65leteCredentialResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"?\n\x16ListCredentialsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\x0c\"r\n\x17ListCredentialsResponse\x12,\n\x0b\x63redentials\x18\x01 \x03(\x0b\x32\x17.claviger.v1.Credential\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x9d\x01\n\x06Issuer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0b\n\x03iss\x18\x02 \x01(\t\x12\x11\n\taudiences\x18\x03 \x03(\t\x12\x15\n\rsubject_claim\x18\x04 \x01(\t\x12*\n\x07max_age\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x11\n\trefresher\x18\x06 \x01(\t\x12\x0f\n\x07key_ids\x18\x07 \x03(\t\"Y\n\x10SetIssuerRequest\x12#\n\x06issuer\x18\x01 \x01(\x0b\x32\x13.claviger.v1.Issuer\x12\x0c\n\x04keys\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\x0c\"e\n\x11SetIssuerResponse\x12\x14\n\x0cskipped_keys\x18\x01 \x01(\r\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12(\n\x07skipped\x18\x03 \x03(\x0b\x32\x17.claviger.v1.SkippedKey\">\n\nSkippedKey\x12\x10\n\x08position\x18\x01 \x01(\r\x12\x0e\n\x06key_id\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\"7\n\x13\x44\x65leteIssuerRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\"(\n\x14\x44\x65leteIssuerResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"\x14\n\x12ListIssuersRequest\"M\n\x13ListIssuersResponse\x12$\n\x07issuers\x18\x01 \x03(\x0b\x32\x13.claviger.v1.Issuer\x12\x10\n\x08revision\x18\x02 \x01(\x04\"F\n\x14SetIssuerKeysRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04keys\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\x0c\"\xa3\x01\n\x15SetIssuerKeysResponse\x12\x0f\n\x07\x63hanged\x18\x01 \x01(\x08\x12\x14\n\x0cskipped_keys\x18\x02 \x01(\r\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12(\n\x07skipped\x18\x04 \x03(\x0b\x32\x17.claviger.v1.SkippedKey\x12\x0f\n\x07key_ids\x18\x05 \x03(\t\x12\x16\n\x0e\x66ormer_key_ids\x18\x06 \x03(\t\";\n\x0cLoginRequest\x12+\n\x08lifetime\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"O\n\rLoginResponse\x12\r\n\x05token\x18\x01 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xe8\x05\n\x0b\x43redentials\x12\x65\n\x10\x43reateCredential\x12$.claviger.v1.CreateCredentialRequest\x1a%.claviger.v1.CreateCredentialResponse\"\x04\x88\xc3\x1c\x01\x12\x65\n\x10\x44\x65leteCredential\x12$.claviger.v1.DeleteCredentialRequest\x1a%.claviger.v1.DeleteCredentialResponse\"\x04\x88\xc3\x1c\x01\x12\x62\n\x0fListCredentials\x12#.claviger.v1.ListCredentialsRequest\x1a$.claviger.v1.ListCredentialsResponse\"\x04\x88\xc3\x1c\x01\x12P\n\tSetIssuer\x12\x1d.claviger.v1.SetIssuerRequest\x1a\x1e.claviger.v1.SetIssuerResponse\"\x04\x88\xc3\x1c\x01\x12Y\n\x0c\x44\x65leteIssuer\x12 .claviger.v1.DeleteIssuerRequest\x1a!.claviger.v1.DeleteIssuerResponse\"\x04\x88\xc3\x1c\x01\x12V\n\x0bListIssuers\x12\x1f.claviger.v1.ListIssuersRequest\x1a .claviger.v1.ListIssuersResponse\"\x04\x88\xc3\x1c\x01\x12\\\n\rSetIssuerKeys\x12!.claviger.v1.SetIssuerKeysRequest\x1a\".claviger.v1.SetIssuerKeysResponse\"\x04\x88\xc3\x1c\x01\x12\x44\n\x05Login\x12\x19.claviger.v1.LoginRequest\x1a\x1a.claviger.v1.LoginResponse\"\x04\x88\xc3\x1c\x01\x42\x18Z\x16\x63laviger/v1;clavigerv1b\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'claviger.v1.credentials_pb2', globals())
@@ -47,43 +47,43 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _SUBJECT_CLAIMSENTRY._serialized_start=230
   _SUBJECT_CLAIMSENTRY._serialized_end=275
   _CREDENTIAL._serialized_start=278
-  _CREDENTIAL._serialized_end=610
-  _CREATECREDENTIALREQUEST._serialized_start=613
-  _CREATECREDENTIALREQUEST._serialized_end=799
-  _CREATECREDENTIALRESPONSE._serialized_start=801
-  _CREATECREDENTIALRESPONSE._serialized_end=906
-  _DELETECREDENTIALREQUEST._serialized_start=908
-  _DELETECREDENTIALREQUEST._serialized_end=965
-  _DELETECREDENTIALRESPONSE._serialized_start=967
-  _DELETECREDENTIALRESPONSE._serialized_end=1011
-  _LISTCREDENTIALSREQUEST._serialized_start=1013
-  _LISTCREDENTIALSREQUEST._serialized_end=1076
-  _LISTCREDENTIALSRESPONSE._serialized_start=1078
-  _LISTCREDENTIALSRESPONSE._serialized_end=1192
-  _ISSUER._serialized_start=1195
-  _ISSUER._serialized_end=1352
-  _SETISSUERREQUEST._serialized_start=1354
-  _SETISSUERREQUEST._serialized_end=1443
-  _SETISSUERRESPONSE._serialized_start=1445
-  _SETISSUERRESPONSE._serialized_end=1546
-  _SKIPPEDKEY._serialized_start=1548
-  _SKIPPEDKEY._serialized_end=1610
-  _DELETEISSUERREQUEST._serialized_start=1612
-  _DELETEISSUERREQUEST._serialized_end=1667
-  _DELETEISSUERRESPONSE._serialized_start=1669
-  _DELETEISSUERRESPONSE._serialized_end=1709
-  _LISTISSUERSREQUEST._serialized_start=1711
-  _LISTISSUERSREQUEST._serialized_end=1731
-  _LISTISSUERSRESPONSE._serialized_start=1733
-  _LISTISSUERSRESPONSE._serialized_end=1810
-  _SETISSUERKEYSREQUEST._serialized_start=1812
-  _SETISSUERKEYSREQUEST._serialized_end=1882
-  _SETISSUERKEYSRESPONSE._serialized_start=1885
-  _SETISSUERKEYSRESPONSE._serialized_end=2048
-  _LOGINREQUEST._serialized_start=2050
-  _LOGINREQUEST._serialized_end=2109
-  _LOGINRESPONSE._serialized_start=2111
-  _LOGINRESPONSE._serialized_end=2190
-  _CREDENTIALS._serialized_start=2193
-  _CREDENTIALS._serialized_end=2937
+  _CREDENTIAL._serialized_end=661
+  _CREATECREDENTIALREQUEST._serialized_start=664
+  _CREATECREDENTIALREQUEST._serialized_end=850
+  _CREATECREDENTIALRESPONSE._serialized_start=852
+  _CREATECREDENTIALRESPONSE._serialized_end=957
+  _DELETECREDENTIALREQUEST._serialized_start=959
+  _DELETECREDENTIALREQUEST._serialized_end=1016
+  _DELETECREDENTIALRESPONSE._serialized_start=1018
+  _DELETECREDENTIALRESPONSE._serialized_end=1062
+  _LISTCREDENTIALSREQUEST._serialized_start=1064
+  _LISTCREDENTIALSREQUEST._serialized_end=1127
+  _LISTCREDENTIALSRESPONSE._serialized_start=1129
+  _LISTCREDENTIALSRESPONSE._serialized_end=1243
+  _ISSUER._serialized_start=1246
+  _ISSUER._serialized_end=1403
+  _SETISSUERREQUEST._serialized_start=1405
+  _SETISSUERREQUEST._serialized_end=1494
+  _SETISSUERRESPONSE._serialized_start=1496
+  _SETISSUERRESPONSE._serialized_end=1597
+  _SKIPPEDKEY._serialized_start=1599
+  _SKIPPEDKEY._serialized_end=1661
+  _DELETEISSUERREQUEST._serialized_start=1663
+  _DELETEISSUERREQUEST._serialized_end=1718
+  _DELETEISSUERRESPONSE._serialized_start=1720
+  _DELETEISSUERRESPONSE._serialized_end=1760
+  _LISTISSUERSREQUEST._serialized_start=1762
+  _LISTISSUERSREQUEST._serialized_end=1782
+  _LISTISSUERSRESPONSE._serialized_start=1784
+  _LISTISSUERSRESPONSE._serialized_end=1861
+  _SETISSUERKEYSREQUEST._serialized_start=1863
+  _SETISSUERKEYSREQUEST._serialized_end=1933
+  _SETISSUERKEYSRESPONSE._serialized_start=1936
+  _SETISSUERKEYSRESPONSE._serialized_end=2099
+  _LOGINREQUEST._serialized_start=2101
+  _LOGINREQUEST._serialized_end=2160
+  _LOGINRESPONSE._serialized_start=2162
+  _LOGINRESPONSE._serialized_end=2241
+  _CREDENTIALS._serialized_start=2244
+  _CREDENTIALS._serialized_end=2988
 # @@protoc_insertion_point(module_scope)

@@ -35,7 +35,7 @@ class CreateCredentialResponse(_message.Message):
     def __init__(self, credential: _Optional[_Union[Credential, _Mapping]] = ..., secret: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Credential(_message.Message):
-    __slots__ = ["aws_account", "create_time", "created_by", "expire_time", "has_nested_claims", "id", "identity", "key_hash", "last_use_time", "subject", "tenant"]
+    __slots__ = ["aws_account", "create_time", "created_by", "expire_time", "has_nested_claims", "id", "identity", "key_hash", "last_use_time", "login_lifetime", "subject", "tenant"]
     AWS_ACCOUNT_FIELD_NUMBER: _ClassVar[int]
     CREATED_BY_FIELD_NUMBER: _ClassVar[int]
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -45,6 +45,7 @@ class Credential(_message.Message):
     ID_FIELD_NUMBER: _ClassVar[int]
     KEY_HASH_FIELD_NUMBER: _ClassVar[int]
     LAST_USE_TIME_FIELD_NUMBER: _ClassVar[int]
+    LOGIN_LIFETIME_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     TENANT_FIELD_NUMBER: _ClassVar[int]
     aws_account: str
@@ -56,9 +57,10 @@ class Credential(_message.Message):
     identity: str
     key_hash: bytes
     last_use_time: _timestamp_pb2.Timestamp
+    login_lifetime: _duration_pb2.Duration
     subject: Subject
     tenant: str
-    def __init__(self, id: _Optional[str] = ..., identity: _Optional[str] = ..., key_hash: _Optional[bytes] = ..., tenant: _Optional[str] = ..., aws_account: _Optional[str] = ..., subject: _Optional[_Union[Subject, _Mapping]] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_by: _Optional[str] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_use_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., has_nested_claims: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., identity: _Optional[str] = ..., key_hash: _Optional[bytes] = ..., tenant: _Optional[str] = ..., aws_account: _Optional[str] = ..., subject: _Optional[_Union[Subject, _Mapping]] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_by: _Optional[str] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_use_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., has_nested_claims: bool = ..., login_lifetime: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class DeleteCredentialRequest(_message.Message):
     __slots__ = ["id", "request_id"]

@@ -71,7 +71,8 @@ class CredentialsServicer(object):
 
     def CreateCredential(self, request, context):
         """Creates a credential: an access key, or a subject of an issuer. A cluster can have up to 4,096 credentials. By default,
-        custodians must approve this call.
+        custodians must approve this call. For an access key, the header `claviger-login-lifetime` sets how many seconds a login lasts,
+        up to 32 days. That header needs feature level 10.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

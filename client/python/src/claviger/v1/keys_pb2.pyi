@@ -67,6 +67,9 @@ KEY_VERSION_STATE_UNSPECIFIED: KeyVersionState
 PROTECTION_LEVEL_HSM: ProtectionLevel
 PROTECTION_LEVEL_SOFTWARE: ProtectionLevel
 PROTECTION_LEVEL_UNSPECIFIED: ProtectionLevel
+TRANSIT_MOVE_FINISHED: TransitMove
+TRANSIT_MOVE_SHARED: TransitMove
+TRANSIT_MOVE_UNSPECIFIED: TransitMove
 
 class AlgorithmList(_message.Message):
     __slots__ = ["algorithms"]
@@ -727,7 +730,7 @@ class RotateKeyResponse(_message.Message):
     def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Tenant(_message.Message):
-    __slots__ = ["destroy_scheduled_duration", "key_rules", "keys", "keys_max", "name", "objects", "objects_max", "rotation_period", "rule_change_times", "stops_when_cut_off"]
+    __slots__ = ["destroy_scheduled_duration", "key_rules", "keys", "keys_max", "name", "objects", "objects_max", "rotation_period", "rule_change_times", "stops_when_cut_off", "transit_move"]
     class RuleChangeTimesEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -745,6 +748,7 @@ class Tenant(_message.Message):
     ROTATION_PERIOD_FIELD_NUMBER: _ClassVar[int]
     RULE_CHANGE_TIMES_FIELD_NUMBER: _ClassVar[int]
     STOPS_WHEN_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
+    TRANSIT_MOVE_FIELD_NUMBER: _ClassVar[int]
     destroy_scheduled_duration: _duration_pb2.Duration
     key_rules: KeyRules
     keys: int
@@ -755,7 +759,8 @@ class Tenant(_message.Message):
     rotation_period: _duration_pb2.Duration
     rule_change_times: _containers.MessageMap[str, _timestamp_pb2.Timestamp]
     stops_when_cut_off: bool
-    def __init__(self, name: _Optional[str] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keys_max: _Optional[int] = ..., keys: _Optional[int] = ..., objects_max: _Optional[int] = ..., objects: _Optional[int] = ..., key_rules: _Optional[_Union[KeyRules, _Mapping]] = ..., rule_change_times: _Optional[_Mapping[str, _timestamp_pb2.Timestamp]] = ..., stops_when_cut_off: bool = ...) -> None: ...
+    transit_move: TransitMove
+    def __init__(self, name: _Optional[str] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keys_max: _Optional[int] = ..., keys: _Optional[int] = ..., objects_max: _Optional[int] = ..., objects: _Optional[int] = ..., key_rules: _Optional[_Union[KeyRules, _Mapping]] = ..., rule_change_times: _Optional[_Mapping[str, _timestamp_pb2.Timestamp]] = ..., stops_when_cut_off: bool = ..., transit_move: _Optional[_Union[TransitMove, str]] = ...) -> None: ...
 
 class UpdateAliasRequest(_message.Message):
     __slots__ = ["key", "name", "request_id"]
@@ -803,7 +808,7 @@ class UpdateKeyAnnotationsResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ...) -> None: ...
 
 class UpdateKeyPolicyRequest(_message.Message):
-    __slots__ = ["allow_objects_without_backup", "allowed_algorithms", "end_exemption", "exempt_key", "forbid_exportable", "forbid_import", "max_rotation_period", "min_destroy_wait", "request_id", "require_hsm", "rotate_after_backup", "serve_cut_off", "tenant"]
+    __slots__ = ["allow_objects_without_backup", "allowed_algorithms", "end_exemption", "exempt_key", "forbid_exportable", "forbid_import", "max_rotation_period", "min_destroy_wait", "request_id", "require_hsm", "rotate_after_backup", "serve_cut_off", "shared_with_old_server", "tenant"]
     ALLOWED_ALGORITHMS_FIELD_NUMBER: _ClassVar[int]
     ALLOW_OBJECTS_WITHOUT_BACKUP_FIELD_NUMBER: _ClassVar[int]
     END_EXEMPTION_FIELD_NUMBER: _ClassVar[int]
@@ -816,6 +821,7 @@ class UpdateKeyPolicyRequest(_message.Message):
     REQUIRE_HSM_FIELD_NUMBER: _ClassVar[int]
     ROTATE_AFTER_BACKUP_FIELD_NUMBER: _ClassVar[int]
     SERVE_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
+    SHARED_WITH_OLD_SERVER_FIELD_NUMBER: _ClassVar[int]
     TENANT_FIELD_NUMBER: _ClassVar[int]
     allow_objects_without_backup: _duration_pb2.Duration
     allowed_algorithms: AlgorithmList
@@ -829,8 +835,9 @@ class UpdateKeyPolicyRequest(_message.Message):
     require_hsm: bool
     rotate_after_backup: bool
     serve_cut_off: _duration_pb2.Duration
+    shared_with_old_server: bool
     tenant: str
-    def __init__(self, rotate_after_backup: bool = ..., request_id: _Optional[bytes] = ..., tenant: _Optional[str] = ..., max_rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allowed_algorithms: _Optional[_Union[AlgorithmList, _Mapping]] = ..., forbid_exportable: bool = ..., forbid_import: bool = ..., require_hsm: bool = ..., min_destroy_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allow_objects_without_backup: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., exempt_key: _Optional[str] = ..., end_exemption: _Optional[str] = ..., serve_cut_off: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    def __init__(self, rotate_after_backup: bool = ..., request_id: _Optional[bytes] = ..., tenant: _Optional[str] = ..., max_rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allowed_algorithms: _Optional[_Union[AlgorithmList, _Mapping]] = ..., forbid_exportable: bool = ..., forbid_import: bool = ..., require_hsm: bool = ..., min_destroy_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., allow_objects_without_backup: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., exempt_key: _Optional[str] = ..., end_exemption: _Optional[str] = ..., serve_cut_off: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., shared_with_old_server: bool = ...) -> None: ...
 
 class UpdateKeyPolicyResponse(_message.Message):
     __slots__ = ["policy", "revision"]
@@ -898,4 +905,7 @@ class KeyState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []
 
 class KeyVersionState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class TransitMove(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

@@ -330,6 +330,7 @@ class KeysServicer(object):
     def ImportKey(self, request, context):
         """Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
         If the key already holds the material, the call changes nothing. With `version_id`, only the version that it names counts.
+        The header `claviger-created` gives the version an earlier creation time, in seconds since 1970.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
