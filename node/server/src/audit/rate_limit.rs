@@ -4,6 +4,7 @@
 
 use super::{AuditLog, AuditLogFailed};
 use claviger_core::audit::{AuditRecord, CallDetails, OutcomeCode};
+use claviger_core::error::InvalidRequestKind;
 use claviger_core::name::KeyHash;
 use claviger_core::policy::AccessRule;
 use claviger_core::spiffe::SpiffeId;
@@ -101,9 +102,21 @@ fn allowance_of(record: &AuditRecord) -> Option<KeyHash> {
 
 /// True if the record is of a call that needs no right, or that was refused. A call that has proposed a transaction is
 /// never rate-limited: it may have taken effect.
-pub(super) fn is_subject_to_rate_limit(record: &AuditRecord) -> bool {
+pub(super) fn is_refused_or_needs_no_right(record: &AuditRecord) -> bool {
     let rule = record.operation.and_then(AccessRule::for_operation);
     record.txn.is_none() && (record.outcome != OutcomeCode::Ok || rule.is_some_and(AccessRule::needs_no_right))
+}
+
+/// Only a caller with a right to the key learns its state, or that a signature is wrong. That caller can cause any number of
+/// records by calls that succeed, so a limit would only delay the good items of its batches.
+pub(super) fn is_subject_to_rate_limit(record: &AuditRecord) -> bool {
+    use InvalidRequestKind::{BadSignature, BelowMinimum, DestroyScheduled, Destroyed, Disabled};
+
+    let has_right_to_key = matches!(
+        record.outcome,
+        OutcomeCode::Refused(Disabled | DestroyScheduled | Destroyed | BelowMinimum | BadSignature)
+    );
+    is_refused_or_needs_no_right(record) && !has_right_to_key
 }
 
 #[cfg(test)]

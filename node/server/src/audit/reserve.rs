@@ -1,7 +1,7 @@
 //! Keeps the last free space of the disk for Raft and for cluster roles. While only that reserve is left, the service refuses
 //! other calls. A record of each refusal would use the reserve up, so refusals are counted in memory.
 
-use super::rate_limit::is_subject_to_rate_limit;
+use super::rate_limit::is_refused_or_needs_no_right;
 use super::{AuditLog, merge_or_push};
 use claviger_core::audit::{AuditRecord, CallDetails, OutcomeCode};
 use claviger_core::policy::{AccessRule, Operation};
@@ -45,7 +45,8 @@ impl Reserve {
     pub fn move_refusals_to_totals(&self, records: &mut Vec<AuditRecord>) {
         let mut totals = self.totals.lock();
 
-        for record in records.extract_if(.., |record| is_subject_to_rate_limit(record) && !deserves_own_record(record))
+        for record in
+            records.extract_if(.., |record| is_refused_or_needs_no_right(record) && !deserves_own_record(record))
         {
             let anonymous =
                 AuditRecord { count: record.count, ..AuditRecord::new(record.node, record.time, record.outcome) };
