@@ -112,6 +112,7 @@ def test_the_plan_shows_each_drift_and_its_advice_ends_it(old: OldServer, node: 
     expected = {
         "rotated-there": dict(missing_here=[3, 4]),
         "retired-there": dict(retired_there=[1]),
+        "write-retired-there": dict(retired_there=[1]),
         "trimmed": dict(erased_there=[1], retired_there=[1]),
         "erased": dict(erased_there=[1, 2]),
         "soft-deleted": dict(disabled_there=[1, 2]),
@@ -129,6 +130,7 @@ def test_the_plan_shows_each_drift_and_its_advice_ends_it(old: OldServer, node: 
         source.post("keys/rotated-there/rotate")
     for name in "retired-there", "trimmed":
         source.post(f"keys/{name}/config", min_decryption_version=2, min_encryption_version=2)
+    source.post("keys/write-retired-there/config", min_encryption_version=2)
     source.post("keys/trimmed/trim", min_available_version=2)
     erase(source, "erased")
     source.send("DELETE", "keys/soft-deleted/soft-delete")
@@ -142,16 +144,16 @@ def test_the_plan_shows_each_drift_and_its_advice_ends_it(old: OldServer, node: 
 
     keys = old.import_keys(node, tenant)
     assert list_drift(keys) == expected
-    assert {name for name, key in keys.items() if key["state"] == "planned"} == {"same", "rotated-there", "retired-there", "new-there"}
+    assert {name for name, key in keys.items() if key["state"] == "planned"} == {"same", "rotated-there", "retired-there", "write-retired-there", "new-there"}
     text = old.run_import(node, tenant).stdout
     assert re.search(r"\nrotated-there +aes256-gcm96 +1-4 +3-4 ", text)
-    assert "With --yes, the command copies 2 of 10 keys" in text
+    assert "With --yes, the command copies 2 of 11 keys" in text
 
     assert not read_report(old, node, tenant, "same", "new-there")["drifted"], "a mount can move key by key"
     assert list_drift(old.import_keys(node, tenant, "erased")) == dict(erased=expected["erased"])
 
     keys = old.import_keys(node, tenant, "--yes")
-    assert set(list_drift(keys)) == set(expected) - {"rotated-there", "retired-there", "new-there"}
+    assert set(list_drift(keys)) == set(expected) - {"rotated-there", "retired-there", "write-retired-there", "new-there"}
 
     messages = [one["message"] for key in keys.values() for one in key["drift"]]
     run_commands(old, node, *re.findall("`(claviger [^`]*)`", " ".join(messages)))

@@ -2,6 +2,7 @@
 
 import base64
 import hashlib
+import json
 import re
 from pathlib import Path
 
@@ -99,6 +100,19 @@ def test_batch_of_macs_answers_each_item(vault: hvac.Client, transit: Transit):
     items = [dict(input=INPUT, hmac=mac), dict(input="", hmac=mac), dict(input="!", hmac=mac)]
     checked = post(vault, "verify/mac", batch_input=items)["batch_results"]
     assert [item.get("valid") for item in checked] == [True, False, None] and "base64" in checked[2]["error"]
+
+
+def test_many_bad_items_do_not_use_up_the_allowance_for_refused_calls(node: Node, vault: hvac.Client):
+    post(vault, "keys/index", type="hmac", key_size=32)
+    mac = post(vault, "hmac/index", input=INPUT)["hmac"]
+    items = [dict(input="", hmac=mac), dict(input="!", hmac=mac)] * 3_000
+
+    checked = post(vault, "verify/index", batch_input=items)["batch_results"]
+
+    assert [item.get("valid") for item in checked] == [False, None] * 3_000
+    records = [json.loads(line) for line in node.audit("--key=index", "--tenant=transit", "--refused", "--output=json").splitlines()]
+    # Totals, which the node writes above the allowance, name no key.
+    assert sum(record["count"] for record in records if record["outcome"] == "bad_signature") == 3_000
 
 
 def test_signing_ignores_what_vault_ignores_and_marks_only_the_bad_item(vault: hvac.Client):

@@ -194,6 +194,17 @@ impl Algorithm {
         matches!(self.family(), Transit(..) | TransitHmac)
     }
 
+    /// True if an import from Vault's Transit engine can give this algorithm.
+    pub fn exists_in_vault(self) -> bool {
+        match self.family() {
+            Transit(..) | TransitHmac | Ed25519 => true,
+            Ecdsa(curve) => curve != Curve::Secp256k1,
+            Rsa(RsaScheme::Pss, ..) => self.has_several_schemes(),
+            Rsa(RsaScheme::Oaep, _, hash) => hash == Sha256 && !self.has_several_schemes(),
+            _ => false,
+        }
+    }
+
     pub fn is_wrapping_key(self) -> bool {
         self.purposes().contains(&Purpose::Unwrap)
     }

@@ -154,7 +154,12 @@ impl RequestFields {
 
     pub fn take_batch_input(&mut self) -> FieldResult<Option<Vec<RequestFields>>> {
         const BAD: InvalidRequest = BadField("batch_input", "must be a list of 1 to 50,000 objects");
-        let item = |item| if let Value::Object(fields) = item { Ok(RequestFields(fields)) } else { Err(BAD) };
+        let item = |item| match item {
+            Value::Object(fields) => Ok(RequestFields(fields)),
+            // Go's decoder reads it as an item without fields.
+            Value::Null => Ok(RequestFields::default()),
+            _ => Err(BAD),
+        };
         match self.take("batch_input") {
             None => Ok(None),
             Some(Value::Array(items)) if (1..=BATCH_ITEMS_MAX).contains(&items.len()) => {

@@ -223,6 +223,7 @@ fn choose_hash(name: &str, algorithm: Algorithm, own: HashAlgorithm) -> Result<H
         algorithm.has_several_schemes() || algorithm.is_transit() || matches!(algorithm.family(), Family::Ecdsa(_));
 
     parse_hash(name).filter(|hash| takes_all || *hash == own).ok_or(match (algorithm.family(), own) {
+        _ if algorithm.is_transit() => BadField("algorithm", "must be sha2-256, sha2-384 or sha2-512"),
         _ if takes_all => BadField("hash_algorithm", "must be sha2-256, sha2-384 or sha2-512"),
         (Family::Rsa(..), Sha512) => {
             BadField("hash_algorithm", "must be sha2-512 for this key; the type RSA_SIGN_4096 also takes others")

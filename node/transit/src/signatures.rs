@@ -18,6 +18,7 @@ use data_encoding::{BASE64, BASE64URL_NOPAD};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Each item is a call of the service. Concurrent calls share their read index round and their write to the audit log.
 const CONCURRENT_ITEMS_MAX: usize = 64;
@@ -31,6 +32,7 @@ struct Signer<'a> {
     is_batch: bool,
     /// Empty until a call has found the key.
     key: OnceLock<SigningKey>,
+    has_audited_malformed_item: AtomicBool,
 }
 
 pub async fn handle(
@@ -45,7 +47,15 @@ pub async fn handle(
     // hvac repeats the name of the key in the body.
     fields.take("name");
 
-    let signer = Signer { session, name, route, options, is_batch: items.is_some(), key: OnceLock::new() };
+    let signer = Signer {
+        session,
+        name,
+        route,
+        options,
+        is_batch: items.is_some(),
+        key: OnceLock::new(),
+        has_audited_malformed_item: false.into(),
+    };
     let reply = match items {
         Some(items) => signer.answer_batch(fields, items).await?,
         None => TransitReply::with_data(signer.answer_item(fields).await?),
@@ -65,7 +75,7 @@ impl Signer<'_> {
 
             let is_fast = self.key.get().is_some_and(|key| key.is_fast);
             let group = items[results.len()..].iter_mut().take(if is_fast { CONCURRENT_ITEMS_MAX } else { 1 });
-            let calls: Vec<_> = group.map(|item| self.answer_item(item)).collect();
+            let calls: Vec<_> = group.map(|item| self.answer_batch_item(item)).collect();
             for answer in join_all(calls).await {
                 match answer {
                     Err(failed) if self.fails_every_item(&failed.error) => return Err(failed.into()),
@@ -97,6 +107,23 @@ impl Signer<'_> {
             Some("key_version") | None => self.route == SignatureRoute::Hmac || !is_fault_of_item(error),
             Some(_) => true,
         }
+    }
+
+    /// Malformed items reach no key, and share one audit record. With one each, the limit on refused calls would stall the batch.
+    async fn answer_batch_item(&self, item: &mut RequestFields) -> Result<Value, ServiceError> {
+        let malformed = self.key.get().and_then(|key| self.check_item_form(key, item.clone()).err());
+
+        match malformed {
+            Some(refusal) if self.has_audited_malformed_item.swap(true, Ordering::Relaxed) => Err(refusal.into()),
+            _ => self.answer_item(item).await,
+        }
+    }
+
+    fn check_item_form(&self, key: &SigningKey, mut item: RequestFields) -> Result<(), InvalidRequest> {
+        if self.route == SignatureRoute::Verify {
+            parse_signature(&self.options, &mut item)?;
+        }
+        self.take_input(Some(key), &mut item).map(drop)
     }
 
     async fn answer_item(&self, item: &mut RequestFields) -> Result<Value, ServiceError> {
@@ -179,9 +206,7 @@ impl Signer<'_> {
 
         let describe = |key: &KeyRecord| SigningKey {
             algorithm: key.algorithm,
-            is_from_vault: key.answers_like_vault()
-                && !key.is_in_hsm()
-                && !matches!(key.algorithm.family(), Family::Hmac(_)),
+            is_from_vault: key.answers_like_vault(),
             is_fast: !key.algorithm.is_slow() && !key.is_in_hsm(),
             min_version: key.number_in_label(MIN_ENCRYPTION_LABEL).unwrap_or(0),
         };

@@ -146,6 +146,7 @@ def rows_for_inputs() -> Iterator[Row]:
         yield Row(path, dict(batch_input=[good] * 600), {"400 -> 200": why.LONG_BATCHES})
         yield Row(path, dict(batch_input=[good, dict(input="!")], partial_failure_response_code=207), {"200 -> 207": why.LENIENT})
         yield Row(path, dict(batch_input=[dict(good, reference=7), dict(input=1234), dict(input=None)]))
+        yield Row(path, dict(batch_input=[None, good]))
         yield Row(path, dict(batch_input=[good, dict(input=[1])]), {"500 -> 200": why.ONLY_THAT_ITEM})
         yield Row(path, dict(batch_input="x"), NOT_500)
 

@@ -3,6 +3,7 @@
 use super::draft::TxnDraft;
 use super::key_policy::rely_on_key_rules;
 use super::keys::{add_version_with_material, new_empty_key_and_charge_quota, read_existing_key, write_key_and_finish};
+use super::transit_move::check_may_rotate;
 use super::version_numbers::next_version_number;
 use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key, read_key_version_material};
 use crate::algorithm::Algorithm;
@@ -159,6 +160,10 @@ pub fn import_key(
             }
 
             key.require_enabled()?;
+            // A version of the old server comes with its number.
+            if version_id.is_none() {
+                check_may_rotate(txn_ctx, &mut draft, &key)?;
+            }
             if rely_on_key_rules(txn_ctx, &mut draft, &key.name.tenant)?.forbid_import {
                 return Err(BrokenRule::Import.into());
             }

@@ -43,9 +43,14 @@ pub(super) fn check_may_create_key(
     }
 }
 
-/// True if the old server also serves this key.
+/// Signing keys that were generated here count too: a rollback takes them to the old server.
+fn may_exist_in_vault(key: &KeyRecord) -> bool {
+    key.algorithm.exists_in_vault() && !key.is_in_hsm()
+}
+
+/// True if the old server may also serve this key.
 pub(super) fn is_shared_key(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> Result<bool, InternalError> {
-    Ok(key.answers_like_vault() && read_tenant_policy(txn_ctx, &key.name.tenant)?.transit_move == TransitMove::Shared)
+    Ok(may_exist_in_vault(key) && read_tenant_policy(txn_ctx, &key.name.tenant)?.transit_move == TransitMove::Shared)
 }
 
 /// The transaction then applies only if the tenant has not become shared meanwhile.
@@ -54,7 +59,7 @@ pub(super) fn check_may_rotate(
     draft: &mut TxnDraft<'_, '_>,
     key: &KeyRecord,
 ) -> Result<(), Error> {
-    if key.answers_like_vault() {
+    if may_exist_in_vault(key) {
         draft.require_unchanged(&txn_ctx.keyring.tenant_policy_record_key(&key.name.tenant));
     }
     if is_shared_key(txn_ctx, key)? { Err(NO_NEW_VERSION.into()) } else { Ok(()) }

@@ -198,9 +198,9 @@ impl KeyRecord {
         self.versions.iter().any(|version| version.origin == Origin::Imported)
     }
 
-    /// True if the key may also exist on a Vault server: it was imported, or has Vault's format.
+    /// True if the key has Vault's format, or may have been imported from Vault.
     pub fn answers_like_vault(&self) -> bool {
-        self.algorithm.is_transit() || self.is_imported()
+        self.algorithm.is_transit() || (self.is_imported() && self.algorithm.exists_in_vault())
     }
 
     /// True if no version has material any more.

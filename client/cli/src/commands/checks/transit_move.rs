@@ -4,7 +4,7 @@ use super::finding::CheckFinding;
 use super::finding::Severity::Note;
 use super::rotation_age::is_transit_cipher;
 use crate::commands::key::{format_share_command, has_imported_version, is_import_wrapping_key};
-use crate::display::{primary_version, shell_quote, version_state_label};
+use crate::display::{is_in_hsm, primary_version, shell_quote, version_state_label};
 use claviger_client::v1;
 use claviger_core::algorithm::{Algorithm, Family, TransitMode};
 
@@ -48,8 +48,8 @@ impl ImportTraces {
 
 /// The nodes decide that in `is_shared_key`.
 pub fn is_rotation_paused(key: &v1::Key, transit_move: v1::TransitMove) -> bool {
-    let has_vault_format = Algorithm::from_number(key.algorithm).is_some_and(Algorithm::is_transit);
-    transit_move == v1::TransitMove::Shared && (has_vault_format || has_imported_version(key))
+    let exists_in_vault = Algorithm::from_number(key.algorithm).is_some_and(Algorithm::exists_in_vault);
+    transit_move == v1::TransitMove::Shared && exists_in_vault && !is_in_hsm(key)
 }
 
 pub fn is_convergent(key: &v1::Key) -> bool {

@@ -287,7 +287,7 @@ impl Service {
     /// True if this node has a key of this name that is imported or has Vault's format, and the caller may see it. Only a hint: it
     /// authorizes nothing.
     pub fn has_imported_key(&self, caller: &Caller, name: &KeyName) -> bool {
-        self.inspect_key_locally(caller, name, KeyRecord::answers_like_vault) == Ok(true)
+        self.inspect_key_locally(caller, name, |key| key.is_imported() || key.algorithm.is_transit()) == Ok(true)
     }
 
     /// None if the key is absent or hidden from the caller. This authorizes nothing, so this node's own records are good enough if

@@ -4,6 +4,7 @@ use super::mark::has_imported_version;
 use super::plan::OldKey;
 use crate::display::{shell_quote, version_state_label};
 use claviger_client::v1;
+use claviger_core::keys::key::MIN_ENCRYPTION_LABEL;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -118,6 +119,7 @@ pub fn compare_key(old: &OldKey, here: &v1::Key, matches: &MaterialMatches) -> V
         find_versions_only_here(old, here),
         find_trimmed_versions(old, here),
         find_versions_retired_there(old, here),
+        find_raised_encryption_minimum(old, here),
         find_versions_retired_here(old, here),
         find_disabled_versions(old, here),
         find_scheduled_destruction(old, here),
@@ -213,6 +215,21 @@ fn find_versions_retired_there(old: &OldKey, here: &v1::Key) -> Option<Drift> {
             "the old server refuses {versions}, because its min_decryption_version is {lowest}; an import with --yes sets the \
              same minimum here"
         ),
+    })
+}
+
+/// Versions that no longer decrypt there are reported as retired already.
+fn find_raised_encryption_minimum(old: &OldKey, here: &v1::Key) -> Option<Drift> {
+    let lowest_here: u32 = here.labels.get(MIN_ENCRYPTION_LABEL).and_then(|value| value.parse().ok()).unwrap_or(0);
+    let refused = lowest_here.max(old.min_decryption_version)..old.min_encryption_version;
+    let versions = select_versions(here, |version| refused.contains(&version.number) && is_working(here, version));
+
+    DriftKind::RetiredThere.for_versions(versions, |versions| {
+        format!(
+            "the old server no longer writes with {versions}, because its min_encryption_version is {}; an import with --yes sets \
+             the same minimum here",
+            old.min_encryption_version
+        )
     })
 }
 

@@ -44,6 +44,7 @@ fn shared_tenant_gets_no_version_of_an_imported_key() {
     import(&mut cluster, "index", Algorithm::TransitHmac, 1).unwrap();
     import(&mut cluster, "releases", Algorithm::EcSignEd25519, 2).unwrap();
     create_plain(&mut cluster, "own", Algorithm::Aes256Gcm);
+    import(&mut cluster, "own-import", Algorithm::Aes256Gcm, 4).unwrap();
     update(&mut cluster, "index", period_days(30)).unwrap();
 
     assert_eq!(set_shared(&mut cluster, true), Ok(false));
@@ -51,14 +52,15 @@ fn shared_tenant_gets_no_version_of_an_imported_key() {
     assert!(is_refused_as_shared(change_key(&mut cluster, "index", decide::force_rotation)));
     assert!(is_refused_as_shared(change_key(&mut cluster, "releases", decide::prepare_next_signing_key_version)));
     assert!(is_refused_as_shared(update(&mut cluster, "index", period_days(60))));
+    assert!(is_refused_as_shared(import(&mut cluster, "index", Algorithm::TransitHmac, 3)));
     assert!(!is_rotated_by_schedule(&mut cluster, "index"));
 
     assert_eq!(change_key(&mut cluster, "own", decide::rotate_key).unwrap().primary, 2);
-    assert_eq!(import(&mut cluster, "index", Algorithm::TransitHmac, 3).unwrap().primary, 2);
+    assert_eq!(change_key(&mut cluster, "own-import", decide::rotate_key).unwrap().primary, 2);
 
     assert_eq!(set_shared(&mut cluster, false), Ok(false));
     assert!(is_rotated_by_schedule(&mut cluster, "index"));
-    assert_eq!(change_key(&mut cluster, "index", decide::rotate_key).unwrap().primary, 3);
+    assert_eq!(change_key(&mut cluster, "index", decide::rotate_key).unwrap().primary, 2);
 }
 
 #[test]
@@ -91,9 +93,11 @@ fn transit_creates_keys_in_vaults_format_only_after_the_move() {
     assert_eq!(create_in_transit(&mut cluster, "new", Algorithm::Aes256Gcm, TransitMove::None).err(), contended);
     assert!(create(&mut cluster, "new", VAULTS, KeyOptions::default()).is_err());
     assert_eq!(create_in_transit(&mut cluster, "new", VAULTS, TransitMove::Finished).unwrap().algorithm, VAULTS);
+    create_in_transit(&mut cluster, "signer", Algorithm::EcSignEd25519, TransitMove::Finished).unwrap();
 
-    // After a rollback, the old server may hold this key too.
+    // After a rollback, the old server may hold these keys too.
     set_shared(&mut cluster, true).unwrap();
+    assert!(is_refused_as_shared(change_key(&mut cluster, "signer", decide::rotate_key)));
     assert!(is_refused_as_shared(change_key(&mut cluster, "new", decide::rotate_key)));
 }
 
