@@ -60,11 +60,13 @@ pub fn has_its_data(node: &NodeStatus) -> bool {
 
 /// A node that asks for a mandate already stays the survivor, so that a repeated command keeps the signatures.
 fn choose(remaining: &[&NodeStatus], asking: Option<u64>) -> Option<(u64, Vec<u64>)> {
+    // A leader without a majority keeps leading, and the nodes refuse a mandate in which it only stays.
     // The survivor restarts and is sealed for a while, so programs lose least if it is sealed already.
     let rank = |node: &&&NodeStatus| {
         (
             Some(node.node) == asking,
             node.last_log_index,
+            node.role == "leader",
             node.votes,
             node.state() == SealState::Sealed,
             Reverse(node.node),
@@ -96,6 +98,12 @@ mod tests {
         let remaining = [&node(4, 10), &node(5, 11), &node(6, 11)];
         assert_eq!(choose(&remaining, None), Some((5, vec![4, 6])));
         assert_eq!(choose(&remaining, Some(6)), Some((6, vec![4, 5])));
+    }
+
+    #[test]
+    fn leader_that_has_lost_its_majority_survives() {
+        let leader = NodeStatus { role: "leader".into(), ..node(4, 10) };
+        assert_eq!(choose(&[&node(3, 10), &leader], None), Some((4, vec![3])));
     }
 
     #[test]
