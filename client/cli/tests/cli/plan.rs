@@ -34,7 +34,7 @@ fn refuses_a_bad_plan_by_its_line_before_it_writes() {
         ("claviger-3.example.org", "claviger-3:7001", 12, "without a port"),
         ("claviger-3.example.org", "0.0.0.0", 12, "one machine"),
         ("3 =", "02 =", 12, "node 2 is listed twice"),
-        ("3 =", "region =", 12, "above [hosts]"),
+        ("3 =", "region =", 12, "above the first [section]"),
         ("open_by", "threshold = 5\nopen_by", 5, "no spare share"),
         ("open_by", "threshold = 1\nopen_by", 5, "at least 2"),
         ("= \"custodians\"", "= \"program\"", 5, "needs an [hsm] section"),

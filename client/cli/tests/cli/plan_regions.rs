@@ -111,6 +111,9 @@ fn witness_gets_no_way_to_the_root_key_and_no_programs() {
     assert!(read(&home, "operator-olga/config.toml").contains(";w7:7001"));
 
     mark_installed(&home, &[7]);
+    let steps = stdout_text(&run_plan(&home, &three_regions().replace("= 20", "= 25")));
+    assert!(steps.contains("Restart node 7, because its address or settings have changed. A witness never"), "{steps}");
+
     let changed = run_plan(&home, &three_regions().replace("witness = true", ""));
     assert!(stderr_text(&changed).contains("can neither become a witness nor stop being one"));
 }
@@ -121,7 +124,10 @@ fn steps_for_an_added_region_make_no_new_voter() {
     run_plan(&home, &format!("{PEOPLE}[hosts]\n1 = 'n1'\n2 = 'n2'\n3 = 'n3'\n[backup]\nhost = 'nb'\nto = '/srv/acme'"));
     mark_installed(&home, &[1, 2, 3]);
 
-    let steps = stdout_text(&run_plan(&home, &two_regions()));
+    let ran = run_plan(&home, &two_regions());
+    assert!(stderr_text(&ran).contains("After the last step, run `claviger role delete"), "{}", stderr_text(&ran));
+
+    let steps = stdout_text(&ran);
     let promotions = Vec::from_iter(steps.lines().filter(|line| line.contains("operator promote")));
     assert_eq!(steps.matches("operator join").count(), 3, "{steps}");
     assert_eq!(promotions.len(), 1, "{steps}");
@@ -133,7 +139,10 @@ fn plan_that_cannot_lose_a_region_says_so() {
     for (plan, warning) in [
         (two_regions().replace("= 12", "= 0"), "If north is lost, all programs stop until"),
         (three_regions().replace("2 = ", "3 = \"n3\", 2 = "), "If north is lost, every other location stops too"),
+        (three_regions().replace("2 = ", "3 = \"n3\", 2 = "), "Give each region fewer than half of the hosts"),
+        (three_regions().replace("south]", "south]\nwitness = true"), "Add a region that is not a witness"),
         (two_regions().replace("backup = { host = \"sb\"", "# "), "if north is lost, backups and rotations stop"),
+        (two_regions().replace(", 3 = \"n3\"", ""), "three or five hosts in the voting region"),
     ] {
         let ran = run_plan(&CallerHome::new(), &plan);
         assert_eq!(exit_code(&ran), 0);
@@ -149,13 +158,17 @@ fn refuses_bad_regions_by_their_line() {
         ("= 12", "= 13", 10, "12 hours"),
         ("= 12", "= true", 10, "whole number of hours"),
         ("voting_region = \"north\"", "", 11, "if two regions both vote"),
-        ("= \"north\"", "= \"nord\"", 9, "no region nord"),
+        ("= \"north\"", "= \"nord\"", 9, "no region nord. Name one of: north, south"),
         ("round_trip_ms = 80", "", 1, "longest round trip"),
         ("= 80", "= 0", 8, "1 to 800"),
         ("4 = ", "3 = ", 15, "node 3 is listed twice"),
         ("\"s4\"", "\"n1\"", 15, "n1 is listed twice"),
         ("s3://south", "s3://north", 16, "is listed twice"),
+        ("s3://south/acme", "s3://north/acme/", 16, "Give each region its own folder"),
+        ("hosts = { 4", "[regions.sotuh]\nhosts = { 4", 14, "list them under [regions.south.hosts]"),
         ("[regions.south]", "[regions.south]\nwitness = true", 14, "only if all regions vote"),
+        ("[regions.south]", "[region.south]", 14, "with [regions.NAME] and [regions.NAME.hosts]"),
+        ("[regions.south]", "[regions.south]\nwitnes = true", 15, "check the spelling"),
         ("[regions.north]", "[hosts]\n9 = \"n9\"\n[regions.north]", 11, "move these hosts"),
         ("{ 4 = \"s4\", 5 = \"s5\", 6 = \"s6\" }", "{}", 14, "has no hosts"),
     ] {

@@ -132,7 +132,7 @@ pub fn describe_unapplied_changes(plan: &ClusterPlan, last: &ClusterPlan) -> Vec
     for uri in last.backup_uris().iter().filter(|uri| !plan.backup_uris().contains(uri)) {
         add(
             plan.hosts_offset(),
-            format!("an old backup program keeps its rights until you run `claviger role delete {uri}`"),
+            format!("an old backup program keeps its rights. After the last step, run `claviger role delete {uri}`"),
         );
     }
     if last.max_rotation_period.is_some() && plan.max_rotation_period.is_none() {

@@ -45,7 +45,7 @@ impl FromStr for HostNumber {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<HostNumber, &'static str> {
-        let wanted = "each line under [hosts] starts with a node's number, from 1. Other settings belong above [hosts]";
+        let wanted = "each line under [hosts] starts with a node's number, from 1. Other settings belong above the first [section]";
         text.parse().map(HostNumber).map_err(|_| wanted)
     }
 }
@@ -156,16 +156,7 @@ impl ClusterPlan {
     pub fn read(path: &Path) -> Result<ClusterPlan, Failure> {
         let text = toml_file::read_text(path, PLAN_BYTES_MAX)?;
         let mut plan: ClusterPlan = toml::from_str(&text).map_err(|error| {
-            let next = match toml_file::hint_at_typography(&text) {
-                Some(hint) => hint,
-                None if ["`host` or `to`", "`hosts`, `backup`, `witness`"]
-                    .iter()
-                    .any(|known| error.message().contains(known)) =>
-                {
-                    "other settings belong above the first [section]"
-                }
-                None => "`claviger plan --help` shows a complete plan",
-            };
+            let next = toml_file::hint_at_typography(&text).unwrap_or_else(|| hint_at_layout(&text, error.message()));
             toml_error_with_location(path, &text, &error).with_next_step(next)
         })?;
         plan.source = (path.to_owned(), text);
@@ -284,11 +275,7 @@ impl ClusterPlan {
     }
 
     fn check_backups(&self) -> Result<(), PlanProblem> {
-        let backups = self.backups();
-        backups.iter().try_for_each(|backup| backup.settings.check_destination())?;
-
-        // Each program deletes old backups in its destination.
-        refuse_repeats(backups.iter().filter(|backup| backup.settings.is_bucket()).map(|backup| &backup.settings.to))
+        self.backups().iter().try_for_each(|backup| backup.settings.check_destination())
     }
 
     fn check_upkeep(&self) -> Result<(), PlanProblem> {
@@ -316,6 +303,11 @@ impl ClusterPlan {
     pub fn warnings(&self) -> Vec<String> {
         let voters = self.planned_nodes().iter().filter(|node| node.votes).count();
         let hosts_offset = self.hosts_offset();
+        let hosts = if self.has_learners() { "hosts in the voting region" } else { "hosts" };
+        let too_few = format!("the cluster stops if one host fails. Use three or five {hosts}");
+        let even =
+            format!("an even number of hosts survives no more failures than one host fewer. Use three or five {hosts}");
+
         let all = [
             (
                 self.administrators.get_ref().len() == 1,
@@ -327,12 +319,8 @@ impl ClusterPlan {
                 self.threshold_offset(),
                 "there is only one spare share. If two shares are lost, all keys are lost. Add a custodian",
             ),
-            (voters < 3, hosts_offset, "the cluster stops if one host fails. Use three or five hosts"),
-            (
-                voters > 3 && voters.is_multiple_of(2),
-                hosts_offset,
-                "an even number of hosts survives no more failures than one host fewer. Use three or five hosts",
-            ),
+            (voters < 3, hosts_offset, &too_few),
+            (voters > 3 && voters.is_multiple_of(2), hosts_offset, &even),
             (
                 voters > 5 && !self.has_regions(),
                 hosts_offset,
@@ -477,6 +465,19 @@ pub struct PlannedCaller<'a> {
     pub name: Segment,
     pub folder: String,
     pub backup: Option<PlannedBackup<'a>>,
+}
+
+/// The next step after the parser's `message` about the plan's `text`.
+fn hint_at_layout(text: &str, message: &str) -> &'static str {
+    if message.contains("`hosts`, `backup`, `witness`") {
+        "check the spelling. Nodes belong under [regions.NAME.hosts], and other settings above the first [section]"
+    } else if message.contains("`host` or `to`") {
+        "other settings belong above the first [section]"
+    } else if text.contains("[region") {
+        "docs/regions.md shows complete plans, with [regions.NAME] and [regions.NAME.hosts]"
+    } else {
+        "`claviger plan --help` shows a complete plan"
+    }
 }
 
 pub fn host_folder(number: u32) -> String {

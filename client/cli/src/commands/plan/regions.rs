@@ -3,12 +3,14 @@
 use super::cluster_plan::{BackupPlan, CLIENTS_PORT, ClusterPlan, HostList, HostNumber, PlanProblem, bracket_ipv6};
 use crate::commands::cert::host::Host;
 use crate::commands::cert::lifetime::{BACKUP_NAME, REGIONAL_BACKUP_PREFIX};
-use crate::location_loss::{LocationLoss, PlacedNode, list_losses};
+use crate::location_loss::{LocationLoss, LossEffect, PlacedNode, list_losses};
 use crate::period;
 use crate::toml_file::Located;
 use claviger_core::decide::{CUT_OFF_MS_MAX, CUT_OFF_MS_MIN};
 use claviger_core::name::Segment;
 use serde::{Deserialize, Deserializer, de};
+use std::collections::BTreeSet;
+use std::path::Path;
 use toml::Spanned;
 
 /// The nodes get a quarter more, and accept up to a second.
@@ -17,10 +19,17 @@ const ROUND_TRIP_MS_MAX: u64 = 800;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegionPlan {
-    hosts: HostList,
+    /// Optional, so that a misspelled section gets a message that names the region.
+    hosts: Option<HostList>,
     backup: Option<BackupPlan>,
     #[serde(default)]
     witness: bool,
+}
+
+impl RegionPlan {
+    fn hosts(&self) -> impl Iterator<Item = (&Located<HostNumber>, &Located<Host>)> {
+        self.hosts.iter().flat_map(Spanned::get_ref)
+    }
 }
 
 /// A number of hours, or a string such as "30m".
@@ -87,7 +96,7 @@ impl ClusterPlan {
         }
         for (name, region) in &self.regions {
             let votes = self.voting_region.as_ref().is_none_or(|voting| voting.value == name.value);
-            for (number, host) in region.hosts.get_ref() {
+            for (number, host) in region.hosts() {
                 nodes.push(PlannedNode {
                     number,
                     host,
@@ -174,10 +183,8 @@ impl ClusterPlan {
         let mut warnings = Vec::new();
         for (name, loss) in self.regions.keys().zip(self.list_losses()) {
             if loss.stops_programs() {
-                warnings.push((
-                    name.offset,
-                    format!("this plan does not survive the loss of every region. {}", loss.describe()),
-                ));
+                let text = format!("this plan does not survive the loss of every region. {}", loss.describe());
+                warnings.push((name.offset, text + self.advise_on(&loss)));
             }
             if self.regions.len() > 1 && self.backups().iter().all(|backup| backup.region == Some(loss.location)) {
                 let text =
@@ -187,12 +194,24 @@ impl ClusterPlan {
         }
         warnings
     }
+
+    /// Empty if the plan has chosen this risk with `serve_cut_off = 0`.
+    fn advise_on(&self, loss: &LocationLoss<'_>) -> &'static str {
+        match loss.effect {
+            LossEffect::OnlyBackupsRemain => " Add a region that is not a witness",
+            _ if self.voting_region.is_none() => " Give each region fewer than half of the hosts",
+            _ => "",
+        }
+    }
 }
 
 /// A plan has either `[hosts]` and `[backup]`, or regions.
 pub fn check_layout(plan: &ClusterPlan) -> Result<(), PlanProblem> {
     if plan.has_regions() {
-        return check_regions(plan).and_then(|()| check_voting(plan)).and_then(|()| check_cut_off_rule(plan));
+        check_regions(plan)?;
+        check_buckets(plan)?;
+        check_voting(plan)?;
+        return check_cut_off_rule(plan);
     }
 
     let regional = [
@@ -217,8 +236,11 @@ fn check_regions(plan: &ClusterPlan) -> Result<(), PlanProblem> {
     if let Some(backup) = &plan.backup {
         return Err((backup.host.offset, "this plan has regions: move this section to [regions.NAME.backup]".into()));
     }
-    if let Some((name, _)) = plan.regions.iter().find(|(_, region)| region.hosts.get_ref().is_empty()) {
-        return Err((name.offset, format!("the region {} has no hosts", name.value)));
+    if let Some((name, _)) = plan.regions.iter().find(|(_, region)| region.hosts().next().is_none()) {
+        return Err((
+            name.offset,
+            format!("the region {0} has no hosts: list them under [regions.{0}.hosts]", name.value),
+        ));
     }
     let is_too_long =
         |name: &&Located<Segment>| format!("{REGIONAL_BACKUP_PREFIX}{}", name.value).parse::<Segment>().is_err();
@@ -250,6 +272,23 @@ fn check_regions(plan: &ClusterPlan) -> Result<(), PlanProblem> {
     }
 }
 
+fn check_buckets(plan: &ClusterPlan) -> Result<(), PlanProblem> {
+    // As paths, "s3://bucket/acme" and "s3://bucket/acme/" are equal.
+    let mut folders = BTreeSet::new();
+
+    for backup in plan.backups().iter().filter(|backup| backup.settings.is_bucket()) {
+        let to = &backup.settings.to;
+        if !folders.insert(Path::new(&to.value)) {
+            let problem = format!(
+                "{} is listed twice. Give each region its own folder, because each backup program deletes old backups there",
+                to.value
+            );
+            return Err((to.offset, problem));
+        }
+    }
+    Ok(())
+}
+
 fn check_voting(plan: &ClusterPlan) -> Result<(), PlanProblem> {
     let witness = plan.regions.iter().find(|(_, region)| region.witness).map(|(name, _)| name);
     if plan.serving_regions().next().is_none() {
@@ -263,7 +302,8 @@ fn check_voting(plan: &ClusterPlan) -> Result<(), PlanProblem> {
             "a witness is of use only if all regions vote: remove voting_region, or this region".into(),
         )),
         (Some(voting), None) if !is_region(&voting.value) => {
-            Err((voting.offset, format!("the plan has no region {}", voting.value)))
+            let names = Vec::from_iter(plan.serving_regions()).join(", ");
+            Err((voting.offset, format!("the plan has no region {}. Name one of: {names}", voting.value)))
         }
         (None, _) if plan.regions.len() == 2 => {
             let problem = "if two regions both vote, the loss of one can stop the other. Set voting_region = \"NAME\" above the \

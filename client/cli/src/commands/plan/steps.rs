@@ -229,12 +229,18 @@ fn list_steps_for_new_learners(plan: &ClusterPlan, nodes: &[PlannedNode<'_>], ou
 }
 
 fn list_restart_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
-    let opening = if plan.has_slots() { "Wait until it is open" } else { "Let custodians open it" };
-
     let mut steps = Vec::new();
-    for (number, host) in
-        plan.nodes().filter(|(number, _)| out.join(host_folder(*number)).join(RESTART_NEEDED).exists())
+    for node in
+        plan.planned_nodes().iter().filter(|node| out.join(host_folder(node.id())).join(RESTART_NEEDED).exists())
     {
+        let number = node.id();
+        let host = &node.host.value;
+        let opening = match (node.is_witness, plan.has_slots()) {
+            (true, _) => "A witness never opens, so only wait until it answers",
+            (false, true) => "Wait until it is open",
+            (false, false) => "Let custodians open it",
+        };
+
         let text =
             format!("Restart node {number}, because its address or settings have changed. {opening} before you go on.");
         let restart = format!("ssh -t {host} sudo systemctl restart clavigerd");
