@@ -9,7 +9,7 @@ use claviger_harness::error::{ErrorContext, Result};
 use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, decrypt_as, encrypt_as_service, ensure_key};
 use claviger_harness::load::{LoadWorker, new_client_for_nodes, spawn_worker, stop_worker_expecting_no_failure};
 use claviger_harness::metrics::{read_metric, wait_for_metric};
-use claviger_harness::pki::identity_uri;
+use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::regions::SimulatedRegion::{First, Second};
 use claviger_harness::regions::{Regions, allow_serving_when_cut_off};
 use claviger_harness::tool::Tool;
@@ -174,6 +174,7 @@ fn commands_name_a_cut_off_learner_and_it_catches_up_when_the_link_returns() {
         allow_serving_when_cut_off(&cluster, "1").await.unwrap();
         let root = cluster.cli_at_node_as(1, &cluster.administrator).unwrap();
         root.must_line("key create retired").unwrap();
+        let mut revocations = run_repeatable_revocations(&cluster, &root);
 
         let disabled = root.must_line(&format!("key disable {TEST_KEY} --output json")).unwrap();
         assert_eq!(disabled.stderr, "");
@@ -198,10 +199,26 @@ fn commands_name_a_cut_off_learner_and_it_catches_up_when_the_link_returns() {
         assert_eq!(refused.code, 1);
         assert!(refused.stderr.contains("--leaked"), "{}", refused.stderr);
         decrypt_as(&cluster, 1, &cluster.service, "tenants/default/keys/retired", &sealed).await.unwrap();
+
+        // Unlike a retirement, this can be undone, and is not refused.
+        assert_warns_about(LEARNER, &root, "key disable retired --version 1");
+        let refused = decrypt_as(&cluster, 1, &cluster.service, "tenants/default/keys/retired", &sealed).await;
+        assert!(refused.is_err(), "version 1 still decrypts at the voter");
         root.must_line("key update retired --min-decrypt-version 2 --leaked").unwrap();
 
         root.must_line("operator rotate-root").unwrap();
         restart_and_offer_shares_in_vain(&mut cluster, RESTARTED).await;
+
+        let remove = format!("operator remove {RESTARTED} --yes");
+        assert_warns_about(RESTARTED, &root, &remove);
+
+        // A script that repeats a command until it prints no warning must not get an all-clear.
+        revocations.extend([remove, format!("key disable {TEST_KEY}")]);
+        std::thread::scope(|scope| {
+            for line in &revocations {
+                scope.spawn(|| assert_warns_about(LEARNER, &root, line));
+            }
+        });
 
         regions.reconnect(&cluster, &[LEARNER]).await.unwrap();
         let refused = error_code_and_reason(encrypt_at(&cluster, LEARNER, TEST_KEY, 0).await);
@@ -213,6 +230,32 @@ fn commands_name_a_cut_off_learner_and_it_catches_up_when_the_link_returns() {
         let flags = Vec::from_iter(log.lines().map(|line| line.parse::<Value>().unwrap()["cut_off"] == true));
         assert_eq!(flags, [false, true, true, false], "{log}");
     });
+}
+
+/// Returns their command lines, which change nothing when they run again.
+fn run_repeatable_revocations(cluster: &ProcessCluster, root: &Tool) -> Vec<String> {
+    let access_file = cluster.folder.join("shop.toml");
+    std::fs::write(&access_file, "tenant = \"shop\"\n[grants]\n").unwrap();
+
+    let lines = vec![
+        format!("role set {} --kind auditor", identity_uri("service", "reports")),
+        format!("access apply {} --yes", path(&access_file)),
+    ];
+    for line in &lines {
+        root.must_line(line).unwrap();
+    }
+    lines
+}
+
+#[track_caller]
+fn assert_warns_about(learner: u64, tool: &Tool, line: &str) {
+    let output = tool.must_line(&format!("{line} --output json")).unwrap();
+    let warning = format!("node {learner} has not confirmed");
+    assert!(output.stderr.contains(&warning), "{line}: {}", output.stderr);
+
+    let report = output.json().unwrap();
+    let unconfirmed = report["unconfirmed_learners"].as_array().unwrap();
+    assert!(unconfirmed.iter().any(|one| one["node"] == learner), "{line}: {report}");
 }
 
 /// A sealed node needs a majority to open.

@@ -12,6 +12,8 @@ use claviger_harness::regions::Regions;
 use claviger_harness::regions::SimulatedRegion::{First, Second, Witness};
 use claviger_proto::v1::{NodeStatus, SealState};
 use memchr::memmem;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Instant;
 
@@ -153,6 +155,10 @@ fn ticket_makes_a_witness_that_votes_but_takes_neither_shares_nor_the_lead() {
         let nodes = cluster.status_at(1).await.unwrap().nodes;
         assert_eq!(Vec::from_iter(nodes.iter().filter(|one| one.votes).map(|one| one.node)), [1, 2, JOINED]);
 
+        // If node 3 led, the lead may pass through the witness, whose address `root` lacks.
+        let has_open_leader = |all: &[NodeStatus]| all.iter().any(|one| one.role == "leader" && one.node <= 2);
+        cluster.wait_for_node_statuses("led by node 1 or 2", has_open_leader).await.unwrap();
+
         for successor in [2, 1] {
             root.must_line(&format!("operator transfer-leader --to {successor}")).unwrap();
             assert_eq!(cluster.status_at(successor).await.unwrap().leader, successor);
@@ -170,5 +176,38 @@ fn ticket_makes_a_witness_that_votes_but_takes_neither_shares_nor_the_lead() {
 
         cluster.cli_as(&cluster.operator).must_line("operator status --wait 20").unwrap();
         assert_is_sealed_witness(&cluster, JOINED).await;
+
+        check_witness_refuses_slot_keys(&mut cluster, JOINED).await;
     });
+}
+
+/// The node's configuration does not say that it is a witness. Only its disk does.
+async fn check_witness_refuses_slot_keys(cluster: &mut ProcessCluster, witness: u64) {
+    const REFUSAL: &str = "must have no way to the root key";
+
+    let key_file = cluster.folder.join("slot.key");
+    std::fs::write(&key_file, "5a".repeat(32)).unwrap();
+    std::fs::set_permissions(&key_file, Permissions::from_mode(0o600)).unwrap();
+
+    let program = format!("cat,{}", path(&key_file));
+    let hsm = [("CLAVIGERD_HSM_PROGRAM", program.as_str())];
+    let static_key = [("CLAVIGERD_UNSEAL_KIND", "static"), ("CLAVIGERD_UNSEAL_FILE", path(&key_file))];
+
+    kill(cluster, &[witness]);
+    let node = cluster.nodes.iter_mut().find(|node| node.id() == witness).unwrap();
+    node.ticket = None;
+
+    for variables in [&hsm[..], &static_key] {
+        let refusals_before = node.read_log().unwrap().matches(REFUSAL).count();
+        node.environment = variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        node.spawn(&cluster.folder).unwrap();
+
+        let (code, log) = node.wait_for_exit(SETTLED_WITHIN).unwrap();
+        assert_eq!(code, 3, "{log}");
+        assert!(log.matches(REFUSAL).count() > refusals_before, "{log}");
+    }
+
+    node.environment.clear();
+    restart(cluster, &[witness]).await;
+    assert_is_sealed_witness(cluster, witness).await;
 }
