@@ -1,0 +1,68 @@
+// Splits a batch of any length into requests that a node accepts.
+
+import type { Type } from "protobufjs/light";
+import { type Limits, wrongType } from "./arguments.js";
+import type { Cluster } from "./cluster.js";
+import { type ClavigerError, classify, RefusedError, unreadableAnswer } from "./errors.js";
+import type { ItemError } from "./generated/v1.js";
+import { type Method, toWire, type Wire } from "./messages.js";
+
+const BATCH_ITEMS_MAX = 100;
+const BATCH_BYTES_MAX = 3 << 20;
+/** More than a field's tag and length, or than a number. */
+const FIELD_BYTES_MAX = 12;
+
+interface Part {
+  requests: Wire[];
+  bytes: number;
+}
+
+/** An upper bound. Names and contexts count too, so that a part also fits into one gRPC message. */
+function estimateBytes(value: unknown): number {
+  if (typeof value === "string") return FIELD_BYTES_MAX + 3 * value.length;
+  if (ArrayBuffer.isView(value)) return FIELD_BYTES_MAX + value.byteLength;
+
+  let bytes = FIELD_BYTES_MAX;
+  for (const inner of Object.values(value as Wire)) bytes += estimateBytes(inner);
+  return bytes;
+}
+
+/** Checks all items before it sends the first one. */
+export async function callBatch<Item, Response>(
+  cluster: Cluster,
+  method: Method,
+  items: Iterable<Item>,
+  toRequest: (item: Item) => object,
+  limits: Limits,
+): Promise<(Response | ClavigerError)[]> {
+  if (typeof items !== "object" || typeof items?.[Symbol.iterator] !== "function") throw wrongType("the items", "an array", items);
+  const itemType = method.request.fields.requests?.resolvedType as Type;
+
+  const parts: Part[] = [];
+  for (const item of items) {
+    const request = toWire(itemType, toRequest(item));
+    const bytes = estimateBytes(request);
+    let part = parts.at(-1);
+    if (!part || part.requests.length === BATCH_ITEMS_MAX || part.bytes + bytes > BATCH_BYTES_MAX) {
+      part = { requests: [], bytes: 0 };
+      parts.push(part);
+    }
+    part.requests.push(request);
+    part.bytes += bytes;
+  }
+
+  const all: (Response | ClavigerError)[] = [];
+  for (const { requests, bytes } of parts) {
+    if (bytes > BATCH_BYTES_MAX) {
+      all.push(new RefusedError("an item holds up to 64 KiB of plaintext: use a stream", "too_long"));
+      continue;
+    }
+
+    const { results } = await cluster.call<{ results: { response?: Response; error?: ItemError }[] }>(method, { requests }, limits);
+    if (results.length !== requests.length) throw unreadableAnswer();
+    for (const { response, error } of results) {
+      all.push(error ? classify(error.code, error.message, error.reason) : (response ?? unreadableAnswer()));
+    }
+  }
+  return all;
+}
