@@ -63,6 +63,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const STRANGER_HTTP2_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of all headers of one request.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
+/// Unread calls that a caller may always cancel: the default of h2.
+const PENDING_RESETS_MIN: usize = 20;
 /// A silent connection gets a ping after this time, and is dropped if it does not answer; in milliseconds.
 const KEEP_ALIVE_MS: u64 = 20_000;
 const KEEP_ALIVE_ANSWER_MS_MAX: u64 = 10_000;
@@ -151,6 +153,10 @@ where
 
 /// A gRPC server with the limits and timeouts of every connection.
 pub fn configure_grpc_server(limits: &LimitsSection) -> Server {
+    // During a stall, every call in flight may time out before the node reads it. More resets than that close the
+    // connection, as a defence against rapid resets (CVE-2023-44487).
+    let pending_resets_max = (limits.streams_per_connection as usize).max(PENDING_RESETS_MIN);
+
     // No grace period: with one, tonic 0.14.9 never sends GOAWAY. Calls and streams in flight go on.
     let server = match limits.connection_age_seconds {
         0 => Server::builder(),
@@ -160,6 +166,7 @@ pub fn configure_grpc_server(limits: &LimitsSection) -> Server {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(limits.streams_per_connection)
+        .http2_max_pending_accept_reset_streams(Some(pending_resets_max))
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_ANSWER_MS_MAX)))
