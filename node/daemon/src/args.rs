@@ -59,9 +59,16 @@ pub enum DaemonVerb {
         /// The node's directory. It is created if needed, and must not contain other files.
         #[arg(long, value_name = "DIR", default_value = "claviger-dev")]
         data: PathBuf,
-        /// The address to listen on for callers.
+        /// The address to listen on for callers. With --allow-remote, the default is 0.0.0.0:7001.
         #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7001")]
+        #[arg(default_value_if("allow_remote", "true", "0.0.0.0:7001"))]
         listen: SocketAddr,
+        /// Allow addresses other than loopback, for example in a container. Callers still need a certificate or a token.
+        #[arg(long)]
+        allow_remote: bool,
+        /// Create this key in the tenant `default`, unless it exists. The default algorithm is aes_256_gcm. Can be repeated.
+        #[arg(long = "key", value_name = "NAME[=ALGORITHM]")]
+        keys: Vec<crate::DevKey>,
         /// Allow rotation intervals and destruction waiting periods as short as one second, for testing.
         #[arg(long)]
         short_periods: bool,

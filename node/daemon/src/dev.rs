@@ -5,6 +5,7 @@ use crate::{
         DaemonConfig, LimitsSection, ListenSection, LogFormat, LogSection, NodeSection, Protocols, RaftSection,
         TlsFiles, UnsealSection,
     },
+    dev_keys::DevKey,
     entropy::MachineEntropy,
 };
 use claviger_core::{
@@ -13,17 +14,18 @@ use claviger_core::{
     policy::{GrantRecord, GrantUse, KeyGrant, KeySelector, UseSet},
 };
 use claviger_env::entropy::Entropy;
-use claviger_server::InitRequest;
+use claviger_server::{ClientConnection, InitRequest, Node, Session};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SanType, SignatureAlgorithm,
 };
+use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
     fs, io,
     io::Write as _,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
@@ -44,10 +46,21 @@ const LOCAL_HOST_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 type BoxError = Box<dyn std::error::Error>;
 
+/// The options of `clavigerd dev`.
+pub struct DevOptions {
+    pub listen: SocketAddr,
+    /// Whether `listen` and the addresses in `protocols` may be other than loopback.
+    pub allow_remote: bool,
+    pub keys: Vec<DevKey>,
+    pub short_periods: bool,
+    pub protocols: Protocols,
+}
+
 /// A development node's folder and configuration.
 pub struct DevFolder {
     pub config: DaemonConfig,
     pub short_periods: bool,
+    keys: Vec<DevKey>,
     folder: PathBuf,
 }
 
@@ -55,17 +68,39 @@ impl DevFolder {
     /// Takes a new folder, an empty one, or one that an earlier development node has made.
     ///
     /// # Errors
-    /// The folder holds something else, which is left as it is, or `listen` is not a loopback address.
-    pub fn open_or_create(folder: &Path, listen: SocketAddr) -> Result<DevFolder, BoxError> {
-        if !listen.ip().is_loopback() {
-            return Err("a development node listens on a loopback address only".into());
+    /// The folder holds something else, which is left as it is, or an address is not allowed.
+    pub fn open_or_create(folder: &Path, options: DevOptions) -> Result<DevFolder, BoxError> {
+        let DevOptions { listen, allow_remote, keys, short_periods, protocols } = options;
+        let is_local = protocols.addresses().chain([listen]).all(|address| address.ip().is_loopback());
+        if !is_local && !allow_remote {
+            return Err("a development node listens on a loopback address only, unless you add --allow-remote".into());
         }
+
         create_or_verify_dev_folder_marker(folder)?;
         let folder = folder.canonicalize()?;
         if !folder.join("tls").exists() {
             create_keys_and_certificates(&folder)?;
         }
-        Ok(DevFolder { config: dev_config(&folder, listen)?, short_periods: false, folder })
+
+        let config = DaemonConfig { protocols, ..dev_config(&folder, listen)? };
+        Ok(DevFolder { config, short_periods, keys, folder })
+    }
+
+    /// Acts as the administrator, so that key policies apply and the audit log names a caller.
+    pub async fn create_keys(&self, node: &Node) -> Result<(), BoxError> {
+        if self.keys.is_empty() {
+            return Ok(());
+        }
+
+        let file = self.folder.join("tls/me.pem");
+        let certificate = CertificateDer::from_pem_file(&file).map_err(|e| format!("{}: {e}", file.display()))?;
+        let connection = ClientConnection::from_certificate(Some(certificate.as_ref()));
+        let administrator = Session::new(node.service().clone(), connection);
+
+        for key in &self.keys {
+            key.create_if_absent(&administrator, TENANT.parse()?).await?;
+        }
+        Ok(())
     }
 
     /// One administrator, who creates keys, and one program, which may use every key of the tenant `default`. No
@@ -118,13 +153,22 @@ impl DevFolder {
     }
 
     fn shell_exports(&self, clients: SocketAddr, who: &str) -> Result<String, BoxError> {
-        let mut lines = format!("    export CLAVIGER_ADDR={clients}\n");
+        let mut lines = format!("    export CLAVIGER_ADDR={}\n", address_to_dial(clients));
         let files =
             [("CA", "callers-ca.pem".into()), ("CERT", format!("{who}.pem")), ("KEY_FILE", format!("{who}.key"))];
         for (name, file) in files {
             writeln!(lines, "    export CLAVIGER_{name}={}", shell_quote(&self.folder.join("tls").join(file))?)?;
         }
         Ok(lines)
+    }
+}
+
+/// A caller cannot connect to `0.0.0.0` or `[::]` on every system.
+fn address_to_dial(listen: SocketAddr) -> SocketAddr {
+    match listen.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, listen.port()).into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => (Ipv6Addr::LOCALHOST, listen.port()).into(),
+        _ => listen,
     }
 }
 
@@ -142,15 +186,19 @@ fn create_or_verify_dev_folder_marker(folder: &Path) -> Result<(), BoxError> {
     let made = fs::DirBuilder::new().mode(0o700).recursive(true).create(folder);
     made.map_err(|e| format!("{}: {e}", folder.display()))?;
     let marker = folder.join(MARKER);
+    // A container engine creates a missing folder for a mount as root.
+    let not_ours =
+        |e: io::Error| format!("{}: {e}; the node's user must be able to write this folder", folder.display());
     match fs::read_to_string(&marker) {
         Ok(text) if text == MARKER_TEXT => return Ok(()),
         Err(e) if e.kind() == io::ErrorKind::NotFound && fs::read_dir(folder)?.next().is_none() => {}
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied => return Err(not_ours(e).into()),
         Ok(_) | Err(_) => {
             let what = "is in use for something else; name an empty or a new folder with --data";
             return Err(format!("{}: {what}", folder.display()).into());
         }
     }
-    Ok(write_private_file(&marker, MARKER_TEXT)?)
+    Ok(write_private_file(&marker, MARKER_TEXT).map_err(not_ours)?)
 }
 
 /// Creates slot key, authorities and certificates. The folder `tls` exists only once all of them do.
@@ -269,17 +317,27 @@ mod tests {
     use crate::{clock::MachineClock, tls::TlsConfigs};
     use claviger_env::clock::Clock;
 
-    const LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7001);
+    const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7001);
+
+    fn options(listen: SocketAddr) -> DevOptions {
+        DevOptions {
+            listen,
+            allow_remote: false,
+            keys: Vec::new(),
+            short_periods: false,
+            protocols: Protocols::default(),
+        }
+    }
 
     #[test]
     fn dev_folder_is_created_once_and_its_tls_files_load() {
         let outer = tempfile::tempdir().unwrap();
         let folder = outer.path().join("new");
-        let home = DevFolder::open_or_create(&folder, LISTEN).unwrap();
+        let home = DevFolder::open_or_create(&folder, options(LISTEN)).unwrap();
         let first = TlsConfigs::load(&home.config, MachineClock.now()).unwrap();
         let UnsealSection::Static(slot) = &home.config.unseal else { panic!("a development slot") };
         let key = crate::tls::read_static_slot_key(slot).unwrap();
-        let again = DevFolder::open_or_create(&folder, LISTEN).unwrap();
+        let again = DevFolder::open_or_create(&folder, options(LISTEN)).unwrap();
         assert_eq!(TlsConfigs::load(&again.config, MachineClock.now()).unwrap().identity, first.identity);
         assert_eq!(crate::tls::read_static_slot_key(slot).unwrap().expose(), key.expose());
         assert!(again.shell_exports(LISTEN, "me").unwrap().contains("export CLAVIGER_KEY_FILE='/"));
@@ -288,8 +346,9 @@ mod tests {
     #[test]
     fn refuses_a_folder_that_is_not_its_own() {
         let folder = tempfile::tempdir().unwrap();
-        let refused =
-            |folder: &Path| DevFolder::open_or_create(folder, LISTEN).err().map(|e| e.to_string()).unwrap_or_default();
+        let refused = |folder: &Path| {
+            DevFolder::open_or_create(folder, options(LISTEN)).err().map(|e| e.to_string()).unwrap_or_default()
+        };
         fs::write(folder.path().join("letters"), "dear").unwrap();
         assert!(refused(folder.path()).contains("in use for something else"));
         let names: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|f| f.unwrap().file_name()).collect();
@@ -303,8 +362,9 @@ mod tests {
     #[test]
     fn refuses_a_non_loopback_address() {
         let folder = tempfile::tempdir().unwrap();
-        let refused =
-            DevFolder::open_or_create(&folder.path().join("x"), "0.0.0.0:7001".parse().unwrap()).err().unwrap();
+        let refused = DevFolder::open_or_create(&folder.path().join("x"), options("0.0.0.0:7001".parse().unwrap()))
+            .err()
+            .unwrap();
         assert!(refused.to_string().contains("loopback"));
         assert!(!folder.path().join("x").exists());
     }

@@ -12,6 +12,7 @@ mod connection;
 mod connection_limit;
 mod data_folder;
 mod dev;
+mod dev_keys;
 mod disk_budget;
 mod entropy;
 mod evict_oldest;
@@ -51,8 +52,10 @@ use claviger_server::{NodeExit, NodeStartFailed};
 use config::{DaemonConfig, HsmSection, UnsealSection};
 pub use config::{Protocols, TokenPorts};
 use data_folder::FolderGone;
+pub use dev::DevOptions;
+pub use dev_keys::DevKey;
 pub use hsm_commands::{generate_hsm_key, test_hsm};
-use std::{error::Error, fmt::Write, net::SocketAddr, path::Path};
+use std::{error::Error, fmt::Write, path::Path};
 pub use wiring::Hooks;
 
 const _: () = assert!(!claviger_core::MUTANTS, "a daemon is never built with planted bugs");
@@ -100,23 +103,14 @@ pub fn run_node_with_hooks(file: &Path, hooks: Hooks) -> CommandResult {
 ///
 /// # Errors
 /// As [`run_node`].
-pub fn run_dev_node(
-    data: &Path,
-    listen: SocketAddr,
-    short_periods: bool,
-    protocols: config::Protocols,
-) -> CommandResult {
-    if !protocols.addresses().all(|address| address.ip().is_loopback()) {
-        return Err("a development node listens on a loopback address only".into());
-    }
+pub fn run_dev_node(data: &Path, options: DevOptions) -> CommandResult {
     hardening::harden_process()?;
     // The shell does not replace `~` in `--data=~/dev`.
     let data = data
         .to_str()
         .and_then(|text| home::resolve_against_home_or_base(Path::new(""), text))
         .unwrap_or_else(|| data.to_owned());
-    let mut home = dev::DevFolder::open_or_create(&data, listen)?;
-    (home.short_periods, home.config.protocols) = (short_periods, protocols);
+    let home = dev::DevFolder::open_or_create(&data, options)?;
     logs::init_logging(&home.config.log);
     wiring::build_runtime_and_run_node(home.config.clone(), Some(home), None, Hooks::default())
 }

@@ -23,6 +23,8 @@ fn main() -> ExitCode {
         DaemonVerb::Dev {
             data,
             listen,
+            allow_remote,
+            keys,
             short_periods,
             kmip,
             transit,
@@ -41,7 +43,10 @@ fn main() -> ExitCode {
                 tokens,
                 ..Default::default()
             };
-            clavigerd::run_dev_node(&data, listen, short_periods, protocols)
+            clavigerd::run_dev_node(
+                &data,
+                clavigerd::DevOptions { listen, allow_remote, keys, short_periods, protocols },
+            )
         }
         DaemonVerb::Version => print_to_stdout(&format!("clavigerd {}\n", claviger_version::VERSION)),
     };

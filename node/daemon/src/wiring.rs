@@ -125,6 +125,7 @@ async fn run_node(
             .await
             .map_or_else(DevFolder::ignore_already_initialized, |_| Ok(()))?;
         wait_until_open(&node).await;
+        dev_folder.create_keys(&node).await?;
         dev_folder.write_env_files_and_print_banner(addresses[0], addresses[2])?;
     }
     tracing::info!(clients = %addresses[0], peers = %addresses[1], metrics = %addresses[2], "node is up");
