@@ -57,6 +57,7 @@ export function toWire(type: Type, message: unknown): Wire {
 
   // Not Object.keys, because a secret of a response may be passed on in a request.
   for (const name of Object.getOwnPropertyNames(fields)) {
+    if (fields[name] === toJSON) continue;
     const field = Object.hasOwn(type.fields, name) ? type.fields[name] : undefined;
     if (!field) throw new TypeError(`${type.name} cannot have "${name}"; choose from: ${Object.keys(type.fields).join(", ")}`);
     if (fields[name] === undefined) continue;
@@ -114,8 +115,15 @@ export function fromLong({ low, high, unsigned }: Long): bigint {
   return high === 0 ? BigInt(low >>> 0) : (BigInt(unsigned ? high >>> 0 : high) << 32n) | BigInt(low >>> 0);
 }
 
+/** JSON.stringify throws for a bigint. */
+function toJSON(this: Wire): Wire {
+  const convert = (value: unknown): unknown => (typeof value === "bigint" ? String(value) : value);
+  const entries = Object.entries(this).map(([name, value]) => [name, Array.isArray(value) ? value.map(convert) : convert(value)]);
+  return Object.fromEntries(entries) as Wire;
+}
+
 function fromWire(type: Type, wire: Wire): Wire {
-  const message: Wire = {};
+  const message: Wire = Object.defineProperty({}, "toJSON", { value: toJSON });
   for (const field of type.fieldsArray) {
     const value = wire[field.name];
     if (value === null || (field.partOf && !Object.hasOwn(wire, field.name))) continue;

@@ -96,8 +96,7 @@ test("secrets are not printed", async (t) => {
   assert.equal(dataKey.plaintext.buffer.byteLength, BYTES.length);
 
   for (const value of [client, dataKey, login, error]) {
-    const json = JSON.stringify(value, (_, inner) => (typeof inner === "bigint" ? String(inner) : inner));
-    assert.doesNotMatch(`${value} ${inspect(value, { depth: null })} ${json}`, /in-confidence|69 6e 2d|105,110,45/);
+    assert.doesNotMatch(`${value} ${inspect(value, { depth: null })} ${JSON.stringify(value)}`, /in-confidence|69 6e 2d|105,110,45/);
   }
 });
 
@@ -118,6 +117,8 @@ test("messages keep 64 bits, enums, maps and absent fields", () => {
   const key = { revision: 2n ** 64n - 1n, algorithm: "ALGORITHM_HMAC_SHA256", labels: { a: "b" }, createTime: { seconds: -1n, nanos: 2 } };
   const decoded = roundTrip("Key", key);
   assert.deepEqual({ ...decoded, ...key }, decoded);
+  assert.deepEqual(roundTrip("Key", decoded), decoded);
+  assert.equal(JSON.parse(JSON.stringify(decoded)).revision, "18446744073709551615");
   assert.equal("rotationPeriod" in decoded, false);
   assert.equal(roundTrip("UpdateKeyRequest", { deletionProtected: false }).deletionProtected, false);
   assert.equal(roundTrip("UpdateKeyRequest", {}).deletionProtected, undefined);

@@ -70,6 +70,17 @@ test("raw stubs stream in both directions", async () => {
   await assert.rejects(app.raw.cluster.saveSnapshot({}).next(), { kind: "denied" });
 });
 
+test("a signal ends an open stream with its reason", async () => {
+  const controller = new AbortController();
+  const requests = new PassThrough({ objectMode: true });
+  requests.write({ encrypt: { name, plaintext: text } });
+  const responses = app.raw.crypto.pipeline(requests, { signal: controller.signal });
+  await responses.next();
+
+  controller.abort(new RangeError("enough"));
+  await assert.rejects(responses.next(), RangeError);
+});
+
 test("many calls share a signal without a warning", async () => {
   process.once("warning", assert.fail);
   const { signal } = new AbortController();
