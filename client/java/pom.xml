@@ -1,9 +1,13 @@
-<!-- Generates the stubs from the .proto files, and compiles the example. -->
+<!-- Generates the stubs from the .proto files, and builds the library. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>org.example</groupId>
-  <artifactId>claviger-example</artifactId>
-  <version>1</version>
+  <groupId>org.example.claviger</groupId>
+  <artifactId>claviger</artifactId>
+  <version>0.6.0</version>
+  <name>Claviger for Java</name>
+  <licenses>
+    <license><name>Apache-2.0</name></license>
+  </licenses>
   <properties>
     <maven.compiler.source>17</maven.compiler.source>
     <maven.compiler.target>17</maven.compiler.target>
@@ -14,9 +18,10 @@
     <dependency><groupId>io.grpc</groupId><artifactId>grpc-netty-shaded</artifactId><version>${grpc.version}</version></dependency>
     <dependency><groupId>io.grpc</groupId><artifactId>grpc-protobuf</artifactId><version>${grpc.version}</version></dependency>
     <dependency><groupId>io.grpc</groupId><artifactId>grpc-stub</artifactId><version>${grpc.version}</version></dependency>
-    <!-- Without grpc-services, gRPC silently ignores the health check in the service config. -->
+    <dependency><groupId>io.grpc</groupId><artifactId>grpc-util</artifactId><version>${grpc.version}</version></dependency>
     <dependency><groupId>io.grpc</groupId><artifactId>grpc-services</artifactId><version>${grpc.version}</version></dependency>
     <dependency><groupId>com.google.code.gson</groupId><artifactId>gson</artifactId><version>2.11.0</version></dependency>
+    <dependency><groupId>org.junit.jupiter</groupId><artifactId>junit-jupiter</artifactId><version>5.14.2</version><scope>test</scope></dependency>
   </dependencies>
   <build>
     <extensions>
@@ -29,10 +34,7 @@
         <version>0.6.1</version>
         <configuration>
           <protoSourceRoot>../../proto/proto</protoSourceRoot>
-          <includes>
-            <include>claviger/v1/common.proto</include>
-            <include>claviger/v1/crypto.proto</include>
-          </includes>
+          <includes><include>claviger/v1/*.proto</include></includes>
           <protocArtifact>com.google.protobuf:protoc:3.25.8:exe:${os.detected.classifier}</protocArtifact>
           <pluginId>grpc-java</pluginId>
           <pluginArtifact>io.grpc:protoc-gen-grpc-java:${grpc.version}:exe:${os.detected.classifier}</pluginArtifact>
@@ -40,6 +42,30 @@
         <executions>
           <execution><goals><goal>compile</goal><goal>compile-custom</goal></goals></execution>
         </executions>
+      </plugin>
+      <plugin><artifactId>maven-resources-plugin</artifactId><version>3.3.1</version></plugin>
+      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.13.0</version></plugin>
+      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.5.2</version></plugin>
+      <plugin><artifactId>maven-dependency-plugin</artifactId><version>3.8.1</version></plugin>
+      <plugin><artifactId>maven-install-plugin</artifactId><version>3.1.3</version></plugin>
+      <plugin>
+        <artifactId>maven-jar-plugin</artifactId>
+        <version>3.4.2</version>
+        <configuration>
+          <excludes><exclude>Example*.class</exclude></excludes>
+          <archive><manifestEntries><Automatic-Module-Name>claviger</Automatic-Module-Name></manifestEntries></archive>
+        </configuration>
+      </plugin>
+      <plugin>
+        <artifactId>maven-checkstyle-plugin</artifactId>
+        <version>3.6.0</version>
+        <configuration>
+          <configLocation>checkstyle.xml</configLocation>
+          <sourceDirectories><sourceDirectory>src</sourceDirectory><sourceDirectory>examples/spring-boot/src</sourceDirectory></sourceDirectories>
+        </configuration>
+        <dependencies>
+          <dependency><groupId>com.puppycrawl.tools</groupId><artifactId>checkstyle</artifactId><version>12.3.1</version></dependency>
+        </dependencies>
       </plugin>
     </plugins>
   </build>
