@@ -1,12 +1,13 @@
-"""Runs the benchmarks of the Go and Python libraries against three nodes. Writes the ratios to the file given, and fails if one misses its aim."""
+"""Runs the benchmarks of the libraries against three nodes. Writes the ratios to the file given, and fails if one misses its aim."""
 
 import json
+import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
 from claviger_tests import Cluster, run
-from drivers import HERE, build_go
+from drivers import HERE, build_go, build_typescript, copy_java
 
 # Python exits 1 after an exception. tools/bench/run reports only that as a failure to measure.
 EXIT_AIM_MISSED = 3
@@ -14,6 +15,10 @@ EXIT_AIM_MISSED = 3
 
 def measure(folder: Path) -> list[dict]:
     commands = [[build_go("./bench", folder / "go-bench")], [sys.executable, HERE / "python_bench.py"]]
+    commands.append(["node", build_typescript() / "bench.mjs", HERE / "../../proto/proto"])
+    (folder / "java").mkdir()
+    subprocess.run([HERE / "java/build"], check=True)
+    commands.append([*copy_java(folder / "java"), "Bench"])
     ratios = []
     with Cluster(folder, opens_itself=True) as cluster:
         cluster.start()

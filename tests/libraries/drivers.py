@@ -13,13 +13,33 @@ from typing import Any
 
 from claviger_tests import ENVIRONMENT, TOP, WAIT_SECONDS, run
 
-LIBRARIES = ("rust", "go", "blocking", "asyncio")
+LIBRARIES = ("rust", "go", "blocking", "asyncio", "typescript", "java")
 HERE = TOP / "tests/libraries"
 BYTES_FIELDS = ("plaintext", "ciphertext", "data", "signature")
 # Go finds its caches by these. `setup` has downloaded the modules.
 GO_ENVIRONMENT = {name: value for name, value in os.environ.items() if name.startswith("GO") or name in ("HOME", "XDG_CACHE_HOME")} | {
     "GOPROXY": "off"
 }
+
+# `setup` has installed the TypeScript library's dependencies here, beside the virtual environment.
+TYPESCRIPT = Path(sys.prefix).parent / "typescript"
+JAVA = Path(sys.prefix).parent / "java"
+# A quick start, and a young generation so small that the peak memory shows what the library keeps.
+JAVA_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmn8m"]
+
+
+def build_typescript() -> Path:
+    """Returns the folder of the programs that use the compiled library."""
+    run(HERE / "typescript/build", TYPESCRIPT)
+    return TYPESCRIPT / "programs"
+
+
+def copy_java(folder: Path) -> list[str]:
+    """Copies what `java/build` has built. Returns the command `java` with the library, the driver and the benchmark on its class path."""
+    target = JAVA / "tree/client/java/target"
+    assert (JAVA / "lock").exists(), "the Java library is not built: use `make test-libraries`"
+    run("flock", JAVA / "lock", "cp", "-r", target / "dependency", JAVA / "tree/programs", *target.glob("claviger-*.jar"), folder)
+    return ["java", "-cp", f"{folder}/*:{folder}/dependency/*:{folder}/programs"]
 
 
 def build_go(package: str, program: Path) -> Path:
@@ -31,6 +51,11 @@ def prepare_driver(library: str, folder: Path) -> list[str]:
     """Returns the driver's command."""
     if library == "go":
         return [str(build_go(".", folder / "go-driver"))]
+    if library == "typescript":
+        # With a small young generation, the peak memory shows what the library keeps.
+        return ["node", "--max-semi-space-size=1", str(build_typescript() / "driver.mjs")]
+    if library == "java":
+        return [*copy_java(folder), *JAVA_OPTIONS, "Driver"]
     if library == "rust":
         program = shutil.which("library_driver")
         assert program, "library_driver is not on the path: use `make test-libraries`"

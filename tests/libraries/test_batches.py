@@ -1,4 +1,4 @@
-"""Batches outside the limits of one request. Go and Python split them, and Rust keeps the limits."""
+"""Batches outside the limits of one request. Rust keeps the limits, and the other libraries split the batch."""
 
 import pytest
 from claviger_tests import new_key_name
