@@ -73,6 +73,12 @@ func (e *Error) Is(target error) bool {
 	return target == e.Kind || target == e.Reason || target == context.DeadlineExceeded && (e.isLate || e.Reason == ErrDeadline)
 }
 
+// Detail names the exact cause where a reason has several, such as "key_not_found". It may be empty. See docs/errors.md.
+func (e *Error) Detail() string { return e.Metadata()["detail"] }
+
+// Metadata returns the node's entries for programs, such as "approval_request". It is nil if there are none.
+func (e *Error) Metadata() map[string]string { return errorInfo(e.GRPCStatus()).GetMetadata() }
+
 // GRPCStatus returns the code and the details, for [status.Code] and [status.FromError].
 func (e *Error) GRPCStatus() *status.Status {
 	if e.status == nil {

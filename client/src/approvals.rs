@@ -5,7 +5,7 @@ use crate::error::Error;
 use bytes::Bytes;
 use claviger_proto::{rpc, v1};
 
-/// A call that needs approval is refused with the reason `unapproved`. The message contains the number by which
+/// A call that needs approval is refused with the reason `unapproved`. [`Error::approval_request`] is the number by which
 /// custodians find it. Send the same call again when it is approved.
 impl Client {
     /// One page of the requests that wait or were carried out, and the policy that says which calls need approval. The

@@ -1,11 +1,12 @@
 //! Why a call failed, sorted by who must act next.
 
+use crate::error_cause::{APPROVAL_REQUEST, Class, Detail, attach_metadata, classify};
 use crate::{channel::ConnectFailed, config::Endpoint, error_details};
 use claviger_proto::v1;
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 use tonic::{Code, Status};
 
-/// Why a call failed. The variant says who must act next.
+/// Why a call failed. The variant says who must act next, and [`Error::detail`] names the exact cause.
 #[derive(Debug)]
 pub enum Error {
     /// The caller must change the call. The same call will be refused again.
@@ -166,6 +167,35 @@ fn write_which_nodes_are_in_state(
 
 impl std::error::Error for Error {}
 
+impl Error {
+    /// The exact cause. None if the error has none, or if this release does not know it.
+    pub fn detail(&self) -> Option<Detail> {
+        Detail::from_metadata(&self.metadata())
+    }
+
+    /// The number that custodians approve, if the call waits for them.
+    pub fn approval_request(&self) -> Option<String> {
+        self.metadata().remove(APPROVAL_REQUEST)
+    }
+
+    /// Those of `detail`, `approval_request`, `caller`, `operation` and `key` that the error has. See `docs/errors.md`.
+    pub fn metadata(&self) -> BTreeMap<String, String> {
+        match self {
+            Error::Refused { reason, message, .. } => classify(Class::Refused(reason), message),
+            Error::Denied { message } => classify(Class::Denied, message),
+            Error::Unavailable { message, .. } => classify(Class::Unavailable, message),
+            Error::Broken { .. } | Error::Config(_) => BTreeMap::new(),
+        }
+    }
+}
+
+impl Tried {
+    /// Why this attempt failed, as [`Error::detail`].
+    pub fn detail(&self) -> Option<Detail> {
+        Detail::from_metadata(&classify(Class::Unavailable, &self.outcome))
+    }
+}
+
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -204,12 +234,14 @@ impl AttemptFailure {
     pub(crate) fn from_status(status: &Status) -> AttemptFailure {
         let broken = std::error::Error::source(status).is_some();
         let info = error_details::decode_error_info(status);
-        match AttemptFailure::from_code_and_reason(
-            status.code(),
-            info.reason,
-            strip_error_class(status.message()),
-            broken,
-        ) {
+        let class = match status.code() {
+            Code::PermissionDenied | Code::Unauthenticated => Class::Denied,
+            Code::Unavailable | Code::DeadlineExceeded => Class::Unavailable,
+            _ => Class::Refused(&info.reason),
+        };
+        let message = attach_metadata(class, strip_error_class(status.message()), &info.metadata);
+
+        match AttemptFailure::from_code_and_reason(status.code(), info.reason, message, broken) {
             AttemptFailure::Final(error) if info.metadata.contains_key(REVISION_METADATA_KEY) => {
                 AttemptFailure::Fallback(error)
             }

@@ -1,6 +1,6 @@
 //! Why there is no good backup, and what to do next.
 
-use claviger_client::{ConfigError, Error, Why};
+use claviger_client::{ConfigError, Detail, Error, Why};
 use std::path::Path;
 use std::{fmt, io};
 
@@ -34,16 +34,17 @@ impl fmt::Display for BackupFailure {
 
 impl From<Error> for BackupFailure {
     fn from(error: Error) -> BackupFailure {
+        let detail = error.detail();
         let hint = match &error {
-            Error::Denied { message } if message.contains("has expired") => {
+            _ if detail == Some(Detail::CertificateExpired) => {
                 "renew this program's certificate (deploy/runbooks/renew-certificates.md)"
             }
-            Error::Denied { message }
-                if message.contains("your certificate") || message.contains("has denied the certificate") =>
-            {
+            _ if matches!(detail, Some(Detail::CertificateRefused | Detail::CertificateDenied)) => {
                 "give this program another certificate, from a CA that the nodes trust, and check this host's clock"
             }
-            Error::Unavailable { tried, .. } if tried.iter().any(|node| node.outcome.contains("has expired")) => {
+            Error::Unavailable { tried, .. }
+                if tried.iter().any(|node| node.detail() == Some(Detail::NodeCertificateExpired)) =>
+            {
                 "a node's certificate has expired: renew it (deploy/runbooks/renew-certificates.md)"
             }
             Error::Denied { .. } => {

@@ -3,11 +3,10 @@
 use crate::clock;
 use crate::file_modes;
 use crate::output_format::OutputFormat;
-use claviger_client::{ConfigError, Error, StreamError, Tried, Why};
-use claviger_core::error::TokenRefused;
-use claviger_core::policy::{Operation, describe_required_right};
-use serde_json::json;
-use std::collections::BTreeSet;
+use claviger_client::{ConfigError, Detail, Error, StreamError, Tried, Why};
+use claviger_core::policy::{AccessRule, AllowedCallers, Operation, describe_required_right};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -28,6 +27,8 @@ pub struct Failure {
     pub message: String,
     /// For programs: a reason code from `docs/errors.md`.
     pub reason: Box<str>,
+    /// For programs: the exact cause, as [`Error::metadata`].
+    pub metadata: BTreeMap<String, String>,
     /// What to do about it.
     pub next: Option<String>,
     /// 1, or 2 if the cluster is sealed.
@@ -38,7 +39,34 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(message: impl Into<String>) -> Self {
-        Failure { message: message.into(), reason: "failed".into(), next: None, exit: EXIT_FAILED, is_transient: false }
+        Failure {
+            message: message.into(),
+            reason: "failed".into(),
+            metadata: BTreeMap::new(),
+            next: None,
+            exit: EXIT_FAILED,
+            is_transient: false,
+        }
+    }
+
+    pub fn detail(&self) -> Option<Detail> {
+        Detail::from_metadata(&self.metadata)
+    }
+
+    /// The call for which the caller lacks a right or a role.
+    pub fn denied_operation(&self) -> Option<Operation> {
+        let name = self.metadata.get("operation")?;
+        Operation::ALL.iter().copied().find(|operation| operation.as_str() == name)
+    }
+
+    /// Who may make the denied call.
+    fn allowed_callers(&self) -> Option<AllowedCallers> {
+        Some(AccessRule::for_operation(self.denied_operation()?)?.callers)
+    }
+
+    /// True if the TLS handshake has refused the caller's certificate.
+    pub fn is_certificate_refused(&self) -> bool {
+        matches!(self.detail(), Some(Detail::CertificateExpired | Detail::CertificateRefused))
     }
 
     #[must_use]
@@ -54,31 +82,46 @@ impl Failure {
 
     /// Rewrites the denial of a preparatory call, so that it names what `purpose` needs.
     #[must_use]
-    pub fn reword_denial_for_operation(self, purpose: Operation) -> Self {
-        match self.message.split_once(" may not call ") {
-            Some((who, call)) if &*self.reason == "denied" && !call.starts_with(purpose.as_str()) => {
-                let message =
-                    format!("{who} may not call {}: that needs {}", purpose.as_str(), describe_required_right(purpose));
-                Failure { message, ..self }
-            }
-            _ => self,
+    pub fn reword_denial_for_operation(mut self, purpose: Operation) -> Self {
+        let (Some(caller), Some(denied)) = (self.metadata.get("caller"), self.metadata.get("operation")) else {
+            return self;
+        };
+        if denied.starts_with(purpose.as_str()) {
+            return self;
         }
+
+        let prefix = self.message.split_once(caller.as_str()).map_or("denied: ", |(prefix, _)| prefix);
+        let right = describe_required_right(purpose);
+        self.message = format!("{prefix}{caller} may not call {}: that needs {right}", purpose.as_str());
+        self.metadata.insert("operation".into(), purpose.as_str().into());
+        self
     }
 
     /// Replaces advice that a caller with a token cannot follow, or must not: a role gets all tokens of its identity refused.
     #[must_use]
     pub fn adapt_advice_to_token(self) -> Self {
-        let needs =
-            self.message.split_once("that needs ").map_or("", |(_, needs)| needs).replace("right `administer`", "role");
-        let next = match &*self.reason {
-            "denied" if needs.contains("role") && needs.contains("right ") => {
+        use AllowedCallers::*;
+
+        let next = match (&*self.reason, self.allowed_callers()) {
+            (
+                _,
+                Some(ClusterRolesAndKeyUsers(_) | KeyManagers | ManagersOfAllKeys | ObjectRevokers | ObjectReaders),
+            ) => {
                 "ask for the right (`claviger role grant`), but not for a role or `administer`: those need a certificate"
             }
-            "denied" if needs.contains("role") => {
+            (
+                _,
+                Some(
+                    ClusterRoles(_)
+                    | ClusterRolesAndFounders(_)
+                    | ClusterRolesAndTenantAdministrators(_)
+                    | ClusterRolesAndRequesters(_),
+                ),
+            ) => {
                 "use the certificate of another identity; nodes refuse all tokens of an identity that has a role or \
                  `administer`"
             }
-            "sealed" | "no_quorum" => "name all nodes in --addr; if none can answer, tell the cluster's operators",
+            ("sealed" | "no_quorum", _) => "name all nodes in --addr; if none can answer, tell the cluster's operators",
             _ => return self,
         };
         self.with_next_step(next)
@@ -91,14 +134,22 @@ impl Failure {
     }
 
     pub fn to_text(&self, format: OutputFormat) -> String {
-        let Failure { message, reason, next, .. } = self;
+        let Failure { message, next, .. } = self;
         match (format, next) {
-            (OutputFormat::Json, _) => {
-                json!({ "error": { "reason": reason, "message": message, "next": next } }).to_string()
-            }
+            (OutputFormat::Json, _) => json!({ "error": self.to_json() }).to_string(),
             (OutputFormat::Table | OutputFormat::Csv, Some(next)) => format!("claviger: {message}\n  next: {next}"),
             (OutputFormat::Table | OutputFormat::Csv, None) => format!("claviger: {message}"),
         }
+    }
+
+    pub fn to_json(&self) -> Value {
+        json!({
+            "reason": self.reason,
+            "detail": self.metadata.get("detail"),
+            "metadata": self.metadata,
+            "message": self.message,
+            "next": self.next,
+        })
     }
 
     fn sealed(message: String, next: &str) -> Self {
@@ -140,64 +191,70 @@ impl From<ConfigError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let (message, reason) = (error.to_string(), reason_code(&error).to_owned());
+        let message = error.to_string();
+        let reason = reason_code(&error).to_owned();
+        let metadata = error.metadata();
+        let detail = Detail::from_metadata(&metadata);
+
         let failure = match error {
             // The call waits for approvals: it was not refused.
-            Error::Refused { reason, message, .. } if reason == "unapproved" => refusal_with_next_step(message, &reason),
-            Error::Refused { reason, .. } => refusal_with_next_step(message, &reason),
-            Error::Denied { .. } if message.contains("needs a certificate") => Failure::new(message)
-                .with_next_step("use --tls-cert and --tls-key in place of the token, and the nodes' ports for clients in --addr"),
-            Error::Denied { .. } if message.contains(TokenRefused::Missing.message()) => {
-                Failure::new(message).with_next_step(WRONG_PORT_HINT)
+            Error::Refused { reason, message, .. } if reason == "unapproved" => {
+                refusal_with_next_step(message, &reason, detail)
             }
-            Error::Denied { .. } if message.contains("has denied the credential") => Failure::new(message)
-                .with_next_step("get another credential; if this one was denied by mistake, an administrator runs `claviger role allow KEY_HASH`"),
-            Error::Denied { .. } if message.contains(TokenRefused::Invalid.message()) => Failure::new(message).with_next_step(
-                "check the token's file. An administrator sees in `claviger credential list` and `claviger issuer list` what the cluster knows",
-            ),
-            Error::Denied { .. } if ["the token", "the JWT", "a JWT", "the credential"].iter().any(|part| message.contains(part)) => {
-                Failure::new(message)
+            Error::Refused { reason, .. } => refusal_with_next_step(message, &reason, detail),
+            Error::Denied { .. } => {
+                denial_with_next_step(Failure { metadata: metadata.clone(), ..Failure::new(message) })
             }
-            Error::Denied { .. } if message.contains("your certificate") => Failure::new(message).with_next_step(
-                "get a certificate from a CA that the nodes trust, or correct the clock that is wrong; `claviger cert \
-                 show FILE` shows what this one says",
-            ),
-            Error::Denied { .. } if message.contains("has denied the certificate") => Failure::new(message).with_next_step(
-                "get a certificate with a new key; if this one was denied by mistake, an administrator runs `claviger \
-                 role allow KEY_HASH`",
-            ),
-            Error::Denied { .. } if message.contains("an administrator cannot use keys") => Failure::new(message)
-                .with_next_step("use the certificate of a program that has this right: --tls-cert FILE --tls-key FILE"),
-            Error::Denied { .. } if message.contains("[founders]") => {
-                Failure::new(message).with_next_step("use the certificate of such an identity: --tls-cert FILE --tls-key FILE")
-            }
-            Error::Denied { .. } if ["tenants/default/", "ListKeys", "ListObjects"].iter().any(|part| message.contains(part)) => {
-                Failure::new(message).with_next_step(
-                    "ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours. The tenant is \
-                     `default`, unless --tenant or CLAVIGER_TENANT names yours",
-                )
-            }
-            Error::Denied { .. } => Failure::new(message)
-                .with_next_step("ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours"),
-            Error::Unavailable { why: Why::Sealed, message, .. } if message.contains("is a witness") => {
+            Error::Unavailable { why: Why::Sealed, message, .. } if detail == Some(Detail::Witness) => {
                 Failure::sealed(message, "name the other nodes in --addr")
             }
-            Error::Unavailable { why, tried, .. } => Failure { is_transient: true, ..unavailable_failure(message, why, &tried) },
+            Error::Unavailable { why, tried, .. } => {
+                Failure { is_transient: true, ..unavailable_failure(message, why, &tried) }
+            }
             Error::Broken { .. } => Failure::new(message).with_next_step("an operator should read the node's log"),
             Error::Config(cause) => cause.into(),
         };
-        failure.with_reason(&reason)
+        Failure { metadata, ..failure.with_reason(&reason) }
     }
 }
 
-/// The number of the request, if the call waits for custodians.
-pub fn find_approval_request(error: &Error) -> Option<&str> {
-    match error {
-        Error::Refused { reason, message, .. } if reason == "unapproved" => {
-            message.split_once("approve request ")?.1.split(';').next()
+fn denial_with_next_step(denial: Failure) -> Failure {
+    let is_for_founders =
+        matches!(denial.allowed_callers(), Some(AllowedCallers::Founders | AllowedCallers::ClusterRolesAndFounders(_)));
+    let may_lack_tenant = denial.metadata.get("key").is_some_and(|key| key.starts_with("tenants/default/"))
+        || matches!(denial.denied_operation(), Some(Operation::ListKeys | Operation::ListObjects));
+
+    let next = match denial.detail() {
+        Some(Detail::NeedsCertificate) => {
+            "use --tls-cert and --tls-key in place of the token, and the nodes' ports for clients in --addr"
         }
-        _ => None,
-    }
+        Some(Detail::TokenMissing) => WRONG_PORT_HINT,
+        Some(Detail::CredentialDenied) => {
+            "get another credential; if this one was denied by mistake, an administrator runs `claviger role allow KEY_HASH`"
+        }
+        Some(Detail::TokenInvalid) => {
+            "check the token's file. An administrator sees in `claviger credential list` and `claviger issuer list` what the cluster knows"
+        }
+        Some(Detail::TokenExpired | Detail::TokenRefused) => return denial,
+        Some(Detail::CertificateExpired | Detail::CertificateRefused) => {
+            "get a certificate from a CA that the nodes trust, or correct the clock that is wrong; `claviger cert \
+             show FILE` shows what this one says"
+        }
+        Some(Detail::CertificateDenied) => {
+            "get a certificate with a new key; if this one was denied by mistake, an administrator runs `claviger \
+             role allow KEY_HASH`"
+        }
+        Some(Detail::AdministratorExcluded) => {
+            "use the certificate of a program that has this right: --tls-cert FILE --tls-key FILE"
+        }
+        _ if is_for_founders => "use the certificate of such an identity: --tls-cert FILE --tls-key FILE",
+        _ if may_lack_tenant => {
+            "ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours. The tenant is \
+             `default`, unless --tenant or CLAVIGER_TENANT names yours"
+        }
+        _ => "ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours",
+    };
+    denial.with_next_step(next)
 }
 
 fn reason_code(error: &Error) -> &str {
@@ -232,10 +289,10 @@ impl From<StreamError> for Failure {
     }
 }
 
-fn refusal_with_next_step(message: String, reason: &str) -> Failure {
+fn refusal_with_next_step(message: String, reason: &str, detail: Option<Detail>) -> Failure {
     let next = match reason {
-        "not_found" if message.contains("there is no key") => "`claviger key list` shows the keys that you may use",
-        "disabled" if message.contains("this version") => {
+        "not_found" if detail == Some(Detail::KeyNotFound) => "`claviger key list` shows the keys that you may use",
+        "disabled" if detail == Some(Detail::VersionDisabled) => {
             "an administrator can enable it: `claviger key enable KEY --version N`, or --all for every version"
         }
         "destroy_scheduled" => {
@@ -247,7 +304,9 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
             "if the key was rotated since the signature was made, name the version that signed: --version N"
         }
         "disabled" => "an administrator can enable it: `claviger key enable`",
-        "undecryptable" if message.contains("was lost") => return Failure::new(message),
+        "undecryptable" if matches!(detail, Some(Detail::VersionLost | Detail::KeyMaybeLost)) => {
+            return Failure::new(message);
+        }
         "undecryptable" => "check the key's name, the --context pairs and that the file is whole",
         "stale" => "read the key again, and repeat the command with its new revision",
         "unapproved" => {
@@ -256,10 +315,10 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
         "unconfirmed" => {
             "name your key with --security-key FILE; if it is lost, see `claviger security-key replace --help`"
         }
-        "bad_confirmation" if message.contains("none is registered") => {
+        "bad_confirmation" if detail == Some(Detail::NoSecurityKey) => {
             "`claviger security-key add FILE.pub` registers one; while keys are required, another administrator of the cluster must do that, with --for URI"
         }
-        "bad_confirmation" if message.contains("not registered") => {
+        "bad_confirmation" if detail == Some(Detail::UnknownSecurityKey) => {
             "sign with a registered key, such as your spare: --security-key FILE; if all are lost, see `claviger security-key replace --help`"
         }
         "shares_unproven" => {
@@ -307,21 +366,18 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
         ),
         Why::NotFounded => Failure::sealed(message, NO_CLUSTER_HINT),
         Why::Unreachable => {
-            let tried = attempts();
+            let has_met = |detail| tried.iter().any(|attempt| attempt.detail() == Some(detail));
             let how = match () {
-                () if tried.contains("certificate has expired") => EXPIRED_NODE_HINT,
-                () if tried.contains("not from the configured CA") => OTHER_AUTHORITY_HINT,
-                () if ["this port ", "HTTP/2", "NoApplicationProtocol"].iter().any(|part| tried.contains(part)) => {
-                    WRONG_PORT_HINT
-                }
+                () if has_met(Detail::NodeCertificateExpired) => EXPIRED_NODE_HINT,
+                () if has_met(Detail::OtherCa) => OTHER_AUTHORITY_HINT,
+                () if has_met(Detail::WrongPort) => WRONG_PORT_HINT,
                 () => UNREACHABLE_HINT,
             };
-            // rustls reports this for a certificate whose validity has not begun.
-            let clock = match tried.contains("not valid yet") {
+            let clock = match has_met(Detail::NodeCertificateNotYetValid) {
                 true => format!("correct this machine's clock if it is wrong: it says {}. Else ", clock::now()),
                 false => String::new(),
             };
-            let tried = if tried.is_empty() { tried } else { format!("; tried {tried}") };
+            let tried = if tried.is_empty() { String::new() } else { format!("; tried {}", attempts()) };
             Failure::new(message).with_next_step(format!("{clock}{how}{tried}"))
         }
         Why::Leaving => Failure::new(message).with_next_step("name another node with --addr"),

@@ -9,6 +9,7 @@ mod background;
 mod call_origin;
 mod config;
 mod connection;
+pub mod error_detail;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;

@@ -1,5 +1,6 @@
 //! The error that every protocol translates for its callers.
 
+use crate::error_detail::Explanation;
 use claviger_core::decide::{APPROVAL_NEEDS_REQUEST_ID, SECURITY_KEY_NEEDS_REQUEST_ID, UpdateKeyRequest};
 use claviger_core::error::{BrokenRule, Error, InvalidRequest};
 use claviger_core::name::KeyName;
@@ -11,9 +12,18 @@ use std::time::Duration;
 pub struct ServiceError {
     pub error: Error,
     pub(crate) detailed_message: Option<String>,
+    pub(crate) explanation: Option<Box<Explanation>>,
 }
 
 impl ServiceError {
+    pub fn explained(error: Error, explanation: Explanation) -> ServiceError {
+        ServiceError {
+            error,
+            detailed_message: Some(explanation.to_string()),
+            explanation: Some(Box::new(explanation)),
+        }
+    }
+
     /// The message for the caller. Of the request, it repeats only the name and the valid settings of a key.
     pub fn message(&self) -> String {
         self.detailed_message.clone().unwrap_or_else(|| self.error.to_string())
@@ -91,6 +101,6 @@ fn key_update_flags(change: &UpdateKeyRequest) -> Vec<String> {
 
 impl<E: Into<Error>> From<E> for ServiceError {
     fn from(error: E) -> Self {
-        ServiceError { error: error.into(), detailed_message: None }
+        ServiceError { error: error.into(), detailed_message: None, explanation: None }
     }
 }

@@ -17,7 +17,7 @@ use crate::pairs::parse_name_value_pair;
 use crate::settings::CliSettings;
 use crate::text_encoding;
 use clap::Args;
-use claviger_client::{CIPHERTEXT_EXTRA_BYTES, Client, Error, PLAINTEXT_BYTES_MAX, v1};
+use claviger_client::{CIPHERTEXT_EXTRA_BYTES, Client, Detail, Error, PLAINTEXT_BYTES_MAX, v1};
 use claviger_core::algorithm::{Family, HashAlgorithm, RsaScheme};
 use claviger_core::keys::ciphertext::Suite;
 use claviger_core::name::KeyName;
@@ -299,7 +299,9 @@ pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<Comman
         })
         .await;
     if !has_header
-        && matches!(&answer, Err(Error::Refused { reason, message, .. }) if reason == "undecryptable" && !message.contains("was lost"))
+        && let Err(error @ Error::Refused { reason, .. }) = &answer
+        && reason == "undecryptable"
+        && !matches!(error.detail(), Some(Detail::VersionLost | Detail::KeyMaybeLost))
         && let Some((_, hash)) = oaep_parameters(&client, &key).await
     {
         return Err(rsa_decryption_error(args.version, hash));

@@ -10,7 +10,7 @@ use crate::security_key_prompt::sign_with_ssh_keygen;
 use crate::settings::CliSettings;
 use crate::text_encoding;
 use clap::{Args, Subcommand};
-use claviger_client::{Client, Error, v1};
+use claviger_client::{Client, Detail, Error, v1};
 use claviger_core::error::ConfirmationRefused;
 use claviger_core::name::Identity;
 use claviger_core::security_key::SshPublicKey;
@@ -129,8 +129,8 @@ pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<Comman
             let ask =
                 format!("an administrator of the cluster runs `claviger security-key add FILE.pub --for {holder}`");
             let revision = match client.add_security_key(&holder, &key.to_string()).await {
-                Err(Error::Denied { message }) if message.contains("may not call") => {
-                    return Err(Failure::from(Error::Denied { message }).with_next_step(ask));
+                Err(error) if error.detail() == Some(Detail::MissingRight) => {
+                    return Err(Failure::from(error).with_next_step(ask));
                 }
                 answer => answer?.revision,
             };

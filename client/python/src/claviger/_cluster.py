@@ -11,7 +11,15 @@ import grpc
 from ._config import Config
 from ._credentials import Credentials
 from ._endpoints import RECONNECTS_MAX, Connection, ConnectionPool, Dial, Endpoint
-from ._errors import ConfigError, DeniedError, Error, UnavailableError, from_rpc_error, is_cut_off_and_behind
+from ._errors import (
+    ConfigError,
+    DeniedError,
+    Error,
+    UnavailableError,
+    from_rpc_error,
+    is_cut_off_and_behind,
+    with_message,
+)
 from ._handshake import Target
 from ._methods import Method, find_method
 from ._revision_floor import RevisionFloor
@@ -256,7 +264,8 @@ class Cluster:
 
         if isinstance(error, DeniedError):
             if unusable := self._credentials.reread():
-                error = DeniedError(f"{error.message}; newer credentials cannot be used: {unusable.message}", "denied")
+                error = with_message(error, f"{error.message}; newer credentials cannot be used: {unusable.message}")
+                error.reason = "denied"
             if metadata != self._credentials.metadata or (
                 connection.target.certificates is not self._credentials.certificates
             ):
@@ -302,4 +311,4 @@ def _summarize(errors: dict[Endpoint, Error]) -> Error:
         label = f"{node.address} ({node.ip})" if node.ip and node.ip not in node.address else node.address
         addresses.setdefault(error.message, []).append(label)
     outcomes = "; ".join(f"{', '.join(nodes)}: {message}" for message, nodes in addresses.items())
-    return type(best)(outcomes, best.reason)
+    return with_message(best, outcomes)

@@ -14,7 +14,10 @@ _REFUSALS = {"INVALID_ARGUMENT", "NOT_FOUND", "ALREADY_EXISTS", "FAILED_PRECONDI
 
 
 class Error(Exception):
-    """The base of this package's errors. The class says who must act, and `reason` names the cause for programs."""
+    """The base of this package's errors. The class says who must act, and `reason` names the cause for programs.
+
+    `metadata` holds the node's further entries, such as `approval_request`. See docs/errors.md.
+    """
 
     _advice = ""
 
@@ -22,6 +25,12 @@ class Error(Exception):
         super().__init__(message)
         self.message = message
         self.reason = reason
+        self.metadata: dict[str, str] = {}
+
+    @property
+    def detail(self) -> str:
+        """The exact cause where a reason has several, such as `key_not_found`. It may be empty."""
+        return self.metadata.get("detail", "")
 
     def __str__(self) -> str:
         return f"{self.message} ({self.reason + ': ' if self.reason else ''}{self._advice})"
@@ -87,6 +96,13 @@ def _from_status(code: grpc.StatusCode, reason: str, message: str) -> Error:
     return BrokenError(message, reason or "broken")
 
 
+def with_message(error: Error, message: str) -> Error:
+    """The same error with another message."""
+    reworded = type(error)(message, error.reason)
+    reworded.metadata = error.metadata
+    return reworded
+
+
 def from_item_error(item: ItemError) -> Error:
     """The error of one item of a batch, as a call with only this item would raise it."""
     return _from_status(_CODES.get(item.code, grpc.StatusCode.INTERNAL), item.reason, item.message)
@@ -114,5 +130,6 @@ def from_rpc_error(failure: grpc.RpcError) -> tuple[Error, bool]:
     """The error of one attempt, and whether another node may answer differently."""
     info = _error_info(failure)
     error = _from_status(failure.code(), info.reason, failure.details() or "")
+    error.metadata = dict(info.metadata)
     # `revision` marks a node that never had the revision that this client has seen.
     return error, isinstance(error, UnavailableError) or error.reason == "unimplemented" or "revision" in info.metadata

@@ -48,6 +48,15 @@ const PENDING_APPROVALS: Collection = Collection { table: Table::PendingApproval
 const TICKETS: Collection = Collection { table: Table::Ticket, tenant: TenantTag([0; 16]) };
 pub(crate) const POLICY_KEY: fn() -> RecordKey = || RecordKey::singleton(Table::ApprovalPolicy);
 
+pub const TOO_MANY_OWN_REQUESTS: InvalidRequest = InvalidRequest::TooMany(
+    "you have too many requests that wait for approval (the limit is 256 for a cluster administrator, and 16 for \
+     others), so this one was not stored; finish some of them, or remove some with `claviger approval withdraw`",
+);
+pub const TOO_MANY_REQUESTS: InvalidRequest = InvalidRequest::TooMany(
+    "there are too many requests that wait for approval in this cluster, so this one was not stored; an administrator \
+     can remove some with `claviger approval withdraw`",
+);
+
 /// The answer to a call that must wait for custodians, from a protocol that cannot repeat it.
 pub const APPROVAL_NEEDS_REQUEST_ID: InvalidRequest = InvalidRequest::BadField(
     "this change",
@@ -303,15 +312,10 @@ fn check_room_for_request(txn_ctx: &TxnContext<'_>, holders: &Custodians, reques
     let is_administrator = is_cluster_administrator(txn_ctx, requester)?;
     let own_max = if is_administrator { WAITING_OF_ADMINISTRATOR_MAX } else { WAITING_OF_OTHER_MAX };
     if of_requester >= own_max {
-        let limit = "you have too many requests that wait for approval (the limit is 256 for a cluster administrator, \
-             and 16 for others), so this one was not stored; finish some of them, or remove some with `claviger \
-             approval withdraw`";
-        return Err(InvalidRequest::TooMany(limit).into());
+        return Err(TOO_MANY_OWN_REQUESTS.into());
     }
     if waiting >= WAITING_MAX || (!is_administrator && of_others >= WAITING_OF_ALL_OTHERS_MAX) {
-        let limit = "there are too many requests that wait for approval in this cluster, so this one was not stored; \
-             an administrator can remove some with `claviger approval withdraw`";
-        return Err(InvalidRequest::TooMany(limit).into());
+        return Err(TOO_MANY_REQUESTS.into());
     }
     Ok(())
 }

@@ -19,6 +19,10 @@ use crate::policy::{ExportKeyVersion, ImportKey, Permit};
 use crate::secret::SecretBytes;
 use crate::time::UnixMs;
 
+pub const OTHER_KEY_MATERIAL: InvalidRequest = InvalidRequest::BadField(
+    "version_id",
+    "names a version that already holds other key material; check the file and the version number",
+);
 const NOT_KEY_OF_SAMPLE: InvalidRequest = InvalidRequest::FailedPrecondition(
     "this key has not made the sample ciphertext, so nothing was changed; check the key's file, and the context of a large sample",
 );
@@ -188,11 +192,10 @@ pub fn import_key(
         None => (next_version_number(txn_ctx, &key)?, MaterialId(drbg.fresh().into_bytes())),
     };
     if let Some(taken) = key.find_version(number) {
-        let problem = if taken.state.is_destroyed() {
-            "names a version that was destroyed, and its number cannot be used again; import into a new key"
-        } else {
-            "names a version that already holds other key material; check the file and the version number"
-        };
+        if !taken.state.is_destroyed() {
+            return Err(OTHER_KEY_MATERIAL.into());
+        }
+        let problem = "names a version that was destroyed, and its number cannot be used again; import into a new key";
         return Err(InvalidRequest::BadField("version_id", problem).into());
     }
 

@@ -44,8 +44,8 @@ pub use aliases::{AliasList, AliasQuery, create_alias, delete_alias, list_aliase
 pub use annotations::{create_annotated_key, read_annotations, update_annotations};
 pub use approvals::{
     APPROVAL_MS, APPROVAL_NEEDS_REQUEST_ID, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest, ChangeRequest,
-    add_custodian_approval, delete_expired_and_old_approvals, empty_decision, enforce_approvals_and_confirmation,
-    list_approvals, set_approval_policy, withdraw_pending_approval,
+    TOO_MANY_OWN_REQUESTS, TOO_MANY_REQUESTS, add_custodian_approval, delete_expired_and_old_approvals, empty_decision,
+    enforce_approvals_and_confirmation, list_approvals, set_approval_policy, withdraw_pending_approval,
 };
 pub use audit::{CLOSED_MAX, read_audit_records_in_ledger, store_head_and_delete_closed_records};
 pub use backups::{BackupCoverage, BackupPoint, BackupProblem, record_confirmed_backup};
@@ -96,7 +96,8 @@ pub use key_schedule::{
     rotate_key_if_due, scan_keys_of_all_tenants, schedule_rotation_by_rule,
 };
 pub use key_transfer::{
-    ExistingVersion, ImportKeyRequest, ImportOutcome, VersionId, check_and_record_key_export, import_key,
+    ExistingVersion, ImportKeyRequest, ImportOutcome, OTHER_KEY_MATERIAL, VersionId, check_and_record_key_export,
+    import_key,
 };
 pub use key_versions::{VersionChange, change_version_states};
 pub(crate) use keys::fetch_and_decrypt_material;

@@ -1,8 +1,9 @@
-//! Converts errors to gRPC statuses, with their reason in `google.rpc.ErrorInfo`.
+//! Converts errors to gRPC statuses, with their reason and metadata in `google.rpc.ErrorInfo`.
 
+use crate::error_detail::collect_metadata;
 use crate::service_error::ServiceError;
 use claviger_core::decide::{WAITS_FOR_BACKUP, WAITS_FOR_SECOND_REGION};
-use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableKind, UnavailableReason};
+use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableKind};
 use claviger_core::policy::{Operation, describe_required_right};
 use claviger_proto::v1;
 use tonic::{Code, Status};
@@ -13,48 +14,31 @@ const DOMAIN: &str = "claviger";
 
 impl From<ServiceError> for Status {
     fn from(failed: ServiceError) -> Status {
-        match failed.detailed_message {
-            Some(message) => from_error_with_message(&failed.error, message),
-            None => from_error(failed.error),
-        }
-    }
-}
+        let (code, reason) = code_and_reason(&failed.error);
+        let metadata = collect_metadata(&failed.error, failed.explanation.as_deref());
+        let mut details = ErrorDetails::with_error_info(reason, DOMAIN, metadata);
 
-/// Converts an error to a status with the given message.
-pub(super) fn from_error_with_message(error: &Error, message: String) -> Status {
-    let (code, reason) = code_and_reason(error);
-    Status::with_error_details(
-        code,
-        message,
-        ErrorDetails::with_error_info(reason, DOMAIN, [] as [(String, String); 0]),
-    )
+        if let Some(message) = failed.detailed_message {
+            return Status::with_error_details(code, message, details);
+        }
+
+        if let Error::InvalidRequest(invalid) = &failed.error {
+            match invalid {
+                InvalidRequest::BadNameIn(field, bad) => details.add_bad_request_violation(*field, bad.to_string()),
+                InvalidRequest::BadField(field, _) | InvalidRequest::FieldTooLong(field, _) => {
+                    details.add_bad_request_violation(*field, invalid.to_string())
+                }
+                InvalidRequest::WrongPurpose(..) => details.add_bad_request_violation("name", invalid.to_string()),
+                _ => &mut details,
+            };
+        }
+        Status::with_error_details(code, to_wire_message(&failed.error), details)
+    }
 }
 
 /// Converts an error to a status. Its message repeats nothing that the caller sent.
 pub(super) fn from_error(error: Error) -> Status {
-    let (code, reason) = code_and_reason(&error);
-    // The client uses the revision to ask another node: a recovery may have left this node behind.
-    let mut details = match &error {
-        Error::InvalidRequest(InvalidRequest::RevisionNeverReached(newest)) => {
-            ErrorDetails::with_error_info(reason, DOMAIN, [("revision".to_owned(), newest.to_string())])
-        }
-        // The client then stops asking for the newest revision that it has seen.
-        Error::Unavailable(UnavailableReason::CutOffAndBehind) => {
-            ErrorDetails::with_error_info(reason, DOMAIN, [("cut_off".to_owned(), "true".to_owned())])
-        }
-        _ => ErrorDetails::with_error_info(reason, DOMAIN, [] as [(String, String); 0]),
-    };
-    if let Error::InvalidRequest(invalid) = &error {
-        match invalid {
-            InvalidRequest::BadNameIn(field, bad) => details.add_bad_request_violation(*field, bad.to_string()),
-            InvalidRequest::BadField(field, _) | InvalidRequest::FieldTooLong(field, _) => {
-                details.add_bad_request_violation(*field, invalid.to_string())
-            }
-            InvalidRequest::WrongPurpose(..) => details.add_bad_request_violation("name", invalid.to_string()),
-            _ => &mut details,
-        };
-    }
-    Status::with_error_details(code, to_wire_message(&error), details)
+    ServiceError::from(error).into()
 }
 
 /// The error of one item of a batch or stream. Its message repeats nothing that the caller sent.

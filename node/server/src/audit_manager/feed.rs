@@ -6,11 +6,12 @@ use crate::audit::cursor::{AuditCursor, FrameEnd};
 use crate::audit::query::RecordQuery;
 use crate::audit::read::{LogEnd, LogPart, ReadFailed};
 use crate::audit::{AuditLogFailed, LogStart, RECENT_RECORDS_MAX};
+use crate::error_detail::{FOREIGN_CURSOR, LOST_CURSOR};
 use crate::service::{Admission, ReadOptions, RequestContext};
 use claviger_core::audit::{AuditRecord, RecordFilter};
 use claviger_core::cluster::member_list::MemberRole;
 use claviger_core::decide::subject;
-use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use claviger_core::error::{Error, InternalError, UnavailableReason};
 use claviger_core::name::{NodeId, Segment};
 use claviger_core::policy::action::ReadAudit;
 use claviger_core::policy::{Caller, Operation};
@@ -133,10 +134,7 @@ impl AuditManager {
             ReadStart::Last(_) => log.find_start_by_count(LAST_RECORDS_SCANNED, end, key)?,
             ReadStart::After(cursor) => {
                 let after = cursor.verify(self.service.ledger.lineage(), &key.public_key());
-                let after = after.ok_or(InvalidRequest::BadRequest(
-                    "the cursor is damaged, or belongs to another node or cluster; send a cursor that this node \
-                     returned",
-                ))?;
+                let after = after.ok_or(FOREIGN_CURSOR)?;
                 log.locate(after, end, key)?;
                 after
             }
@@ -264,11 +262,7 @@ fn names_other_tenant(text: &str, tenant: Option<&Segment>) -> bool {
 impl From<ReadFailed> for Error {
     fn from(failure: ReadFailed) -> Error {
         match failure {
-            ReadFailed::NotInLog => InvalidRequest::BadRequest(
-                "the cursor is not in this node's audit log, because its disk was replaced or rolled back; read again \
-                 without a cursor",
-            )
-            .into(),
+            ReadFailed::NotInLog => LOST_CURSOR.into(),
             ReadFailed::Log(AuditLogFailed::Broken(why)) => {
                 tracing::error!(%why, "the audit log cannot be read");
                 InternalError(

@@ -2,6 +2,7 @@
 
 mod archives;
 mod client;
+mod phrases;
 mod proto;
 mod requests;
 mod stored;

@@ -2,7 +2,7 @@
 
 use super::step::{Change, Step};
 use crate::commands::key::warn_to_back_up;
-use crate::failure::{Failure, find_approval_request};
+use crate::failure::Failure;
 use crate::key_rules;
 use crate::rights::to_proto_grants;
 use claviger_client::{Client, Error, message, v1};
@@ -58,8 +58,8 @@ pub async fn run_steps(
         } else {
             match send(step).await {
                 Ok(()) => Outcome::Done,
-                Err(error) => match find_approval_request(&error) {
-                    Some(number) => Outcome::Waiting(number.to_owned()),
+                Err(error) => match error.approval_request() {
+                    Some(number) => Outcome::Waiting(number),
                     None => Outcome::Failed(error.into()),
                 },
             }

@@ -78,7 +78,7 @@ pub fn outcome_report(plan: &AccessPlan, outcomes: &[Outcome]) -> CommandReport 
                 requests.push((number.as_str(), step));
             }
             Outcome::Failed(failure) => {
-                json["error"] = json!({ "reason": failure.reason, "message": failure.message, "next": failure.next });
+                json["error"] = failure.to_json();
                 exit = exit.max(failure.exit);
             }
             _ => {}

@@ -6,7 +6,7 @@ use crate::display::format_nodes;
 use crate::failure::Failure;
 use crate::output::warn;
 use bytes::Bytes;
-use claviger_client::{Client, Endpoint, Error, Why, v1};
+use claviger_client::{Client, Detail, Endpoint, Error, Why, v1};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -207,7 +207,7 @@ impl AddressReader {
         let has_cursor = !position.cursor.is_empty();
         self.replace_position(status.node, Some(position));
         result.map_err(|error| match error {
-            Error::Refused { ref message, .. } if has_cursor && message.contains("cursor") => {
+            error if has_cursor && error.detail() == Some(Detail::BadCursor) => {
                 Report::Event(FollowEvent::CursorRefused { node: status.node, failure: error.into() })
             }
             error => self.classify(read_audit_failure(error)),
@@ -268,7 +268,9 @@ impl AddressReader {
 
     /// One node's trouble must not stop the records of the others. A certificate that has worked may be renewed late.
     fn classify(&self, failure: Failure) -> Report {
-        let may_be_renewed = self.has_read && failure.message.contains("your certificate");
+        // A node that ends a running call gives no detail. The next attempt gets one.
+        let is_unexplained = &*failure.reason == "denied" && failure.detail().is_none();
+        let may_be_renewed = self.has_read && (failure.is_certificate_refused() || is_unexplained);
         match failure.is_transient || &*failure.reason == "broken" || may_be_renewed {
             true => Report::Interrupted(failure),
             false => Report::Event(FollowEvent::Failed(failure)),

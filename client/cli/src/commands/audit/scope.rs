@@ -3,8 +3,9 @@
 use crate::failure::Failure;
 use crate::rights::read::OwnRights;
 use crate::settings::CliSettings;
-use claviger_client::{Client, Error};
+use claviger_client::{Client, Detail, Error};
 use claviger_core::name::Segment;
+use claviger_core::policy::Operation;
 
 /// None for the whole log. An auditor gets fewer records only with a typed `--tenant`: the variable and the
 /// configuration file also say where short key names belong.
@@ -22,7 +23,7 @@ pub async fn tenant_to_read(client: &Client, settings: &CliSettings) -> Result<O
 pub fn read_audit_failure(error: Error) -> Failure {
     match &error {
         // A node of an earlier release does not know the call, and gives no reason.
-        Error::Refused { reason, message, .. } if reason.is_empty() || message.contains("higher feature level") => {
+        Error::Refused { reason, .. } if reason.is_empty() || error.detail() == Some(Detail::NeedsUpgrade) => {
             Failure::new("--cursor and --tenant need feature level 7, which this cluster does not have yet")
                 .with_reason("bad_request")
                 .with_next_step(
@@ -36,7 +37,7 @@ pub fn read_audit_failure(error: Error) -> Failure {
 
 /// Tells a tenant's administrator what to do, if they were denied the whole log.
 pub fn suggest_tenant_if_denied(failure: Failure) -> Failure {
-    match failure.message.contains("may not call TailAudit") {
+    match failure.denied_operation() == Some(Operation::TailAudit) {
         true => failure.with_next_step(
             "ask for the role (`claviger role grant`); if you administer a tenant, name it with --tenant or CLAVIGER_TENANT",
         ),

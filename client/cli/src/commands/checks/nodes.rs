@@ -5,6 +5,7 @@ use super::finding::{CheckFinding, CheckResult, Severity};
 use crate::commands::status::{GatheredStatus, describe_auto_unseal_problem, describe_feature_level_wait};
 use crate::display::{describe_missing_hsm_keys, format_nodes, pluralize, shell_quote};
 use claviger_client::v1::{GetClusterStatusResponse, GetSealStatusResponse, NodeStatus, SealState};
+use claviger_client::{Detail, Tried};
 use std::collections::BTreeMap;
 
 pub struct ReplicaCounts {
@@ -68,8 +69,11 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
     }
     if members.iter().all(|node| node.reachable) {
         for (address, why) in status.nodes.iter().filter_map(|(address, seal)| Some((address, seal.as_ref().err()?))) {
-            let advice =
-                if why.contains("has expired") { "Renew that certificate" } else { "Check --addr and the firewall" };
+            let attempt = Tried { endpoint: address.clone(), outcome: why.clone() };
+            let advice = match attempt.detail() {
+                Some(Detail::NodeCertificateExpired) => "Renew that certificate",
+                _ => "Check --addr and the firewall",
+            };
             let message = format!("All members run, but {address} does not respond ({why}). {advice}.");
             findings.push(Warning.finding(message, "claviger operator status"));
         }

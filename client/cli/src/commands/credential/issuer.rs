@@ -282,7 +282,7 @@ async fn refresh(name: &str, file: &Path, settings: &CliSettings) -> Result<Comm
     let client = settings.new_client()?;
     let answer = client.set_issuer_keys(name, &key_set::read(file).await?).await.map_err(Failure::from);
     let answer = answer.map_err(|failure| match &*failure.reason {
-        "denied" if !failure.message.contains("your certificate") => failure.with_next_step(
+        "denied" if !failure.is_certificate_refused() => failure.with_next_step(
             "check the issuer's name, and use the certificate of its refresher: `claviger issuer list` shows both; an administrator replaces keys \
              with `claviger issuer set`",
         ),

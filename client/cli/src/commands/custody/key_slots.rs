@@ -6,8 +6,7 @@ use crate::failure::Failure;
 use crate::output::{CommandReport, format_table};
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand, ValueEnum};
-use claviger_client::v1;
-use claviger_core::error::UnavailableReason;
+use claviger_client::{Detail, v1};
 use serde_json::{Value, json};
 
 pub const EXAMPLES: &str = "\
@@ -131,7 +130,7 @@ async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> 
     };
     let number = node.seal_status().await?.node;
     let answer = node.add_slot(number).await.map_err(|error| {
-        let is_hsm_away = error.to_string().ends_with(&UnavailableReason::HsmUnavailable.to_string());
+        let is_hsm_away = error.detail() == Some(Detail::HsmFailed);
         let next =
             "read that node's log, and repair its HSM or program; `clavigerd hsm-key` on its host tries a program";
         if is_hsm_away { Failure::from(error).with_next_step(next) } else { Failure::from(error) }

@@ -100,7 +100,7 @@ async fn list_hsms_with_missing_keys(client: &Client) -> Vec<String> {
 }
 
 fn suggest_override(failure: Failure, name: &str) -> Failure {
-    if !failure.message.contains("rotate_after_backup") {
+    if &*failure.reason != "rotation_waiting" {
         return failure;
     }
     failure.with_next_step(format!(

@@ -11,7 +11,7 @@ use crate::pairs::parse_name_value_pair;
 use crate::settings::CliSettings;
 use crate::{display, random};
 use clap::Args;
-use claviger_client::{Client, Error, v1};
+use claviger_client::{Client, Detail, Error, v1};
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::key_wrap::WrapRecipient;
@@ -148,7 +148,7 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
 
 /// The sample travels in the field `version_id`, so the node's message names that field.
 fn explain_refused_sample(failure: Failure) -> Failure {
-    if !failure.message.contains("version_id") {
+    if !matches!(failure.detail(), Some(Detail::BadVersionId | Detail::OtherKeyMaterial)) {
         return failure;
     }
     Failure { message: failure.message.replace("version_id", "--sample"), ..failure }.with_next_step(

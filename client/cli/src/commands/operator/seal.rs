@@ -24,7 +24,7 @@ Examples:
 pub(super) async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let sealed = |failure: Failure| {
         match failure.exit {
-        EXIT_SEALED if failure.message.contains("not initialized") => failure,
+        EXIT_SEALED if &*failure.reason == "not_founded" => failure,
         EXIT_SEALED => failure.with_next_step(
             "every node that answered is sealed already; name all nodes in --addr, and see whether others are open: `claviger operator status`",
         ),

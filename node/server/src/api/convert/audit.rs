@@ -5,6 +5,7 @@ use crate::audit::LogStart;
 use crate::audit_manager::{
     AuditBatch, NamedRecord, ReadAuditRequest, ReadStart, RepeatedRecord, SearchProgress, SearchRequest, TailRequest,
 };
+use crate::error_detail::DAMAGED_CURSOR;
 use claviger_core::audit::{AuditLogPosition, RecordFilter, ResourceTag};
 use claviger_core::codec::Canonical;
 use claviger_core::decide::subject;
@@ -26,13 +27,14 @@ const REPEATS_IN_MESSAGE_MAX: usize = 16_384;
 
 /// A search for the first operation also finds the second. The server adds it, because the command line must not send
 /// the second to a node of 0.2.0.
-const ALSO_FOUND: [(Operation, Operation); 8] = [
+const ALSO_FOUND: [(Operation, Operation); 9] = [
     (Operation::RotateKey, Operation::ForceRotateKey),
     (Operation::SignVersion, Operation::SignWithOptions),
     (Operation::Sign, Operation::SignWithOptions),
     (Operation::Verify, Operation::VerifyWithOptions),
     (Operation::CreateKey, Operation::CreateKeyWithOptions),
     (Operation::Sign, Operation::SignVersion),
+    (Operation::Sign, Operation::BatchSign),
     (Operation::SetRole, Operation::AddGrants),
     (Operation::SetRole, Operation::RemoveGrants),
 ];
@@ -78,10 +80,7 @@ pub(in crate::api) fn parse_read_audit(
         ([], Some(last @ 0..=1_000)) => ReadStart::Last(last as usize),
         ([], Some(_)) => return Err(bad_request("`last` is too large; ask for up to 1,000 records")),
         (_, Some(_)) => return Err(bad_request("the request has both a cursor and `last`; send only one of them")),
-        (cursor, None) => ReadStart::After(
-            Canonical::from_bytes(cursor)
-                .map_err(|_| bad_request("the cursor is damaged; send it exactly as the node returned it"))?,
-        ),
+        (cursor, None) => ReadStart::After(Canonical::from_bytes(cursor).map_err(|_| DAMAGED_CURSOR)?),
     };
     let tenant = (!req.tenant.is_empty()).then(|| parse_name("tenant", &req.tenant)).transpose()?;
     Ok(ReadAuditRequest { filter, subjects, tenant, start, follow: req.follow, merge_period_ms })

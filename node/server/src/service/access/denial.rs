@@ -1,32 +1,34 @@
-//! The message for a denied caller. It depends on the call and the caller's own roles, never on whether a key exists.
+//! The explanation for a denied caller. It depends on the call and the caller's own roles, never on whether a key exists.
 
+use crate::error_detail::Explanation;
 use crate::service::Service;
 use crate::service::auditing::items::KeyNames;
 use claviger_core::name::KeyName;
 use claviger_core::policy::action::{EnableKey, GetSealStatus};
-use claviger_core::policy::{
-    AccessRule, AllowedCallers, Caller, Cluster, DenialReason, Operation, RoleKind, describe_required_right,
-};
+use claviger_core::policy::{AccessRule, AllowedCallers, Caller, Cluster, DenialReason, Operation, RoleKind};
 
 impl Service {
     /// Names the caller, what it asked for, and the right or role that this needs.
-    pub(in crate::service) fn denial_message(&self, caller: &Caller, operation: Operation, keys: &KeyNames) -> String {
-        let identity = caller.id();
+    pub(in crate::service) fn explain_denial(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        keys: &KeyNames,
+    ) -> Explanation {
+        let identity = caller.id().to_string();
         let view = self.ledger.view();
         let opened = self.seal.unsealed_keys().ok();
         let rights = self.authorizer.rights_of(caller, &view, opened.as_deref());
-        let key = caller.key_hash();
 
         match rights.as_ref().ok().and_then(|rights| rights.barred_reason()) {
             Some(DenialReason::Certificate) => {
-                let kind = if caller.has_token() { "credential" } else { "certificate" };
-                return format!("denied: an administrator has denied the {kind} of {identity} with the key hash {key}");
+                let key_hash = caller.key_hash().to_string();
+                return match caller.has_token() {
+                    true => Explanation::CredentialDenied { caller: identity, key_hash },
+                    false => Explanation::CertificateDenied { caller: identity, key_hash },
+                };
             }
-            Some(DenialReason::NeedsCertificate) => {
-                return format!(
-                    "denied: {identity} has a cluster role or administers a tenant, so it needs a certificate"
-                );
-            }
+            Some(DenialReason::NeedsCertificate) => return Explanation::NeedsCertificate { caller: identity },
             _ => {}
         }
 
@@ -48,17 +50,12 @@ impl Service {
         let is_administrator = permit.is_ok_and(|permit| permit.has_role(RoleKind::Administrator));
         let is_excluded = is_for_users && (is_administrator || keys.resource.as_ref().is_some_and(administers_key));
 
-        let key_phrase = match (&keys.resource, &keys.destination) {
-            (Some(key), None) => format!(" for {key}"),
-            (Some(key), Some(to)) => format!(" from {key} to {to}"),
-            (None, _) => String::new(),
-        };
-        let excluded = if is_excluded { ", and an administrator cannot use keys" } else { "" };
-
-        format!(
-            "denied: {identity} may not call {}{key_phrase}: that needs {}{excluded}",
-            operation.as_str(),
-            describe_required_right(operation)
-        )
+        Explanation::MissingRight {
+            caller: identity,
+            operation,
+            key: keys.resource.clone(),
+            destination: keys.destination.clone(),
+            is_excluded,
+        }
     }
 }

@@ -368,21 +368,17 @@ impl RequestContext {
         &self.origin
     }
 
-    /// For a call about keys: a message for `NotFound` or `AlreadyExists` that names the keys.
+    /// For a call about keys: a message for a missing alias, or one for `AlreadyExists` that names the key.
     pub(crate) fn error_message_with_key_name(&self, refused: &InvalidRequest) -> Option<String> {
         let state = self.state.lock();
-        match (refused, &state.keys.names.resource, &state.keys.names.destination) {
-            (InvalidRequest::NotFound, Some(key), None) => Some(format!("refused: there is no key {key}")),
-            (InvalidRequest::NotFound, Some(key), Some(to)) => {
-                Some(format!("refused: there is no key {key}, or no key {to}"))
-            }
-            (InvalidRequest::NotFound, None, _) => match self.operation {
+        match (refused, &state.keys.names.resource) {
+            (InvalidRequest::NotFound, None) => match self.operation {
                 Operation::CreateAlias => Some("refused: the alias's key does not exist".into()),
                 Operation::UpdateAlias => Some("refused: the alias or its new key does not exist".into()),
                 Operation::DeleteAlias => Some("refused: the alias does not exist".into()),
                 _ => None,
             },
-            (InvalidRequest::AlreadyExists, Some(key), _) => {
+            (InvalidRequest::AlreadyExists, Some(key)) => {
                 Some(format!("refused: there is a key {key} already, or an alias with that name"))
             }
             _ => None,

@@ -6,8 +6,8 @@ use super::mark::{MARKS_TENANT_LABEL, WRAPPING_KEY};
 use super::outcome::KeyState;
 use super::plan::{KeyPlan, OldKey};
 use crate::commands::key::transfer::{fetch_wrapping_key, wrap_key};
-use crate::failure::{Failure, find_approval_request};
-use claviger_client::{Client, Error, v1};
+use crate::failure::Failure;
+use claviger_client::{Client, Detail, Error, v1};
 use claviger_core::algorithm::Algorithm;
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::key_wrap::WrapRecipient;
@@ -79,7 +79,7 @@ impl<'a> KeyImporter<'a> {
                     is_changed |= answer.existing_version == 0;
                     key = answer.key.unwrap_or_default();
                 }
-                Err(error) if error.to_string().contains("holds other key material") => {
+                Err(error) if error.detail() == Some(Detail::OtherKeyMaterial) => {
                     matches.insert(number, false);
                     let is_imported = plan.find_existing_version(number).is_some_and(|version| version.imported);
                     return Err(KeyError::Skipped(describe_conflict(&name_versions(&[number]), is_imported)));
@@ -130,11 +130,10 @@ fn choose_creation_seconds(old: &OldKey, here: &v1::Key, number: u32) -> Option<
 }
 
 pub fn find_pending_approval(error: &Error) -> Option<PendingApproval> {
-    let is_limit_reached =
-        matches!(error, Error::Refused { message, .. } if message.contains("that wait for approval"));
+    let is_limit_reached = error.detail() == Some(Detail::TooManyApprovalRequests);
 
-    match find_approval_request(error) {
-        Some(request) => Some(PendingApproval::Request(request.into())),
+    match error.approval_request() {
+        Some(request) => Some(PendingApproval::Request(request)),
         None => is_limit_reached.then_some(PendingApproval::NotRequested),
     }
 }

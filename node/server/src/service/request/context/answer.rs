@@ -2,10 +2,11 @@
 
 use super::{Audited, PendingResponse, RequestContext, records};
 use crate::audit::{AuditLogFailed, ResolvedIntent};
+use crate::error_detail::Explanation;
 use crate::service::{Service, soften_refusal};
 use crate::service_error::ServiceError;
 use claviger_core::audit::OutcomeCode;
-use claviger_core::error::{Error, UnavailableKind, UnavailableReason};
+use claviger_core::error::{Error, InvalidRequest, UnavailableKind, UnavailableReason};
 use claviger_core::{buggify, mutation};
 use claviger_env::runtime;
 use std::time::Duration;
@@ -84,28 +85,36 @@ impl RequestContext {
             other => other,
         });
 
-        let message = match &answer {
-            Err(Error::Denied) => {
-                let keys = self.state.lock().keys.names.clone();
-                self.caller().ok().map(|caller| self.service.denial_message(caller, self.operation, &keys))
-            }
-            Err(Error::InvalidRequest(refused)) => self.error_message_with_key_name(refused),
-            Ok(_) | Err(_) => None,
+        let explanation = answer.as_ref().err().and_then(|error| self.explain(error));
+        let message = match (&explanation, &answer) {
+            (Some(explanation), _) => Some(explanation.to_string()),
+            (None, Err(Error::InvalidRequest(refused))) => self.error_message_with_key_name(refused),
+            (None, _) => None,
         };
 
         let refusal_if_cut_off = answer.as_ref().err().filter(|_| self.is_cut_off()).map(Error::to_string);
 
-        self.audit_answer(answer).await.into_inner().map_err(|error| {
-            let detailed_message = match &error {
-                Error::Denied | Error::InvalidRequest(_) => message,
-                Error::Unavailable(UnavailableReason::CutOff) => {
-                    message.or(refusal_if_cut_off).map(|refusal| format!("{error} ({refusal})"))
-                }
-                // For example, writing the audit record has failed. `message` does not describe that.
-                _ => None,
-            };
-            ServiceError { detailed_message, error }
+        self.audit_answer(answer).await.into_inner().map_err(|error| match error {
+            Error::Denied | Error::InvalidRequest(_) => ServiceError { error, detailed_message: message, explanation },
+            Error::Unavailable(UnavailableReason::CutOff) => {
+                let detailed_message = message.or(refusal_if_cut_off).map(|refusal| format!("{error} ({refusal})"));
+                ServiceError { error, detailed_message, explanation: None }
+            }
+            // For example, writing the audit record has failed. `message` does not describe that.
+            _ => error.into(),
         })
+    }
+
+    fn explain(&self, error: &Error) -> Option<Box<Explanation>> {
+        let keys = self.state.lock().keys.names.clone();
+        let explanation = match error {
+            Error::Denied => self.service.explain_denial(self.caller().ok()?, self.operation, &keys),
+            Error::InvalidRequest(InvalidRequest::NotFound) => {
+                Explanation::KeyNotFound { key: keys.resource?, destination: keys.destination }
+            }
+            _ => return None,
+        };
+        Some(Box::new(explanation))
     }
 
     /// Measures how long the request took until `now`.
