@@ -22,6 +22,7 @@ type API interface {
 	EncryptBatch(ctx context.Context, items []EncryptItem) ([]Result[*pb.EncryptResponse], error)
 	DecryptBatch(ctx context.Context, items []DecryptItem) ([]Result[Secret], error)
 	ReEncryptBatch(ctx context.Context, items []ReEncryptItem) ([]Result[*pb.ReEncryptResponse], error)
+	SignBatch(ctx context.Context, items []SignItem) ([]Result[*pb.SignResponse], error)
 
 	NewEncryptingReader(ctx context.Context, key string, plaintext io.Reader, ec EncryptionContext) (io.Reader, error)
 	NewDecryptingReader(ctx context.Context, key string, ciphertext io.Reader, ec EncryptionContext) (io.Reader, error)
@@ -37,6 +38,7 @@ type API interface {
 	CreateKey(ctx context.Context, request *pb.CreateKeyRequest) (*pb.Key, error)
 	GetKey(ctx context.Context, key string) (*pb.Key, error)
 	RotateKey(ctx context.Context, key string) (*pb.Key, error)
+	DestroyKey(ctx context.Context, key string) (*pb.Key, error)
 	ListKeys(ctx context.Context, tenant string) iter.Seq2[*pb.Key, error]
 	GetPublicKey(ctx context.Context, key string, version uint32) (*pb.GetPublicKeyResponse, error)
 	GetPublicKeySet(ctx context.Context, key string) (string, error)

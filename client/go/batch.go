@@ -31,6 +31,14 @@ type DecryptItem struct {
 	Context    EncryptionContext
 }
 
+// SignItem is one message of [Client.SignBatch].
+type SignItem struct {
+	Key  string
+	Data Secret
+	// Version 0 is the primary one.
+	Version uint32
+}
+
 // Result is the outcome of one item of a batch.
 type Result[T any] struct {
 	Value T
@@ -74,6 +82,19 @@ func (c *Client) ReEncryptBatch(ctx context.Context, items []ReEncryptItem) ([]R
 	})
 }
 
+// SignBatch computes the HMAC or the signature of each item, like [Client.SignVersion]. It splits the items like
+// [Client.EncryptBatch]. An item fails if its key is in an HSM. The cluster needs feature level 10.
+func (c *Client) SignBatch(ctx context.Context, items []SignItem) ([]Result[*pb.SignResponse], error) {
+	requests := make([]*pb.SignVersionRequest, len(items))
+	for i, item := range items {
+		requests[i] = &pb.SignVersionRequest{Name: c.fullKeyName(item.Key), Version: item.Version, Data: present(item.Data)}
+	}
+	return sendInParts(requests, func(part []*pb.SignVersionRequest) ([]Result[*pb.SignResponse], error) {
+		response, err := c.crypto.BatchSign(ctx, &pb.BatchSignRequest{Requests: part})
+		return batchResults(response.GetResults(), func(r *pb.SignResponse) *pb.SignResponse { return r }), err
+	})
+}
+
 // sendInParts fails if a result is missing: callers match items and results by their order.
 func sendInParts[Request proto.Message, T any](requests []Request, send func([]Request) ([]Result[T], error)) ([]Result[T], error) {
 	results := make([]Result[T], 0, len(requests))
@@ -81,7 +102,7 @@ func sendInParts[Request proto.Message, T any](requests []Request, send func([]R
 		rest := requests[len(results):]
 		count := countFitting(rest)
 		if count == 0 {
-			message := fmt.Sprintf("the item has %d bytes, but a plaintext may have 64 KiB: use NewEncryptingReader or NewDecryptingReader", proto.Size(rest[0]))
+			message := fmt.Sprintf("the item has %d bytes, but its data may have 64 KiB: for a file, use NewEncryptingReader or NewDecryptingReader", proto.Size(rest[0]))
 			results = append(results, Result[T]{Err: newError(codes.InvalidArgument, "too_long", message)})
 			continue
 		}

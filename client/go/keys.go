@@ -1,4 +1,4 @@
-// Creating, reading and rotating keys, and their public halves.
+// Creating, reading, rotating and destroying keys, and their public halves.
 
 package claviger
 
@@ -60,6 +60,13 @@ func (c *Client) RotateKey(ctx context.Context, key string) (*pb.Key, error) {
 		case <-time.After(rotationPause):
 		}
 	}
+}
+
+// DestroyKey schedules all versions of a key for destruction, and they stop working immediately. An administrator can restore them
+// until the key's waiting period ends, which is 30 days by default. A second call fails with the reason destroy_scheduled.
+func (c *Client) DestroyKey(ctx context.Context, key string) (*pb.Key, error) {
+	response, err := c.keys.DestroyKeyVersion(ctx, &pb.DestroyKeyVersionRequest{Name: c.fullKeyName(key), AllVersions: true})
+	return response.GetKey(), err
 }
 
 // ListKeys yields the keys of a tenant that the caller may see, and ends after an error. An empty tenant means the configured one.

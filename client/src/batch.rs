@@ -2,12 +2,15 @@
 
 use crate::call::Client;
 use crate::error::Error;
-use claviger_proto::rpc;
-use claviger_proto::v1::{self, batch_decrypt_result, batch_encrypt_result, batch_re_encrypt_result};
+use claviger_proto::v1::{
+    self, batch_decrypt_result, batch_encrypt_result, batch_re_encrypt_result, batch_sign_result,
+};
+use claviger_proto::{message, rpc};
+use prost::Message;
 
 /// Most items in one batch.
 pub const BATCH_ITEMS_MAX: usize = 100;
-/// Most bytes of all plaintexts or ciphertexts in one batch.
+/// Most bytes of all plaintexts, ciphertexts or signed data in one batch.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 
 /// One result for each item, in the order of the items.
@@ -61,6 +64,47 @@ impl Client {
             };
         check_result_count(item_count, batch_response.results.into_iter().map(to_item_result).collect())
     }
+}
+
+impl Client {
+    /// Computes the MAC or the signature of each item, as [`Client::sign_version`]. Takes any number of items, and sends
+    /// them in as many batches as the limits require. Items must not have read options, and their keys must not be in an
+    /// HSM. Needs feature level 10.
+    pub async fn sign_batch(&self, requests: Vec<v1::SignVersionRequest>) -> Result<Each<v1::SignResponse>, Error> {
+        use batch_sign_result::Outcome;
+        let to_item_result = |result: v1::BatchSignResult| match result.outcome.ok_or_else(unreadable_response_error)? {
+            Outcome::Response(response) => Ok(response),
+            Outcome::Error(error) => Err(Error::from_item_error(&error)),
+        };
+
+        let mut results = Vec::with_capacity(requests.len());
+        for requests in split_into_batches(requests) {
+            let item_count = requests.len();
+            let batch_response = self.call(rpc::BatchSign, message!(v1::BatchSignRequest { requests })).await?;
+            let batch_results = batch_response.results.into_iter().map(to_item_result).collect();
+            results.extend(check_result_count(item_count, batch_results)?);
+        }
+        Ok(results)
+    }
+}
+
+fn split_into_batches(requests: Vec<v1::SignVersionRequest>) -> Vec<Vec<v1::SignVersionRequest>> {
+    let mut batches: Vec<Vec<v1::SignVersionRequest>> = Vec::new();
+    let mut batch_bytes = 0;
+    for request in requests {
+        let item_bytes = request.encoded_len();
+        match batches.last_mut() {
+            Some(batch) if batch.len() < BATCH_ITEMS_MAX && batch_bytes + item_bytes <= BATCH_BYTES_MAX => {
+                batch.push(request);
+                batch_bytes += item_bytes;
+            }
+            _ => {
+                batches.push(vec![request]);
+                batch_bytes = item_bytes;
+            }
+        }
+    }
+    batches
 }
 
 /// Fails if an answer is missing: callers match answers and items by their order.

@@ -36,6 +36,10 @@ def to_item(request: Json) -> claviger.Item:
     return claviger.Item(request["name"], data, *options)
 
 
+def to_sign_item(request: Json) -> claviger.SignItem:
+    return claviger.SignItem(request["name"], bytes.fromhex(request["data"]), request.get("version", 0))
+
+
 async def answer(client: Any, request: Json) -> Json:
     op, name, context = request["op"], request.get("name"), request.get("context")
 
@@ -62,6 +66,8 @@ async def answer(client: Any, request: Json) -> Json:
             return {"data": (await call(request["length"])).hex()}
         case "sign":
             return to_json(await call(name, binary("data"), jws=request.get("jws", False)))
+        case "sign_batch":
+            return {"results": [to_json(result) for result in await call(map(to_sign_item, request["items"]))]}
         case "verify":
             return to_json(await call(name, binary("data"), binary("signature"), version=request.get("version", 0)))
         case "public_key":
@@ -72,6 +78,9 @@ async def answer(client: Any, request: Json) -> Json:
             return to_json(await call(name, request.get("algorithm", "AES_256_GCM"), request_id=binary("request_id")))
         case "get_key" | "rotate_key":
             return to_json(await call(name))
+        case "destroy_key":
+            await call(name)
+            return {}
         case "list_keys":
             return {"names": [key.name for key in await call(request["parent"])]}
         case "encrypt_file" | "decrypt_file":

@@ -98,6 +98,7 @@ def test_every_use_of_a_key_works_at_the_learner(cluster: VoterAndLearner, conne
         ("decrypt_batch", {"items": [{"name": KEY, "ciphertext": ciphertext}]}),
         ("generate_data_key", {"name": KEY}),
         ("sign", {"name": SIGNER, "data": TEXT, "jws": True}),
+        ("sign_batch", {"items": [{"name": SIGNER, "data": TEXT}]}),
         ("verify", {"name": SIGNER, "data": TEXT, "signature": signature}),
         ("public_key_set", {"name": SIGNER}),
         ("get_key", {"name": KEY}),

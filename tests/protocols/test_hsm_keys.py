@@ -8,6 +8,8 @@ from pathlib import Path
 
 import hvac
 import pytest
+from claviger.v1 import crypto_pb2 as pb
+from claviger.v1.crypto_pb2_grpc import CryptoStub
 from claviger_tests import APP, DATA, KEYS, P256, b64, new_key_name, refusal, wait_until
 from claviger_tests.aws import AwsCaller
 from claviger_tests.clients import connect_hvac
@@ -328,3 +330,12 @@ def test_a_key_that_is_exportable_under_wrap_needs_its_option_and_is_named(clust
     assert "can export the object of version 1 under wrap" in node.inspect("key", "get", name).stdout
     (line,) = (line for line in json.loads(node.inspect("report", "--output", "json").stdout)["lines"] if line["id"] == "hsm_keys")
     assert f"can export {name} under wrap" in line["finding"]
+
+
+def test_a_batch_refuses_only_the_items_with_keys_in_the_hsm(cluster: HsmCluster):
+    node = cluster.nodes[0]
+    names = node.create_key()["name"], cluster.create_key("hmac_sha256")
+    request = pb.BatchSignRequest(requests=[pb.SignVersionRequest(name=name, data=DATA) for name in names])
+    in_hsm, in_software = CryptoStub(node.channel).BatchSign(request, timeout=60).results
+    assert "call Sign" in in_hsm.error.message
+    assert len(in_software.response.signature) == 32

@@ -44,6 +44,7 @@ def test_a_token_reaches_keys_and_nothing_of_the_cluster(channel: grpc.Channel, 
     # The first message of a connection may be longer than what a stranger may send.
     batch = b"".join(encode_field(1, ENCRYPT + encode_field(2, bytes(60_000))) for _ in range(30))
     assert len(call(channel, token, "Crypto/BatchEncrypt", batch)) > 30 * 60_000
+    assert call(channel, token, "Crypto/BatchSign", encode_field(1, ENCRYPT))
     assert APP.encode() in call(channel, token, "Roles/GetCaller", b"")
     assert call(channel, BytesValue.FromString(call(channel, token, "Credentials/Login", b"")).value.decode())
     for rpc, code in {"Seal/Seal": "UNIMPLEMENTED", "Audit/TailAudit": "UNIMPLEMENTED", "Roles/ListRoles": "PERMISSION_DENIED"}.items():

@@ -2783,9 +2783,10 @@ type SignVersionRequest struct {
 	Data   []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof" json:"data,omitempty"`
 	Digest []byte `protobuf:"bytes,3,opt,name=digest,proto3,oneof" json:"digest,omitempty"`
 	// The key version to sign with. 0 means the primary version.
-	Version       uint32          `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
-	Format        SignatureFormat `protobuf:"varint,5,opt,name=format,proto3,enum=claviger.v1.SignatureFormat" json:"format,omitempty"`
-	Read          *ReadOptions    `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	Version uint32          `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	Format  SignatureFormat `protobuf:"varint,5,opt,name=format,proto3,enum=claviger.v1.SignatureFormat" json:"format,omitempty"`
+	// Leave this unset in a batch item. The batch's own `read` applies to all items.
+	Read          *ReadOptions `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2923,6 +2924,194 @@ func (x *SignResponse) GetRevision() uint64 {
 	return 0
 }
 
+type BatchSignRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Requests      []*SignVersionRequest  `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
+	Read          *ReadOptions           `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchSignRequest) Reset() {
+	*x = BatchSignRequest{}
+	mi := &file_claviger_v1_crypto_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchSignRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchSignRequest) ProtoMessage() {}
+
+func (x *BatchSignRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_crypto_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchSignRequest.ProtoReflect.Descriptor instead.
+func (*BatchSignRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *BatchSignRequest) GetRequests() []*SignVersionRequest {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
+func (x *BatchSignRequest) GetRead() *ReadOptions {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+type BatchSignResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One result for each request, in the same order as the requests.
+	Results []*BatchSignResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	// The revision of the cluster's state that the node used for all results.
+	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchSignResponse) Reset() {
+	*x = BatchSignResponse{}
+	mi := &file_claviger_v1_crypto_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchSignResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchSignResponse) ProtoMessage() {}
+
+func (x *BatchSignResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_crypto_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchSignResponse.ProtoReflect.Descriptor instead.
+func (*BatchSignResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *BatchSignResponse) GetResults() []*BatchSignResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+func (x *BatchSignResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type BatchSignResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Outcome:
+	//
+	//	*BatchSignResult_Response
+	//	*BatchSignResult_Error
+	Outcome       isBatchSignResult_Outcome `protobuf_oneof:"outcome"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchSignResult) Reset() {
+	*x = BatchSignResult{}
+	mi := &file_claviger_v1_crypto_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchSignResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchSignResult) ProtoMessage() {}
+
+func (x *BatchSignResult) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_crypto_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchSignResult.ProtoReflect.Descriptor instead.
+func (*BatchSignResult) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *BatchSignResult) GetOutcome() isBatchSignResult_Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return nil
+}
+
+func (x *BatchSignResult) GetResponse() *SignResponse {
+	if x != nil {
+		if x, ok := x.Outcome.(*BatchSignResult_Response); ok {
+			return x.Response
+		}
+	}
+	return nil
+}
+
+func (x *BatchSignResult) GetError() *ItemError {
+	if x != nil {
+		if x, ok := x.Outcome.(*BatchSignResult_Error); ok {
+			return x.Error
+		}
+	}
+	return nil
+}
+
+type isBatchSignResult_Outcome interface {
+	isBatchSignResult_Outcome()
+}
+
+type BatchSignResult_Response struct {
+	Response *SignResponse `protobuf:"bytes,1,opt,name=response,proto3,oneof"`
+}
+
+type BatchSignResult_Error struct {
+	Error *ItemError `protobuf:"bytes,2,opt,name=error,proto3,oneof"`
+}
+
+func (*BatchSignResult_Response) isBatchSignResult_Outcome() {}
+
+func (*BatchSignResult_Error) isBatchSignResult_Outcome() {}
+
 type VerifyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2939,7 +3128,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_claviger_v1_crypto_proto_msgTypes[38]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2951,7 +3140,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_crypto_proto_msgTypes[38]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2964,7 +3153,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{38}
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VerifyRequest) GetName() string {
@@ -3019,7 +3208,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_claviger_v1_crypto_proto_msgTypes[39]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3220,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_crypto_proto_msgTypes[39]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3233,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{39}
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VerifyResponse) GetVersion() uint32 {
@@ -3075,7 +3264,7 @@ type DecapsulateRequest struct {
 
 func (x *DecapsulateRequest) Reset() {
 	*x = DecapsulateRequest{}
-	mi := &file_claviger_v1_crypto_proto_msgTypes[40]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3276,7 @@ func (x *DecapsulateRequest) String() string {
 func (*DecapsulateRequest) ProtoMessage() {}
 
 func (x *DecapsulateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_crypto_proto_msgTypes[40]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3289,7 @@ func (x *DecapsulateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecapsulateRequest.ProtoReflect.Descriptor instead.
 func (*DecapsulateRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{40}
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DecapsulateRequest) GetName() string {
@@ -3143,7 +3332,7 @@ type DecapsulateResponse struct {
 
 func (x *DecapsulateResponse) Reset() {
 	*x = DecapsulateResponse{}
-	mi := &file_claviger_v1_crypto_proto_msgTypes[41]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3155,7 +3344,7 @@ func (x *DecapsulateResponse) String() string {
 func (*DecapsulateResponse) ProtoMessage() {}
 
 func (x *DecapsulateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_crypto_proto_msgTypes[41]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3168,7 +3357,7 @@ func (x *DecapsulateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecapsulateResponse.ProtoReflect.Descriptor instead.
 func (*DecapsulateResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{41}
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DecapsulateResponse) GetSharedSecret() []byte {
@@ -3208,7 +3397,7 @@ type SignatureScheme struct {
 
 func (x *SignatureScheme) Reset() {
 	*x = SignatureScheme{}
-	mi := &file_claviger_v1_crypto_proto_msgTypes[42]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3220,7 +3409,7 @@ func (x *SignatureScheme) String() string {
 func (*SignatureScheme) ProtoMessage() {}
 
 func (x *SignatureScheme) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_crypto_proto_msgTypes[42]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3233,7 +3422,7 @@ func (x *SignatureScheme) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignatureScheme.ProtoReflect.Descriptor instead.
 func (*SignatureScheme) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{42}
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SignatureScheme) GetPadding() SignaturePadding {
@@ -3267,7 +3456,7 @@ type SignWithOptionsRequest struct {
 
 func (x *SignWithOptionsRequest) Reset() {
 	*x = SignWithOptionsRequest{}
-	mi := &file_claviger_v1_crypto_proto_msgTypes[43]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3279,7 +3468,7 @@ func (x *SignWithOptionsRequest) String() string {
 func (*SignWithOptionsRequest) ProtoMessage() {}
 
 func (x *SignWithOptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_crypto_proto_msgTypes[43]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3292,7 +3481,7 @@ func (x *SignWithOptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignWithOptionsRequest.ProtoReflect.Descriptor instead.
 func (*SignWithOptionsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{43}
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SignWithOptionsRequest) GetRequest() *SignVersionRequest {
@@ -3319,7 +3508,7 @@ type VerifyWithOptionsRequest struct {
 
 func (x *VerifyWithOptionsRequest) Reset() {
 	*x = VerifyWithOptionsRequest{}
-	mi := &file_claviger_v1_crypto_proto_msgTypes[44]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3331,7 +3520,7 @@ func (x *VerifyWithOptionsRequest) String() string {
 func (*VerifyWithOptionsRequest) ProtoMessage() {}
 
 func (x *VerifyWithOptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_crypto_proto_msgTypes[44]
+	mi := &file_claviger_v1_crypto_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3533,7 @@ func (x *VerifyWithOptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyWithOptionsRequest.ProtoReflect.Descriptor instead.
 func (*VerifyWithOptionsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{44}
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *VerifyWithOptionsRequest) GetRequest() *VerifyRequest {
@@ -3558,7 +3747,17 @@ const file_claviger_v1_crypto_proto_rawDesc = "" +
 	"\fSignResponse\x12\x1c\n" +
 	"\tsignature\x18\x01 \x01(\fR\tsignature\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xd3\x01\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"}\n" +
+	"\x10BatchSignRequest\x12;\n" +
+	"\brequests\x18\x01 \x03(\v2\x1f.claviger.v1.SignVersionRequestR\brequests\x12,\n" +
+	"\x04read\x18\x02 \x01(\v2\x18.claviger.v1.ReadOptionsR\x04read\"g\n" +
+	"\x11BatchSignResponse\x126\n" +
+	"\aresults\x18\x01 \x03(\v2\x1c.claviger.v1.BatchSignResultR\aresults\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\x85\x01\n" +
+	"\x0fBatchSignResult\x127\n" +
+	"\bresponse\x18\x01 \x01(\v2\x19.claviger.v1.SignResponseH\x00R\bresponse\x12.\n" +
+	"\x05error\x18\x02 \x01(\v2\x16.claviger.v1.ItemErrorH\x00R\x05errorB\t\n" +
+	"\aoutcome\"\xd3\x01\n" +
 	"\rVerifyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x88\x01\x01\x12\x1b\n" +
@@ -3610,7 +3809,7 @@ const file_claviger_v1_crypto_proto_rawDesc = "" +
 	"SaltLength\x12\x1b\n" +
 	"\x17SALT_LENGTH_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12SALT_LENGTH_DIGEST\x10\x01\x12\x13\n" +
-	"\x0fSALT_LENGTH_MAX\x10\x022\x93\x0e\n" +
+	"\x0fSALT_LENGTH_MAX\x10\x022\xe5\x0e\n" +
 	"\x06Crypto\x12J\n" +
 	"\aEncrypt\x12\x1b.claviger.v1.EncryptRequest\x1a\x1c.claviger.v1.EncryptResponse\"\x04\x88\xc3\x1c\x01\x12J\n" +
 	"\aDecrypt\x12\x1b.claviger.v1.DecryptRequest\x1a\x1c.claviger.v1.DecryptResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
@@ -3627,7 +3826,8 @@ const file_claviger_v1_crypto_proto_rawDesc = "" +
 	"\x12GenerateMessageKey\x12&.claviger.v1.GenerateMessageKeyRequest\x1a'.claviger.v1.GenerateMessageKeyResponse\"\x04\x88\xc3\x1c\x01\x12_\n" +
 	"\x0eOpenMessageKey\x12\".claviger.v1.OpenMessageKeyRequest\x1a#.claviger.v1.OpenMessageKeyResponse\"\x04\x88\xc3\x1c\x01\x12A\n" +
 	"\x04Sign\x12\x18.claviger.v1.SignRequest\x1a\x19.claviger.v1.SignResponse\"\x04\x88\xc3\x1c\x01\x12O\n" +
-	"\vSignVersion\x12\x1f.claviger.v1.SignVersionRequest\x1a\x19.claviger.v1.SignResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
+	"\vSignVersion\x12\x1f.claviger.v1.SignVersionRequest\x1a\x19.claviger.v1.SignResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
+	"\tBatchSign\x12\x1d.claviger.v1.BatchSignRequest\x1a\x1e.claviger.v1.BatchSignResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
 	"\x06Verify\x12\x1a.claviger.v1.VerifyRequest\x1a\x1b.claviger.v1.VerifyResponse\"\x04\x88\xc3\x1c\x01\x12W\n" +
 	"\x0fSignWithOptions\x12#.claviger.v1.SignWithOptionsRequest\x1a\x19.claviger.v1.SignResponse\"\x04\x88\xc3\x1c\x01\x12]\n" +
 	"\x11VerifyWithOptions\x12%.claviger.v1.VerifyWithOptionsRequest\x1a\x1b.claviger.v1.VerifyResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
@@ -3646,7 +3846,7 @@ func file_claviger_v1_crypto_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_crypto_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_claviger_v1_crypto_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_claviger_v1_crypto_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_claviger_v1_crypto_proto_goTypes = []any{
 	(SignatureFormat)(0),                // 0: claviger.v1.SignatureFormat
 	(SignaturePadding)(0),               // 1: claviger.v1.SignaturePadding
@@ -3690,119 +3890,129 @@ var file_claviger_v1_crypto_proto_goTypes = []any{
 	(*SignRequest)(nil),                 // 39: claviger.v1.SignRequest
 	(*SignVersionRequest)(nil),          // 40: claviger.v1.SignVersionRequest
 	(*SignResponse)(nil),                // 41: claviger.v1.SignResponse
-	(*VerifyRequest)(nil),               // 42: claviger.v1.VerifyRequest
-	(*VerifyResponse)(nil),              // 43: claviger.v1.VerifyResponse
-	(*DecapsulateRequest)(nil),          // 44: claviger.v1.DecapsulateRequest
-	(*DecapsulateResponse)(nil),         // 45: claviger.v1.DecapsulateResponse
-	(*SignatureScheme)(nil),             // 46: claviger.v1.SignatureScheme
-	(*SignWithOptionsRequest)(nil),      // 47: claviger.v1.SignWithOptionsRequest
-	(*VerifyWithOptionsRequest)(nil),    // 48: claviger.v1.VerifyWithOptionsRequest
-	(*ContextPair)(nil),                 // 49: claviger.v1.ContextPair
-	(*ReadOptions)(nil),                 // 50: claviger.v1.ReadOptions
-	(*EncryptionContext)(nil),           // 51: claviger.v1.EncryptionContext
-	(*ItemError)(nil),                   // 52: claviger.v1.ItemError
+	(*BatchSignRequest)(nil),            // 42: claviger.v1.BatchSignRequest
+	(*BatchSignResponse)(nil),           // 43: claviger.v1.BatchSignResponse
+	(*BatchSignResult)(nil),             // 44: claviger.v1.BatchSignResult
+	(*VerifyRequest)(nil),               // 45: claviger.v1.VerifyRequest
+	(*VerifyResponse)(nil),              // 46: claviger.v1.VerifyResponse
+	(*DecapsulateRequest)(nil),          // 47: claviger.v1.DecapsulateRequest
+	(*DecapsulateResponse)(nil),         // 48: claviger.v1.DecapsulateResponse
+	(*SignatureScheme)(nil),             // 49: claviger.v1.SignatureScheme
+	(*SignWithOptionsRequest)(nil),      // 50: claviger.v1.SignWithOptionsRequest
+	(*VerifyWithOptionsRequest)(nil),    // 51: claviger.v1.VerifyWithOptionsRequest
+	(*ContextPair)(nil),                 // 52: claviger.v1.ContextPair
+	(*ReadOptions)(nil),                 // 53: claviger.v1.ReadOptions
+	(*EncryptionContext)(nil),           // 54: claviger.v1.EncryptionContext
+	(*ItemError)(nil),                   // 55: claviger.v1.ItemError
 }
 var file_claviger_v1_crypto_proto_depIdxs = []int32{
-	49, // 0: claviger.v1.EncryptRequest.context:type_name -> claviger.v1.ContextPair
-	50, // 1: claviger.v1.EncryptRequest.read:type_name -> claviger.v1.ReadOptions
-	49, // 2: claviger.v1.DecryptRequest.context:type_name -> claviger.v1.ContextPair
-	50, // 3: claviger.v1.DecryptRequest.read:type_name -> claviger.v1.ReadOptions
-	49, // 4: claviger.v1.ReEncryptRequest.context:type_name -> claviger.v1.ContextPair
-	51, // 5: claviger.v1.ReEncryptRequest.new_context:type_name -> claviger.v1.EncryptionContext
-	50, // 6: claviger.v1.ReEncryptRequest.read:type_name -> claviger.v1.ReadOptions
+	52, // 0: claviger.v1.EncryptRequest.context:type_name -> claviger.v1.ContextPair
+	53, // 1: claviger.v1.EncryptRequest.read:type_name -> claviger.v1.ReadOptions
+	52, // 2: claviger.v1.DecryptRequest.context:type_name -> claviger.v1.ContextPair
+	53, // 3: claviger.v1.DecryptRequest.read:type_name -> claviger.v1.ReadOptions
+	52, // 4: claviger.v1.ReEncryptRequest.context:type_name -> claviger.v1.ContextPair
+	54, // 5: claviger.v1.ReEncryptRequest.new_context:type_name -> claviger.v1.EncryptionContext
+	53, // 6: claviger.v1.ReEncryptRequest.read:type_name -> claviger.v1.ReadOptions
 	4,  // 7: claviger.v1.BatchEncryptRequest.requests:type_name -> claviger.v1.EncryptRequest
-	50, // 8: claviger.v1.BatchEncryptRequest.read:type_name -> claviger.v1.ReadOptions
+	53, // 8: claviger.v1.BatchEncryptRequest.read:type_name -> claviger.v1.ReadOptions
 	12, // 9: claviger.v1.BatchEncryptResponse.results:type_name -> claviger.v1.BatchEncryptResult
 	5,  // 10: claviger.v1.BatchEncryptResult.response:type_name -> claviger.v1.EncryptResponse
-	52, // 11: claviger.v1.BatchEncryptResult.error:type_name -> claviger.v1.ItemError
+	55, // 11: claviger.v1.BatchEncryptResult.error:type_name -> claviger.v1.ItemError
 	6,  // 12: claviger.v1.BatchDecryptRequest.requests:type_name -> claviger.v1.DecryptRequest
-	50, // 13: claviger.v1.BatchDecryptRequest.read:type_name -> claviger.v1.ReadOptions
+	53, // 13: claviger.v1.BatchDecryptRequest.read:type_name -> claviger.v1.ReadOptions
 	15, // 14: claviger.v1.BatchDecryptResponse.results:type_name -> claviger.v1.BatchDecryptResult
 	7,  // 15: claviger.v1.BatchDecryptResult.response:type_name -> claviger.v1.DecryptResponse
-	52, // 16: claviger.v1.BatchDecryptResult.error:type_name -> claviger.v1.ItemError
+	55, // 16: claviger.v1.BatchDecryptResult.error:type_name -> claviger.v1.ItemError
 	8,  // 17: claviger.v1.BatchReEncryptRequest.requests:type_name -> claviger.v1.ReEncryptRequest
-	50, // 18: claviger.v1.BatchReEncryptRequest.read:type_name -> claviger.v1.ReadOptions
+	53, // 18: claviger.v1.BatchReEncryptRequest.read:type_name -> claviger.v1.ReadOptions
 	18, // 19: claviger.v1.BatchReEncryptResponse.results:type_name -> claviger.v1.BatchReEncryptResult
 	9,  // 20: claviger.v1.BatchReEncryptResult.response:type_name -> claviger.v1.ReEncryptResponse
-	52, // 21: claviger.v1.BatchReEncryptResult.error:type_name -> claviger.v1.ItemError
+	55, // 21: claviger.v1.BatchReEncryptResult.error:type_name -> claviger.v1.ItemError
 	4,  // 22: claviger.v1.PipelineRequest.encrypt:type_name -> claviger.v1.EncryptRequest
 	6,  // 23: claviger.v1.PipelineRequest.decrypt:type_name -> claviger.v1.DecryptRequest
 	8,  // 24: claviger.v1.PipelineRequest.re_encrypt:type_name -> claviger.v1.ReEncryptRequest
 	5,  // 25: claviger.v1.PipelineResponse.encrypt:type_name -> claviger.v1.EncryptResponse
 	7,  // 26: claviger.v1.PipelineResponse.decrypt:type_name -> claviger.v1.DecryptResponse
 	9,  // 27: claviger.v1.PipelineResponse.re_encrypt:type_name -> claviger.v1.ReEncryptResponse
-	52, // 28: claviger.v1.PipelineResponse.error:type_name -> claviger.v1.ItemError
+	55, // 28: claviger.v1.PipelineResponse.error:type_name -> claviger.v1.ItemError
 	22, // 29: claviger.v1.EncryptStreamRequest.start:type_name -> claviger.v1.EncryptStreamStart
-	49, // 30: claviger.v1.EncryptStreamStart.context:type_name -> claviger.v1.ContextPair
+	52, // 30: claviger.v1.EncryptStreamStart.context:type_name -> claviger.v1.ContextPair
 	24, // 31: claviger.v1.EncryptStreamResponse.started:type_name -> claviger.v1.EncryptStreamStarted
 	26, // 32: claviger.v1.DecryptStreamRequest.start:type_name -> claviger.v1.DecryptStreamStart
-	49, // 33: claviger.v1.DecryptStreamStart.context:type_name -> claviger.v1.ContextPair
+	52, // 33: claviger.v1.DecryptStreamStart.context:type_name -> claviger.v1.ContextPair
 	28, // 34: claviger.v1.DecryptStreamResponse.started:type_name -> claviger.v1.DecryptStreamStarted
-	49, // 35: claviger.v1.GenerateDataKeyRequest.context:type_name -> claviger.v1.ContextPair
-	50, // 36: claviger.v1.GenerateDataKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	49, // 37: claviger.v1.GenerateFileKeyRequest.context:type_name -> claviger.v1.ContextPair
-	50, // 38: claviger.v1.GenerateFileKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	49, // 39: claviger.v1.GenerateMessageKeyRequest.context:type_name -> claviger.v1.ContextPair
-	50, // 40: claviger.v1.GenerateMessageKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	49, // 41: claviger.v1.OpenMessageKeyRequest.context:type_name -> claviger.v1.ContextPair
-	50, // 42: claviger.v1.OpenMessageKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	50, // 43: claviger.v1.SignRequest.read:type_name -> claviger.v1.ReadOptions
+	52, // 35: claviger.v1.GenerateDataKeyRequest.context:type_name -> claviger.v1.ContextPair
+	53, // 36: claviger.v1.GenerateDataKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	52, // 37: claviger.v1.GenerateFileKeyRequest.context:type_name -> claviger.v1.ContextPair
+	53, // 38: claviger.v1.GenerateFileKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	52, // 39: claviger.v1.GenerateMessageKeyRequest.context:type_name -> claviger.v1.ContextPair
+	53, // 40: claviger.v1.GenerateMessageKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	52, // 41: claviger.v1.OpenMessageKeyRequest.context:type_name -> claviger.v1.ContextPair
+	53, // 42: claviger.v1.OpenMessageKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	53, // 43: claviger.v1.SignRequest.read:type_name -> claviger.v1.ReadOptions
 	0,  // 44: claviger.v1.SignVersionRequest.format:type_name -> claviger.v1.SignatureFormat
-	50, // 45: claviger.v1.SignVersionRequest.read:type_name -> claviger.v1.ReadOptions
-	50, // 46: claviger.v1.VerifyRequest.read:type_name -> claviger.v1.ReadOptions
-	50, // 47: claviger.v1.DecapsulateRequest.read:type_name -> claviger.v1.ReadOptions
-	1,  // 48: claviger.v1.SignatureScheme.padding:type_name -> claviger.v1.SignaturePadding
-	2,  // 49: claviger.v1.SignatureScheme.hash:type_name -> claviger.v1.SignatureHash
-	3,  // 50: claviger.v1.SignatureScheme.salt_length:type_name -> claviger.v1.SaltLength
-	40, // 51: claviger.v1.SignWithOptionsRequest.request:type_name -> claviger.v1.SignVersionRequest
-	46, // 52: claviger.v1.SignWithOptionsRequest.scheme:type_name -> claviger.v1.SignatureScheme
-	42, // 53: claviger.v1.VerifyWithOptionsRequest.request:type_name -> claviger.v1.VerifyRequest
-	46, // 54: claviger.v1.VerifyWithOptionsRequest.scheme:type_name -> claviger.v1.SignatureScheme
-	4,  // 55: claviger.v1.Crypto.Encrypt:input_type -> claviger.v1.EncryptRequest
-	6,  // 56: claviger.v1.Crypto.Decrypt:input_type -> claviger.v1.DecryptRequest
-	8,  // 57: claviger.v1.Crypto.ReEncrypt:input_type -> claviger.v1.ReEncryptRequest
-	10, // 58: claviger.v1.Crypto.BatchEncrypt:input_type -> claviger.v1.BatchEncryptRequest
-	13, // 59: claviger.v1.Crypto.BatchDecrypt:input_type -> claviger.v1.BatchDecryptRequest
-	16, // 60: claviger.v1.Crypto.BatchReEncrypt:input_type -> claviger.v1.BatchReEncryptRequest
-	19, // 61: claviger.v1.Crypto.Pipeline:input_type -> claviger.v1.PipelineRequest
-	21, // 62: claviger.v1.Crypto.EncryptStream:input_type -> claviger.v1.EncryptStreamRequest
-	25, // 63: claviger.v1.Crypto.DecryptStream:input_type -> claviger.v1.DecryptStreamRequest
-	29, // 64: claviger.v1.Crypto.GenerateDataKey:input_type -> claviger.v1.GenerateDataKeyRequest
-	31, // 65: claviger.v1.Crypto.GenerateRandomBytes:input_type -> claviger.v1.GenerateRandomBytesRequest
-	33, // 66: claviger.v1.Crypto.GenerateFileKey:input_type -> claviger.v1.GenerateFileKeyRequest
-	35, // 67: claviger.v1.Crypto.GenerateMessageKey:input_type -> claviger.v1.GenerateMessageKeyRequest
-	37, // 68: claviger.v1.Crypto.OpenMessageKey:input_type -> claviger.v1.OpenMessageKeyRequest
-	39, // 69: claviger.v1.Crypto.Sign:input_type -> claviger.v1.SignRequest
-	40, // 70: claviger.v1.Crypto.SignVersion:input_type -> claviger.v1.SignVersionRequest
-	42, // 71: claviger.v1.Crypto.Verify:input_type -> claviger.v1.VerifyRequest
-	47, // 72: claviger.v1.Crypto.SignWithOptions:input_type -> claviger.v1.SignWithOptionsRequest
-	48, // 73: claviger.v1.Crypto.VerifyWithOptions:input_type -> claviger.v1.VerifyWithOptionsRequest
-	44, // 74: claviger.v1.Crypto.Decapsulate:input_type -> claviger.v1.DecapsulateRequest
-	5,  // 75: claviger.v1.Crypto.Encrypt:output_type -> claviger.v1.EncryptResponse
-	7,  // 76: claviger.v1.Crypto.Decrypt:output_type -> claviger.v1.DecryptResponse
-	9,  // 77: claviger.v1.Crypto.ReEncrypt:output_type -> claviger.v1.ReEncryptResponse
-	11, // 78: claviger.v1.Crypto.BatchEncrypt:output_type -> claviger.v1.BatchEncryptResponse
-	14, // 79: claviger.v1.Crypto.BatchDecrypt:output_type -> claviger.v1.BatchDecryptResponse
-	17, // 80: claviger.v1.Crypto.BatchReEncrypt:output_type -> claviger.v1.BatchReEncryptResponse
-	20, // 81: claviger.v1.Crypto.Pipeline:output_type -> claviger.v1.PipelineResponse
-	23, // 82: claviger.v1.Crypto.EncryptStream:output_type -> claviger.v1.EncryptStreamResponse
-	27, // 83: claviger.v1.Crypto.DecryptStream:output_type -> claviger.v1.DecryptStreamResponse
-	30, // 84: claviger.v1.Crypto.GenerateDataKey:output_type -> claviger.v1.GenerateDataKeyResponse
-	32, // 85: claviger.v1.Crypto.GenerateRandomBytes:output_type -> claviger.v1.GenerateRandomBytesResponse
-	34, // 86: claviger.v1.Crypto.GenerateFileKey:output_type -> claviger.v1.GenerateFileKeyResponse
-	36, // 87: claviger.v1.Crypto.GenerateMessageKey:output_type -> claviger.v1.GenerateMessageKeyResponse
-	38, // 88: claviger.v1.Crypto.OpenMessageKey:output_type -> claviger.v1.OpenMessageKeyResponse
-	41, // 89: claviger.v1.Crypto.Sign:output_type -> claviger.v1.SignResponse
-	41, // 90: claviger.v1.Crypto.SignVersion:output_type -> claviger.v1.SignResponse
-	43, // 91: claviger.v1.Crypto.Verify:output_type -> claviger.v1.VerifyResponse
-	41, // 92: claviger.v1.Crypto.SignWithOptions:output_type -> claviger.v1.SignResponse
-	43, // 93: claviger.v1.Crypto.VerifyWithOptions:output_type -> claviger.v1.VerifyResponse
-	45, // 94: claviger.v1.Crypto.Decapsulate:output_type -> claviger.v1.DecapsulateResponse
-	75, // [75:95] is the sub-list for method output_type
-	55, // [55:75] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	53, // 45: claviger.v1.SignVersionRequest.read:type_name -> claviger.v1.ReadOptions
+	40, // 46: claviger.v1.BatchSignRequest.requests:type_name -> claviger.v1.SignVersionRequest
+	53, // 47: claviger.v1.BatchSignRequest.read:type_name -> claviger.v1.ReadOptions
+	44, // 48: claviger.v1.BatchSignResponse.results:type_name -> claviger.v1.BatchSignResult
+	41, // 49: claviger.v1.BatchSignResult.response:type_name -> claviger.v1.SignResponse
+	55, // 50: claviger.v1.BatchSignResult.error:type_name -> claviger.v1.ItemError
+	53, // 51: claviger.v1.VerifyRequest.read:type_name -> claviger.v1.ReadOptions
+	53, // 52: claviger.v1.DecapsulateRequest.read:type_name -> claviger.v1.ReadOptions
+	1,  // 53: claviger.v1.SignatureScheme.padding:type_name -> claviger.v1.SignaturePadding
+	2,  // 54: claviger.v1.SignatureScheme.hash:type_name -> claviger.v1.SignatureHash
+	3,  // 55: claviger.v1.SignatureScheme.salt_length:type_name -> claviger.v1.SaltLength
+	40, // 56: claviger.v1.SignWithOptionsRequest.request:type_name -> claviger.v1.SignVersionRequest
+	49, // 57: claviger.v1.SignWithOptionsRequest.scheme:type_name -> claviger.v1.SignatureScheme
+	45, // 58: claviger.v1.VerifyWithOptionsRequest.request:type_name -> claviger.v1.VerifyRequest
+	49, // 59: claviger.v1.VerifyWithOptionsRequest.scheme:type_name -> claviger.v1.SignatureScheme
+	4,  // 60: claviger.v1.Crypto.Encrypt:input_type -> claviger.v1.EncryptRequest
+	6,  // 61: claviger.v1.Crypto.Decrypt:input_type -> claviger.v1.DecryptRequest
+	8,  // 62: claviger.v1.Crypto.ReEncrypt:input_type -> claviger.v1.ReEncryptRequest
+	10, // 63: claviger.v1.Crypto.BatchEncrypt:input_type -> claviger.v1.BatchEncryptRequest
+	13, // 64: claviger.v1.Crypto.BatchDecrypt:input_type -> claviger.v1.BatchDecryptRequest
+	16, // 65: claviger.v1.Crypto.BatchReEncrypt:input_type -> claviger.v1.BatchReEncryptRequest
+	19, // 66: claviger.v1.Crypto.Pipeline:input_type -> claviger.v1.PipelineRequest
+	21, // 67: claviger.v1.Crypto.EncryptStream:input_type -> claviger.v1.EncryptStreamRequest
+	25, // 68: claviger.v1.Crypto.DecryptStream:input_type -> claviger.v1.DecryptStreamRequest
+	29, // 69: claviger.v1.Crypto.GenerateDataKey:input_type -> claviger.v1.GenerateDataKeyRequest
+	31, // 70: claviger.v1.Crypto.GenerateRandomBytes:input_type -> claviger.v1.GenerateRandomBytesRequest
+	33, // 71: claviger.v1.Crypto.GenerateFileKey:input_type -> claviger.v1.GenerateFileKeyRequest
+	35, // 72: claviger.v1.Crypto.GenerateMessageKey:input_type -> claviger.v1.GenerateMessageKeyRequest
+	37, // 73: claviger.v1.Crypto.OpenMessageKey:input_type -> claviger.v1.OpenMessageKeyRequest
+	39, // 74: claviger.v1.Crypto.Sign:input_type -> claviger.v1.SignRequest
+	40, // 75: claviger.v1.Crypto.SignVersion:input_type -> claviger.v1.SignVersionRequest
+	42, // 76: claviger.v1.Crypto.BatchSign:input_type -> claviger.v1.BatchSignRequest
+	45, // 77: claviger.v1.Crypto.Verify:input_type -> claviger.v1.VerifyRequest
+	50, // 78: claviger.v1.Crypto.SignWithOptions:input_type -> claviger.v1.SignWithOptionsRequest
+	51, // 79: claviger.v1.Crypto.VerifyWithOptions:input_type -> claviger.v1.VerifyWithOptionsRequest
+	47, // 80: claviger.v1.Crypto.Decapsulate:input_type -> claviger.v1.DecapsulateRequest
+	5,  // 81: claviger.v1.Crypto.Encrypt:output_type -> claviger.v1.EncryptResponse
+	7,  // 82: claviger.v1.Crypto.Decrypt:output_type -> claviger.v1.DecryptResponse
+	9,  // 83: claviger.v1.Crypto.ReEncrypt:output_type -> claviger.v1.ReEncryptResponse
+	11, // 84: claviger.v1.Crypto.BatchEncrypt:output_type -> claviger.v1.BatchEncryptResponse
+	14, // 85: claviger.v1.Crypto.BatchDecrypt:output_type -> claviger.v1.BatchDecryptResponse
+	17, // 86: claviger.v1.Crypto.BatchReEncrypt:output_type -> claviger.v1.BatchReEncryptResponse
+	20, // 87: claviger.v1.Crypto.Pipeline:output_type -> claviger.v1.PipelineResponse
+	23, // 88: claviger.v1.Crypto.EncryptStream:output_type -> claviger.v1.EncryptStreamResponse
+	27, // 89: claviger.v1.Crypto.DecryptStream:output_type -> claviger.v1.DecryptStreamResponse
+	30, // 90: claviger.v1.Crypto.GenerateDataKey:output_type -> claviger.v1.GenerateDataKeyResponse
+	32, // 91: claviger.v1.Crypto.GenerateRandomBytes:output_type -> claviger.v1.GenerateRandomBytesResponse
+	34, // 92: claviger.v1.Crypto.GenerateFileKey:output_type -> claviger.v1.GenerateFileKeyResponse
+	36, // 93: claviger.v1.Crypto.GenerateMessageKey:output_type -> claviger.v1.GenerateMessageKeyResponse
+	38, // 94: claviger.v1.Crypto.OpenMessageKey:output_type -> claviger.v1.OpenMessageKeyResponse
+	41, // 95: claviger.v1.Crypto.Sign:output_type -> claviger.v1.SignResponse
+	41, // 96: claviger.v1.Crypto.SignVersion:output_type -> claviger.v1.SignResponse
+	43, // 97: claviger.v1.Crypto.BatchSign:output_type -> claviger.v1.BatchSignResponse
+	46, // 98: claviger.v1.Crypto.Verify:output_type -> claviger.v1.VerifyResponse
+	41, // 99: claviger.v1.Crypto.SignWithOptions:output_type -> claviger.v1.SignResponse
+	46, // 100: claviger.v1.Crypto.VerifyWithOptions:output_type -> claviger.v1.VerifyResponse
+	48, // 101: claviger.v1.Crypto.Decapsulate:output_type -> claviger.v1.DecapsulateResponse
+	81, // [81:102] is the sub-list for method output_type
+	60, // [60:81] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_crypto_proto_init() }
@@ -3852,14 +4062,18 @@ func file_claviger_v1_crypto_proto_init() {
 	}
 	file_claviger_v1_crypto_proto_msgTypes[35].OneofWrappers = []any{}
 	file_claviger_v1_crypto_proto_msgTypes[36].OneofWrappers = []any{}
-	file_claviger_v1_crypto_proto_msgTypes[38].OneofWrappers = []any{}
+	file_claviger_v1_crypto_proto_msgTypes[40].OneofWrappers = []any{
+		(*BatchSignResult_Response)(nil),
+		(*BatchSignResult_Error)(nil),
+	}
+	file_claviger_v1_crypto_proto_msgTypes[41].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_crypto_proto_rawDesc), len(file_claviger_v1_crypto_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   45,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

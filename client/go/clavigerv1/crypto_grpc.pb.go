@@ -37,6 +37,7 @@ const (
 	Crypto_OpenMessageKey_FullMethodName      = "/claviger.v1.Crypto/OpenMessageKey"
 	Crypto_Sign_FullMethodName                = "/claviger.v1.Crypto/Sign"
 	Crypto_SignVersion_FullMethodName         = "/claviger.v1.Crypto/SignVersion"
+	Crypto_BatchSign_FullMethodName           = "/claviger.v1.Crypto/BatchSign"
 	Crypto_Verify_FullMethodName              = "/claviger.v1.Crypto/Verify"
 	Crypto_SignWithOptions_FullMethodName     = "/claviger.v1.Crypto/SignWithOptions"
 	Crypto_VerifyWithOptions_FullMethodName   = "/claviger.v1.Crypto/VerifyWithOptions"
@@ -127,6 +128,10 @@ type CryptoClient interface {
 	// Works like Sign, but lets you choose the key version and the signature format. You can choose any enabled version from
 	// `min_decrypt_version` up to the primary version. Needs feature level 7.
 	SignVersion(ctx context.Context, in *SignVersionRequest, opts ...grpc.CallOption) (*SignResponse, error)
+	// Computes 1 to 100 HMACs or signatures, over up to 3 MiB of data in total. Each item works like SignVersion, and needs the right
+	// `sign`. Results and errors work as in BatchEncrypt. An item whose key is in an HSM fails with FAILED_PRECONDITION: use
+	// SignVersion for such a key. Needs feature level 10.
+	BatchSign(ctx context.Context, in *BatchSignRequest, opts ...grpc.CallOption) (*BatchSignResponse, error)
 	// Verifies a signature or an HMAC. The call returns OK only if the signature or HMAC is valid. An invalid one fails with
 	// INVALID_ARGUMENT and the reason `bad_signature`.
 	Verify(ctx context.Context, in *VerifyRequest, opts ...grpc.CallOption) (*VerifyResponse, error)
@@ -315,6 +320,16 @@ func (c *cryptoClient) SignVersion(ctx context.Context, in *SignVersionRequest, 
 	return out, nil
 }
 
+func (c *cryptoClient) BatchSign(ctx context.Context, in *BatchSignRequest, opts ...grpc.CallOption) (*BatchSignResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BatchSignResponse)
+	err := c.cc.Invoke(ctx, Crypto_BatchSign_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *cryptoClient) Verify(ctx context.Context, in *VerifyRequest, opts ...grpc.CallOption) (*VerifyResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(VerifyResponse)
@@ -439,6 +454,10 @@ type CryptoServer interface {
 	// Works like Sign, but lets you choose the key version and the signature format. You can choose any enabled version from
 	// `min_decrypt_version` up to the primary version. Needs feature level 7.
 	SignVersion(context.Context, *SignVersionRequest) (*SignResponse, error)
+	// Computes 1 to 100 HMACs or signatures, over up to 3 MiB of data in total. Each item works like SignVersion, and needs the right
+	// `sign`. Results and errors work as in BatchEncrypt. An item whose key is in an HSM fails with FAILED_PRECONDITION: use
+	// SignVersion for such a key. Needs feature level 10.
+	BatchSign(context.Context, *BatchSignRequest) (*BatchSignResponse, error)
 	// Verifies a signature or an HMAC. The call returns OK only if the signature or HMAC is valid. An invalid one fails with
 	// INVALID_ARGUMENT and the reason `bad_signature`.
 	Verify(context.Context, *VerifyRequest) (*VerifyResponse, error)
@@ -505,6 +524,9 @@ func (UnimplementedCryptoServer) Sign(context.Context, *SignRequest) (*SignRespo
 }
 func (UnimplementedCryptoServer) SignVersion(context.Context, *SignVersionRequest) (*SignResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SignVersion not implemented")
+}
+func (UnimplementedCryptoServer) BatchSign(context.Context, *BatchSignRequest) (*BatchSignResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BatchSign not implemented")
 }
 func (UnimplementedCryptoServer) Verify(context.Context, *VerifyRequest) (*VerifyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Verify not implemented")
@@ -794,6 +816,24 @@ func _Crypto_SignVersion_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Crypto_BatchSign_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BatchSignRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CryptoServer).BatchSign(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Crypto_BatchSign_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CryptoServer).BatchSign(ctx, req.(*BatchSignRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Crypto_Verify_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(VerifyRequest)
 	if err := dec(in); err != nil {
@@ -924,6 +964,10 @@ var Crypto_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SignVersion",
 			Handler:    _Crypto_SignVersion_Handler,
+		},
+		{
+			MethodName: "BatchSign",
+			Handler:    _Crypto_BatchSign_Handler,
 		},
 		{
 			MethodName: "Verify",

@@ -2354,7 +2354,7 @@ const file_claviger_v1_objects_proto_rawDesc = "" +
 	"EncryptRaw\x12\x1e.claviger.v1.EncryptRawRequest\x1a\x1f.claviger.v1.EncryptRawResponse\"\x04\x88\xc3\x1c\x01\x12S\n" +
 	"\n" +
 	"DecryptRaw\x12\x1e.claviger.v1.DecryptRawRequest\x1a\x1f.claviger.v1.DecryptRawResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
-	"\x06MacRaw\x12\x1a.claviger.v1.MacRawRequest\x1a\x1b.claviger.v1.MacRawResponse\"\x04\x88\xc3\x1c\x01b\x06proto3"
+	"\x06MacRaw\x12\x1a.claviger.v1.MacRawRequest\x1a\x1b.claviger.v1.MacRawResponse\"\x04\x88\xc3\x1c\x01B\x18Z\x16claviger/v1;clavigerv1b\x06proto3"
 
 var (
 	file_claviger_v1_objects_proto_rawDescOnce sync.Once

@@ -96,6 +96,8 @@ func run(ctx context.Context, client *claviger.Client, r request) (answer, error
 			return signatureAnswer(client.SignJWS(ctx, r.Name, 0, r.Data))
 		}
 		return signatureAnswer(client.Sign(ctx, r.Name, r.Data))
+	case "sign_batch":
+		return runBatch(ctx, r.Items, request.signItem, client.SignBatch, signatureFields)
 	case "verify":
 		return answer{}, client.Verify(ctx, r.Name, r.Version, r.Data, r.Signature)
 	case "public_key":
@@ -111,6 +113,9 @@ func run(ctx context.Context, client *claviger.Client, r request) (answer, error
 		return keyAnswer(client.GetKey(ctx, r.Name))
 	case "rotate_key":
 		return keyAnswer(client.RotateKey(ctx, r.Name))
+	case "destroy_key":
+		_, err := client.DestroyKey(ctx, r.Name)
+		return answer{}, err
 	case "list_keys":
 		names := []string{}
 		for key, err := range client.ListKeys(ctx, r.Parent) {
@@ -145,6 +150,10 @@ func (r request) reEncryptItem() claviger.ReEncryptItem {
 	return claviger.ReEncryptItem{Key: r.Name, Ciphertext: r.Ciphertext, Context: r.Context, Destination: r.Destination, NewContext: r.NewContext}
 }
 
+func (r request) signItem() claviger.SignItem {
+	return claviger.SignItem{Key: r.Name, Data: []byte(r.Data), Version: r.Version}
+}
+
 func runBatch[Item, Value any](ctx context.Context, requests []request, toItem func(request) Item,
 	batch func(context.Context, []Item) ([]claviger.Result[Value], error), toAnswer func(Value) answer) (answer, error) {
 	var items []Item
@@ -173,7 +182,11 @@ func plaintextAnswer(plaintext claviger.Secret) answer {
 }
 
 func signatureAnswer(response *pb.SignResponse, err error) (answer, error) {
-	return answer{"signature": hexBytes(response.GetSignature()), "version": response.GetVersion()}, err
+	return signatureFields(response), err
+}
+
+func signatureFields(response *pb.SignResponse) answer {
+	return answer{"signature": hexBytes(response.GetSignature()), "version": response.GetVersion()}
 }
 
 func keyAnswer(key *pb.Key, err error) (answer, error) {

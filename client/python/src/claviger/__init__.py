@@ -1,7 +1,7 @@
 """The client of Claviger, a replicated key store. Begin with `Client`, or with `AsyncClient` under asyncio."""
 
 from . import _fork  # noqa: F401 (must come before any import of grpc)
-from ._batches import Item
+from ._batches import Item, SignItem
 from ._blocking import Client
 from ._client import AsyncClient, DataKey
 from ._config import Config
@@ -21,5 +21,6 @@ __all__ = [
     "Error",
     "Item",
     "RefusedError",
+    "SignItem",
     "UnavailableError",
 ]

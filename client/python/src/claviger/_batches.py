@@ -44,6 +44,15 @@ class Item:
         return self.name
 
 
+@dataclass(frozen=True)
+class SignItem:
+    """One message of `sign_batch`. `version` 0 means the primary version."""
+
+    key: str
+    data: bytes = field(repr=False)
+    version: int = 0
+
+
 def split_batch(items: Iterable[Message]) -> Iterator[tuple[list[Message], int]]:
     """Yields each part with its size in bytes. An item above the limit is a part of its own.
 

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from ._batches import BATCH_BYTES_MAX, Context, Item, split_batch
+from ._batches import BATCH_BYTES_MAX, Context, Item, SignItem, split_batch
 from ._cluster import CallOptions, Cluster
 from ._config import DEADLINE_SECONDS_MAX, Config, StrPath
 from ._errors import BrokenError, Error, RefusedError, from_item_error
@@ -182,6 +182,17 @@ class AsyncClient:
         form = crypto.SIGNATURE_FORMAT_JWS if jws else crypto.SIGNATURE_FORMAT_DER
         return await self._call(crypto.SignVersionRequest(version=version, format=form, **fields), crypto.SignResponse)
 
+    async def sign_batch(self, items: Iterable[SignItem]) -> list[crypto.SignResponse | Error]:
+        """Computes the HMAC or the signature of any number of items. A failed item has its error in its place.
+
+        An item fails if its key is in an HSM. The cluster needs feature level 10.
+        """
+        requests = [
+            crypto.SignVersionRequest(name=self._full_name(item.key), data=_bytes(item.data), version=item.version)
+            for item in items
+        ]
+        return await self._call_batch(requests, crypto.BatchSignRequest, crypto.BatchSignResponse)
+
     async def sign_jwt(
         self, name: str, claims: Mapping[str, object], *, headers: Mapping[str, object] | None = None
     ) -> str:
@@ -285,6 +296,15 @@ class AsyncClient:
                     raise
             await self._transport.wait([], _ROTATION_PAUSE_SECONDS)
 
+    async def destroy_key(self, name: str) -> keys.Key:
+        """Schedules all versions for destruction. They stop working immediately.
+
+        An administrator can restore them until the key's waiting period ends, which is 30 days by default.
+        A second call is refused with `destroy_scheduled`.
+        """
+        request = keys.DestroyKeyVersionRequest(name=self._full_name(name), all_versions=True)
+        return (await self._call(request, keys.DestroyKeyVersionResponse)).key
+
     async def encrypt_stream(self, name: str, source: Source, destination: Destination, context: Context = None) -> int:
         """Encrypts a blocking binary file of any size in this process, and returns the key's version."""
         key: crypto.GenerateFileKeyResponse | crypto.GenerateMessageKeyResponse
@@ -350,7 +370,7 @@ class AsyncClient:
         timed = self._start_timeout()
         for part, part_bytes in split_batch(items):
             if part_bytes > BATCH_BYTES_MAX:
-                results.append(RefusedError("an item holds up to 64 KiB of plaintext: use a stream", "too_long"))
+                results.append(RefusedError("an item holds up to 64 KiB of data: for a file, use a stream", "too_long"))
             else:
                 results += await timed._call_part(request_type(requests=part), response_type)
         return results

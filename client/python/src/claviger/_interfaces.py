@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Protocol
 
-from ._batches import Context, Item
+from ._batches import Context, Item, SignItem
 from ._client import DataKey
 from ._errors import Error
 from .v1 import crypto_pb2 as crypto
@@ -39,6 +39,8 @@ class Crypto(Protocol):
     def sign(
         self, name: str, data: bytes, *, version: int = 0, prehashed: bool = False, jws: bool = False
     ) -> crypto.SignResponse: ...
+
+    def sign_batch(self, items: Iterable[SignItem]) -> list[crypto.SignResponse | Error]: ...
 
     def sign_jwt(
         self, name: str, claims: Mapping[str, object], *, headers: Mapping[str, object] | None = None
@@ -81,6 +83,8 @@ class AsyncCrypto(Protocol):
     async def sign(
         self, name: str, data: bytes, *, version: int = 0, prehashed: bool = False, jws: bool = False
     ) -> crypto.SignResponse: ...
+
+    async def sign_batch(self, items: Iterable[SignItem]) -> list[crypto.SignResponse | Error]: ...
 
     async def sign_jwt(
         self, name: str, claims: Mapping[str, object], *, headers: Mapping[str, object] | None = None

@@ -186,6 +186,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(BatchEncrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
     new_rule(BatchDecrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
     new_rule(BatchReEncrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
+    new_rule(BatchSign, AllowedStates::Open, AllowedCallers::KeyUsers),
     new_rule(Pipeline, AllowedStates::Open, AllowedCallers::KeyUsers),
     new_rule(EncryptStream, AllowedStates::Open, AllowedCallers::Users(GrantUse::Encrypt)),
     new_rule(DecryptStream, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),

@@ -321,6 +321,7 @@ operations! {
     131 Keys         UpdateKeyPolicy        Cluster,    9 UpdateTenant,        Approvable     Other;
     132 Keys         ForceRotateKey         KeyName,    9 RotateKey,           SecurityKey    Other;
     133 Keys         ConfirmHsmBackup       KeyName,    9 EnableKeyVersion,    Unguarded      Other;
+    134 Crypto       BatchSign              Cluster,    10 Sign,               Unguarded      Other;
 }
 
 /// The highest number that 0.1.0 reads.

@@ -68,7 +68,7 @@ fn allowed_operation_names(rights: &Rights, seal: NodeSealState) -> String {
         GetSealStatus GetClusterStatus Initialize AbandonInitialize BeginUnseal GetCeremony OfferShare SealNode SealAll
         RotateRoot AddSlot ListSlots RemoveSlot RequireSlots RotateBarrier ListShares ListTranscripts ProveShare BeginResharing GetResharing ConsentToResharing TransferLeader CreateJoinTicket SetMemberRole RetireMember SaveSnapshot ConfirmSnapshot BeginRecovery GetRecovery ConsentToRecovery
         RestoreSnapshot SetRole DeleteRole DenyCertificate AllowCertificate GetRole ListRoles ListDeniedCertificates TailAudit GetAuditHead ListApprovals ApproveRequest SetApprovalPolicy WithdrawRequest
-        ListSecurityKeys AddSecurityKey RemoveSecurityKey ReplaceSecurityKeys SetSecurityKeyPolicy ListTenants BatchEncrypt BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes)
+        ListSecurityKeys AddSecurityKey RemoveSecurityKey ReplaceSecurityKeys SetSecurityKeyPolicy ListTenants BatchEncrypt BatchDecrypt BatchReEncrypt BatchSign Pipeline GenerateRandomBytes)
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn key_user_can_use_and_see_only_granted_keys() {
         allowed_operation_names(&rights, NodeSealState::Open),
         "GetKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey GenerateFileKey OpenMessageKey Decapsulate GetPublicKey GetPublicKeySet ListKeys GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery \
          ConsentToRecovery BatchEncrypt \
-         BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes"
+         BatchDecrypt BatchReEncrypt BatchSign Pipeline GenerateRandomBytes"
     );
     let foreign: KeyName = "tenants/other/keys/invoices".parse().unwrap();
     assert!(authorize::<Encrypt>(&rights, foreign.clone(), NodeSealState::Open).is_err());
@@ -194,7 +194,7 @@ fn administrators_never_use_keys() {
     assert!(cluster.try_permit_for::<EncryptStream>(ADMIN, acme_key_name("invoices")).is_err());
     assert!(cluster.try_permit_for::<DecryptStream>(ADMIN, acme_key_name("invoices")).is_err());
     let in_bulk = allowed!(&cluster.read_caller_rights(&test_caller(ADMIN)), NodeSealState::Open;
-        ;; BatchEncrypt BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes);
+        ;; BatchEncrypt BatchDecrypt BatchReEncrypt BatchSign Pipeline GenerateRandomBytes);
     assert_eq!(in_bulk, "");
 }
 

@@ -31,6 +31,7 @@ implement_service! {
             parse_open_message_key => service.generate_or_open_message_key => open_message_key_response;
         Sign sign: parse_sign => service.sign => sign_response;
         SignVersion sign_version: parse_sign_version => service.sign_version => sign_response;
+        BatchSign batch_sign: parse_batch_sign => service.batch_sign => batch_sign_response;
         SignWithOptions sign_with_options: parse_sign_with_options => service.sign_version => sign_response;
         VerifyWithOptions verify_with_options:
             parse_verify_with_options => service.verify(req, signed) => verify_response;

@@ -139,6 +139,7 @@ pub(crate) fn fuzz_batches_and_streams(bytes: &[u8]) {
     }
     let _ = decode_and_convert(bytes, convert::parse_batch_decrypt);
     let _ = decode_and_convert(bytes, convert::parse_batch_re_encrypt);
+    let _ = decode_and_convert(bytes, convert::parse_batch_sign);
     if let Some((given, item)) = decode_and_convert::<v1::PipelineRequest, _>(bytes, convert_pipeline_item_twice) {
         let same = matches!(
             (given.ask, &item.req),

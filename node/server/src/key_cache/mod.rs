@@ -18,7 +18,7 @@ pub use hsm_keys::{DerivationRequest, DerivationResult, FetchedKey, HsmMessageKe
 pub use private_keys::{
     ExportedKeyVersion, PublicKey, PublicKeySet, SignatureEncoding, Signing, SigningState, VersionedSignature,
     build_jwks_of_usable_versions, decapsulate, export_key_version, public_key, sign_with_chosen_version,
-    sign_with_primary_version, unwrap_imported_key, verify,
+    sign_with_primary_version, sign_without_hsm, unwrap_imported_key, verify,
 };
 
 use crate::seal::UnsealedKeys;

@@ -26,6 +26,17 @@ pub enum SignatureEncoding {
     Jws,
 }
 
+impl SignatureEncoding {
+    pub fn encode(self, algorithm: Algorithm, der: Vec<u8>) -> Result<Vec<u8>, InternalError> {
+        match self {
+            SignatureEncoding::Der => Ok(der),
+            SignatureEncoding::Jws => {
+                jose::signature_to_jws(algorithm, &der).ok_or(InternalError("a signature is not in DER"))
+            }
+        }
+    }
+}
+
 pub struct PublicKeySet {
     /// JSON (RFC 7517 §5).
     pub jwks: String,
@@ -79,6 +90,29 @@ pub fn sign_with_chosen_version(
     version: u32,
 ) -> Result<Signing, Error> {
     sign(access, permit.key_name(), input, version)
+}
+
+/// For the items of a batch, which cannot wait for an HSM one by one.
+pub fn sign_without_hsm(
+    access: &KeyAccess<'_>,
+    permit: Permit<SignVersion>,
+    input: (&SignInput, SignatureScheme),
+    version: u32,
+    encoding: SignatureEncoding,
+) -> Result<VersionedSignature, Error> {
+    const IN_HSM: InvalidRequest =
+        InvalidRequest::FailedPrecondition("a batch cannot sign with a key in an HSM; call Sign for each message");
+
+    // Checked first, so that the refusal does not count as a use of the key.
+    if access.key_for_purpose(permit.key_name(), Purpose::Sign)?.record.is_in_hsm() {
+        return Err(IN_HSM.into());
+    }
+
+    let Signing { algorithm, version, state } = sign(access, permit.key_name(), input, version)?;
+    match state {
+        SigningState::Signed(der) => Ok(VersionedSignature { signature: encoding.encode(algorithm, der)?, version }),
+        SigningState::NeedsHsm(..) => Err(IN_HSM.into()),
+    }
 }
 
 /// The caller's right to the key must be checked first.

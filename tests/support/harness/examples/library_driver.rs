@@ -61,6 +61,11 @@ impl Request {
         }
     }
 
+    fn to_sign_version(&self) -> v1::SignVersionRequest {
+        let (name, data) = (self.name.clone(), Some(from_hex(&self.data)));
+        v1::SignVersionRequest { name, data, version: self.version, ..Default::default() }
+    }
+
     fn to_create_key(&self) -> v1::CreateKeyRequest {
         let algorithm = self.algorithm.as_deref().unwrap_or("ALGORITHM_AES_256_GCM");
         v1::CreateKeyRequest {
@@ -163,6 +168,7 @@ async fn answer(client: &Client, request: &Request) -> Result<Value, Failure> {
     let encrypted = |r: v1::EncryptResponse| json!({ "ciphertext": hex::encode(r.ciphertext), "version": r.version });
     let decrypted = |r: v1::DecryptResponse| json!({ "plaintext": hex::encode(r.plaintext) });
     let moved = |r: v1::ReEncryptResponse| json!({ "ciphertext": hex::encode(r.ciphertext), "version": r.version });
+    let signed = |r: v1::SignResponse| json!({ "signature": hex::encode(r.signature), "version": r.version });
     let (name, items) = (request.name.as_str(), request.items.iter());
     Ok(match request.op.as_str() {
         "encrypt" => encrypted(client.encrypt_with(request.to_encrypt()).await?),
@@ -184,14 +190,15 @@ async fn answer(client: &Client, request: &Request) -> Result<Value, Failure> {
         "random_bytes" => json!({ "data": hex::encode(client.generate_random_bytes(request.length).await?.data) }),
         "sign" => {
             let data = from_hex(&request.data);
-            let signed = if request.jws {
+            let response = if request.jws {
                 let (name, data, format) = (name.into(), Some(data), v1::SignatureFormat::Jws.into());
                 client.sign_version(v1::SignVersionRequest { name, data, format, ..Default::default() }).await?
             } else {
                 client.sign(name, data).await?
             };
-            json!({ "signature": hex::encode(signed.signature), "version": signed.version })
+            signed(response)
         }
+        "sign_batch" => batch_answer(client.sign_batch(items.map(Request::to_sign_version).collect()).await?, signed),
         "verify" => {
             client.verify(name, request.version, from_hex(&request.data), from_hex(&request.signature)).await?;
             json!({})
@@ -201,6 +208,11 @@ async fn answer(client: &Client, request: &Request) -> Result<Value, Failure> {
         "create_key" => key_answer(client.create_key(request.to_create_key()).await?.key),
         "get_key" => key_answer(client.get_key(name).await?.key),
         "rotate_key" => key_answer(client.rotate_key(name).await?.key),
+        "destroy_key" => {
+            let request = v1::DestroyKeyVersionRequest { name: name.into(), all_versions: true, ..Default::default() };
+            client.destroy_key_version(request).await?;
+            json!({})
+        }
         "list_keys" => json!({ "names": list_key_names(client, &request.parent).await? }),
         "encrypt_file" => {
             let (from, to) = (File::open(&request.input).await?, File::create(&request.output).await?);

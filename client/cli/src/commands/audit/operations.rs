@@ -16,11 +16,11 @@ pub fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
     };
 
     // A batch that is denied as a whole has no records of its items. See `repeats_its_items`.
-    let meant = Operation::ALL
-        .iter()
-        .copied()
-        .filter(|call| is_meant(*call) || item_of_batch(call.as_str()).is_some_and(is_meant));
-    let meant: Vec<Operation> = meant.collect();
+    // Older nodes refuse the name `BatchSign`, so newer nodes add it to the search themselves.
+    let is_meant_batch =
+        |call: Operation| call != Operation::BatchSign && item_of_batch(call.as_str()).is_some_and(is_meant);
+    let meant: Vec<Operation> =
+        Operation::ALL.iter().copied().filter(|call| is_meant(*call) || is_meant_batch(*call)).collect();
 
     if meant.is_empty() {
         let all: Vec<&str> = Operation::ALL.iter().map(|call| call.as_str()).collect();
@@ -82,6 +82,12 @@ mod tests {
                 assert!(group.contains(call), "{call:?}");
             }
         }
+    }
+
+    #[test]
+    fn search_for_signatures_names_no_call_that_older_nodes_refuse() {
+        assert_eq!(operations_for_word("sign").unwrap(), [Operation::Sign]);
+        assert_eq!(operations_for_word("batch-sign").unwrap(), [Operation::BatchSign]);
     }
 
     #[test]

@@ -92,6 +92,30 @@ class BatchReEncryptResult(_message.Message):
     response: ReEncryptResponse
     def __init__(self, response: _Optional[_Union[ReEncryptResponse, _Mapping]] = ..., error: _Optional[_Union[_common_pb2.ItemError, _Mapping]] = ...) -> None: ...
 
+class BatchSignRequest(_message.Message):
+    __slots__ = ["read", "requests"]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    read: _common_pb2.ReadOptions
+    requests: _containers.RepeatedCompositeFieldContainer[SignVersionRequest]
+    def __init__(self, requests: _Optional[_Iterable[_Union[SignVersionRequest, _Mapping]]] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
+
+class BatchSignResponse(_message.Message):
+    __slots__ = ["results", "revision"]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    results: _containers.RepeatedCompositeFieldContainer[BatchSignResult]
+    revision: int
+    def __init__(self, results: _Optional[_Iterable[_Union[BatchSignResult, _Mapping]]] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class BatchSignResult(_message.Message):
+    __slots__ = ["error", "response"]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    error: _common_pb2.ItemError
+    response: SignResponse
+    def __init__(self, response: _Optional[_Union[SignResponse, _Mapping]] = ..., error: _Optional[_Union[_common_pb2.ItemError, _Mapping]] = ...) -> None: ...
+
 class DecapsulateRequest(_message.Message):
     __slots__ = ["ciphertext", "name", "read", "version"]
     CIPHERTEXT_FIELD_NUMBER: _ClassVar[int]

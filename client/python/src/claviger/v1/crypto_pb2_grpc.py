@@ -94,6 +94,11 @@ class CryptoStub(object):
                 request_serializer=claviger_dot_v1_dot_crypto__pb2.SignVersionRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_crypto__pb2.SignResponse.FromString,
                 )
+        self.BatchSign = channel.unary_unary(
+                '/claviger.v1.Crypto/BatchSign',
+                request_serializer=claviger_dot_v1_dot_crypto__pb2.BatchSignRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_crypto__pb2.BatchSignResponse.FromString,
+                )
         self.Verify = channel.unary_unary(
                 '/claviger.v1.Crypto/Verify',
                 request_serializer=claviger_dot_v1_dot_crypto__pb2.VerifyRequest.SerializeToString,
@@ -279,6 +284,15 @@ class CryptoServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BatchSign(self, request, context):
+        """Computes 1 to 100 HMACs or signatures, over up to 3 MiB of data in total. Each item works like SignVersion, and needs the right
+        `sign`. Results and errors work as in BatchEncrypt. An item whose key is in an HSM fails with FAILED_PRECONDITION: use
+        SignVersion for such a key. Needs feature level 10.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Verify(self, request, context):
         """Verifies a signature or an HMAC. The call returns OK only if the signature or HMAC is valid. An invalid one fails with
         INVALID_ARGUMENT and the reason `bad_signature`.
@@ -390,6 +404,11 @@ def add_CryptoServicer_to_server(servicer, server):
                     servicer.SignVersion,
                     request_deserializer=claviger_dot_v1_dot_crypto__pb2.SignVersionRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_crypto__pb2.SignResponse.SerializeToString,
+            ),
+            'BatchSign': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchSign,
+                    request_deserializer=claviger_dot_v1_dot_crypto__pb2.BatchSignRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_crypto__pb2.BatchSignResponse.SerializeToString,
             ),
             'Verify': grpc.unary_unary_rpc_method_handler(
                     servicer.Verify,
@@ -690,6 +709,23 @@ class Crypto(object):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Crypto/SignVersion',
             claviger_dot_v1_dot_crypto__pb2.SignVersionRequest.SerializeToString,
             claviger_dot_v1_dot_crypto__pb2.SignResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def BatchSign(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Crypto/BatchSign',
+            claviger_dot_v1_dot_crypto__pb2.BatchSignRequest.SerializeToString,
+            claviger_dot_v1_dot_crypto__pb2.BatchSignResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

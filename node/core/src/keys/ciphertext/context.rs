@@ -40,7 +40,7 @@ impl std::error::Error for ContextError {}
 pub struct EncryptionContext(Cow<'static, [u8]>);
 
 impl EncryptionContext {
-    pub fn empty() -> Self {
+    pub const fn empty() -> Self {
         EncryptionContext(Cow::Borrowed(&[0; 4]))
     }
 

@@ -106,7 +106,7 @@ pub(in crate::api) fn re_encrypt_response((encrypted, revision): (ReEncryptOutpu
 }
 
 /// Refuses read options of an item: they apply to a whole batch.
-fn refuse_item_read_options(read: Option<v1::ReadOptions>) -> ConvertResult<()> {
+pub(super) fn refuse_item_read_options(read: Option<v1::ReadOptions>) -> ConvertResult<()> {
     read.map_or(Ok(()), |_| Err(bad_request("an item has read options; set them on the batch instead")))
 }
 

@@ -1,12 +1,17 @@
 //! Signatures, MACs, key agreement and public keys.
 
+use super::crypto::refuse_item_read_options;
 use super::{ConvertResult, bad_field, parse_bounded_bytes, parse_key_name, parse_read_options};
+use crate::api::status;
 use crate::key_cache::{DecryptOutput, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature};
-use crate::service::{DecapsulateRequest, KeyVersionRef, ReadOptions, SignRequest, SignVersionRequest};
+use crate::service::{
+    BatchRequest, BatchResponse, DecapsulateRequest, KeyVersionRef, ReadOptions, SignRequest, SignVersionRequest,
+};
 use claviger_core::algorithm::HashAlgorithm;
 use claviger_core::crypto::private::{DATA_BYTES_MAX, SignInput, VALUE_BYTES_MAX};
 use claviger_core::crypto::scheme::{SignaturePadding, SignatureScheme};
 use claviger_core::name::{KeyName, Revision};
+use claviger_core::policy::Operation;
 use claviger_proto::v1;
 use pem::{EncodeConfig, LineEnding, Pem};
 
@@ -72,6 +77,27 @@ fn parse_scheme(scheme: v1::SignatureScheme) -> ConvertResult<SignatureScheme> {
 
 pub(in crate::api) fn sign_response((signed, revision): (VersionedSignature, Revision)) -> v1::SignResponse {
     v1::SignResponse { signature: signed.signature.into(), version: signed.version, revision: revision.0 }
+}
+
+pub(in crate::api) fn parse_batch_sign(req: v1::BatchSignRequest) -> ConvertResult<BatchRequest<SignVersionRequest>> {
+    let parse_item = |item: v1::SignVersionRequest| {
+        refuse_item_read_options(item.read)?;
+        parse_sign_version(item)
+    };
+    BatchRequest::new(req.requests.into_iter().map(parse_item), parse_read_options(req.read))
+}
+
+pub(in crate::api) fn batch_sign_response(output: BatchResponse<VersionedSignature>) -> v1::BatchSignResponse {
+    use v1::batch_sign_result::Outcome;
+    let revision = output.revision;
+    let to_result = |answer| {
+        let outcome = match answer {
+            Ok(signed) => Outcome::Response(sign_response((signed, revision))),
+            Err(error) => Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Sign)),
+        };
+        v1::BatchSignResult { outcome: Some(outcome) }
+    };
+    v1::BatchSignResponse { results: output.answers.into_iter().map(to_result).collect(), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_verify(req: v1::VerifyRequest) -> ConvertResult<(SignRequest, VersionedSignature)> {

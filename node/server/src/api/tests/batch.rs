@@ -1,5 +1,6 @@
 //! Re-encryption, alone and in batches.
 
+use super::algorithms::call;
 use super::*;
 use crate::service::ReadOptions;
 use claviger_core::error::Error;
@@ -272,6 +273,35 @@ fn largest_batch_request_and_response_fit_message_limit() {
     let result = v1::BatchEncryptResult { outcome: Some(batch_encrypt_result::Outcome::Response(one)) };
     let answer = v1::BatchEncryptResponse { results: vec![result; 100], revision: u64::MAX };
     assert!(answer.encoded_len() <= crate::api::MESSAGE_BYTES_MAX);
+}
+
+#[test]
+fn items_with_destroyed_keys_keep_full_audit_records_beyond_the_limit_for_refusals() {
+    const CUSTOMERS: usize = 50;
+    // More refused items than a caller's burst of 1,000 records.
+    const BATCHES: usize = 30;
+
+    run_with_paused_clock(async {
+        let node = TestNode::start_with_all_crypto_rights().await;
+        let mut requests = vec![decrypt_request("a", &node.encrypt("a", b"kept").await.ciphertext)];
+        for customer in 0..CUSTOMERS {
+            let key = format!("customer-{customer}");
+            node.create_key(&key).await;
+            requests.push(decrypt_request(&key, &node.encrypt(&key, b"erased").await.ciphertext));
+            let name = full_key_name(&key);
+            call!(node.admin, KeysClient.destroy_key_version(DestroyKeyVersionRequest { name, all_versions: true }))
+                .unwrap();
+        }
+
+        let mut expected = vec!["1 Decrypt of 1 ok"];
+        expected.extend(["1 Decrypt of 1 destroy_scheduled"; CUSTOMERS]);
+        expected.push("1 BatchDecrypt of 0 ok");
+        for batch in 0..BATCHES {
+            let from = node.node.next_audit_record_number();
+            call!(node.app, CryptoClient.batch_decrypt(BatchDecryptRequest { requests: requests.clone() })).unwrap();
+            assert_eq!(node.audit_record_summaries_from(from), expected, "batch {batch}");
+        }
+    });
 }
 
 #[test]

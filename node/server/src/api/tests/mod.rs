@@ -5,6 +5,7 @@ mod algorithms;
 mod answer_age;
 mod audit;
 mod batch;
+mod batch_sign;
 mod chunks;
 mod clocks;
 mod cluster;

@@ -63,6 +63,19 @@ fn audit_search_request_for_key(name: &str, operations: &[&str]) -> v1::AuditSea
 }
 
 #[test]
+fn a_search_for_signatures_finds_a_denied_batch() {
+    run_with_paused_clock(async {
+        let test_node = TestNode::start_open_with_keys().await;
+        let item = v1::SignVersionRequest { name: full_key_name("a"), data: Some("x".into()), ..Default::default() };
+        let batch = claviger_proto::message!(v1::BatchSignRequest { requests: vec![item] });
+        test_node.crypto_client().batch_sign(test_node.admin.request(batch)).await.unwrap_err();
+
+        let found = test_node.summarize_audit_search_as_admin(audit_search_request_for_key("a", &["Sign"])).await;
+        assert_eq!(found, ["admin BatchSign denied a"]);
+    });
+}
+
+#[test]
 fn a_search_says_who_used_a_key_and_what_was_refused() {
     run_with_paused_clock(async {
         let test_node = TestNode::start_open_with_keys().await;

@@ -2,6 +2,7 @@
 
 use crate::key_cache::{
     DecryptOutput, EncryptOutput, ExportedKeyVersion, PublicKey, PublicKeySet, ReEncryptOutput, Signing,
+    VersionedSignature,
 };
 use crate::service::crypto::data_keys::GeneratedDataKey;
 use crate::service::crypto::pipeline::PipelineOutput;
@@ -33,6 +34,7 @@ versioned_outputs! {
     GeneratedDataKey => |key| key.encrypted.used_versions();
     StreamMessageKey => |key| [key.header.header().version, 0];
     Signing => |signing| [signing.version, 0];
+    VersionedSignature => |signed| [signed.version, 0];
     // The answer of `Verify`.
     u32 => |version| [*version, 0];
     PublicKey => |key| [key.version, 0];

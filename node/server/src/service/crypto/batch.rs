@@ -2,8 +2,9 @@
 
 use super::caller_access::CallerAccess;
 use super::encryption::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
+use super::signatures::SignVersionRequest;
 use super::workers::{Freshness, compute_items_on_workers};
-use crate::key_cache::{DecryptOutput, EncryptOutput, HsmMessageKeys, ReEncryptOutput};
+use crate::key_cache::{DecryptOutput, EncryptOutput, HsmMessageKeys, ReEncryptOutput, VersionedSignature};
 use crate::service::auditing::items::AuditItems;
 use crate::service::auditing::versions::VersionedOutput;
 use crate::service::hsm::derivation::{DERIVATION_WAIT, HSM_AWAY};
@@ -13,14 +14,14 @@ use claviger_core::audit::OutcomeCode;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
 use claviger_core::name::Revision;
-use claviger_core::policy::action::{BatchDecrypt, BatchEncrypt, BatchReEncrypt};
+use claviger_core::policy::action::{BatchDecrypt, BatchEncrypt, BatchReEncrypt, BatchSign};
 use claviger_core::policy::{Action, Cluster};
 use claviger_core::record::RecordView;
 use claviger_core::txn::Precondition;
 
 pub const BATCH_ITEMS_MAX: usize = 100;
-/// Most bytes of all plaintexts or ciphertexts of a batch. With a hundred contexts of full length and the names,
-/// request and answer still fit into a message of 4 MiB.
+/// Most bytes of all plaintexts, ciphertexts or signed data of a batch. With a hundred contexts of full length and the
+/// names, request and answer still fit into a message of 4 MiB.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 
 /// The items of a batch, within its limits.
@@ -86,6 +87,14 @@ impl Service {
         req: BatchRequest<ReEncryptRequest>,
     ) -> Result<BatchResponse<ReEncryptOutput>, Error> {
         self.run_batch::<BatchReEncrypt, _>(ctx, req).await
+    }
+
+    pub async fn batch_sign(
+        &self,
+        ctx: &RequestContext,
+        req: BatchRequest<SignVersionRequest>,
+    ) -> Result<BatchResponse<VersionedSignature>, Error> {
+        self.run_batch::<BatchSign, _>(ctx, req).await
     }
 
     /// One read view serves all items. Its age is checked after the last item.

@@ -1,15 +1,18 @@
 //! Signatures, MACs, key agreement and public keys. Each call also returns the revision that its answer reflects.
 
 use super::caller_access::CallerAccess;
+use super::encryption::KeyOperation;
 use crate::key_cache::{
     self, DecryptOutput, PublicKey, PublicKeySet, SignatureEncoding, Signing, SigningState, VersionedSignature,
 };
+use crate::service::auditing::items::KeyNames;
 use crate::service::{ReadOptions, RequestContext, Service};
-use claviger_core::crypto::jose;
 use claviger_core::crypto::private::SignInput;
 use claviger_core::crypto::scheme::SignatureScheme;
-use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::keys::ciphertext::EncryptionContext;
 use claviger_core::name::{KeyName, Revision};
+use claviger_core::policy::Operation;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -25,6 +28,31 @@ pub struct SignVersionRequest {
     /// 0 for the primary one.
     pub version: u32,
     pub format: SignatureEncoding,
+}
+
+/// As an item of a batch.
+impl KeyOperation for SignVersionRequest {
+    type Output = VersionedSignature;
+    const OPERATION: Operation = Operation::Sign;
+    fn key_names(&self) -> KeyNames {
+        KeyNames::single(&self.sign.name)
+    }
+    fn payload_bytes(&self) -> usize {
+        let (SignInput::Data(bytes) | SignInput::Digest(bytes)) = &self.sign.input;
+        bytes.len()
+    }
+    fn context(&self) -> &EncryptionContext {
+        static NO_CONTEXT: EncryptionContext = EncryptionContext::empty();
+        &NO_CONTEXT
+    }
+    fn read_options(&self) -> ReadOptions {
+        self.sign.read
+    }
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<VersionedSignature, Error> {
+        let permit = access.authorize(self.sign.name.clone())?;
+        let input = (&self.sign.input, self.sign.scheme);
+        key_cache::sign_without_hsm(access.key_access()?, permit, input, self.version, self.format)
+    }
 }
 
 pub struct KeyVersionRef {
@@ -93,12 +121,7 @@ impl Service {
             Some(_) => return Err(UnavailableReason::Contended.into()),
         };
 
-        let signature = match format {
-            SignatureEncoding::Der => der,
-            SignatureEncoding::Jws => {
-                jose::signature_to_jws(algorithm, &der).ok_or(InternalError("a signature is not in DER"))?
-            }
-        };
+        let signature = format.encode(algorithm, der)?;
         Ok((VersionedSignature { signature, version }, revision))
     }
 

@@ -17,7 +17,8 @@ pub(crate) fn may_read_stale(operation: Operation) -> bool {
         operation,
         Encrypt | Decrypt | BatchEncrypt | BatchDecrypt | GenerateDataKey | Sign | SignVersion | Verify | Decapsulate
     );
-    uses_key || matches!(operation, GetPublicKey | EncryptRaw | DecryptRaw | MacRaw | ExportObject | GetObject)
+    uses_key
+        || matches!(operation, BatchSign | GetPublicKey | EncryptRaw | DecryptRaw | MacRaw | ExportObject | GetObject)
 }
 
 /// Every use of a key, logins, and the reads that clients make before a use, so that they can restart beside a cut-off node. Leaves out
