@@ -39,7 +39,9 @@ use algorithm::algorithm_parser;
 use clap::{ArgGroup, Args, Subcommand};
 use claviger_client::{Client, Error, message, v1};
 use claviger_core::algorithm::{Algorithm, Family};
+use claviger_core::keys::aws;
 use claviger_core::keys::key::{VERSIONS_MANY, VERSIONS_MAX};
+use claviger_core::name::KeyName;
 use prost_types::Duration;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -288,7 +290,19 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
 
 async fn show(client: &Client, name: &str) -> Result<CommandReport, Failure> {
     let answer = client.get_key(name).await?;
-    Ok(annotations::add_to_report(versions::detailed_key_report(answer.key, answer.revision)?, answer.annotations))
+    let arn = answer.key.as_ref().and_then(|key| format_aws_arn(&key.name)).unwrap_or_default();
+
+    let mut report = versions::detailed_key_report(answer.key, answer.revision)?;
+    report.text = format!("{}\n\nAWS ARN      {arn}", report.text.trim_end());
+    report.json["aws_arn"] = arn.into();
+    Ok(annotations::add_to_report(report, answer.annotations))
+}
+
+/// Nodes ignore the region, but SDKs need one that they know.
+fn format_aws_arn(name: &str) -> Option<String> {
+    let name: KeyName = name.parse().ok()?;
+    let account = aws::account_of(&name.tenant);
+    Some(format!("arn:aws:kms:us-east-1:{account}:key/{}", name.key))
 }
 
 async fn update_annotations(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {

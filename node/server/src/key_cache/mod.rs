@@ -28,6 +28,7 @@ use claviger_core::crypto::scheme::OaepHash;
 use claviger_core::crypto::transit::TransitContext;
 use claviger_core::drbg::Fresh;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::keys::aws;
 use claviger_core::keys::ciphertext::{
     Ciphertext, CiphertextHeader, EncryptionContext, KeyDerivation, MessageKey, Suite, Undecryptable,
 };
@@ -187,9 +188,20 @@ pub fn re_encrypt(
     options: EncryptOptions,
 ) -> Result<ReEncryptOutput, Error> {
     let decrypted = key_access.decrypt_message(from.key_name(), ciphertext, contexts.0, old_oaep)?;
+
+    // A blob stays a blob, because an AWS SDK may read it without naming the key.
+    let destination = to.as_ref().map_or(from.key_name(), |to| to.key_name());
+    let stays_blob = aws::split_blob(ciphertext.0).is_some()
+        && key_access.key_by_name(destination)?.record.algorithm == Algorithm::Aes256Gcm;
+    let blob_key = stays_blob.then(|| destination.clone());
+
     let EncryptOutput { ciphertext, version } = match to {
         Some(to) => encrypt(key_access, to, &decrypted.plaintext, contexts.1, options)?,
         None => encrypt_message(key_access, from.key_name(), &decrypted.plaintext, contexts.0, options)?,
+    };
+    let ciphertext = match blob_key {
+        Some(name) => aws::wrap_ciphertext(&name, &ciphertext),
+        None => ciphertext,
     };
     Ok(ReEncryptOutput { ciphertext, version, source_version: decrypted.version })
 }
@@ -274,6 +286,13 @@ impl<'a> KeyAccess<'a> {
             )
             .into());
         }
+
+        // Only here, where a ciphertext has a header: any other one could begin like a blob by chance.
+        let ciphertext = match aws::split_blob(ciphertext) {
+            Some((named, inner)) if named == *name => inner,
+            Some(_) => return Err(InvalidRequest::OtherKey { after_recovery: false }.into()),
+            None => ciphertext,
+        };
         if Suite::detect(ciphertext) == Some(Suite::Stream) {
             return Err(InvalidRequest::BadRequest(
                 "this ciphertext is a stream, not a single message; use DecryptStream",

@@ -16,6 +16,7 @@ use crate::rights::read::OwnRights;
 use crate::settings::CliSettings;
 use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use claviger_client::v1;
 use claviger_core::policy::Operation;
 use claviger_core::spiffe::{Grantee, SpiffeId};
@@ -41,6 +42,7 @@ Examples:
   claviger audit search --key invoices --operation decrypt --since 7d
   claviger audit search --rights --since 2026-01-01
   claviger audit search --refused
+  claviger audit search --request-id order-17 --since 1h
   claviger audit search --operation decrypt --by caller
   claviger audit search --caller spiffe://example.org/claviger/service/app --output csv";
 
@@ -68,6 +70,9 @@ pub struct SearchArgs {
     /// Show calls made with this credential's tokens.
     #[arg(long, value_name = "ID")]
     pub credential: Option<String>,
+    /// Show calls with exactly this request ID.
+    #[arg(long, value_name = "ID", conflicts_with = "by", value_parser = NonEmptyStringValueParser::new())]
+    pub request_id: Option<String>,
     /// Show calls of this operation. Can be repeated.
     #[arg(long = "operation", value_name = "OPERATION")]
     pub operations: Vec<String>,
@@ -93,6 +98,7 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
     let id = args.credential.as_deref().map(credential::parse_id).transpose()?;
     let key_hash = id.as_ref().map(|id| id.key_hash().to_string());
     let of_credential = id.map(|id| format!(", credential {id}")).unwrap_or_default();
+    let of_request = args.request_id.as_ref().map(|id| format!(", request ID {id:?}")).unwrap_or_default();
     let client = settings.new_client()?;
     let tenant = tenant_to_read(&client, settings).await?;
 
@@ -110,6 +116,7 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
     let mut is_wanted = |record: &v1::AuditPage| {
         key.note_record(record);
         key_hash.as_ref().is_none_or(|hash| *hash == record.key_hash)
+            && args.request_id.as_ref().is_none_or(|id| *id == record.request_id)
             && !(args.rights && is_idle_refresh(record))
             && !repeats_its_items(record, &args.operations)
     };
@@ -133,7 +140,7 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
 
     let gaps = logs.find_gaps().await;
     warn(&format!(
-        "found {found} {unit} {}; searched {}{of_credential}{in_tenant}{}",
+        "found {found} {unit} {}; searched {}{of_credential}{of_request}{in_tenant}{}",
         pluralize(logs.scanned_count(), "record"),
         describe_search(&search, &logs.nodes, &gaps),
         describe_young_logs(&gaps)
