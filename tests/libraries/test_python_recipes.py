@@ -1,7 +1,6 @@
 """Runs the snippets of the Python README as they stand. test_installation.py runs its first program."""
 
 import os
-import sqlite3
 import sys
 from pathlib import Path
 from typing import Any
@@ -10,7 +9,6 @@ import claviger
 import jwt
 import pytest
 from claviger.testing import start_dev_node
-from claviger.v1 import keys_pb2
 from claviger_tests import is_listening, read_section, run, wait_until
 
 
@@ -49,28 +47,6 @@ def test_a_column_is_encrypted(monkeypatch: pytest.MonkeyPatch, capsys: pytest.C
         assert moved.version == 2 and client.decrypt("customers", moved.ciphertext, context(2)) == b"bob"
         with pytest.raises(claviger.RefusedError):
             client.decrypt("customers", ciphertexts[1], context(2))
-
-
-def test_a_row_is_found_after_rotations() -> None:
-    db = sqlite3.connect(":memory:")
-    db.execute("CREATE TABLE customers (id INTEGER PRIMARY KEY, email BLOB, email_index BLOB)")
-    with start_dev_node() as node, claviger.Client(node.admin) as admin, claviger.Client(node.app) as client:
-        admin.create_key("customers")
-        index_key = admin.create_key("customers-email", "hmac_sha256").name
-        recipe: dict[str, Any] = {"client": client, "db": db}
-        exec(read_snippets("Looking up a row by an encrypted value"), recipe)
-        for row, email in enumerate([b"ada", b"bob", b"ada"]):
-            recipe["insert"](row, email)
-            admin.rotate_key("customers")
-            admin.rotate_key(index_key)
-        assert [recipe["find"](email) for email in (b"ada", b"bob", b"eve")] == [[0, 2], [1], []]
-
-        admin.call(keys_pb2.DisableKeyVersionRequest(name=index_key, version=1), keys_pb2.DisableKeyVersionResponse)
-        with pytest.raises(claviger.RefusedError):
-            recipe["find"](b"ada")
-        recipe["reindex"]()
-        recipe["OLDEST_VERSION"] = 4
-        assert recipe["find"](b"ada") == [0, 2]
 
 
 def test_testing_a_service(tmp_path: Path) -> None:

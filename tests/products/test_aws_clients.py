@@ -8,7 +8,7 @@ from pathlib import Path
 import boto3
 import pytest
 from botocore.client import BaseClient
-from claviger_tests import b64, free_port, run, running
+from claviger_tests import ENVIRONMENT, b64, free_port, run, running
 from claviger_tests.jwt_issuer import JwtIssuer
 from claviger_tests.manual_node import ManualNode
 from cryptography.hazmat.primitives import hashes, serialization
@@ -48,12 +48,16 @@ def kms(env: dict[str, str]) -> BaseClient:
     return boto3.Session().client("kms")
 
 
+def create_trust_store(manual: ManualNode) -> list[str]:
+    """Returns the options for `java`."""
+    run("keytool", "-importcert", "-noprompt", "-file", manual.ca, "-keystore", "trust.p12", "-storepass", "made-up", cwd=manual.folder)
+    return [f"-Djavax.net.ssl.trustStore={manual.folder}/trust.p12", "-Djavax.net.ssl.trustStorePassword=made-up"]
+
+
 def build_command(manual: ManualNode, language: str) -> list[object]:
     if language == "Go":
         return [BUILT / "go-client"]
-    run("keytool", "-importcert", "-noprompt", "-file", manual.ca, "-keystore", "trust.p12", "-storepass", "made-up", cwd=manual.folder)
-    trust = f"-Djavax.net.ssl.trustStore={manual.folder}/trust.p12", "-Djavax.net.ssl.trustStorePassword=made-up"
-    return ["java", *trust, "-cp", f"{BUILT}/java/*", SOURCES / "java/Main.java"]
+    return ["java", *create_trust_store(manual), "-cp", f"{BUILT}/java/*", SOURCES / "java/Main.java"]
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -102,6 +106,17 @@ def test_tink_encrypts_with_an_envelope(kms: BaseClient):
         assert cipher.decrypt(ciphertext, bytes(4000)) == DATA
         with pytest.raises(tink.TinkError):
             cipher.decrypt(ciphertext, b"other")
+
+
+def test_the_recipes_for_tink_and_the_encryption_sdk(manual: ManualNode, env: dict[str, str]):
+    heading = "Tink and the AWS Encryption SDK"
+    manual.shell(manual.read_block("recipes", heading, "sh"))
+    env |= manual.exported | dict(PYTHONPATH=f"{ENVIRONMENT['PYTHONPATH']}:{BUILT}/python")
+    assert run(sys.executable, "-c", manual.read_block("recipes", heading, "python"), env=env) == "b'with Tink'\nb'with the Encryption SDK'\n"
+
+    program = manual.folder / "Orders.java"
+    program.write_text(manual.read_block("recipes", "Tink for Java", "java"))
+    assert run("java", *create_trust_store(manual), "-cp", f"{BUILT}/tink/*", program, env=env) == "with Tink\n"
 
 
 @pytest.mark.parametrize("way", WAYS)
