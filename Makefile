@@ -90,6 +90,7 @@ generate: setup-generate ## Write the reference pages, the stubs and the copies 
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --bin claviger command_reference
 	cd client/go && go generate ./...
 	client/python/generate.sh
+	client/typescript/generate.py
 
 .PHONY: doc
 doc: setup-demo ## Build the crates' documentation in target/doc
@@ -104,7 +105,7 @@ deny: setup-deny ## Check the dependencies' licences, bans and sources
 	$(CARGO) deny --all-features check bans licenses sources
 
 .PHONY: check-libraries
-check-libraries: setup-check-libraries ## Lint and unit-test the Go and Python code
+check-libraries: setup-check-libraries ## Lint and unit-test the Go, Python, Java and TypeScript code
 	tests/libraries/with-tools tests/libraries/check
 
 # Those that .ci/setup has installed, or else from the path.
@@ -155,7 +156,7 @@ test-products: setup-products ## With OpenTofu, Ansible, Ceph, Spring, MongoDB a
 	tools/pytest products -k "$(ONLY)"
 
 .PHONY: test-libraries
-test-libraries: setup-libraries ## The Rust, Go and Python libraries against three nodes
+test-libraries: setup-libraries ## The five client libraries against three nodes
 	tests/libraries/setup-examples "$(TOOLS)/libraries/examples"
 	$(PROGRAMS)
 	tools/pytest libraries -k "$(ONLY)"
