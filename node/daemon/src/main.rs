@@ -4,12 +4,12 @@ mod allocator;
 
 use clap::Parser;
 use clavigerd::args::{DaemonCli, DaemonVerb};
-use std::{io::Write, process::ExitCode};
+use std::io::Write;
 
 /// Exit status if a person must act before the node is started again.
 const EXIT_NEEDS_OPERATOR: u8 = 3;
 
-fn main() -> ExitCode {
+fn main() {
     allocator::configure();
 
     let result = match DaemonCli::parse().verb {
@@ -58,8 +58,18 @@ fn main() -> ExitCode {
             if clavigerd::needs_operator_before_restart(&*e) { EXIT_NEEDS_OPERATOR } else { 1 }
         }
     };
-    claviger_pkcs11::exit_now_if_module_is_in_use(status);
-    ExitCode::from(status)
+    exit_without_handlers(status);
+}
+
+/// A thread may still be in RocksDB or in the HSM's module, and their static destructors would crash it. The node has synced
+/// everything that it has acknowledged.
+#[allow(unsafe_code, reason = "the standard library cannot exit without running exit handlers")]
+fn exit_without_handlers(status: u8) -> ! {
+    // If standard output is closed, the text is lost.
+    let _ = std::io::stdout().flush();
+
+    // SAFETY: every status is valid.
+    unsafe { libc::_exit(status.into()) }
 }
 
 fn print_to_stdout(text: &str) -> clavigerd::CommandResult {

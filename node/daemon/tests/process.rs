@@ -300,6 +300,19 @@ fn the_process_is_hardened() {
     assert!(daemon.stop_with_signal(Signal::TERM).success());
 }
 
+/// The node then compacts its database on another thread. With exit handlers, about one stop in twenty crashed.
+#[test]
+fn stop_right_after_the_first_start_exits_0() {
+    for _ in 0..30 {
+        let folder = tempfile::tempdir().unwrap();
+        let data = folder.path().join("dev");
+        let mut daemon = Daemon::start(&["dev", "--data", data.to_str().unwrap(), "--listen", "127.0.0.1:0"]);
+        daemon.wait_for_log_line("node is up");
+
+        assert_eq!(daemon.stop_with_signal(Signal::TERM).code(), Some(0));
+    }
+}
+
 /// Service managers act on the exit status.
 #[test]
 fn every_released_exit_status_means_what_it_did() {

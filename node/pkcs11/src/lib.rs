@@ -150,16 +150,3 @@ pub fn test_device(
 ) -> Result<(), HsmFailed> {
     TokenWorker::new(settings, entropy, Arc::default()).test_device(report)
 }
-
-/// Call this last. If the module could not be finalized, it ends the process without exit handlers: the module's destructors would
-/// crash a thread that is still in the module.
-#[allow(unsafe_code, reason = "the standard library cannot exit without running exit handlers")]
-pub fn exit_now_if_module_is_in_use(status: u8) {
-    // SAFETY: this is the declaration in POSIX, and every status is valid.
-    unsafe extern "C" {
-        safe fn _exit(status: std::ffi::c_int) -> !;
-    }
-    if token::IS_INITIALIZED.load(std::sync::atomic::Ordering::SeqCst) {
-        _exit(status.into());
-    }
-}

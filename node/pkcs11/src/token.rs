@@ -17,12 +17,8 @@ use cryptoki::types::AuthPin;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 const KEY_BYTES: u64 = 32;
-
-/// True while threads of this process may be in the module.
-pub(crate) static IS_INITIALIZED: AtomicBool = AtomicBool::new(false);
 
 /// Why a session could not be opened, or a call in it failed.
 #[derive(Debug)]
@@ -86,7 +82,6 @@ impl Pkcs11Library {
         settings: &Pkcs11Settings,
         just_started: bool,
     ) -> SessionResult<()> {
-        IS_INITIALIZED.store(true, Ordering::SeqCst);
         match self.0.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) | Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => {}
             Err(error) => return Err(error.into()),
@@ -100,7 +95,6 @@ impl Pkcs11Library {
     pub fn finalize(&self) {
         // An error means that the module has ended already.
         let _ = self.0.clone().finalize();
-        IS_INITIALIZED.store(false, Ordering::SeqCst);
     }
 
     /// Logs in and finds the key.
