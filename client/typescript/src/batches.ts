@@ -1,5 +1,6 @@
 // Splits a batch of any length into requests that a node accepts.
 
+import { types } from "node:util";
 import type { Type } from "protobufjs/light";
 import { type Limits, wrongType } from "./arguments.js";
 import type { Cluster } from "./cluster.js";
@@ -27,6 +28,15 @@ function estimateBytes(value: unknown): number {
   return bytes;
 }
 
+/** Most items are sent later. By then the caller may have reused or wiped its buffers. */
+function copyBytes(request: Wire): Wire {
+  for (const name in request) {
+    const value = request[name];
+    if (types.isUint8Array(value)) request[name] = new Uint8Array(value);
+  }
+  return request;
+}
+
 /** Checks all items before it sends the first one. */
 export async function callBatch<Item, Response>(
   cluster: Cluster,
@@ -40,7 +50,7 @@ export async function callBatch<Item, Response>(
 
   const parts: Part[] = [];
   for (const item of items) {
-    const request = toWire(itemType, toRequest(item));
+    const request = copyBytes(toWire(itemType, toRequest(item)));
     const bytes = estimateBytes(request);
     let part = parts.at(-1);
     if (!part || part.requests.length === BATCH_ITEMS_MAX || part.bytes + bytes > BATCH_BYTES_MAX) {

@@ -66,6 +66,9 @@ export function toWire(type: Type, message: unknown): Wire {
     if (rival) throw new TypeError(`${type.name} cannot have both "${rival}" and "${name}"`);
     wire[name] = fieldToWire(field, fields[name]);
   }
+
+  // The node would encrypt zero bytes.
+  if (type.name === "EncryptRequest" && !("plaintext" in wire)) throw wrongType("plaintext", "bytes", undefined);
   return wire;
 }
 

@@ -54,6 +54,16 @@ export class Reader {
   }
 }
 
+/** A source that was read has nothing left. A retry with it would store a valid ciphertext of nothing. */
+const usedSources = new WeakSet<Source>();
+
+function claimSource(source: Source): void {
+  if (usedSources.has(source) || ("readableEnded" in source && source.readableEnded)) {
+    throw new TypeError("the source was already read; open a new one for each attempt");
+  }
+  usedSources.add(source);
+}
+
 /** Ends the destination. After a failure, it destroys both streams. */
 export async function transform(
   source: Source,
@@ -63,15 +73,26 @@ export async function transform(
 ): Promise<void> {
   if (typeof source?.[Symbol.asyncIterator] !== "function") throw wrongType("the source", "a readable stream", source);
   if (typeof destination?.write !== "function") throw wrongType("the destination", "a writable stream", destination);
+  claimSource(source);
+
+  // `pipeline` does not notice the signal while a generator hangs.
+  let onAbort = (): void => undefined;
+  const aborted = new Promise<never>((_, reject) => {
+    onAbort = () => reject(new Error("aborted"));
+  });
+  signal?.addEventListener("abort", onAbort);
 
   let chunks: AsyncIterator<unknown> | undefined;
   try {
-    await pipeline(source, (input) => convert(new Reader((chunks = input[Symbol.asyncIterator]()))), destination, { signal });
+    const done = pipeline(source, (input) => convert(new Reader((chunks = input[Symbol.asyncIterator]()))), destination, { signal });
+    await Promise.race([done, aborted]);
   } catch (error) {
     // Not awaited, because the source may hang.
     chunks?.return?.().catch(() => undefined);
     signal?.throwIfAborted();
     throw error;
+  } finally {
+    signal?.removeEventListener("abort", onAbort);
   }
 }
 

@@ -13,6 +13,7 @@ import { test } from "node:test";
 import { inspect } from "node:util";
 import { Client, ConfigError, configFromEnv } from "@claviger/client";
 import { startDevNode } from "@claviger/client/testing";
+import { callBatch } from "../dist/batches.js";
 import { chooseRetry } from "../dist/cluster.js";
 import { parseAddresses } from "../dist/config.js";
 import { verifyNode } from "../dist/dial.js";
@@ -70,12 +71,44 @@ test("a wrong argument is a TypeError that does not quote it", async (t) => {
     () => client.encryptStream("k", Readable.from([SECRET]), new PassThrough()),
     () => client.raw.keys.rotateKey({ name: "k", request_id: randomBytes(16) }),
     () => client.raw.crypto.encrypt({ plaintext: 4111 }),
-    () => client.raw.crypto.encrypt({ read: { minRevision: -1 } }),
+    () => client.raw.crypto.encrypt({ name: "k", plaintext: undefined }),
+    () => client.raw.crypto.encrypt({ plaintext: BYTES, read: { minRevision: -1 } }),
     () => client.raw.audit.tailAudit({ unknown: true }).next(),
   ];
   for (const call of calls) {
     await assert.rejects(call, (error) => error instanceof TypeError && !/in-confidence|4111/.test(error.message), String(call));
   }
+});
+
+test("a batch sends each item as it was when the caller gave it", async () => {
+  const sent = [];
+  const cluster = {
+    async call(_method, { requests }) {
+      sent.push(...requests.map(({ plaintext }) => plaintext[0]));
+      return { results: requests.map(() => ({ response: {} })) };
+    },
+  };
+  function* reuseOneBuffer() {
+    const plaintext = Buffer.alloc(1);
+    for (plaintext[0] = 0; plaintext[0] < 150; plaintext[0]++) yield { name: "k", plaintext };
+  }
+
+  await callBatch(cluster, METHODS["Crypto/BatchEncrypt"], reuseOneBuffer(), (item) => item, {});
+
+  assert.deepEqual(sent, [...Array(150).keys()]);
+});
+
+test("a signal ends a stream whose source hangs, and a retry cannot use that source", async (t) => {
+  const { client } = await connectToSilence(t);
+  const controller = new AbortController();
+  async function* hang() {
+    controller.abort(new RangeError("enough"));
+    yield await new Promise(() => {});
+  }
+  const source = hang();
+
+  await assert.rejects(client.encryptStream("k", source, new PassThrough(), { signal: controller.signal }), RangeError);
+  await assert.rejects(client.encryptStream("k", source, new PassThrough()), /already read/);
 });
 
 test("a configuration is checked", () => {

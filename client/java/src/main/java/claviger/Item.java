@@ -1,5 +1,7 @@
 package claviger;
 
+import java.util.Collections;
+import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.Objects;
 
@@ -7,8 +9,16 @@ import java.util.Objects;
 public record Item(String key, byte[] data, Map<String, String> context, String destination, Map<String, String> newContext) {
   public Item {
     Objects.requireNonNull(key, "the key's name is null");
-    Objects.requireNonNull(data, "the data is null");
-    Objects.requireNonNull(context, "the context is null; pass Map.of() for none");
+
+    // A loop that builds a batch may reuse its buffer and its map.
+    data = Objects.requireNonNull(data, "the data is null").clone();
+    context = copy(Objects.requireNonNull(context, "the context is null; pass Map.of() for none"));
+    newContext = newContext == null ? null : copy(newContext);
+  }
+
+  /** Unlike {@code Map.copyOf}, this leaves a null value to the check that has a message for it. */
+  private static Map<String, String> copy(Map<String, String> pairs) {
+    return Collections.unmodifiableMap(new LinkedHashMap<>(pairs));
   }
 
   public static Item of(String key, byte[] data, Map<String, String> context) {

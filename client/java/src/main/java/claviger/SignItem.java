@@ -6,7 +6,7 @@ import java.util.Objects;
 public record SignItem(String key, byte[] data, int version, boolean isDigest, boolean isJws) {
   public SignItem {
     Objects.requireNonNull(key, "the key's name is null");
-    Objects.requireNonNull(data, "the data is null");
+    data = Objects.requireNonNull(data, "the data is null").clone();
     Requests.checkVersion(version);
   }
 

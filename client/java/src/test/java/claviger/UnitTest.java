@@ -30,6 +30,7 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
@@ -39,6 +40,22 @@ import org.junit.jupiter.api.io.TempDir;
 /** What needs no node. tests/libraries has the rest. */
 class UnitTest {
   private static final byte[] SECRET = "in confidence".getBytes(UTF_8);
+
+  @Test
+  void itemsKeepWhatTheyWereGiven() {
+    var buffer = SECRET.clone();
+    var context = new HashMap<>(Map.of("id", "1"));
+    var item = Item.of("k", buffer, context).withNewContext(context);
+    var signItem = SignItem.of("k", buffer);
+
+    Arrays.fill(buffer, (byte) 0);
+    context.put("id", "2");
+
+    assertArrayEquals(SECRET, item.data());
+    assertArrayEquals(SECRET, signItem.data());
+    assertEquals(Map.of("id", "1"), item.context());
+    assertEquals(Map.of("id", "1"), item.newContext());
+  }
 
   @Test
   void everyReleasedRpcHasItsRetryPolicy() throws Exception {
