@@ -178,7 +178,7 @@ impl Error {
         self.metadata().remove(APPROVAL_REQUEST)
     }
 
-    /// Those of `detail`, `approval_request`, `caller`, `operation` and `key` that the error has. See `docs/errors.md`.
+    /// The entries can be `detail`, `approval_request`, `caller`, `operation` and `key`. See `docs/errors.md`.
     pub fn metadata(&self) -> BTreeMap<String, String> {
         match self {
             Error::Refused { reason, message, .. } => classify(Class::Refused(reason), message),

@@ -170,7 +170,8 @@ fn estimate_origin(credential: &Credential, token: &str, end: Option<UnixMs>, no
 /// The answer to `lookup-self`.
 pub fn describe_token(session: &Session, token: &str, path: &str, created: UnixMs, end: Option<UnixMs>) -> RouteResult {
     let identity = session.caller()?.id().to_string();
-    let (creation_time, now) = (created.0 / 1_000, session.now());
+    let creation_time = created.0 / 1_000;
+    let now = session.now();
     let creation_ttl = end.map_or(0, |end| (end.0 / 1_000).saturating_sub(creation_time));
 
     let mut data = json!({

@@ -62,7 +62,8 @@ impl Request {
     }
 
     fn to_sign_version(&self) -> v1::SignVersionRequest {
-        let (name, data) = (self.name.clone(), Some(from_hex(&self.data)));
+        let name = self.name.clone();
+        let data = Some(from_hex(&self.data));
         v1::SignVersionRequest { name, data, version: self.version, ..Default::default() }
     }
 

@@ -1,4 +1,4 @@
-//! Compares the keys of the old mount with those of the tenant. It exports no secret.
+//! Compares the keys of the old mount with the tenant's keys. It exports no secret.
 
 use super::drift::{self, MaterialMatches};
 use super::mark::{find_earlier_import, has_imported_version, is_import_wrapping_key};
@@ -17,7 +17,7 @@ pub struct KeyComparer<'a> {
     pub is_whole_mount: bool,
 }
 
-/// `keys` are those of one tenant, sorted by name. `name` has no tenant.
+/// `keys` holds one tenant's keys, sorted by name. `name` is a short name.
 pub fn find_key<'a>(keys: &'a [v1::Key], name: &str) -> Option<&'a v1::Key> {
     keys.binary_search_by_key(&name, short_name).ok().map(|at| &keys[at])
 }

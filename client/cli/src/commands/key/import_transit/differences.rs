@@ -15,7 +15,7 @@ const NAMES_SHOWN_MAX: usize = 5;
 
 const ALWAYS: [&str; 4] = [
     "policies, tokens and AppRole secrets",
-    "plaintexts and inputs over 1 MiB, also those of stored ciphertexts, and contexts over 6 KiB",
+    "plaintexts, inputs and stored ciphertexts over 1 MiB, and contexts over 6 KiB",
     "hashes other than sha2-256, sha2-384 and sha2-512",
     "the export of secret keys, response wrapping, and the paths hash, trim, backup and restore",
 ];

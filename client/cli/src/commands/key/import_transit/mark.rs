@@ -38,7 +38,7 @@ pub fn has_imported_version(key: &v1::Key) -> bool {
     key.versions.iter().any(|version| version.imported)
 }
 
-/// The wrapping key of an earlier run, if that run has copied a key. `keys` are those of one tenant.
+/// The wrapping key of an earlier run, if that run has copied a key. `keys` holds one tenant's keys.
 pub fn find_earlier_import(keys: &[v1::Key]) -> Option<&v1::Key> {
     keys.iter().find(|key| is_import_wrapping_key(key)).filter(|_| keys.iter().any(has_imported_version))
 }
