@@ -3,7 +3,7 @@
 use super::authority::ensure_authorities;
 use super::directory::{CALLER_FILES, CertificateDirectory, CertificateState, PEER_FILES, SERVER_FILES};
 use super::host::Host;
-use super::lifetime::RENEWED_DAYS_MAX;
+use super::lifetime::{BACKUP_NAME, REGIONAL_BACKUP_PREFIX, RENEWED_DAYS_MAX};
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, file_error};
 use crate::output::{CommandReport, format_table, warn};
@@ -96,13 +96,22 @@ fn parse_release(text: &str) -> Result<HelmRelease, String> {
 impl HelmRelease {
     /// The names of a node from its own namespace, from others, and through `kubectl port-forward`.
     fn dns_names(&self, node: u32) -> Vec<String> {
-        let HelmRelease { namespace, name } = self;
-        let suffixes = ["", ".svc", ".svc.cluster.local"].map(|end| format!(".{namespace}{end}"));
-        let names = [String::new()]
-            .into_iter()
-            .chain(suffixes)
-            .flat_map(|suffix| [format!("{name}{suffix}"), format!("{name}-{node}-0.{name}-nodes{suffix}")]);
-        names.chain(["localhost".into()]).collect()
+        let name = &self.name;
+        let service = self.qualify(name);
+        let pod = self.qualify(&format!("{name}-{node}-0.{name}-nodes"));
+
+        service.into_iter().chain(pod).chain(["localhost".into()]).collect()
+    }
+
+    /// The names of the headless Service, which resolve to all nodes. Certificates from 0.5.0 lack them.
+    fn headless_hosts(&self) -> Vec<Host> {
+        self.qualify(&format!("{}-nodes", self.name)).map(Host::Name).into()
+    }
+
+    /// Each spelling of `host` that a pod's DNS search path resolves.
+    fn qualify(&self, host: &str) -> [String; 4] {
+        let qualified = format!("{host}.{}", self.namespace);
+        [host.to_owned(), qualified.clone(), format!("{qualified}.svc"), format!("{qualified}.svc.cluster.local")]
     }
 }
 
@@ -130,6 +139,9 @@ pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
 
     let node_folders = nodes.iter().map(|number| args.out.join(format!("node-{number}")));
     let mut directory = CertificateDirectory::open(&args.out, node_folders, args.days, args.renew)?;
+    if let Some(release) = &args.kubernetes {
+        directory.added_hosts = release.headless_hosts();
+    }
     let nodes = nodes.iter().map(|number| (IdentityKind::Node, number.to_string().parse().expect("digits")));
 
     let mut rows = Vec::new();
@@ -271,8 +283,12 @@ fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure>
         add_secret(&format!("{number}-key"), &format!("node-{number}"), &identity, true);
         add_secret(&number.to_string(), &format!("node-{number}"), &others, false);
     }
-    if out.join("service-backup").exists() {
-        add_secret("backup", "service-backup", &CALLER_FILES, false);
+
+    // The list is sorted, so `backup` wins over a region's name.
+    let services: Vec<String> = list_folder_names(out, IdentityKind::Service)?;
+    let backup = services.iter().find(|name| *name == BACKUP_NAME || name.starts_with(REGIONAL_BACKUP_PREFIX));
+    if let Some(name) = backup {
+        add_secret("backup", &format!("service-{name}"), &CALLER_FILES, false);
     }
     files::write_atomically(&out.join(KUSTOMIZATION), text.as_bytes(), ReadableBy::Anyone)
 }

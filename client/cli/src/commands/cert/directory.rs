@@ -42,6 +42,8 @@ impl CertificateState {
 
 pub struct CertificateDirectory<'a> {
     pub path: &'a Path,
+    /// Hosts that every new or renewed server certificate gets. A kept certificate may lack them.
+    pub added_hosts: Vec<Host>,
     days_max: Option<u64>,
     renews: bool,
     server_expiries_s: Vec<u64>,
@@ -58,7 +60,7 @@ impl<'a> CertificateDirectory<'a> {
         for file in node_folders.map(|folder| folder.join(SERVER_FILES[0])).filter(|file| !renews && file.exists()) {
             server_expiries_s.push(x509::read_certificates(&file)?[0].not_after.0 / 1_000);
         }
-        Ok(Self { path, days_max, renews, server_expiries_s })
+        Ok(Self { path, added_hosts: Vec::new(), days_max, renews, server_expiries_s })
     }
 
     pub fn ensure_node(
@@ -107,7 +109,9 @@ impl<'a> CertificateDirectory<'a> {
         let (issuer, signer) = load_certificate_authority(authority.signer())?;
         let until_s = self.choose_expiry_s(usage, owner, &signer)?;
         let key = generate_key(issuer.key().algorithm())?;
-        let certificate = leaf_params(owner, hosts, until_s)?.signed_by(&key, &issuer).map_err(generation_error)?;
+        let given: Vec<String> = hosts.iter().map(Host::to_string).collect();
+        let hosts = [hosts, self.list_missing_hosts(usage, &given).as_slice()].concat();
+        let certificate = leaf_params(owner, &hosts, until_s)?.signed_by(&key, &issuer).map_err(generation_error)?;
 
         files::create_private_dir(folder)?;
         files::write_atomically(&trusted_file, authority.read_trusted_pem()?.as_bytes(), ReadableBy::Anyone)?;
@@ -127,15 +131,23 @@ impl<'a> CertificateDirectory<'a> {
         let old = CertificateFile::read(file)?;
         let (issuer, signer) = load_certificate_authority(&authority.current)?;
         let until_s = self.choose_expiry_s(usage, owner, &signer)?;
+        let missing = self.list_missing_hosts(usage, &old.facts.hosts);
 
         // The owner would have to install a file that gains nothing.
         let ends_with_ca = old.facts.not_after == signer.not_after && until_s == signer.not_after.0 / 1_000;
-        if ends_with_ca && old.find_signer_expiry_s(&authority.current)?.is_some() {
+        if ends_with_ca && missing.is_empty() && old.find_signer_expiry_s(&authority.current)?.is_some() {
             return Ok(CertificateState::Kept);
         }
 
-        old.reissue(&issuer, until_s)?;
+        old.reissue(&issuer, until_s, &missing)?;
         Ok(CertificateState::Renewed)
+    }
+
+    fn list_missing_hosts(&self, usage: CertificateUse, present: &[String]) -> Vec<Host> {
+        if usage != CertificateUse::Server {
+            return Vec::new();
+        }
+        self.added_hosts.iter().filter(|host| !host.is_among(present)).cloned().collect()
     }
 
     fn choose_expiry_s(

@@ -75,7 +75,7 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
 
     let lifetime_s = infer_lifetime_s(facts, &owner_identity(file, facts)?, signer_ends);
     let until_s = compute_not_after_s(args.days, lifetime_s, &signer)?;
-    let renewed = old.reissue(&issuer, until_s)?;
+    let renewed = old.reissue(&issuer, until_s, &[])?;
 
     let ends_with_ca = args.days.is_none() && until_s == signer.not_after.0 / 1_000;
     if ends_with_ca && until_s < now_s() + RENEWED_DAYS_MAX * DAY_S {
@@ -151,16 +151,17 @@ impl<'a> CertificateFile<'a> {
     }
 
     /// Replaces the certificate in its file, and returns it in DER. The caller has checked who signed the old one.
-    pub fn reissue(&self, issuer: &Issuer<'_, KeyPair>, until_s: u64) -> Result<Vec<u8>, Failure> {
+    pub fn reissue(&self, issuer: &Issuer<'_, KeyPair>, until_s: u64, new_hosts: &[Host]) -> Result<Vec<u8>, Failure> {
         let old = self.parse()?;
-        let hosts: Vec<Host> = self.facts.hosts.iter().map(|host| Host::from_certificate(host)).collect();
+        let mut hosts: Vec<Host> = self.facts.hosts.iter().map(|host| Host::from_certificate(host)).collect();
+        hosts.extend_from_slice(new_hosts);
         let params = leaf_params(&owner_identity(self.path, &self.facts)?, &hosts, until_s)?;
 
         let key = SubjectPublicKeyInfo::from_der(old.public_key().raw)
             .map_err(|_| file_error(self.path, "has a key of an unknown algorithm"))?;
         let renewed = params.signed_by(&key, issuer).map_err(generation_error)?;
         let renewed = replace_subject(&renewed, old.subject().as_raw(), issuer.key())?;
-        if parse_der(&renewed).is_none_or(|new| sorted_alt_names(&new) != sorted_alt_names(&old)) {
+        if parse_der(&renewed).is_none_or(|new| !keeps_alt_names(&old, &new, new_hosts.len())) {
             return Err(file_error(self.path, "has names that cannot be copied")
                 .with_next_step("issue a new one: `claviger cert issue --key KEY_FILE`"));
         }
@@ -195,10 +196,15 @@ fn owner_identity(file: &Path, facts: &CertificateFacts) -> Result<SpiffeId, Fai
     uri.parse().map_err(|bad| file_error(file, format!("its URI: {bad}")))
 }
 
-fn sorted_alt_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+/// True if `new` has all names of `old`, and exactly `added` more.
+fn keeps_alt_names(old: &X509Certificate<'_>, new: &X509Certificate<'_>, added: usize) -> bool {
+    let old_names = list_alt_names(old);
+    let new_names = list_alt_names(new);
+
+    new_names.len() == old_names.len() + added && old_names.iter().all(|name| new_names.contains(name))
+}
+
+fn list_alt_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let alternative = certificate.subject_alternative_name().ok().flatten();
-    let mut names: Vec<String> =
-        alternative.iter().flat_map(|names| &names.value.general_names).map(|name| format!("{name:?}")).collect();
-    names.sort_unstable();
-    names
+    alternative.iter().flat_map(|names| &names.value.general_names).map(|name| format!("{name:?}")).collect()
 }

@@ -90,6 +90,41 @@ fn bootstrap_gives_a_new_node_the_shared_names_but_not_those_of_another_pod() {
 }
 
 #[test]
+fn bootstrap_adds_the_headless_service_to_new_and_renewed_certificates() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = |line: &str| run_cert_command(folder.path(), line).unwrap();
+    let count_headless = |file: &str| {
+        let hosts = x509::read_certificates(&folder.path().join("pki").join(file)).unwrap().swap_remove(0).hosts;
+        hosts.iter().filter(|host| host.starts_with("keys-nodes")).count()
+    };
+    let bootstrap = "claviger cert bootstrap --out @/pki --domain example.org";
+    let old_names =
+        ["", ".ns", ".ns.svc", ".ns.svc.cluster.local"].map(|end| format!("keys{end},keys-1-0.keys-nodes{end}"));
+    run(&format!("{bootstrap} --nodes 1 --dns localhost,{}", old_names.join(",")));
+
+    run(&format!("{bootstrap} --kubernetes ns/keys --nodes 2"));
+    assert_eq!(count_headless("node-1/server.pem"), 0);
+    assert_eq!(count_headless("node-2/server.pem"), 4);
+
+    run(&format!("{bootstrap} --kubernetes ns/keys --nodes 3 --renew"));
+    for node in 1..=3 {
+        assert_eq!(count_headless(&format!("node-{node}/server.pem")), 4, "node {node}");
+        assert_eq!(count_headless(&format!("node-{node}/peer.pem")), 0, "node {node}");
+    }
+}
+
+#[test]
+fn bootstrap_puts_a_regions_backup_identity_into_the_backup_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    let line =
+        "claviger cert bootstrap --out @/pki --domain example.org --kubernetes ns/keys --service app,backup-in-south";
+    run_cert_command(folder.path(), line).unwrap();
+
+    let kustomization = read_file(folder.path(), "pki/kustomization.yaml");
+    assert!(kustomization.contains("name: keys-backup, files: [service-backup-in-south/tls.crt"), "{kustomization}");
+}
+
+#[test]
 fn a_custodians_certificate_outlives_the_year_between_two_rehearsals() {
     let folder = tempfile::tempdir().unwrap();
     run_cert_command(folder.path(), "claviger cert create-ca --out @/ca").unwrap();
