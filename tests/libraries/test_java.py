@@ -12,7 +12,7 @@ import jwt
 import pytest
 from claviger.testing import start_dev_node
 from claviger_tests import APP, TOP, Cluster, port_of, read_blocks, run
-from drivers import JAVA, JAVA_OPTIONS, Connect, Driver, copy_java
+from drivers import JAVA, JAVA_OPTIONS, Connect, Driver, copy_java, kind_and_reason
 
 README = "client/java/README.md"
 SNIPPET_IMPORTS = ["claviger", "claviger.v1", "io.grpc", "java.nio.file", "java.time", "java.util", "java.util.stream"]
@@ -102,6 +102,26 @@ def test_stubs_threads_and_interrupts(cluster: Cluster, java: list[str], key: st
     sealed.seal()
     output = run(*java, "StubsAndThreads", key, env=cluster.variables() | {"CLAVIGER_ADDR": f"{sealed.address};{serving.address}"})
     assert output.splitlines() == ["future: 1", "pipeline: 1", "round trips: 400", "interrupted: true", "closed: config"]
+
+
+def test_a_destruction_can_be_repeated_with_its_request_id(client: Driver, key: str) -> None:
+    request_id = os.urandom(16)
+    for _ in range(2):
+        client.call("destroy_key", name=key, request_id=request_id)
+    assert client.fail("destroy_key", name=key) == ("refused", "destroy_scheduled")
+
+
+def test_an_item_names_the_version_of_an_rsa_key(cluster: Cluster, client: Driver, key: str) -> None:
+    rsa = cluster.create_key("rsa_decrypt_oaep_2048_sha256")
+    item = {"name": rsa, "ciphertext": client.call("encrypt", name=rsa, plaintext=b"row")["ciphertext"]}
+    client.call("rotate_key", name=rsa)
+
+    named, unnamed = client.call("decrypt_batch", items=[item | {"version": 1}, item])["results"]
+    assert named["plaintext"] == b"row"
+    assert kind_and_reason(unnamed) == ("refused", "undecryptable")
+
+    moved = client.call("re_encrypt", **item, version=1, destination=key)["ciphertext"]
+    assert client.call("decrypt", name=key, ciphertext=moved)["plaintext"] == b"row"
 
 
 def test_the_spring_boot_example(tmp_path: Path) -> None:

@@ -55,7 +55,8 @@ public final class Driver {
 
     Item item() {
       byte[] data = bytes(json.has("plaintext") ? "plaintext" : "ciphertext");
-      return new Item(text("name"), data, context("context"), text("destination"), json.has("new_context") ? context("new_context") : null);
+      var newContext = json.has("new_context") ? context("new_context") : null;
+      return new Item(text("name"), data, context("context"), text("destination"), newContext, version());
     }
 
     SignItem signItem() {
@@ -122,7 +123,7 @@ public final class Driver {
           .setRequestId(ByteString.copyFrom(request.bytes("request_id"))).build());
       case "get_key" -> client.getKey(name);
       case "rotate_key" -> client.rotateKey(name);
-      case "destroy_key" -> client.destroyKey(name);
+      case "destroy_key" -> request.text("request_id") == null ? client.destroyKey(name) : client.destroyKey(name, request.bytes("request_id"));
       case "list_keys" -> Map.of("names", client.listKeys(request.text("parent")).stream().map(Key::getName).toList());
       case "encrypt_file", "decrypt_file" -> {
         try (var source = new FileInputStream(request.text("input")); var destination = new FileOutputStream(request.text("output"))) {

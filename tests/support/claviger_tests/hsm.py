@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-import requests
 from claviger_tests.cluster import SLOW_ELECTIONS, Cluster, Member
 from claviger_tests.names import DATA, P256, new_key_name
 from claviger_tests.node import Json, Settings, read_reason
@@ -84,6 +83,9 @@ class HsmMember(Member):
 
     def read_health(self, hsm: bool) -> list[bool]:
         """The answers of the checks of gRPC, Transit and the AWS API."""
+        # The environment of tests/libraries lacks this package.
+        import requests
+
         get = lambda url, **options: requests.get(url + "?hsm=true" * hsm, verify=self.ca, timeout=60, **options).status_code
         statuses = get(f"{self.url}/v1/sys/health", cert=(self.cert, self.key)), get(f"{self.aws_url}/health")
         assert set(statuses) <= {200, 503}

@@ -3,18 +3,28 @@ package claviger;
 import com.google.protobuf.Message;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
+import io.grpc.Deadline;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
+import io.grpc.health.v1.HealthCheckRequest;
+import io.grpc.health.v1.HealthCheckResponse.ServingStatus;
+import io.grpc.health.v1.HealthGrpc;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
 
 /** Sends a request once, on one connection, and classifies the outcome. */
 final class Attempt extends ClientCall.Listener<Message> {
   private static final Metadata.Key<String> AUTHORIZATION = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<String> CUT_OFF = Metadata.Key.of("claviger-cut-off", Metadata.ASCII_STRING_MARSHALLER);
   private static final Duration TOKEN_AGE_MAX = Duration.ofSeconds(1);
+  private static final Executor NEXT_HSM_CHECK = CompletableFuture.delayedExecutor(100, TimeUnit.MILLISECONDS, Cluster.BACKGROUND);
+  /** At the first check, the node may still be checking the caller's right. */
+  private static final int HSM_DENIALS_MAX = 2;
 
   final Connection connection;
   final Node node;
@@ -36,7 +46,8 @@ final class Attempt extends ClientCall.Listener<Message> {
   private Runnable onEnd;
   private String token;
   private Status status = Status.DEADLINE_EXCEEDED;
-  private Metadata trailers;
+  /** Null until the call has ended. */
+  private volatile Metadata trailers;
 
   Attempt(Node node) {
     this.node = node;
@@ -67,6 +78,28 @@ final class Attempt extends ClientCall.Listener<Message> {
     call.request(2);
     call.sendMessage(request);
     call.halfClose();
+  }
+
+  /** Keeps the connection from counting as silent while its node waits for an HSM. A second request would only double the HSM's work. */
+  void watchHsmWait(Deadline deadline, int denials) {
+    NEXT_HSM_CHECK.execute(() -> {
+      if (trailers == null && denials < HSM_DENIALS_MAX && connection.isReady()) {
+        boolean isWaiting = isWaitingForHsm(deadline);
+        if (isWaiting) {
+          connection.answeredAt = System.nanoTime();
+        }
+        watchHsmWait(deadline, isWaiting ? denials : denials + 1);
+      }
+    });
+  }
+
+  private boolean isWaitingForHsm(Deadline deadline) {
+    var request = HealthCheckRequest.newBuilder().setService("claviger.hsm.waiting").build();
+    try {
+      return HealthGrpc.newBlockingStub(connection.channel).withDeadline(deadline).check(request).getStatus() == ServingStatus.SERVING;
+    } catch (StatusRuntimeException silentOrOlderNode) {
+      return false;
+    }
   }
 
   void cancel() {

@@ -163,6 +163,9 @@ final class Call {
     var sent = Rpc.withMinRevision(request, floor.minRevision());
     isRead = sent != request;
     attempt.send(method, sent, headers, options.withDeadline(deadline), () -> events.add(() -> finish(attempt, true)));
+    if (method.getBareMethodName().startsWith("Sign")) {
+      attempt.watchHsmWait(deadline, 0);
+    }
   }
 
   private void finish(Attempt attempt, boolean hasEnded) {

@@ -118,7 +118,8 @@ public final class ClavigerClient implements AutoCloseable {
 
   /** Only RSA and Transit keys need a version, because their ciphertexts do not name it. */
   public byte[] decrypt(String key, byte[] ciphertext, Map<String, String> context, int version) {
-    return call(CryptoGrpc.getDecryptMethod(), requests.decrypt(Item.of(key, ciphertext, context), version), start()).getPlaintext().toByteArray();
+    var request = requests.decrypt(Item.of(key, ciphertext, context).withVersion(version));
+    return call(CryptoGrpc.getDecryptMethod(), request, start()).getPlaintext().toByteArray();
   }
 
   /** Encrypts again, under the primary version of the item's key or destination. The plaintext stays in the node. */
@@ -140,7 +141,7 @@ public final class ClavigerClient implements AutoCloseable {
 
   public List<Result<byte[]>> decryptBatch(List<Item> items) {
     var options = start();
-    return Batches.send(items.stream().map(item -> requests.decrypt(item, 0)).toList(), part -> {
+    return Batches.send(items.stream().map(requests::decrypt).toList(), part -> {
       var request = CryptoOuterClass.BatchDecryptRequest.newBuilder().addAllRequests(part).build();
       return call(CryptoGrpc.getBatchDecryptMethod(), request, options).getResultsList().stream().map(result -> result.hasResponse()
           ? Result.of(result.getResponse().getPlaintext().toByteArray())
@@ -278,8 +279,7 @@ public final class ClavigerClient implements AutoCloseable {
 
   /** If you repeat the call with the same request ID of 16 bytes, the cluster rotates the key only once. */
   public Key rotateKey(String key, byte[] requestId) {
-    Requests.check(requestId.length == Rpc.REQUEST_ID_BYTES, "the request ID of a change has 16 bytes");
-    var request = KeysOuterClass.RotateKeyRequest.newBuilder().setName(requests.keyName(key)).setRequestId(ByteString.copyFrom(requestId)).build();
+    var request = KeysOuterClass.RotateKeyRequest.newBuilder().setName(requests.keyName(key)).setRequestId(Requests.requestId(requestId)).build();
     var options = withTimeout(timeout == null ? cluster.settings.timeout() : timeout).start();
 
     // One node gets only a part of the deadline, and a backup may take longer.
@@ -297,8 +297,13 @@ public final class ClavigerClient implements AutoCloseable {
 
   /** Schedules all versions for destruction. An administrator can restore them until the key's waiting period ends. */
   public Key destroyKey(String key) {
-    var request = KeysOuterClass.DestroyKeyVersionRequest.newBuilder().setName(requests.keyName(key)).setAllVersions(true).build();
-    return call(KeysGrpc.getDestroyKeyVersionMethod(), request, start()).getKey();
+    return destroyKey(key, Rpc.newRequestId());
+  }
+
+  /** If you repeat the call with the same request ID of 16 bytes, it succeeds again and changes nothing. */
+  public Key destroyKey(String key, byte[] requestId) {
+    var request = KeysOuterClass.DestroyKeyVersionRequest.newBuilder().setName(requests.keyName(key)).setAllVersions(true);
+    return call(KeysGrpc.getDestroyKeyVersionMethod(), request.setRequestId(Requests.requestId(requestId)).build(), start()).getKey();
   }
 
   /** Encrypts data of any size in this process, and returns the key's version. It closes neither stream. */
@@ -322,7 +327,7 @@ public final class ClavigerClient implements AutoCloseable {
 
     // `claviger encrypt` writes a single message for a file of up to 64 KiB.
     if (header.size() > Streams.HEADER_BYTES) {
-      var message = call(CryptoGrpc.getDecryptMethod(), requests.decrypt(Item.of(key, header.toByteArray(), context), 0), start());
+      var message = call(CryptoGrpc.getDecryptMethod(), requests.decrypt(Item.of(key, header.toByteArray(), context)), start());
       destination.write(message.getPlaintext().toByteArray());
       destination.flush();
       return message.getVersion();

@@ -6,9 +6,10 @@ import java.util.Map;
 import java.util.Objects;
 
 /** A plaintext or a ciphertext with its key. Only re-encryption takes {@code destination} and {@code newContext}, which may be null. */
-public record Item(String key, byte[] data, Map<String, String> context, String destination, Map<String, String> newContext) {
+public record Item(String key, byte[] data, Map<String, String> context, String destination, Map<String, String> newContext, int version) {
   public Item {
     Objects.requireNonNull(key, "the key's name is null");
+    Requests.checkVersion(version);
 
     // A loop that builds a batch may reuse its buffer and its map.
     data = Objects.requireNonNull(data, "the data is null").clone();
@@ -22,14 +23,19 @@ public record Item(String key, byte[] data, Map<String, String> context, String 
   }
 
   public static Item of(String key, byte[] data, Map<String, String> context) {
-    return new Item(key, data, context, null, null);
+    return new Item(key, data, context, null, null, 0);
+  }
+
+  /** Names the version that made a ciphertext. Only RSA and Transit keys need it. */
+  public Item withVersion(int number) {
+    return new Item(key, data, context, destination, newContext, number);
   }
 
   public Item withDestination(String otherKey) {
-    return new Item(key, data, context, Objects.requireNonNull(otherKey, "the destination is null"), newContext);
+    return new Item(key, data, context, Objects.requireNonNull(otherKey, "the destination is null"), newContext, version);
   }
 
   public Item withNewContext(Map<String, String> otherContext) {
-    return new Item(key, data, context, destination, Objects.requireNonNull(otherContext, "the new context is null"));
+    return new Item(key, data, context, destination, Objects.requireNonNull(otherContext, "the new context is null"), version);
   }
 }

@@ -25,18 +25,19 @@ record Requests(String tenant) {
 
   EncryptRequest encrypt(Item item) {
     checkNoDestination(item);
+    check(item.version() == 0, "encryption takes no version: it uses the primary one");
     return EncryptRequest.newBuilder()
         .setName(keyName(item.key())).setPlaintext(ByteString.copyFrom(item.data())).addAllContext(pairs(item.context())).build();
   }
 
-  DecryptRequest decrypt(Item item, int version) {
+  DecryptRequest decrypt(Item item) {
     checkNoDestination(item);
-    return DecryptRequest.newBuilder().setVersion(checkVersion(version))
+    return DecryptRequest.newBuilder().setVersion(item.version())
         .setName(keyName(item.key())).setCiphertext(ByteString.copyFrom(item.data())).addAllContext(pairs(item.context())).build();
   }
 
   ReEncryptRequest reEncrypt(Item item) {
-    var request = ReEncryptRequest.newBuilder()
+    var request = ReEncryptRequest.newBuilder().setSourceVersion(item.version())
         .setName(keyName(item.key())).setCiphertext(ByteString.copyFrom(item.data())).addAllContext(pairs(item.context()));
     if (item.destination() != null) {
       request.setDestination(keyName(item.destination()));
@@ -74,6 +75,11 @@ record Requests(String tenant) {
   static int checkVersion(int version) {
     check(version >= 0, "a key version cannot be negative; 0 means the primary version");
     return version;
+  }
+
+  static ByteString requestId(byte[] id) {
+    check(id.length == Rpc.REQUEST_ID_BYTES, "the request ID of a change has 16 bytes");
+    return ByteString.copyFrom(id);
   }
 
   static void check(boolean isValid, String message) {

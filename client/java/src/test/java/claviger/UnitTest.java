@@ -95,11 +95,13 @@ class UnitTest {
         () -> client.encrypt("k", SECRET, Map.of("id", "\ud800")),
         () -> client.decrypt("k", SECRET, Map.of(), -1),
         () -> client.encryptBatch(List.of(Item.of("k", SECRET, Map.of()), Item.of("k", SECRET, Map.of()).withDestination("other"))),
+        () -> client.encryptBatch(List.of(Item.of("k", SECRET, Map.of()).withVersion(1))),
         () -> client.generateDataKey("k", 0, Map.of()),
         () -> client.signJwt("k", Map.of("exp", Double.NaN)),
         () -> client.signJwt("k", Map.of("user", new Object())),
         () -> client.signJwt("k", Map.of(), Map.of("alg", "none")),
         () -> client.rotateKey("k", new byte[3]),
+        () -> client.destroyKey("k", new byte[3]),
         () -> client.withTimeout(Duration.ZERO),
         () -> client.withRequestId("two\nlines"));
     calls.forEach(call -> assertThrows(IllegalArgumentException.class, call));
