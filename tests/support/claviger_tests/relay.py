@@ -6,8 +6,8 @@ import socket
 import struct
 import threading
 import time
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Self
 
@@ -28,6 +28,21 @@ class _Stream:
     chunks: deque[tuple[float, bytes]] = field(default_factory=deque)
     has_ended: bool = False
     is_lost: bool = False
+
+
+def _poll(sources: Sequence[socket.socket], sinks: Sequence[socket.socket], seconds: float | None) -> set[socket.socket]:
+    """Waits until a source is readable or a sink is writable, and returns the readable sources. `select` fails above 1,024 descriptors."""
+    wanted = defaultdict(int, {source: select.POLLIN for source in sources})
+    for sink in sinks:
+        wanted[sink] |= select.POLLOUT
+
+    poll = select.poll()
+    for one, mask in wanted.items():
+        poll.register(one, mask)
+
+    # After an error or a hang-up, a read does not block either.
+    readable = {number for number, events in poll.poll(None if seconds is None else 1000 * seconds) if events & ~select.POLLOUT}
+    return {source for source in sources if source.fileno() in readable}
 
 
 class Relay:
@@ -69,7 +84,7 @@ class Relay:
     def count_request_bytes(self) -> int:
         """Includes the bytes that a caller has just sent."""
         with self._changed:
-            self._wait_for(lambda: not select.select([one.source for one in self._requests() if not one.has_ended], [], [], 0)[0])
+            self._wait_for(lambda: not _poll([one.source for one in self._requests() if not one.has_ended], [], 0))
             return self._request_bytes
 
     def lose_answers(self) -> None:
@@ -106,7 +121,7 @@ class Relay:
                 with contextlib.suppress(OSError):
                     caller.shutdown(socket.SHUT_RDWR if fin else socket.SHUT_RD)
 
-        # The kernel closes a socket only after `select` lets go of it.
+        # The kernel closes a socket only after `poll` lets go of it.
         self._wait_for(lambda: not self._broken)
 
     def _requests(self) -> list[_Stream]:
@@ -133,7 +148,7 @@ class Relay:
             due = [sink for sink, wait in waits.items() if wait <= 0]
             timeout = min((wait for wait in waits.values() if wait > 0), default=None)
 
-            readable, _, _ = select.select([self._woken, self._listener, *sources], due, [], timeout)
+            readable = _poll([self._woken, self._listener, *sources], due, timeout)
             if self._woken in readable and not self._woken.recv(CHUNK_BYTES_MAX):
                 return
 
