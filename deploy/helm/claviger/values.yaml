@@ -30,6 +30,20 @@ joining: []
 # Numbers that have left the cluster. An upgrade deletes a StatefulSet only if its number is here.
 retired: []
 
+# Refuses `kubectl delete` and `kubectl scale` for the nodes, their volumes and the namespace. It needs Kubernetes 1.30, and the right to
+# manage ValidatingAdmissionPolicies and their bindings, which belong to no namespace.
+deletionProtection: false
+
+# Each region is a release of its own: see docs/kubernetes-regions.md. This is the name of this release's site, such as south.
+location: ""
+# true makes this release's nodes witnesses. It cannot change after the installation.
+witness: false
+# Where the nodes of all regions are reached at ports 7001 and 7002, by number, such as { "4": claviger-4.example.org }.
+addresses: {}
+# A Service RELEASE-N of the type LoadBalancer for each listed node, for other Kubernetes clusters. An entry holds the Service's
+# `annotations` and more fields of its spec, such as { "4": { loadBalancerSourceRanges: [10.1.0.0/16] } }. The chart never deletes these Services.
+nodeServices: {}
+
 # More settings for clavigerd.toml, by section, as listed in deploy/clavigerd.example.toml. Unknown settings are refused. For example:
 #   audit: { keep_bytes: 7GiB, keep_days_min: 3 }
 #   hsm: { program: [/etc/unwrap/run] }
@@ -80,15 +94,20 @@ resources:
   requests: { cpu: 500m, memory: 1Gi }
   limits: { memory: 2Gi }
 
+# The probe runs `claviger operator status --ready`, which waits up to deadlineMs for the node. On slow hosts, raise both limits.
+readinessProbe: { periodSeconds: 2, timeoutSeconds: 4, failureThreshold: 2, deadlineMs: 1500 }
+# How long a stopping pod keeps serving before its node gets SIGTERM. The node then drains for config.listen.drain_ms, which 0.5.0 does not.
+preStopSeconds: 3
+
 # false lets nodes share a host, which then takes the cluster down with it: only for trials.
 oneNodePerHost: true
-# Added to the rule of oneNodePerHost. The backup and the audit feed get only its nodeAffinity.
+# Added to the rule of oneNodePerHost. The other pods get only its nodeAffinity.
 affinity: {}
 # Empty: spread the nodes over zones if possible. A constraint without a labelSelector selects the nodes.
 topologySpreadConstraints: []
 priorityClassName: ""
 
-# These five apply to all pods: the nodes, the backup and the audit feed.
+# These five apply to all pods: the nodes, the backup, the doctor and the audit feed.
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
@@ -126,7 +145,7 @@ networkPolicy:
   enabled: true
   callersFrom:
     - namespaceSelector: {}
-  # Add the nodes of a second region here. Keep this entry: it lets a restore in another namespace notice that this cluster still runs.
+  # Add the nodes of other Kubernetes clusters here. Keep this entry: it lets a restore in another namespace notice that this cluster still runs.
   peersFrom:
     - namespaceSelector: {}
       podSelector:
@@ -139,11 +158,15 @@ networkPolicy:
 # Its files are in the Secret RELEASE-backup.
 backup:
   enabled: false
+  # The identity's last part, for cert-manager. Each region needs its own, such as backup-in-south.
+  identity: backup
   schedule: "17 * * * *"
   # The time between two runs of the schedule. The alert fires after three of them without a backup.
   everyMinutes: 60
   # The Deployment, which copies new keys within seconds. Turn it off if claimName is a ReadWriteOncePod claim.
   onChange: true
+  # With `monitoring`, node_exporter serves the Deployment's metrics at port 7003. Empty turns that off.
+  metricsImage: prom/node-exporter:v1.9.1
   # One of the two: a bucket such as s3://acme-keys/prod (deploy/runbooks/backups.md), or a claim, in which the release gets a folder.
   to: ""
   claimName: ""
@@ -164,6 +187,14 @@ backup:
   extraVolumeMounts: []
   resources:
     requests: { cpu: 100m, memory: 128Mi }
+
+# While `backup` is enabled, a CronJob runs `claviger doctor` with the backup's identity, labels and resources. The Job fails if something is
+# unsafe. With `monitoring`, that fires the alert ClavigerDoctorJobFails.
+doctor:
+  enabled: true
+  schedule: "43 7 * * *"
+  # Such as [--skip, approvals], or [--notify, COMMAND] if your image has a program that sends messages.
+  args: []
 
 # A Deployment that copies the audit records of all nodes to its volume `audit`. Its identity spiffe://DOMAIN/claviger/service/audit
 # needs the role auditor. Its files are in the Secret RELEASE-audit.

@@ -22,7 +22,7 @@ annotation of the ConfigMap.
 {{- end -}}
 
 {{- /* A limit would also delete records that `keep_days` keeps. */ -}}
-{{- $own := .Values.config.audit | default dict -}}
+{{- $own := (.Values.config).audit | default dict -}}
 {{- if or (hasKey $own "keep_days") (hasKey $own "keep_bytes") }}{{ $defaults = dict }}{{ end -}}
 {{- range .Values.extraEnv }}{{ if eq .name "CLAVIGERD_AUDIT_KEEP_DAYS" }}{{ $defaults = dict }}{{ end }}{{ end -}}
 {{- toJson $defaults -}}

@@ -16,6 +16,26 @@ when the values that 0.3.0 did not have are absent.
 {{- toJson $result -}}
 {{- end }}
 
+{{/* `config` as JSON. It may be null, and so may its sections. */}}
+{{- define "claviger.config" -}}
+{{- include "claviger.overlay" (list .Values.config) -}}
+{{- end }}
+
+{{/*
+For everything that a running node needs. Neither `helm uninstall` nor `helm rollback` deletes such an object. A rollback reads this
+annotation from the live object, so it also holds for a revision of an older chart.
+*/}}
+{{- define "claviger.keep" -}}
+helm.sh/resource-policy: keep
+{{- end }}
+
+{{/* Makes an upgrade delete the kept object of the same name: Helm replaces the object with this hook, and then deletes the hook. */}}
+{{- define "claviger.removal" -}}
+helm.sh/hook: post-upgrade
+helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+claviger/unprotected: "true"
+{{- end }}
+
 {{/* Selects the pods of all nodes, and no others. */}}
 {{- define "claviger.nodeSelector" -}}
 app.kubernetes.io/name: claviger
@@ -32,6 +52,10 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{- define "claviger.image" -}}
 image: {{ printf "%s:%s" (required "image.repository is missing" .Values.image.repository) (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy | quote }}
+{{ include "claviger.containerSecurity" . }}
+{{- end }}
+
+{{- define "claviger.containerSecurity" -}}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -87,10 +111,15 @@ securityContext: {{- include "claviger.overlay" (list $restricted $user $top.Val
 {{- toJson $affinity -}}
 {{- end }}
 
-{{/* The variables with which the backup and the audit feed reach every node. */}}
+{{/* The variables with which the chart's own clients reach every node. The nodes of this release come first. */}}
 {{- define "claviger.clientEnv" -}}
 {{- $addresses := list -}}
 {{- range .Values.nodes }}{{ $addresses = append $addresses (printf "%s:7001" (include "claviger.host" (list $ .))) }}{{ end -}}
+{{- range $number, $host := .Values.addresses -}}
+{{- if not (has $number (concat (toStrings $.Values.nodes) (toStrings $.Values.retired))) -}}
+{{- $addresses = append $addresses (printf "%s:7001" $host) -}}
+{{- end -}}
+{{- end -}}
 - { name: CLAVIGER_ADDR, value: {{ join "," $addresses | quote }} }
 - { name: CLAVIGER_CA, value: /etc/claviger/ca.crt }
 - { name: CLAVIGER_CERT, value: /etc/claviger/tls.crt }
@@ -109,6 +138,28 @@ securityContext: {{- include "claviger.overlay" (list $restricted $user $top.Val
 {{- define "claviger.host" -}}
 {{- $fullname := include "claviger.fullname" (index . 0) -}}
 {{- printf "%s-%d-0.%s-nodes" $fullname (int (index . 1)) $fullname -}}
+{{- end }}
+
+{{/*
+Where other nodes reach a node. Takes the top context and its number. The default has the namespace, so that a node that restores a
+backup in another namespace notices if this node still runs.
+*/}}
+{{- define "claviger.peerAddress" -}}
+{{- $top := index . 0 -}}
+{{- $number := toString (int (index . 1)) -}}
+{{- $own := printf "%s.%s.svc" (include "claviger.host" .) $top.Release.Namespace -}}
+{{- $host := get ($top.Values.addresses | default dict) $number | default $own -}}
+{{- dig "peers" $number "" (include "claviger.config" $top | fromJson) | default (printf "%s:7002" $host) -}}
+{{- end }}
+
+{{/* "true" if this Kubernetes can enforce `deletionProtection`, and it is on. */}}
+{{- define "claviger.isProtected" -}}
+{{- if and .Values.deletionProtection (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
+{{- end }}
+
+{{/* "true" if the daily `claviger doctor` runs. It uses the backup's identity. */}}
+{{- define "claviger.hasDoctor" -}}
+{{- if and .Values.backup.enabled (ne (toString (.Values.doctor).enabled) "false") }}true{{ end -}}
 {{- end }}
 
 {{- define "claviger.identity" -}}

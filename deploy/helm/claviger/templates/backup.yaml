@@ -8,7 +8,11 @@ containers:
   - name: backup
     {{- include "claviger.image" $top | nindent 4 }}
     command: [claviger-backup]
-    args: {{ concat (list $verb "--every" (printf "%dmin" (int .everyMinutes))) .args | toJson }}
+    {{- $args := concat (list $verb "--every" (printf "%dmin" (int .everyMinutes))) .args }}
+    {{- if and (eq $verb "run") (not (contains "--metrics" (toJson $args))) }}
+    {{- $args = concat $args (list "--metrics" "/metrics/claviger.prom") }}
+    {{- end }}
+    args: {{ toJson $args }}
     env:
       {{- include "claviger.clientEnv" $top | nindent 6 }}
       - { name: CLAVIGER_LINEAGE, value: {{ required "backup.lineage is missing: `claviger operator status` shows it" .lineage | quote }} }
@@ -29,10 +33,26 @@ containers:
       {{- if .claimName }}
       - { name: backups, mountPath: /backups, subPath: {{ $fullname }} }
       {{- end }}
+      {{- if eq $verb "run" }}
+      - { name: claviger-metrics, mountPath: /metrics }
+      {{- end }}
       {{- with .extraVolumeMounts }}{{ toYaml . | nindent 6 }}{{ end }}
+  {{- if and (eq $verb "run") $top.Values.monitoring.enabled .metricsImage }}
+  # claviger-backup only writes a file.
+  - name: metrics
+    image: {{ quote .metricsImage }}
+    args: [--collector.disable-defaults, --collector.textfile, --collector.textfile.directory=/metrics, --web.disable-exporter-metrics, "--web.listen-address=:7003"]
+    {{- include "claviger.containerSecurity" $top | nindent 4 }}
+    ports: [{ name: metrics, containerPort: 7003 }]
+    resources: { requests: { cpu: 10m, memory: 32Mi }, limits: { memory: 64Mi } }
+    volumeMounts: [{ name: claviger-metrics, mountPath: /metrics, readOnly: true }]
+  {{- end }}
 volumes:
   - { name: tls, secret: { secretName: {{ $fullname }}-backup, defaultMode: 288 } } # 0440
   - { name: tmp, emptyDir: {} }
+  {{- if eq $verb "run" }}
+  - { name: claviger-metrics, emptyDir: {} }
+  {{- end }}
   {{- with .extraVolumes }}{{ toYaml . | nindent 2 }}{{ end }}
   {{- with .claimName }}
   - { name: backups, persistentVolumeClaim: { claimName: {{ . | quote }} } }

@@ -36,20 +36,24 @@ spec:
 {{- $settings := . }}
 {{- range $.Values.nodes }}
 {{- $names := append $settings.dnsNames "localhost" }}
-{{- range $host := list $fullname (include "claviger.host" (list $ .)) }}
+{{- range $host := list $fullname (print $fullname "-nodes") (include "claviger.host" (list $ .)) }}
 {{- $qualified := printf "%s.%s" $host $.Release.Namespace }}
 {{- $names = concat $names (list $host $qualified (print $qualified ".svc") (print $qualified ".svc." $settings.clusterDomain)) }}
 {{- end }}
+{{- $ips := list "127.0.0.1" }}
+{{- with get ($.Values.addresses | default dict) (toString (int .)) }}
+{{- if regexMatch `^([0-9.]+|\[.*)$` . }}{{ $ips = append $ips (trimAll "[]" .) }}{{ else }}{{ $names = append $names . | uniq }}{{ end }}
+{{- end }}
 {{- $name := printf "%s-%d" $fullname (int .) }}
 {{- $identity := printf "node/%d" (int .) }}
-{{- $server := dict "issuerRef" $settings.callersIssuer "privateKey" $callerKey "usages" $usages "dnsNames" $names "ipAddresses" (list "127.0.0.1") }}
+{{- $server := dict "issuerRef" $settings.callersIssuer "privateKey" $callerKey "usages" $usages "dnsNames" $names "ipAddresses" $ips }}
 {{- include "claviger.certificate" (list $ (print $name "-server") $identity $server) }}
 {{- $peer := dict "issuerRef" $settings.peersIssuer "privateKey" $peerKey "usages" $usages }}
 {{- include "claviger.certificate" (list $ (print $name "-peer") $identity $peer) }}
 {{- end }}
 {{- $client := dict "issuerRef" .callersIssuer "privateKey" $callerKey "usages" (list "digital signature" "client auth") }}
 {{- range $service, $own := dict "backup" $.Values.backup "audit" ($.Values.auditFeed | default dict) }}
-{{- if $own.enabled }}{{ include "claviger.certificate" (list $ (print $fullname "-" $service) (print "service/" $service) $client) }}{{ end }}
+{{- if $own.enabled }}{{ include "claviger.certificate" (list $ (print $fullname "-" $service) (print "service/" ($own.identity | default $service)) $client) }}{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -6,6 +6,11 @@
 {{- fail "enabled: false works only through a parent chart: add `condition: claviger.enabled` to its dependency" }}
 {{- end }}
 
+{{- $config := include "claviger.config" . | fromJson }}
+{{- if hasKey ($config.node | default dict) "data_dir" }}{{ fail "config.node.data_dir would move the keys off the volume" }}{{ end }}
+{{- if and ($config.node).witness (not .Values.witness) }}{{ fail "set the value `witness` instead of config.node.witness" }}{{ end }}
+{{- if and .Values.witness $config.hsm }}{{ fail "a witness never opens: remove config.hsm" }}{{ end }}
+
 {{- $nodes := toStrings .Values.nodes }}
 {{- $listed := concat $nodes (toStrings .Values.retired) }}
 {{- range toStrings .Values.joining }}
@@ -24,6 +29,10 @@
 {{- if ne .metadata.name (printf "%s-%s" $fullname $number) }}
 {{- fail (printf "node %s runs as %s, and would get an empty volume under a new name: undo the change of fullnameOverride" $number .metadata.name) }}
 {{- end }}
+{{- $isWitness := hasKey (.spec.template.metadata.labels | default dict) "claviger/witness" }}
+{{- if and (has $number $nodes) (ne $isWitness (not (empty $.Values.witness))) }}
+{{- fail (printf "node %s exists, and a node can neither become a witness nor stop being one: undo the change of `witness`" $number) }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -33,7 +42,7 @@
 {{- $highest := first $nodes }}
 {{- range $nodes }}{{ $lowest = min $lowest . }}{{ $highest = max $highest . }}{{ end }}
 {{- range toStrings (untilStep (int $lowest) (int $highest) 1) }}
-{{- if not (or (has . $listed) (hasKey ($.Values.config.peers | default dict) .)) }}
+{{- if not (or (has . $listed) (hasKey ($config.peers | default dict) .) (hasKey ($.Values.addresses | default dict) .)) }}
 {{- fail (printf "node %s is missing from `nodes`: add it there; if it has left the cluster or never existed, list it in `retired`" .) }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,8 @@
 {{- $fullname := include "claviger.fullname" . }}
 {{- $ports := include "claviger.callerPorts" . | fromJson -}}
 {{- $protocol := .Values.service.appProtocol | default "tcp" -}}
+{{- $keep := include "claviger.keep" . | fromYaml -}}
+{{- if not .Values.witness }}
 # For programs: the nodes that can answer.
 apiVersion: v1
 kind: Service
@@ -8,7 +10,7 @@ metadata:
   name: {{ $fullname }}
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" . | nindent 4 }}
-  annotations: {{ toJson .Values.service.annotations }}
+  annotations: {{ merge (dict) $keep (.Values.service.annotations | default dict) | toJson }}
 spec:
   type: {{ .Values.service.type | quote }}
   {{- range $field, $value := pick .Values.service "externalTrafficPolicy" "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges" }}
@@ -21,6 +23,7 @@ spec:
     {{- range $name, $port := $ports }}
     - { name: {{ $name }}, port: {{ int $port }}, appProtocol: {{ quote $protocol }} }
     {{- end }}
+{{- end }}
 ---
 # A name for each node. Nodes that are not ready have one too: peers and custodians need it.
 apiVersion: v1
@@ -29,6 +32,7 @@ metadata:
   name: {{ $fullname }}-nodes
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" . | nindent 4 }}
+  annotations: {{ toJson $keep }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -38,6 +42,30 @@ spec:
     - { name: {{ $name }}, port: {{ int $port }}, appProtocol: {{ quote $protocol }} }
     {{- end }}
     - { name: peers, port: 7002, appProtocol: tcp }
+{{- range $number, $service := .Values.nodeServices }}
+{{- if has $number (toStrings $.Values.nodes) }}
+---
+# For the nodes, custodians and programs of other Kubernetes clusters.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $fullname }}-{{ $number }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{- include "claviger.labels" $ | nindent 4 }}
+  annotations: {{ merge (dict) $keep ($service.annotations | default dict) | toJson }}
+spec:
+  {{- /* Local keeps the caller's address for the NetworkPolicy, and the load balancer's health checks away from port 7002. */}}
+  {{- $defaults := ternary dict (dict "type" "LoadBalancer" "externalTrafficPolicy" "Local") (eq ($service.type | default "") "ClusterIP") }}
+  {{- include "claviger.overlay" (list $defaults (omit $service "annotations")) | fromJson | toYaml | nindent 2 }}
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "claviger.nodeSelector" $ | nindent 4 }}
+    claviger/node: {{ quote $number }}
+  ports:
+    - { name: callers, port: 7001, appProtocol: {{ quote $protocol }} }
+    - { name: peers, port: 7002, appProtocol: tcp }
+{{- end }}
+{{- end }}
 {{- with .Values.networkPolicy }}
 {{- if .enabled }}
 ---
@@ -47,6 +75,7 @@ metadata:
   name: {{ $fullname }}
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" $ | nindent 4 }}
+  annotations: {{ toJson $keep }}
 spec:
   podSelector:
     matchLabels: {{- include "claviger.nodeSelector" $ | nindent 6 }}
@@ -70,5 +99,15 @@ spec:
     - ports: [{ port: 7003 }]
       from: {{ toJson .metricsFrom }}
     {{- end }}
+{{- else if eq (dig "metadata" "annotations" "claviger/network-policy" "" (lookup "v1" "ConfigMap" $.Release.Namespace $fullname)) "true" }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $fullname }}
+  namespace: {{ $.Release.Namespace | quote }}
+  annotations: {{- include "claviger.removal" $ | nindent 4 }}
+spec:
+  podSelector: { matchLabels: { claviger/retired: none } }
 {{- end }}
 {{- end }}

@@ -13,7 +13,8 @@ metadata:
   name: {{ include "claviger.serviceAccountName" (list $own $name) | quote }}
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" $ | nindent 4 }}
-  annotations: {{ toJson ($account.annotations | default dict) }}
+  {{- $keep := ternary (include "claviger.keep" $ | fromYaml) dict (eq $name $fullname) }}
+  annotations: {{ merge $keep ($account.annotations | default dict) | toJson }}
 {{- else if $account.annotations }}
 {{- fail "serviceAccount.annotations needs serviceAccount.create: true; the chart does not change an existing account" }}
 {{- end }}
