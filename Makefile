@@ -86,6 +86,7 @@ lint: setup-demo ## Check the formatting, and run clippy
 .PHONY: generate
 generate: setup-generate ## Write the reference pages, the stubs and the copies of the version
 	tools/copy-version
+	cp deploy/prometheus/claviger.rules.yml deploy/grafana/claviger.json deploy/helm/claviger/files/
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --test api_reference
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --bin claviger command_reference
 	cd client/go && go generate ./...

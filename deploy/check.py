@@ -198,6 +198,14 @@ def check_ignore_files() -> None:
             wrong(place, f"{pattern} is in .gitignore, and not here")
 
 
+def check_chart_copies() -> None:
+    """Helm reads no file outside a chart, so the chart has copies."""
+    for original in "deploy/prometheus/claviger.rules.yml", "deploy/grafana/claviger.json":
+        copy = f"deploy/helm/claviger/files/{pathlib.Path(original).name}"
+        if text(copy) != text(original):
+            wrong(copy, f"differs from {original}; edit only that file, and run: make generate")
+
+
 def main(promtool):
     files = parsed()
     metrics, outcomes = metrics_on_the_page(), outcomes_in_source()
@@ -223,6 +231,7 @@ def main(promtool):
 
     check_package_files()
     check_ignore_files()
+    check_chart_copies()
 
     for mistake in mistakes:
         print(mistake, file=sys.stderr)
