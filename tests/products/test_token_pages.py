@@ -93,7 +93,7 @@ def test_service_account_and_the_cronjob(tmp_path: Path) -> None:
             run("kubectl", *command.split(), env=env, cwd=tmp_path)
         install = re.findall(r"^\$ (.*)", (TOP / "docs/tokens-kubernetes.md").read_text(), re.M)
         (tmp_path / "deploy").symlink_to(TOP / "deploy")
-        installed = run("bash", "-euc", "\n".join(["claviger cert create-ca --out pki", *install]), env=env, cwd=tmp_path)
+        installed = run("bash", "-euc", "\n".join(["claviger cert bootstrap --out pki --domain example.org --nodes 1", *install]), env=env, cwd=tmp_path)
         assert "secret/claviger-refresher created" in installed and "cronjob.batch/" in installed
         out = run_page(tmp_path, "tokens-kubernetes.md", REFRESH_AS_APP.format(name="prod", claim="sub") + f"""
             kubectl create token app --namespace shop | tr -d '\\n' > token; cp "$BLOCKS/apiserver.crt" ca.crt; rm jwks.json
