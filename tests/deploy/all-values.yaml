@@ -29,5 +29,5 @@ affinity:
     requiredDuringSchedulingIgnoredDuringExecution: [{ topologyKey: rack, labelSelector: { matchLabels: { app: builds } } }]
 deletionProtection: true
 location: north
-addresses: { "1": 10.1.0.1, "3": claviger-3.example.org, "5": claviger-5.example.org }
+addresses: { "1": 10.1.0.1, "3": three.example.org, "5": five.example.org }
 nodeServices: { "1": { loadBalancerSourceRanges: [10.2.0.0/16], annotations: { example.org/internal: "true" } }, "3": {} }

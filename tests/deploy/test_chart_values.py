@@ -56,6 +56,9 @@ def test_config_takes_exactly_the_settings_of_the_example_file():
     ("config.unseal.by_peers=true", "clone-risk"),
     ("config.hsm.program=unwrap", "program"),
     ("config.peers.4=host", "peers"),
+    ("addresses.4=host:7002", "addresses"),
+    ("config.node.witness=true", "the value `witness`"),
+    ("witness=true,config.hsm.key=root", "a witness never opens"),
     ("serviceAccount.name=a,serviceAccountName=b", "set only one"),
     ("serviceAccount.annotations.role=a", "needs serviceAccount.create"),
     ("backup.enabled=true,backup.to=/tmp/x,backup.lineage=a", "backup.to must be"),
@@ -76,7 +79,7 @@ def test_argo_cd_prunes_nothing_that_a_node_needs():
     resources = render(ALL_VALUES)
     for name in ("StatefulSet/claviger-1", "Certificate/claviger-1-peer", "Certificate/claviger-1-server"):
         assert resources[name]["metadata"]["annotations"]["argocd.argoproj.io/sync-options"] == "Prune=false"
-    assert {one["metadata"]["namespace"] for one in resources.values()} == {"keys"}
+    assert {one["metadata"]["namespace"] for one in resources.values() if "AdmissionPolicy" not in one["kind"]} == {"keys"}
 
 
 def assert_no_fixed_user(resources: dict[str, dict]) -> None:
@@ -131,7 +134,7 @@ def test_fullname_override_renames_resources_and_references():
     resources = render(ALL_VALUES, "--set", "fullnameOverride=store,monitoring.rules=false,monitoring.dashboard=false")
     assert all(name.split("/")[1].startswith("store") for name in resources)
     assert not re.findall(r'"claviger-(?:\d|nodes|audit)|[nN]ame": "claviger-backup"', json.dumps(resources))
-    assert '"store-1-0.store-nodes.keys.svc:7002"' in resources["ConfigMap/store"]["data"]["clavigerd.toml"]
+    assert '"store-4-0.store-nodes.keys.svc:7002"' in resources["ConfigMap/store"]["data"]["clavigerd.toml"]
 
 
 @pytest.mark.parametrize("on_change", [True, None])
@@ -144,8 +147,11 @@ def test_copies_on_change_go_where_the_scheduled_backups_go(on_change: bool | No
 
     once = job["spec"]["containers"][0]
     changes_only = dict(name="CLAVIGER_BACKUP_CHANGES_ONLY", value="true")
-    assert watcher["spec"]["containers"] == [once | dict(args=["run", *once["args"][1:]], env=[*once["env"], changes_only])]
-    assert watcher["spec"]["volumes"] == job["spec"]["volumes"]
+    [run] = watcher["spec"]["containers"]
+    assert run["args"] == ["run", *once["args"][1:], "--metrics", "/metrics/claviger.prom"]
+    assert run["env"] == [*once["env"], changes_only]
+    assert all(mount in run["volumeMounts"] for mount in once["volumeMounts"])
+    assert all(volume in watcher["spec"]["volumes"] for volume in job["spec"]["volumes"])
 
     for pod, other in (job, watcher), (watcher, job):
         [same_host] = pod["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]

@@ -31,7 +31,7 @@ helm.sh/resource-policy: keep
 
 {{/* Makes an upgrade delete the kept object of the same name: Helm replaces the object with this hook, and then deletes the hook. */}}
 {{- define "claviger.removal" -}}
-helm.sh/hook: post-upgrade
+helm.sh/hook: post-install,post-upgrade
 helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
 claviger/unprotected: "true"
 {{- end }}

@@ -1,7 +1,7 @@
 {{- /*
 Refuses the commands that would stop or delete a node without asking the PodDisruptionBudget. Evictions never come here.
 
-The policy cannot allow one deletion and refuse the second: `kubectl delete pod --all` is faster than the budget's status.
+It refuses even a single ready pod. Unlike an eviction, a deletion reserves nothing in the budget, so several could pass together.
 */}}
 {{- if include "claviger.isProtected" . }}
 {{- $fullname := include "claviger.fullname" . }}
