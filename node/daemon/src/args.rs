@@ -16,7 +16,7 @@ pub struct DaemonCli {
 pub enum DaemonVerb {
     /// Run a node.
     ///
-    /// SIGTERM and SIGINT stop the node. SIGHUP reloads its certificates. If the node exits 3, do not restart it
+    /// SIGTERM drains and stops the node, and SIGINT stops it at once. SIGHUP reloads its certificates. If the node exits 3, do not restart it
     /// automatically. Its log says what you must do first.
     Run {
         /// The configuration file. deploy/clavigerd.example.toml describes all settings.

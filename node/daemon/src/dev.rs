@@ -289,7 +289,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
             is_witness: false,
             feature_level_max: None,
         },
-        listen: ListenSection { clients: listen, peers: any, metrics: any, reflection: true },
+        listen: ListenSection { clients: listen, peers: any, metrics: any, reflection: true, drain_ms: 0 },
         protocols: Protocols::default(),
         tls_clients: files("callers-ca.pem", "server.pem", "server.key"),
         tls_peers: files("peers-ca.pem", "peer.pem", "peer.key"),

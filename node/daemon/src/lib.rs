@@ -13,6 +13,7 @@ mod connection_limit;
 mod data_folder;
 mod dev;
 mod dev_keys;
+mod dial_failures;
 mod disk_budget;
 mod entropy;
 mod evict_oldest;

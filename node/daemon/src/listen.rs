@@ -259,7 +259,11 @@ async fn handshake_and_admit<I: ToHolder>(
     warnings: Arc<ExpiryWarnings>,
     accepted_tx: mpsc::Sender<AcceptedConnection<I>>,
 ) {
-    if listener_config.only_while_healthy.as_ref().is_some_and(|service| service.check_health().is_err()) {
+    if listener_config
+        .only_while_healthy
+        .as_ref()
+        .is_some_and(|service| service.check_health_apart_from_draining().is_err())
+    {
         return;
     }
     let (limit, handshake) =

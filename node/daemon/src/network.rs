@@ -3,6 +3,7 @@
 //! snapshot.
 
 use crate::{
+    dial_failures::{self, DialFailures},
     peer_framing::{self, FrameReader},
     tls::{ListenerKind, LiveTls, ProvenChain, parse_peer_certificate},
 };
@@ -12,7 +13,8 @@ use claviger_env::{
     clock::Clock,
     disk::BoxFuture,
     network::{
-        FRAME_BYTES_MAX, Frame, Network, PEER_CALL_MS_MAX, PeerCallFailed, PeerCertificate, PeerResponse, PortState,
+        DialFailure, FRAME_BYTES_MAX, Frame, Network, PEER_CALL_MS_MAX, PeerCallFailed, PeerCertificate, PeerResponse,
+        PortState,
     },
 };
 use claviger_proto::peer::v1::{Ask, Reply, reply::Result as WireResult};
@@ -26,6 +28,7 @@ use rustls_pki_types::ServerName;
 use std::{
     collections::BTreeMap,
     io,
+    net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -33,7 +36,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::TcpStream,
+    net::{TcpStream, lookup_host},
     sync::{mpsc, oneshot, watch},
     time::{Instant, MissedTickBehavior, interval, timeout_at},
 };
@@ -62,6 +65,7 @@ struct PeerConnectionPool {
     clock: Arc<dyn Clock>,
     /// The last attempt to connect for each address and kind of frame, in flight or done.
     dials: Mutex<BTreeMap<PoolKey, SharedDial>>,
+    failures: Arc<DialFailures>,
 }
 
 /// An address, and whether the connection is for long frames.
@@ -80,7 +84,7 @@ struct DialFailedAt(Instant);
 impl PeerNetwork {
     /// Each new connection uses the TLS configs that `tls` holds at that time.
     pub fn new(tls: Arc<LiveTls>, clock: Arc<dyn Clock>) -> Self {
-        PeerNetwork(Arc::new(PeerConnectionPool { tls, clock, dials: Mutex::default() }))
+        PeerNetwork(Arc::new(PeerConnectionPool { tls, clock, dials: Mutex::default(), failures: Arc::default() }))
     }
 }
 
@@ -105,7 +109,12 @@ impl Network for PeerNetwork {
                 if !connection.is_usable(pool.clock.now()) {
                     return Err(PeerCallFailed::Unreachable);
                 }
-                connection.send_request(frame, deadline).await
+
+                let answer = connection.send_request(frame, deadline).await;
+                if matches!(answer, Ok(_) | Err(PeerCallFailed::Refused(_))) {
+                    pool.failures.forget(&pool_key.to);
+                }
+                answer
             };
             tokio::time::timeout(deadline, call).await.unwrap_or(Err(PeerCallFailed::TimedOut))
         })
@@ -121,11 +130,18 @@ impl Network for PeerNetwork {
         })
     }
 
+    fn dial_failure(&self, to: &str) -> Option<DialFailure> {
+        self.0.failures.find(to)
+    }
+
     fn probe(&self, to: &str, deadline: Duration) -> BoxFuture<'static, PortState> {
-        let (connector, to, until) =
-            (TlsConnector::from(self.0.tls.configs().dial.clone()), to.to_owned(), Instant::now() + deadline);
+        let connector = TlsConnector::from(self.0.tls.configs().dial.clone());
+        let to = to.to_owned();
+        let until = Instant::now() + deadline;
+
         Box::pin(async move {
-            let stream = match timeout_at(until, TcpStream::connect(to)).await {
+            let Ok(Ok(addresses)) = timeout_at(until, resolve(&to)).await else { return PortState::UnknownName };
+            let stream = match timeout_at(until, TcpStream::connect(&addresses[..])).await {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(e)) if e.kind() == io::ErrorKind::ConnectionRefused => return PortState::NoListener,
                 Ok(Err(_)) | Err(_) => return PortState::Silent,
@@ -186,34 +202,59 @@ impl PeerConnectionPool {
     /// Connects in a task of its own: a call with a short deadline does not cancel the attempt for other calls.
     fn spawn_dial(self: Arc<Self>, to: String) -> SharedDial {
         let task = tokio::spawn(async move {
+            let mut cause = DialFailure::UnknownName;
             let limit = Duration::from_millis(CONNECT_MS_MAX);
-            let connected = tokio::time::timeout(limit, self.connect(&to)).await;
-            connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|e| {
-                tracing::debug!(peer = to, error = %e, "a peer cannot be reached");
+            let connected = tokio::time::timeout(limit, self.connect(&to, &mut cause)).await;
+
+            connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| {
+                self.failures.record(&to, dial_failures::classify(&error).unwrap_or(cause), &error);
                 DialFailedAt(Instant::now())
             })
         });
         async move { task.await.unwrap_or_else(|_| Err(DialFailedAt(Instant::now()))) }.boxed().shared()
     }
 
-    async fn connect(&self, to: &str) -> io::Result<OutboundConnection> {
+    /// Before each step, sets `cause` to what a failure or a timeout would mean.
+    async fn connect(&self, to: &str, cause: &mut DialFailure) -> io::Result<OutboundConnection> {
         let generation = self.tls.reload_generation();
         let configs = self.tls.configs();
-        let stream = TcpStream::connect(to).await?;
+
+        self.failures.set_resolving(to, true);
+        let addresses = resolve(to).await?;
+        self.failures.set_resolving(to, false);
+
+        *cause = DialFailure::Silent;
+        let stream = TcpStream::connect(&addresses[..]).await?;
         stream.set_nodelay(true)?;
+
+        *cause = DialFailure::NoTls;
         // rustls needs a name here. `PeerVerifier` ignores it, and an IP address is not sent to the peer.
         let name = ServerName::from(stream.peer_addr()?.ip());
         let stream = TlsConnector::from(configs.dial.clone()).connect(name, stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(peer_framing::PROTOCOL) {
             return Err(io::Error::other("the other side does not speak the protocol of nodes"));
         }
+
+        *cause = DialFailure::UntrustedCertificate;
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let leaf = leaf.ok_or_else(|| io::Error::other("the peer showed no certificate"))?;
         let from = parse_peer_certificate(leaf, &configs.domain).map_err(io::Error::other)?;
         let expires_at = parse_leaf_certificate(leaf).map_or(UnixMs(0), |f| f.expires_at);
         let chain = ProvenChain::new(stream.get_ref().1, self.tls.clone(), ListenerKind::Peers, generation);
-        Ok(OutboundConnection::spawn(stream, from, chain, expires_at))
+
+        // In TLS 1.3, a peer refuses our certificate only after our side of the handshake has ended.
+        let failures = self.failures.clone();
+        let to = to.to_owned();
+        let on_error = move |error: io::Error| match dial_failures::classify(&error) {
+            Some(cause) => failures.record(&to, cause, &error),
+            None => tracing::debug!(%error, "a connection to a peer ended"),
+        };
+        Ok(OutboundConnection::spawn(stream, from, chain, expires_at, on_error))
     }
+}
+
+async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(lookup_host(address).await?.collect())
 }
 
 /// One connection, with the certificate that the peer has proven.
@@ -237,12 +278,17 @@ impl OutboundConnection {
         from: PeerCertificate,
         chain: ProvenChain,
         expires_at: UnixMs,
+        on_error: impl FnOnce(io::Error) + Send + 'static,
     ) -> OutboundConnection {
         let (requests, queue) = mpsc::channel(peer_framing::QUEUED_MESSAGES_MAX);
         let (running, ended) = watch::channel(());
         let pending = Arc::new(PendingRequests::new());
         let connection = pending.clone().run_connection(stream, queue, requests.downgrade());
-        tokio::spawn(connection.map(move |()| drop(running)));
+        tokio::spawn(async move {
+            connection.await.unwrap_or_else(on_error);
+            drop(running);
+        });
+
         OutboundConnection {
             requests,
             ended,
@@ -329,7 +375,7 @@ impl PendingRequests {
         stream: TlsStream<TcpStream>,
         mut queue: mpsc::Receiver<QueuedRequest>,
         requests: mpsc::WeakSender<QueuedRequest>,
-    ) {
+    ) -> io::Result<()> {
         let (replies, mut out) = peer_framing::split_into_frame_reader_and_writer(stream);
         // When one direction ends, the other one is dropped. Callers that still wait see their channel close.
         let ended = tokio::select! {
@@ -337,10 +383,7 @@ impl PendingRequests {
             heard = self.deliver_replies_and_keep_alive(replies, requests) => heard,
         };
         self.lock_waiting().clear();
-
-        if let Err(why) = ended {
-            tracing::debug!(%why, "a connection to a peer ended");
-        }
+        ended
     }
 
     /// None if the caller gave up before the frame was written.

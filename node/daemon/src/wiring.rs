@@ -29,6 +29,9 @@ use tonic::service::Routes;
 
 type StartError = Box<dyn Error>;
 
+/// The time that systemd allows after draining. The same as `TimeoutStopSec` in our unit.
+const STOP_TIME_MAX: Duration = Duration::from_secs(45);
+
 /// Hooks for tests and measurements. By default they change nothing.
 #[derive(Clone, Copy)]
 pub struct Hooks {
@@ -141,7 +144,7 @@ async fn run_node(
     }
     let status = format!("node {}: callers on {}, peers on {}", config.node.id, addresses[0], addresses[1]);
     notify_systemd(&[NotifyState::Ready, NotifyState::Status(&status)]);
-    let outcome = shutdown_signals.wait_for_signal_or_node_failure(&node, disk).await;
+    let outcome = shutdown_signals.wait_for_stop_or_node_failure(&node, disk, config.listen.drain_ms).await;
     if outcome
         .as_ref()
         .is_err_and(|error| error.downcast_ref::<claviger_server::NodeExit>().is_some_and(|ended| ended.removed))
@@ -246,15 +249,34 @@ impl ShutdownSignals {
         Ok(ShutdownSignals { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    async fn wait_for_signal_or_node_failure(&mut self, node: &Node, disk: Arc<RocksDisk>) -> Result<(), StartError> {
+    async fn wait_for_stop_or_node_failure(
+        &mut self,
+        node: &Node,
+        disk: Arc<RocksDisk>,
+        drain_ms: u64,
+    ) -> Result<(), StartError> {
         tokio::select! {
             biased;
             ended = node.wait_for_exit() => Err(ended.into()),
             gone = data_folder::wait_until_gone_unless_only_voter(node, disk) => Err(gone.into()),
-            _ = self.terminate.recv() => Ok(()),
+            () = drain_after_signal(&mut self.terminate, node, Duration::from_millis(drain_ms)) => Ok(()),
             _ = self.interrupt.recv() => Ok(()),
         }
     }
+}
+
+/// A sealed node gets no calls, so it need not drain. A second signal ends the wait.
+async fn drain_after_signal(terminate: &mut Signal, node: &Node, drain: Duration) {
+    terminate.recv().await;
+    if drain.is_zero() || !node.is_open() {
+        return;
+    }
+
+    tracing::info!(ms = drain.as_millis() as u64, "draining: health checks fail, and calls are still answered");
+    let stops_within_us = u32::try_from((drain + STOP_TIME_MAX).as_micros()).unwrap_or(u32::MAX);
+    notify_systemd(&[NotifyState::Status("draining"), NotifyState::ExtendTimeoutUsec(stops_within_us)]);
+
+    let _ = tokio::join!(node.begin_draining(), tokio::time::timeout(drain, terminate.recv()));
 }
 
 /// Tells systemd's watchdog that the runtime still runs tasks.

@@ -112,16 +112,53 @@ pub trait Network: Send + Sync + 'static {
         Box::pin(std::future::pending())
     }
 
+    /// Why the connection to `to` last failed, unless a call has been answered since.
+    fn dial_failure(&self, _to: &str) -> Option<DialFailure> {
+        None
+    }
+
     /// Finds out what listens at `to`, without trusting it, within `deadline`.
     fn probe(&self, _to: &str, _deadline: Duration) -> BoxFuture<'static, PortState> {
         Box::pin(std::future::ready(PortState::Silent))
     }
 }
 
+/// Why there is no connection to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DialFailure {
+    /// Also if DNS does not answer.
+    UnknownName,
+    Silent,
+    NoListener,
+    NoTls,
+    UntrustedCertificate,
+    OwnCertificateRefused,
+}
+
+impl DialFailure {
+    /// For operators, after the peer's name or number.
+    pub fn describe(self) -> &'static str {
+        match self {
+            DialFailure::UnknownName => "its name does not resolve; check the address and DNS",
+            DialFailure::Silent => "its host does not respond; check the host, the route and the firewall",
+            DialFailure::NoListener => "its host refuses the connection; check that the node runs, and its port",
+            DialFailure::NoTls => "its port accepts the connection, but no node answers; check the port and any proxy",
+            DialFailure::UntrustedCertificate => {
+                "its certificate is expired or not trusted; check [tls.peers] on both nodes"
+            }
+            DialFailure::OwnCertificateRefused => {
+                "it refuses the calling node's certificate; check [tls.peers] on both nodes"
+            }
+        }
+    }
+}
+
 /// What is at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortState {
-    /// The name has no address, there is no route, or packets vanish.
+    /// The name has no address, or DNS does not answer.
+    UnknownName,
+    /// There is no route, or packets vanish.
     Silent,
     /// The host refuses the connection.
     NoListener,

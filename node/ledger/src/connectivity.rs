@@ -9,6 +9,7 @@
 //! A witness passes the lead to an open voter that is connected with as many members. So it keeps the lead only while it is the one
 //! link between two regions.
 
+use crate::first_contact::FirstContact;
 use crate::leader_sightings::LeaderSightings;
 use crate::peers::Peers;
 use crate::propose::Proposer;
@@ -47,6 +48,7 @@ pub(crate) struct Connectivity {
     proposer: Arc<Proposer>,
     connections: Mutex<BTreeMap<NodeId, MemberConnection>>,
     sightings: Mutex<LeaderSightings>,
+    first_contact: Mutex<FirstContact>,
 }
 
 /// Calls to one member that it has answered, and calls from it.
@@ -54,7 +56,7 @@ struct MemberConnection {
     outbound: CallStreak,
     inbound: CallStreak,
     /// The last refusal, as from a node that starts or runs an older release.
-    refused_at: Instant,
+    refused_at: Option<Instant>,
 }
 
 /// What this node remembers of the times that it led.
@@ -91,7 +93,13 @@ impl CallStreak {
 impl Connectivity {
     pub fn new(peers: Arc<Peers>, raft: Raft, read_index: Arc<ReadIndex>, proposer: Arc<Proposer>) -> Connectivity {
         let sightings = Mutex::new(LeaderSightings::new());
-        Connectivity { peers, raft, read_index, proposer, connections: Mutex::default(), sightings }
+        let first_contact = Mutex::new(FirstContact::new(runtime::now()));
+        Connectivity { peers, raft, read_index, proposer, connections: Mutex::default(), sightings, first_contact }
+    }
+
+    /// False after a voter's restart, until the other voters have called it.
+    pub fn is_found_by_voters(&self) -> bool {
+        self.first_contact.lock().is_complete()
     }
 
     /// How long no member that this node reaches has had a leader with a majority.
@@ -105,6 +113,7 @@ impl Connectivity {
         if let Some(connection) = self.connections.lock().get_mut(&from) {
             connection.inbound.record_call(now);
         }
+        self.first_contact.lock().record_call(from);
 
         let steady = self.connected_members(|streak| streak.is_steady(now));
         pb::ConnectivityReply {
@@ -119,17 +128,24 @@ impl Connectivity {
     pub fn is_silent(&self, node: NodeId) -> bool {
         let now = runtime::now();
         let connections = self.connections.lock();
-        let last_sign =
-            connections.get(&node).map(|both| both.outbound.last.max(both.inbound.last).max(both.refused_at));
-        last_sign.is_some_and(|at| now - at > LOST_AFTER)
+        let Some(both) = connections.get(&node) else { return false };
+
+        let signs = [Some(both.outbound.last), Some(both.inbound.last), both.refused_at];
+        signs.into_iter().flatten().all(|at| now - at > LOST_AFTER)
     }
 
     pub async fn ping_and_transfer_lead_forever(self: Arc<Self>) {
+        if self.fellow_voters().is_empty() {
+            self.first_contact.lock().skip();
+        }
+
         let mut history = LeadHistory::default();
         loop {
-            let next_round = runtime::now() + CHECK_INTERVAL;
+            let round_start = runtime::now();
+            let next_round = round_start + CHECK_INTERVAL;
             let reports = self.ping_members().await;
             self.sightings.lock().record_end_of_round();
+            self.update_first_contact(&reports, round_start);
             self.update_lead_history(&mut history);
             self.transfer_lead_if_poorly_connected(reports, &mut history).await;
 
@@ -146,7 +162,7 @@ impl Connectivity {
             if let Some(connection) = self.connections.lock().get_mut(&node) {
                 match reply {
                     Ok(_) => connection.outbound.record_call(runtime::now()),
-                    Err(PeerCallFailed::Refused(_)) => connection.refused_at = runtime::now(),
+                    Err(PeerCallFailed::Refused(_)) => connection.refused_at = Some(runtime::now()),
                     Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => {}
                 }
             }
@@ -165,6 +181,31 @@ impl Connectivity {
         join_all(members.iter().copied().map(call)).await.into_iter().flatten().collect()
     }
 
+    /// The other voters. Empty unless this node votes.
+    fn fellow_voters(&self) -> BTreeSet<NodeId> {
+        let mut voters = self.peers.member_list().map(|member_list| member_list.voters()).unwrap_or_default();
+        if voters.remove(&self.peers.own_node_id()) { voters } else { BTreeSet::new() }
+    }
+
+    fn update_first_contact(&self, reports: &Reports, round_start: Instant) {
+        if self.is_found_by_voters() {
+            return;
+        }
+
+        let voters = self.fellow_voters();
+        let reported = reports.values().flat_map(|report| &report.connected);
+        let running: BTreeSet<NodeId> =
+            reports.keys().chain(reported).copied().filter(|node| voters.contains(node)).collect();
+
+        // Old releases refuse pings, and send none.
+        let is_refused =
+            self.connections.lock().values().any(|both| both.refused_at.is_some_and(|at| at >= round_start));
+        let is_known = !running.is_empty() || is_refused || voters.is_empty();
+
+        let leader = self.raft.server_metrics().borrow_watched().current_leader.map(NodeId);
+        self.first_contact.lock().record_round(is_known.then_some(running), leader, runtime::now());
+    }
+
     /// Keeps one entry for each member. A new one begins as neither steady nor lost.
     fn sync_tracked_members(&self, members: &BTreeSet<NodeId>) {
         let now = runtime::now();
@@ -173,7 +214,7 @@ impl Connectivity {
         let mut connections = self.connections.lock();
         connections.retain(|node, _| members.contains(node));
         for node in members {
-            connections.entry(*node).or_insert(MemberConnection { outbound: new, inbound: new, refused_at: now });
+            connections.entry(*node).or_insert(MemberConnection { outbound: new, inbound: new, refused_at: None });
         }
     }
 

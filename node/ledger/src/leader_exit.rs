@@ -88,7 +88,7 @@ impl LeaderExitWatch {
             match self.peers.probe_port(address, EXIT_CALL_WAIT).await {
                 PortState::NoListener => return true,
                 PortState::Tls => return false,
-                PortState::Silent | PortState::NoTls => {}
+                PortState::UnknownName | PortState::Silent | PortState::NoTls => {}
             }
         }
 

@@ -394,6 +394,11 @@ impl Ledger {
         self.0.handler.connectivity.is_silent(node)
     }
 
+    /// False after a voter's restart, until the other voters have called it.
+    pub fn is_found_by_voters(&self) -> bool {
+        self.0.handler.connectivity.is_found_by_voters()
+    }
+
     /// Records that a member's state differs from this node's. As a leader, this node then lets that member serve no reads.
     pub fn record_diverged_member(&self, node: NodeId) {
         self.0.shared_state.divergence.record_diverged_member(node);

@@ -10,6 +10,7 @@ mod connectivity;
 mod corruption_checker;
 mod discovery;
 mod divergence;
+mod first_contact;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;

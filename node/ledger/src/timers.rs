@@ -107,6 +107,8 @@ timers! {
     STEADY_AFTER = 3_000, exceeds LOST_AFTER;
     /// A leader that has had its lost connections for this long has recovered.
     RECOVERED_AFTER = 4_000, exceeds STEADY_AFTER;
+    /// How long a restarted voter waits for a call from each follower. Kubernetes' DNS caches an old address for 30 s.
+    FIRST_CONTACT_WAIT = 60_000, exceeds STEADY_AFTER;
     /// Least time between two transfers of the lead by one node.
     TRANSFER_PAUSE = 10_000, exceeds SUCCESSOR_ELECTION_WAIT + STEADY_AFTER;
     /// The same, if the node lacks the same connections again and has not recovered in between.

@@ -149,6 +149,7 @@ impl Node {
             clock_watch,
             copy_lag: CopyLag::new(env.clock.boottime()),
             clocks_compared_at: tokio::sync::Mutex::default(),
+            draining: Default::default(),
             stopping: watch::channel(false).0,
             hsm_findings: Default::default(),
             hsm_signing: HsmSigning::new(),
@@ -316,6 +317,13 @@ impl Node {
         exit.wait_for(Clone::clone).await.unwrap_or_else(dropped)
     }
 
+    /// Fails all health checks from now on, so that load balancers drop the node while it still answers calls. Also transfers the
+    /// leadership, while this node can still vote for its successor.
+    pub async fn begin_draining(&self) {
+        self.service.draining.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.transfer_leadership_if_leading().await;
+    }
+
     /// Ends the callers' streams before their listener stops, because the listener waits for them. Items in flight are answered, no more
     /// are accepted.
     pub fn end_streams(&self) {
@@ -350,6 +358,11 @@ impl Node {
                 "the newest signature of the audit log could not be stored in the cluster: no majority answers"
             ),
         }
+
+        self.transfer_leadership_if_leading().await;
+    }
+
+    async fn transfer_leadership_if_leading(&self) {
         if self.service.ledger.status().role == RaftRole::Leader
             && let Err(why) = self.service.ledger.transfer_leader(SHUTDOWN_STEP_WAIT).await
         {

@@ -157,6 +157,11 @@ impl Session {
         }
     }
 
+    /// True if the node will stop within seconds.
+    pub fn is_node_draining(&self) -> bool {
+        self.service.is_draining()
+    }
+
     pub fn current_seal_state(&self) -> NodeSealState {
         self.service.current_seal_state()
     }

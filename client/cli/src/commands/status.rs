@@ -210,8 +210,9 @@ impl GatheredStatus {
             self.seal_statuses().filter(|status| status.serving == Some(true)).map(|status| status.node).collect();
         let serving = &serving - &diverged;
         let serving = (!serving.is_empty()).then(|| format!("Serving: {}.", format_nodes(serving.iter())));
-        let mut notes: Vec<String> =
-            serving.into_iter().chain(self.describe_broken_links()).chain(self.describe_empty_disks()).collect();
+        let mut notes: Vec<String> = serving.into_iter().chain(self.describe_broken_links()).collect();
+        notes.extend(self.describe_unreachable_causes());
+        notes.extend(self.describe_empty_disks());
         notes.extend(describe_auto_unseal(&self.members().collect::<Vec<_>>()));
         notes.extend(self.members().filter_map(describe_missing_hsm_keys));
         if !notes.is_empty() {
@@ -468,6 +469,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "disk_sync_us": n.disk_sync_us,
             "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,
             "serving": n.serving, "not_serving_reason": n.not_serving_reason, "allow_stale_ms": n.allow_stale_ms,
+            "unreachable_cause": n.unreachable_cause,
             "witness": n.witness, "cut_off_seconds_left": crate::period::to_seconds(n.cut_off_time_left),
         })
     };

@@ -21,6 +21,10 @@ pub enum UnavailableReason {
     PeerCertificateExpired,
     /// Only in health checks: callers refuse the node before they send a call.
     ServerCertificateExpired,
+    /// Only in health checks: the node has restarted, and another voter has not reached it yet.
+    NotReachedByPeers,
+    /// As `NoQuorum`, for a step that needs this node. With the cause.
+    NodeUnreachable(NodeId, &'static str),
     /// The deadline passed; nothing was changed.
     Deadline,
     Overloaded,
@@ -102,6 +106,8 @@ impl UnavailableReason {
             UnavailableReason::NotInitialized => UnavailableKind::NotInitialized,
             UnavailableReason::NoQuorum
             | UnavailableReason::CutOff
+            | UnavailableReason::NotReachedByPeers
+            | UnavailableReason::NodeUnreachable(..)
             | UnavailableReason::PeerCertificateExpired
             | UnavailableReason::ServerCertificateExpired => UnavailableKind::NoQuorum,
             UnavailableReason::Deadline => UnavailableKind::Deadline,
@@ -140,6 +146,10 @@ impl fmt::Display for UnavailableReason {
             }
             UnavailableReason::ServerCertificateExpired => {
                 "the node's certificate in [tls.clients] has expired; renew it"
+            }
+            UnavailableReason::NotReachedByPeers => "the node has restarted, and not all voters have reached it yet",
+            UnavailableReason::NodeUnreachable(node, cause) => {
+                return write!(f, "node {node} cannot be reached: {cause}");
             }
             UnavailableReason::Deadline => "the deadline passed; nothing was changed",
             UnavailableReason::Overloaded => "the node is overloaded; try again",

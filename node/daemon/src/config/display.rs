@@ -19,6 +19,7 @@ impl fmt::Display for DaemonConfig {
         writeln!(f, "[listen]\nclients = \"{}\"\npeers = \"{}\"", listen.clients, listen.peers)?;
         writeln!(f, "metrics = \"{}\"\nreflection = {}", listen.metrics, listen.reflection)?;
         writeln!(f, "metrics_on_network = {}", !listen.metrics.ip().is_loopback())?;
+        writeln!(f, "drain_ms = {}", listen.drain_ms)?;
         writeln!(f, "google = {}\n", self.protocols.google)?;
         writeln!(f, "[protocols]\nallow_stale_ms = {}\n", self.protocols.allow_stale_ms)?;
         if let Some(address) = self.protocols.kmip {

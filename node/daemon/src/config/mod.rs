@@ -95,6 +95,8 @@ pub struct ListenSection {
     pub metrics: SocketAddr,
     /// Whether callers can list the gRPC services.
     pub reflection: bool,
+    /// How long an open node answers calls after SIGTERM, while its health checks fail.
+    pub drain_ms: u64,
 }
 
 /// The protocols beside our own. By default all are off.
@@ -345,8 +347,16 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
     let peers = r.read_address("listen", "peers", "127.0.0.1:7002");
     let metrics = r.read_address("listen", "metrics", "127.0.0.1:7003");
     let reflection = r.read_bool("listen", "reflection", false);
+    let drain_ms = r.read_number("listen", "drain_ms", Some(5_000), 0..=300_000);
     let metrics_on_network = r.read_bool("listen", "metrics_on_network", false)?;
-    let listen = ListenSection { clients: clients?, peers: peers?, metrics: metrics?, reflection: reflection? };
+    let listen = ListenSection {
+        clients: clients?,
+        peers: peers?,
+        metrics: metrics?,
+        reflection: reflection?,
+        drain_ms: drain_ms?,
+    };
+
     let pairs = [(listen.clients, listen.peers), (listen.clients, listen.metrics), (listen.peers, listen.metrics)];
     if pairs.into_iter().any(|(one, other)| addresses_collide(one, other)) {
         r.reject_value("listen", "peers", "clients, peers and metrics need different addresses");

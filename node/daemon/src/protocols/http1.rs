@@ -81,13 +81,16 @@ impl HttpConnection {
         }
     }
 
-    /// The head of a response. A stranger gets one answer for each connection, so that it does not send its next
-    /// request just when its time ends.
+    /// The head of a response. A stranger gets one answer for each connection, so that it does not send its next request just when its
+    /// time ends. For the same reason, so does every caller of a node that drains.
     pub fn begin_response(&self, status: u16, must_close: bool) -> Builder {
         let response = Response::builder().status(status).header(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        match must_close || self.admission.as_ref().is_some_and(|admission| admission.caller().is_none()) {
-            true => response.header(CONNECTION, HeaderValue::from_static("close")),
-            false => response,
+        let is_stranger = self.admission.as_ref().is_some_and(|admission| admission.caller().is_none());
+
+        if must_close || is_stranger || self.session.is_node_draining() {
+            response.header(CONNECTION, HeaderValue::from_static("close"))
+        } else {
+            response
         }
     }
 

@@ -35,7 +35,10 @@ impl Membership {
         if let Some(txn) = txn
             && self.service.try_commit_once(txn).await?
         {
-            tracing::info!(level = to.0, "every member supports the next feature level: the cluster uses it now");
+            tracing::info!(
+                feature_level = to.0,
+                "every member supports the next feature level: the cluster uses it now"
+            );
         }
         Ok(())
     }

@@ -122,6 +122,8 @@ pub struct ServiceParts {
     pub(crate) copy_lag: CopyLag,
     /// When the voters were last asked for their clocks because cluster time differed from ours. Locked while they are asked.
     pub(crate) clocks_compared_at: tokio::sync::Mutex<Option<Duration>>,
+    /// True once the node has been told to stop: it fails its health checks, and still answers calls.
+    pub(crate) draining: std::sync::atomic::AtomicBool,
     /// True once the node stops: streams accept no more input.
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) hsm_findings: HsmFindings,

@@ -204,7 +204,11 @@ impl Unsealer {
             }
             Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => {
                 tracing::warn!(node = node.0, "a configured node cannot be reached to initialize it");
-                Err(UnavailableReason::NoQuorum.into())
+                let reason = match self.service.find_dial_failure(node) {
+                    Some(failure) => UnavailableReason::NodeUnreachable(node, failure.describe()),
+                    None => UnavailableReason::NoQuorum,
+                };
+                Err(reason.into())
             }
         }
     }

@@ -213,9 +213,12 @@ impl NodeProcess {
         Ok(process.pid())
     }
 
-    /// Sends SIGTERM, and waits for a graceful exit with status 0.
+    /// Sends SIGINT, which skips the draining, and waits for a graceful exit with status 0.
     pub fn stop_gracefully(&mut self, within: Duration) -> Result<()> {
-        let ended = self.process.as_mut().context("not running")?.stop(within)?;
+        let process = self.process.as_mut().context("not running")?;
+        process.send_signal_if_running(Signal::INT)?;
+
+        let ended = process.wait(within)?;
         if ended.success() {
             Ok(())
         } else {

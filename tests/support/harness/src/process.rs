@@ -76,7 +76,7 @@ impl Process {
         Err(HarnessError::new(format!("process {} still runs after {within:?}", self.pid())))
     }
 
-    fn send_signal_if_running(&mut self, signal: Signal) -> Result<()> {
+    pub(crate) fn send_signal_if_running(&mut self, signal: Signal) -> Result<()> {
         if self.exit_status()?.is_some() {
             return Ok(());
         }

@@ -62,10 +62,12 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
     let has_expired = |node| {
         status.seal_statuses().any(|seal| seal.node == node && seal.not_serving_reason == "peer_certificate_expired")
     };
-    for node in members.iter().filter(|node| !node.reachable && !has_expired(node.node)).map(|node| node.node) {
-        findings.push(
-            severity.finding(format!("Node {node} cannot be reached."), on_host("systemctl status clavigerd", node)),
-        );
+    for member in members.iter().filter(|node| !node.reachable && !has_expired(node.node)) {
+        let mut message = format!("Node {} cannot be reached.", member.node);
+        if !member.unreachable_cause.is_empty() {
+            message += &format!(" The cause: {}.", member.unreachable_cause);
+        }
+        findings.push(severity.finding(message, on_host("systemctl status clavigerd", member.node)));
     }
     if members.iter().all(|node| node.reachable) {
         for (address, why) in status.nodes.iter().filter_map(|(address, seal)| Some((address, seal.as_ref().err()?))) {

@@ -35,6 +35,7 @@ pub fn not_serving_reason_in_words(reason: &str) -> &str {
         "peer_certificate_expired" => "the certificate in [tls.peers] has expired",
         "server_certificate_expired" => "the certificate in [tls.clients] has expired",
         "cut_off" => "cut off, and using keys without a leader",
+        "not_reached_by_peers" => "restarted, and not yet reached by all other voters",
         "behind" => "not caught up with the others",
         "book_full" => "the disk is full or has failed, see the runbook disk-full",
         DIVERGED => "its state differs from the cluster's",
@@ -138,6 +139,13 @@ impl GatheredStatus {
             Some(format!("Node {node} cannot reach {}.", format_nodes(silent.iter())))
         };
         asked.into_iter().filter_map(sentence).collect()
+    }
+
+    /// One sentence for each member, and each cause that keeps an asked node from connecting to it.
+    pub fn describe_unreachable_causes(&self) -> BTreeSet<String> {
+        let reports = self.views.iter().flat_map(|view| &view.nodes);
+        let explained = reports.filter(|node| !node.unreachable_cause.is_empty() && !self.is_retired(node.node));
+        explained.map(|node| format!("Node {}: {}.", node.node, node.unreachable_cause)).collect()
     }
 
     /// The next step for voters that answer, but have no data. None if there are none.

@@ -169,6 +169,7 @@ fn node_status_to_proto(node: NodeStatusView) -> v1::NodeStatus {
         disk_sync_us: report.disk_sync_us,
         feature_level_max: report.feature_level_max.unwrap_or(0),
         refuses: node.refuses,
+        unreachable_cause: node.dial_failure.map_or("", |failure| failure.describe()).into(),
         cut_off_time_left: report.cut_off_ms_left.or(node.lease_ms_left).and_then(super::duration_to_proto),
         witness,
         location: node.location.map_or_else(String::new, |location| location.to_string()),

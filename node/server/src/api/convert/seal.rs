@@ -256,6 +256,9 @@ fn member_probe_result_to_proto(member: &MemberAnswer) -> v1::MemberAnswer {
         MemberProbeResult::Node(node) if node == member.node => "runs".to_owned(),
         MemberProbeResult::Node(other) => format!("node {other} answers there"),
         MemberProbeResult::ForeignNode => "a node answers there that is empty, or of another cluster".to_owned(),
+        MemberProbeResult::NoAnswer(PortState::UnknownName) => {
+            "its name does not resolve, so the node may still run".to_owned()
+        }
         MemberProbeResult::NoAnswer(PortState::Silent) => {
             "no answer: the host is off, or cannot be reached from this node".to_owned()
         }

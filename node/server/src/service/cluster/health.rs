@@ -11,6 +11,7 @@ use claviger_env::runtime;
 use claviger_ledger::{Ledger, LedgerUnavailable, ReadScope};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Pause between two probes while they succeed. With `READ_VIEW_AGE_MAX` for the probe itself, a failure is known after
@@ -20,10 +21,28 @@ pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(500);
 const WAIT_WHILE_FAILING: Duration = Duration::from_millis(250);
 
 impl Service {
-    /// The reason that a call which uses a key would fail with now, if any.
+    /// Why callers should choose another node, if they should. A node that drains, or that its peers have not found yet, still answers.
     pub fn check_health(&self) -> Result<(), UnavailableReason> {
+        if self.is_draining() {
+            return Err(UnavailableReason::Stopping);
+        }
+        self.check_health_apart_from_draining()
+    }
+
+    /// For a port whose handshake is its health check. Refusing there would fail the calls that draining is meant to save.
+    pub fn check_health_apart_from_draining(&self) -> Result<(), UnavailableReason> {
+        self.check_can_answer()?;
+        if self.ledger.is_found_by_voters() { Ok(()) } else { Err(UnavailableReason::NotReachedByPeers) }
+    }
+
+    /// The reason that a call which uses a key would fail with now, if any.
+    pub(crate) fn check_can_answer(&self) -> Result<(), UnavailableReason> {
         self.check_own_state().map_err(|reason| self.name_expired_peer_certificate(reason))?;
         self.check_server_certificate()
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
     }
 
     /// As [`Service::check_health`], but a cut-off node fails it. The status reports this, because released clients choose nodes by it.
@@ -140,6 +159,7 @@ pub(crate) fn not_serving_reason(health: Result<(), UnavailableReason>) -> &'sta
         Err(UnavailableReason::PeerCertificateExpired) => "peer_certificate_expired",
         Err(UnavailableReason::ServerCertificateExpired) => "server_certificate_expired",
         Err(UnavailableReason::CutOff) => "cut_off",
+        Err(UnavailableReason::NotReachedByPeers) => "not_reached_by_peers",
         Err(UnavailableReason::Witness) => "witness",
         Err(reason) => reason.kind().as_str(),
     }

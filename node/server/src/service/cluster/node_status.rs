@@ -9,7 +9,7 @@ use claviger_core::mutation;
 use claviger_core::name::{NodeId, Segment};
 use claviger_core::policy::NodeSealState;
 use claviger_core::record::{RecordKey, RecordView, Table, generation_base_revision};
-use claviger_env::network::{FrameKind, PeerCallFailed};
+use claviger_env::network::{DialFailure, FrameKind, PeerCallFailed};
 use claviger_ledger::{LedgerView, RaftRole, ReplicaProgress};
 use claviger_proto::peer::v1 as peer;
 use futures_util::future::join_all;
@@ -40,6 +40,8 @@ pub struct NodeStatusView {
     pub report: Option<peer::StatusResponse>,
     /// True if the node is reachable, but refuses calls from this node.
     pub refuses: bool,
+    /// Why this node cannot connect to it, if that is known.
+    pub dial_failure: Option<DialFailure>,
     /// How long its lease lets it use keys without a leader, by this node's records.
     pub lease_ms_left: Option<u64>,
 }
@@ -106,6 +108,7 @@ impl Service {
             matched,
             report: None,
             refuses: false,
+            dial_failure: None,
             lease_ms_left,
         };
 
@@ -128,8 +131,14 @@ impl Service {
                 NodeStatusView { report: Some(report), ..view }
             }
             Err(PeerCallFailed::Refused(_)) => NodeStatusView { refuses: true, ..view },
-            Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => view,
+            Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => {
+                NodeStatusView { dial_failure: self.find_dial_failure(node), ..view }
+            }
         }
+    }
+
+    pub(crate) fn find_dial_failure(&self, node: NodeId) -> Option<DialFailure> {
+        self.env.network.dial_failure(&self.ledger.address_of_node(node)?)
     }
 
     /// True if the node reports at any of its known addresses that it is open. All are asked, because an attacker with the node's key could
@@ -246,6 +255,7 @@ mod tests {
             matched: None,
             report: seal.map(|seal| peer::StatusResponse { seal: seal.into(), term, ..Default::default() }),
             refuses: false,
+            dial_failure: None,
             lease_ms_left: None,
         };
         use peer::PeerSeal::{Open, Sealed, Unfounded};

@@ -84,7 +84,7 @@ pub(crate) async fn check_hsm_keys_loop(service: Weak<Service>) {
         let Some(service) = service.upgrade() else { return };
         if !service.seal.is_open() {
             *service.hsm_inventory.state.lock() = InventoryState::default();
-        } else if service.check_health().is_err() {
+        } else if service.check_can_answer().is_err() {
             // The node may miss the test of a new key.
             service.hsm_inventory.state.lock().has_scanned = false;
         } else if let Err(why) = service.update_hsm_inventory().await {

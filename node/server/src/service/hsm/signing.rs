@@ -72,7 +72,7 @@ impl Service {
 
     /// True while this node serves, and has a call whose signature another node would only ask the same HSM for.
     pub(crate) fn is_waiting_for_hsm(&self) -> bool {
-        self.hsm_signing.waiting_calls.load(Ordering::Relaxed) > 0 && self.check_health().is_ok()
+        self.hsm_signing.waiting_calls.load(Ordering::Relaxed) > 0 && self.check_can_answer().is_ok()
     }
 
     /// The caller's right and the key's state must be checked first. If that check has become too old for the answer, this awaits
