@@ -567,9 +567,11 @@ type NodeStatus struct {
 	// `serve_cut_off`, also if the learner is unreachable or retired.
 	CutOffTimeLeft *durationpb.Duration `protobuf:"bytes,38,opt,name=cut_off_time_left,json=cutOffTimeLeft,proto3" json:"cut_off_time_left,omitempty"`
 	// True if the node never gets the root key.
-	Witness       bool `protobuf:"varint,39,opt,name=witness,proto3" json:"witness,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Witness bool `protobuf:"varint,39,opt,name=witness,proto3" json:"witness,omitempty"`
+	// Why the node that you called cannot connect to this node, in words. Empty if it can, or if it does not know why.
+	UnreachableCause string `protobuf:"bytes,40,opt,name=unreachable_cause,json=unreachableCause,proto3" json:"unreachable_cause,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -845,6 +847,13 @@ func (x *NodeStatus) GetWitness() bool {
 		return x.Witness
 	}
 	return false
+}
+
+func (x *NodeStatus) GetUnreachableCause() string {
+	if x != nil {
+		return x.UnreachableCause
+	}
+	return ""
 }
 
 type TransferLeaderRequest struct {
@@ -1857,7 +1866,8 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\x10_days_until_full\"@\n" +
 	"\fSecondRegion\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xdb\t\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\x88\n" +
+	"\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
@@ -1898,7 +1908,8 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\fdisk_sync_us\x18% \x01(\x04H\x02R\n" +
 	"diskSyncUs\x88\x01\x01\x12D\n" +
 	"\x11cut_off_time_left\x18& \x01(\v2\x19.google.protobuf.DurationR\x0ecutOffTimeLeft\x12\x18\n" +
-	"\awitness\x18' \x01(\bR\awitnessB\x13\n" +
+	"\awitness\x18' \x01(\bR\awitness\x12+\n" +
+	"\x11unreachable_cause\x18( \x01(\tR\x10unreachableCauseB\x13\n" +
 	"\x11_hsm_keys_missingB\n" +
 	"\n" +
 	"\b_servingB\x0f\n" +

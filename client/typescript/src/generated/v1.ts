@@ -1867,6 +1867,8 @@ export interface NodeStatus {
   cutOffTimeLeft?: Duration;
   /** True if the node never gets the root key. */
   witness: boolean;
+  /** Why the node that you called cannot connect to this node, in words. Empty if it can, or if it does not know why. */
+  unreachableCause: string;
 }
 
 export interface TransferLeaderRequest {

@@ -18,7 +18,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19\x63laviger/v1/cluster.proto\x12\x0b\x63laviger.v1\x1a\x18\x63laviger/v1/common.proto\x1a\x16\x63laviger/v1/keys.proto\x1a\x16\x63laviger/v1/seal.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n\x17GetClusterStatusRequest\"\xe0\x02\n\x18GetClusterStatusResponse\x12\x0f\n\x07lineage\x18\x01 \x01(\x0c\x12\x0c\n\x04node\x18\x02 \x01(\x04\x12\x0e\n\x06leader\x18\x03 \x01(\x04\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12&\n\x05nodes\x18\x05 \x03(\x0b\x32\x17.claviger.v1.NodeStatus\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x14\n\x0croster_epoch\x18\x07 \x01(\x04\x12\x0e\n\x06moving\x18\x08 \x01(\x08\x12\x15\n\rfeature_level\x18\t \x01(\r\x12\x30\n\rsecond_region\x18\n \x01(\x0b\x32\x19.claviger.v1.SecondRegion\x12,\n\x0b\x64isk_budget\x18\x0b \x01(\x0b\x32\x17.claviger.v1.DiskBudget\x12\x30\n\rserve_cut_off\x18\x0c \x01(\x0b\x32\x19.google.protobuf.Duration\"\xa1\x02\n\nDiskBudget\x12\x15\n\rreserve_bytes\x18\x01 \x01(\x04\x12\x16\n\x0ereserve_in_use\x18\x02 \x01(\x08\x12\x1c\n\x0f\x64\x61ys_until_full\x18\x03 \x01(\x01H\x00\x88\x01\x01\x12\x13\n\x0b\x61udit_bytes\x18\x04 \x01(\x04\x12\x1b\n\x13\x61udit_bytes_per_day\x18\x05 \x01(\x04\x12\x14\n\x0chistory_days\x18\x06 \x01(\x01\x12\x12\n\ntop_caller\x18\x07 \x01(\t\x12\x18\n\x10top_caller_ratio\x18\x08 \x01(\x01\x12\x12\n\nkeep_bytes\x18\t \x01(\x04\x12\x11\n\tkeep_days\x18\n \x01(\x04\x12\x15\n\rkeep_days_min\x18\x0b \x01(\x04\x42\x12\n\x10_days_until_full\"/\n\x0cSecondRegion\x12\r\n\x05nodes\x18\x01 \x03(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\"\xe0\x06\n\nNodeStatus\x12\x0c\n\x04node\x18\x01 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x11\n\treachable\x18\x03 \x01(\x08\x12%\n\x05state\x18\x04 \x01(\x0e\x32\x16.claviger.v1.SealState\x12\x13\n\x0b\x61uto_unseal\x18\x1e \x01(\t\x12\x16\n\x0eunlocked_slots\x18\x1f \x03(\r\x12\x1d\n\x10hsm_keys_missing\x18  \x01(\rH\x00\x88\x01\x01\x12\x16\n\x0e\x61llow_stale_ms\x18! \x01(\r\x12\x0c\n\x04role\x18\x05 \x01(\t\x12\x0c\n\x04term\x18\x06 \x01(\x04\x12\x16\n\x0elast_log_index\x18\x07 \x01(\x04\x12\x15\n\rapplied_index\x18\x08 \x01(\x04\x12\x10\n\x08revision\x18\t \x01(\x04\x12\x0f\n\x07version\x18\n \x01(\t\x12\x0b\n\x03pid\x18\x0b \x01(\r\x12\'\n\x06wanted\x18\x0c \x01(\x0e\x32\x17.claviger.v1.MemberRole\x12\x0e\n\x06seated\x18\r \x01(\x08\x12\r\n\x05votes\x18\x0e \x01(\x08\x12\x15\n\rmatched_index\x18\x0f \x01(\x04\x12\x10\n\x08key_hash\x18\x10 \x01(\x0c\x12\x0c\n\x04\x64isk\x18\x11 \x01(\x0c\x12\r\n\x05links\x18\x12 \x01(\x04\x12\x15\n\rfeature_level\x18\x13 \x01(\r\x12\x10\n\x08location\x18\x14 \x01(\t\x12\x0f\n\x07refuses\x18\x15 \x01(\x08\x12\x0e\n\x06\x63ommit\x18\x16 \x01(\t\x12\x15\n\rreload_failed\x18\x17 \x01(\x08\x12\x14\n\x07serving\x18\x18 \x01(\x08H\x01\x88\x01\x01\x12\x1a\n\x12not_serving_reason\x18\x19 \x01(\t\x12.\n\nclock_time\x18\" \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x1a\n\x12unreadable_records\x18# \x01(\x04\x12\x19\n\x11\x66\x65\x61ture_level_max\x18$ \x01(\r\x12\x19\n\x0c\x64isk_sync_us\x18% \x01(\x04H\x02\x88\x01\x01\x12\x34\n\x11\x63ut_off_time_left\x18& \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07witness\x18\' \x01(\x08\x42\x13\n\x11_hsm_keys_missingB\n\n\x08_servingB\x0f\n\r_disk_sync_us\"\x17\n\x15TransferLeaderRequest\"&\n\x16TransferLeaderResponse\x12\x0c\n\x04node\x18\x01 \x01(\x04\"U\n\x17\x43reateJoinTicketRequest\x12\x0c\n\x04node\x18\x01 \x01(\x04\x12\x18\n\x10good_for_seconds\x18\x02 \x01(\r\x12\x12\n\nrequest_id\x18\x03 \x01(\x0c\"P\n\x18\x43reateJoinTicketResponse\x12\x0e\n\x06ticket\x18\x01 \x01(\t\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x9e\x01\n\x14SetMemberRoleRequest\x12\x0c\n\x04node\x18\x01 \x01(\x04\x12%\n\x04role\x18\x02 \x01(\x0e\x32\x17.claviger.v1.MemberRole\x12\x13\n\x0bin_place_of\x18\x03 \x01(\x04\x12\x12\n\nrequest_id\x18\x04 \x01(\x0c\x12\r\n\x05nodes\x18\x05 \x03(\x04\x12\x19\n\x11in_place_of_nodes\x18\x06 \x03(\x04\"?\n\x15SetMemberRoleResponse\x12\x14\n\x0croster_epoch\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\"7\n\x13RetireMemberRequest\x12\x0c\n\x04node\x18\x01 \x01(\x04\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\"S\n\x14RetireMemberResponse\x12\x14\n\x0croster_epoch\x18\x01 \x01(\x04\x12\x13\n\x0bunconfirmed\x18\x02 \x03(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x15\n\x13SaveSnapshotRequest\"$\n\x14SaveSnapshotResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\x7f\n\x16\x43onfirmSnapshotRequest\x12\x0f\n\x07lineage\x18\x01 \x01(\x0c\x12\'\n\x05point\x18\x02 \x01(\x0b\x32\x18.claviger.v1.BackupPoint\x12+\n\x07problem\x18\x03 \x01(\x0e\x32\x1a.claviger.v1.BackupProblem\"+\n\x17\x43onfirmSnapshotResponse\x12\x10\n\x08recorded\x18\x01 \x01(\x08\"H\n\x0b\x42\x61\x63kupPoint\x12\x12\n\ngeneration\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x13\n\x0bshare_epoch\x18\x03 \x01(\r\"\x18\n\x16GetBackupStatusRequest\"\xe0\x01\n\x17GetBackupStatusResponse\x12+\n\tconfirmed\x18\x01 \x01(\x0b\x32\x18.claviger.v1.BackupPoint\x12\x19\n\x11material_revision\x18\x02 \x01(\x04\x12\x13\n\x0bshare_epoch\x18\x03 \x01(\r\x12\x12\n\ngeneration\x18\x04 \x01(\x04\x12*\n\nkey_policy\x18\x05 \x01(\x0b\x32\x16.claviger.v1.KeyPolicy\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x16\n\x0eslots_revision\x18\x07 \x01(\x04\"&\n\x16RestoreSnapshotRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"m\n\x17RestoreSnapshotResponse\x12\x0f\n\x07lineage\x18\x01 \x01(\x0c\x12\x12\n\ngeneration\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\r\n\x05image\x18\x04 \x01(\x0c\x12\x0c\n\x04node\x18\x05 \x01(\x04*r\n\nMemberRole\x12\x1b\n\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n\x11MEMBER_ROLE_VOTER\x10\x01\x12\x17\n\x13MEMBER_ROLE_LEARNER\x10\x02\x12\x17\n\x13MEMBER_ROLE_RETIRED\x10\x03*y\n\rBackupProblem\x12\x1e\n\x1a\x42\x41\x43KUP_PROBLEM_UNSPECIFIED\x10\x00\x12\x1f\n\x1b\x42\x41\x43KUP_PROBLEM_LOST_CHANGES\x10\x01\x12\'\n#BACKUP_PROBLEM_EARLIER_BACKUPS_GONE\x10\x02\x32\xfc\x06\n\x07\x43luster\x12\x65\n\x10GetClusterStatus\x12$.claviger.v1.GetClusterStatusRequest\x1a%.claviger.v1.GetClusterStatusResponse\"\x04\x88\xc3\x1c\x01\x12_\n\x0eTransferLeader\x12\".claviger.v1.TransferLeaderRequest\x1a#.claviger.v1.TransferLeaderResponse\"\x04\x88\xc3\x1c\x03\x12\x65\n\x10\x43reateJoinTicket\x12$.claviger.v1.CreateJoinTicketRequest\x1a%.claviger.v1.CreateJoinTicketResponse\"\x04\x88\xc3\x1c\x02\x12\\\n\rSetMemberRole\x12!.claviger.v1.SetMemberRoleRequest\x1a\".claviger.v1.SetMemberRoleResponse\"\x04\x88\xc3\x1c\x02\x12Y\n\x0cRetireMember\x12 .claviger.v1.RetireMemberRequest\x1a!.claviger.v1.RetireMemberResponse\"\x04\x88\xc3\x1c\x02\x12[\n\x0cSaveSnapshot\x12 .claviger.v1.SaveSnapshotRequest\x1a!.claviger.v1.SaveSnapshotResponse\"\x04\x88\xc3\x1c\x01\x30\x01\x12\x62\n\x0f\x43onfirmSnapshot\x12#.claviger.v1.ConfirmSnapshotRequest\x1a$.claviger.v1.ConfirmSnapshotResponse\"\x04\x88\xc3\x1c\x02\x12\x62\n\x0fGetBackupStatus\x12#.claviger.v1.GetBackupStatusRequest\x1a$.claviger.v1.GetBackupStatusResponse\"\x04\x88\xc3\x1c\x01\x12\x64\n\x0fRestoreSnapshot\x12#.claviger.v1.RestoreSnapshotRequest\x1a$.claviger.v1.RestoreSnapshotResponse\"\x04\x88\xc3\x1c\x03(\x01\x42\x18Z\x16\x63laviger/v1;clavigerv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19\x63laviger/v1/cluster.proto\x12\x0b\x63laviger.v1\x1a\x18\x63laviger/v1/common.proto\x1a\x16\x63laviger/v1/keys.proto\x1a\x16\x63laviger/v1/seal.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n\x17GetClusterStatusRequest\"\xe0\x02\n\x18GetClusterStatusResponse\x12\x0f\n\x07lineage\x18\x01 \x01(\x0c\x12\x0c\n\x04node\x18\x02 \x01(\x04\x12\x0e\n\x06leader\x18\x03 \x01(\x04\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12&\n\x05nodes\x18\x05 \x03(\x0b\x32\x17.claviger.v1.NodeStatus\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x14\n\x0croster_epoch\x18\x07 \x01(\x04\x12\x0e\n\x06moving\x18\x08 \x01(\x08\x12\x15\n\rfeature_level\x18\t \x01(\r\x12\x30\n\rsecond_region\x18\n \x01(\x0b\x32\x19.claviger.v1.SecondRegion\x12,\n\x0b\x64isk_budget\x18\x0b \x01(\x0b\x32\x17.claviger.v1.DiskBudget\x12\x30\n\rserve_cut_off\x18\x0c \x01(\x0b\x32\x19.google.protobuf.Duration\"\xa1\x02\n\nDiskBudget\x12\x15\n\rreserve_bytes\x18\x01 \x01(\x04\x12\x16\n\x0ereserve_in_use\x18\x02 \x01(\x08\x12\x1c\n\x0f\x64\x61ys_until_full\x18\x03 \x01(\x01H\x00\x88\x01\x01\x12\x13\n\x0b\x61udit_bytes\x18\x04 \x01(\x04\x12\x1b\n\x13\x61udit_bytes_per_day\x18\x05 \x01(\x04\x12\x14\n\x0chistory_days\x18\x06 \x01(\x01\x12\x12\n\ntop_caller\x18\x07 \x01(\t\x12\x18\n\x10top_caller_ratio\x18\x08 \x01(\x01\x12\x12\n\nkeep_bytes\x18\t \x01(\x04\x12\x11\n\tkeep_days\x18\n \x01(\x04\x12\x15\n\rkeep_days_min\x18\x0b \x01(\x04\x42\x12\n\x10_days_until_full\"/\n\x0cSecondRegion\x12\r\n\x05nodes\x18\x01 \x03(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\"\xfb\x06\n\nNodeStatus\x12\x0c\n\x04node\x18\x01 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x11\n\treachable\x18\x03 \x01(\x08\x12%\n\x05state\x18\x04 \x01(\x0e\x32\x16.claviger.v1.SealState\x12\x13\n\x0b\x61uto_unseal\x18\x1e \x01(\t\x12\x16\n\x0eunlocked_slots\x18\x1f \x03(\r\x12\x1d\n\x10hsm_keys_missing\x18  \x01(\rH\x00\x88\x01\x01\x12\x16\n\x0e\x61llow_stale_ms\x18! \x01(\r\x12\x0c\n\x04role\x18\x05 \x01(\t\x12\x0c\n\x04term\x18\x06 \x01(\x04\x12\x16\n\x0elast_log_index\x18\x07 \x01(\x04\x12\x15\n\rapplied_index\x18\x08 \x01(\x04\x12\x10\n\x08revision\x18\t \x01(\x04\x12\x0f\n\x07version\x18\n \x01(\t\x12\x0b\n\x03pid\x18\x0b \x01(\r\x12\'\n\x06wanted\x18\x0c \x01(\x0e\x32\x17.claviger.v1.MemberRole\x12\x0e\n\x06seated\x18\r \x01(\x08\x12\r\n\x05votes\x18\x0e \x01(\x08\x12\x15\n\rmatched_index\x18\x0f \x01(\x04\x12\x10\n\x08key_hash\x18\x10 \x01(\x0c\x12\x0c\n\x04\x64isk\x18\x11 \x01(\x0c\x12\r\n\x05links\x18\x12 \x01(\x04\x12\x15\n\rfeature_level\x18\x13 \x01(\r\x12\x10\n\x08location\x18\x14 \x01(\t\x12\x0f\n\x07refuses\x18\x15 \x01(\x08\x12\x0e\n\x06\x63ommit\x18\x16 \x01(\t\x12\x15\n\rreload_failed\x18\x17 \x01(\x08\x12\x14\n\x07serving\x18\x18 \x01(\x08H\x01\x88\x01\x01\x12\x1a\n\x12not_serving_reason\x18\x19 \x01(\t\x12.\n\nclock_time\x18\" \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x1a\n\x12unreadable_records\x18# \x01(\x04\x12\x19\n\x11\x66\x65\x61ture_level_max\x18$ \x01(\r\x12\x19\n\x0c\x64isk_sync_us\x18% \x01(\x04H\x02\x88\x01\x01\x12\x34\n\x11\x63ut_off_time_left\x18& \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07witness\x18\' \x01(\x08\x12\x19\n\x11unreachable_cause\x18( \x01(\tB\x13\n\x11_hsm_keys_missingB\n\n\x08_servingB\x0f\n\r_disk_sync_us\"\x17\n\x15TransferLeaderRequest\"&\n\x16TransferLeaderResponse\x12\x0c\n\x04node\x18\x01 \x01(\x04\"U\n\x17\x43reateJoinTicketRequest\x12\x0c\n\x04node\x18\x01 \x01(\x04\x12\x18\n\x10good_for_seconds\x18\x02 \x01(\r\x12\x12\n\nrequest_id\x18\x03 \x01(\x0c\"P\n\x18\x43reateJoinTicketResponse\x12\x0e\n\x06ticket\x18\x01 \x01(\t\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x9e\x01\n\x14SetMemberRoleRequest\x12\x0c\n\x04node\x18\x01 \x01(\x04\x12%\n\x04role\x18\x02 \x01(\x0e\x32\x17.claviger.v1.MemberRole\x12\x13\n\x0bin_place_of\x18\x03 \x01(\x04\x12\x12\n\nrequest_id\x18\x04 \x01(\x0c\x12\r\n\x05nodes\x18\x05 \x03(\x04\x12\x19\n\x11in_place_of_nodes\x18\x06 \x03(\x04\"?\n\x15SetMemberRoleResponse\x12\x14\n\x0croster_epoch\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\"7\n\x13RetireMemberRequest\x12\x0c\n\x04node\x18\x01 \x01(\x04\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\"S\n\x14RetireMemberResponse\x12\x14\n\x0croster_epoch\x18\x01 \x01(\x04\x12\x13\n\x0bunconfirmed\x18\x02 \x03(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x15\n\x13SaveSnapshotRequest\"$\n\x14SaveSnapshotResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\x7f\n\x16\x43onfirmSnapshotRequest\x12\x0f\n\x07lineage\x18\x01 \x01(\x0c\x12\'\n\x05point\x18\x02 \x01(\x0b\x32\x18.claviger.v1.BackupPoint\x12+\n\x07problem\x18\x03 \x01(\x0e\x32\x1a.claviger.v1.BackupProblem\"+\n\x17\x43onfirmSnapshotResponse\x12\x10\n\x08recorded\x18\x01 \x01(\x08\"H\n\x0b\x42\x61\x63kupPoint\x12\x12\n\ngeneration\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x13\n\x0bshare_epoch\x18\x03 \x01(\r\"\x18\n\x16GetBackupStatusRequest\"\xe0\x01\n\x17GetBackupStatusResponse\x12+\n\tconfirmed\x18\x01 \x01(\x0b\x32\x18.claviger.v1.BackupPoint\x12\x19\n\x11material_revision\x18\x02 \x01(\x04\x12\x13\n\x0bshare_epoch\x18\x03 \x01(\r\x12\x12\n\ngeneration\x18\x04 \x01(\x04\x12*\n\nkey_policy\x18\x05 \x01(\x0b\x32\x16.claviger.v1.KeyPolicy\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x16\n\x0eslots_revision\x18\x07 \x01(\x04\"&\n\x16RestoreSnapshotRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"m\n\x17RestoreSnapshotResponse\x12\x0f\n\x07lineage\x18\x01 \x01(\x0c\x12\x12\n\ngeneration\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\r\n\x05image\x18\x04 \x01(\x0c\x12\x0c\n\x04node\x18\x05 \x01(\x04*r\n\nMemberRole\x12\x1b\n\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n\x11MEMBER_ROLE_VOTER\x10\x01\x12\x17\n\x13MEMBER_ROLE_LEARNER\x10\x02\x12\x17\n\x13MEMBER_ROLE_RETIRED\x10\x03*y\n\rBackupProblem\x12\x1e\n\x1a\x42\x41\x43KUP_PROBLEM_UNSPECIFIED\x10\x00\x12\x1f\n\x1b\x42\x41\x43KUP_PROBLEM_LOST_CHANGES\x10\x01\x12\'\n#BACKUP_PROBLEM_EARLIER_BACKUPS_GONE\x10\x02\x32\xfc\x06\n\x07\x43luster\x12\x65\n\x10GetClusterStatus\x12$.claviger.v1.GetClusterStatusRequest\x1a%.claviger.v1.GetClusterStatusResponse\"\x04\x88\xc3\x1c\x01\x12_\n\x0eTransferLeader\x12\".claviger.v1.TransferLeaderRequest\x1a#.claviger.v1.TransferLeaderResponse\"\x04\x88\xc3\x1c\x03\x12\x65\n\x10\x43reateJoinTicket\x12$.claviger.v1.CreateJoinTicketRequest\x1a%.claviger.v1.CreateJoinTicketResponse\"\x04\x88\xc3\x1c\x02\x12\\\n\rSetMemberRole\x12!.claviger.v1.SetMemberRoleRequest\x1a\".claviger.v1.SetMemberRoleResponse\"\x04\x88\xc3\x1c\x02\x12Y\n\x0cRetireMember\x12 .claviger.v1.RetireMemberRequest\x1a!.claviger.v1.RetireMemberResponse\"\x04\x88\xc3\x1c\x02\x12[\n\x0cSaveSnapshot\x12 .claviger.v1.SaveSnapshotRequest\x1a!.claviger.v1.SaveSnapshotResponse\"\x04\x88\xc3\x1c\x01\x30\x01\x12\x62\n\x0f\x43onfirmSnapshot\x12#.claviger.v1.ConfirmSnapshotRequest\x1a$.claviger.v1.ConfirmSnapshotResponse\"\x04\x88\xc3\x1c\x02\x12\x62\n\x0fGetBackupStatus\x12#.claviger.v1.GetBackupStatusRequest\x1a$.claviger.v1.GetBackupStatusResponse\"\x04\x88\xc3\x1c\x01\x12\x64\n\x0fRestoreSnapshot\x12#.claviger.v1.RestoreSnapshotRequest\x1a$.claviger.v1.RestoreSnapshotResponse\"\x04\x88\xc3\x1c\x03(\x01\x42\x18Z\x16\x63laviger/v1;clavigerv1b\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'claviger.v1.cluster_pb2', globals())
@@ -44,10 +44,10 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _CLUSTER.methods_by_name['GetBackupStatus']._serialized_options = b'\210\303\034\001'
   _CLUSTER.methods_by_name['RestoreSnapshot']._options = None
   _CLUSTER.methods_by_name['RestoreSnapshot']._serialized_options = b'\210\303\034\003'
-  _MEMBERROLE._serialized_start=3086
-  _MEMBERROLE._serialized_end=3200
-  _BACKUPPROBLEM._serialized_start=3202
-  _BACKUPPROBLEM._serialized_end=3323
+  _MEMBERROLE._serialized_start=3113
+  _MEMBERROLE._serialized_end=3227
+  _BACKUPPROBLEM._serialized_start=3229
+  _BACKUPPROBLEM._serialized_end=3350
   _GETCLUSTERSTATUSREQUEST._serialized_start=181
   _GETCLUSTERSTATUSREQUEST._serialized_end=206
   _GETCLUSTERSTATUSRESPONSE._serialized_start=209
@@ -57,41 +57,41 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _SECONDREGION._serialized_start=855
   _SECONDREGION._serialized_end=902
   _NODESTATUS._serialized_start=905
-  _NODESTATUS._serialized_end=1769
-  _TRANSFERLEADERREQUEST._serialized_start=1771
-  _TRANSFERLEADERREQUEST._serialized_end=1794
-  _TRANSFERLEADERRESPONSE._serialized_start=1796
-  _TRANSFERLEADERRESPONSE._serialized_end=1834
-  _CREATEJOINTICKETREQUEST._serialized_start=1836
-  _CREATEJOINTICKETREQUEST._serialized_end=1921
-  _CREATEJOINTICKETRESPONSE._serialized_start=1923
-  _CREATEJOINTICKETRESPONSE._serialized_end=2003
-  _SETMEMBERROLEREQUEST._serialized_start=2006
-  _SETMEMBERROLEREQUEST._serialized_end=2164
-  _SETMEMBERROLERESPONSE._serialized_start=2166
-  _SETMEMBERROLERESPONSE._serialized_end=2229
-  _RETIREMEMBERREQUEST._serialized_start=2231
-  _RETIREMEMBERREQUEST._serialized_end=2286
-  _RETIREMEMBERRESPONSE._serialized_start=2288
-  _RETIREMEMBERRESPONSE._serialized_end=2371
-  _SAVESNAPSHOTREQUEST._serialized_start=2373
-  _SAVESNAPSHOTREQUEST._serialized_end=2394
-  _SAVESNAPSHOTRESPONSE._serialized_start=2396
-  _SAVESNAPSHOTRESPONSE._serialized_end=2432
-  _CONFIRMSNAPSHOTREQUEST._serialized_start=2434
-  _CONFIRMSNAPSHOTREQUEST._serialized_end=2561
-  _CONFIRMSNAPSHOTRESPONSE._serialized_start=2563
-  _CONFIRMSNAPSHOTRESPONSE._serialized_end=2606
-  _BACKUPPOINT._serialized_start=2608
-  _BACKUPPOINT._serialized_end=2680
-  _GETBACKUPSTATUSREQUEST._serialized_start=2682
-  _GETBACKUPSTATUSREQUEST._serialized_end=2706
-  _GETBACKUPSTATUSRESPONSE._serialized_start=2709
-  _GETBACKUPSTATUSRESPONSE._serialized_end=2933
-  _RESTORESNAPSHOTREQUEST._serialized_start=2935
-  _RESTORESNAPSHOTREQUEST._serialized_end=2973
-  _RESTORESNAPSHOTRESPONSE._serialized_start=2975
-  _RESTORESNAPSHOTRESPONSE._serialized_end=3084
-  _CLUSTER._serialized_start=3326
-  _CLUSTER._serialized_end=4218
+  _NODESTATUS._serialized_end=1796
+  _TRANSFERLEADERREQUEST._serialized_start=1798
+  _TRANSFERLEADERREQUEST._serialized_end=1821
+  _TRANSFERLEADERRESPONSE._serialized_start=1823
+  _TRANSFERLEADERRESPONSE._serialized_end=1861
+  _CREATEJOINTICKETREQUEST._serialized_start=1863
+  _CREATEJOINTICKETREQUEST._serialized_end=1948
+  _CREATEJOINTICKETRESPONSE._serialized_start=1950
+  _CREATEJOINTICKETRESPONSE._serialized_end=2030
+  _SETMEMBERROLEREQUEST._serialized_start=2033
+  _SETMEMBERROLEREQUEST._serialized_end=2191
+  _SETMEMBERROLERESPONSE._serialized_start=2193
+  _SETMEMBERROLERESPONSE._serialized_end=2256
+  _RETIREMEMBERREQUEST._serialized_start=2258
+  _RETIREMEMBERREQUEST._serialized_end=2313
+  _RETIREMEMBERRESPONSE._serialized_start=2315
+  _RETIREMEMBERRESPONSE._serialized_end=2398
+  _SAVESNAPSHOTREQUEST._serialized_start=2400
+  _SAVESNAPSHOTREQUEST._serialized_end=2421
+  _SAVESNAPSHOTRESPONSE._serialized_start=2423
+  _SAVESNAPSHOTRESPONSE._serialized_end=2459
+  _CONFIRMSNAPSHOTREQUEST._serialized_start=2461
+  _CONFIRMSNAPSHOTREQUEST._serialized_end=2588
+  _CONFIRMSNAPSHOTRESPONSE._serialized_start=2590
+  _CONFIRMSNAPSHOTRESPONSE._serialized_end=2633
+  _BACKUPPOINT._serialized_start=2635
+  _BACKUPPOINT._serialized_end=2707
+  _GETBACKUPSTATUSREQUEST._serialized_start=2709
+  _GETBACKUPSTATUSREQUEST._serialized_end=2733
+  _GETBACKUPSTATUSRESPONSE._serialized_start=2736
+  _GETBACKUPSTATUSRESPONSE._serialized_end=2960
+  _RESTORESNAPSHOTREQUEST._serialized_start=2962
+  _RESTORESNAPSHOTREQUEST._serialized_end=3000
+  _RESTORESNAPSHOTRESPONSE._serialized_start=3002
+  _RESTORESNAPSHOTRESPONSE._serialized_end=3111
+  _CLUSTER._serialized_start=3353
+  _CLUSTER._serialized_end=4245
 # @@protoc_insertion_point(module_scope)

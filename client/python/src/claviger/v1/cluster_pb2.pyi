@@ -145,7 +145,7 @@ class GetClusterStatusResponse(_message.Message):
     def __init__(self, lineage: _Optional[bytes] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., revision: _Optional[int] = ..., roster_epoch: _Optional[int] = ..., moving: bool = ..., feature_level: _Optional[int] = ..., second_region: _Optional[_Union[SecondRegion, _Mapping]] = ..., disk_budget: _Optional[_Union[DiskBudget, _Mapping]] = ..., serve_cut_off: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ["address", "allow_stale_ms", "applied_index", "auto_unseal", "clock_time", "commit", "cut_off_time_left", "disk", "disk_sync_us", "feature_level", "feature_level_max", "hsm_keys_missing", "key_hash", "last_log_index", "links", "location", "matched_index", "node", "not_serving_reason", "pid", "reachable", "refuses", "reload_failed", "revision", "role", "seated", "serving", "state", "term", "unlocked_slots", "unreadable_records", "version", "votes", "wanted", "witness"]
+    __slots__ = ["address", "allow_stale_ms", "applied_index", "auto_unseal", "clock_time", "commit", "cut_off_time_left", "disk", "disk_sync_us", "feature_level", "feature_level_max", "hsm_keys_missing", "key_hash", "last_log_index", "links", "location", "matched_index", "node", "not_serving_reason", "pid", "reachable", "refuses", "reload_failed", "revision", "role", "seated", "serving", "state", "term", "unlocked_slots", "unreachable_cause", "unreadable_records", "version", "votes", "wanted", "witness"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     ALLOW_STALE_MS_FIELD_NUMBER: _ClassVar[int]
     APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -176,6 +176,7 @@ class NodeStatus(_message.Message):
     STATE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     UNLOCKED_SLOTS_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_CAUSE_FIELD_NUMBER: _ClassVar[int]
     UNREADABLE_RECORDS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     VOTES_FIELD_NUMBER: _ClassVar[int]
@@ -211,12 +212,13 @@ class NodeStatus(_message.Message):
     state: _seal_pb2.SealState
     term: int
     unlocked_slots: _containers.RepeatedScalarFieldContainer[int]
+    unreachable_cause: str
     unreadable_records: int
     version: str
     votes: bool
     wanted: MemberRole
     witness: bool
-    def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., reachable: bool = ..., state: _Optional[_Union[_seal_pb2.SealState, str]] = ..., auto_unseal: _Optional[str] = ..., unlocked_slots: _Optional[_Iterable[int]] = ..., hsm_keys_missing: _Optional[int] = ..., allow_stale_ms: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., last_log_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., version: _Optional[str] = ..., pid: _Optional[int] = ..., wanted: _Optional[_Union[MemberRole, str]] = ..., seated: bool = ..., votes: bool = ..., matched_index: _Optional[int] = ..., key_hash: _Optional[bytes] = ..., disk: _Optional[bytes] = ..., links: _Optional[int] = ..., feature_level: _Optional[int] = ..., location: _Optional[str] = ..., refuses: bool = ..., commit: _Optional[str] = ..., reload_failed: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., clock_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., unreadable_records: _Optional[int] = ..., feature_level_max: _Optional[int] = ..., disk_sync_us: _Optional[int] = ..., cut_off_time_left: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., witness: bool = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., reachable: bool = ..., state: _Optional[_Union[_seal_pb2.SealState, str]] = ..., auto_unseal: _Optional[str] = ..., unlocked_slots: _Optional[_Iterable[int]] = ..., hsm_keys_missing: _Optional[int] = ..., allow_stale_ms: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., last_log_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., version: _Optional[str] = ..., pid: _Optional[int] = ..., wanted: _Optional[_Union[MemberRole, str]] = ..., seated: bool = ..., votes: bool = ..., matched_index: _Optional[int] = ..., key_hash: _Optional[bytes] = ..., disk: _Optional[bytes] = ..., links: _Optional[int] = ..., feature_level: _Optional[int] = ..., location: _Optional[str] = ..., refuses: bool = ..., commit: _Optional[str] = ..., reload_failed: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., clock_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., unreadable_records: _Optional[int] = ..., feature_level_max: _Optional[int] = ..., disk_sync_us: _Optional[int] = ..., cut_off_time_left: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., witness: bool = ..., unreachable_cause: _Optional[str] = ...) -> None: ...
 
 class RestoreSnapshotRequest(_message.Message):
     __slots__ = ["data"]
