@@ -12,6 +12,7 @@ const BATCH_ITEMS_MAX = 100;
 const BATCH_BYTES_MAX = 3 << 20;
 /** More than a field's tag and length, or than a number. */
 const FIELD_BYTES_MAX = 12;
+const COPY_BLOCK_BYTES = 32 << 10;
 
 interface Part {
   requests: Wire[];
@@ -29,12 +30,30 @@ function estimateBytes(value: unknown): number {
 }
 
 /** Most items are sent later. By then the caller may have reused or wiped its buffers. */
-function copyBytes(request: Wire): Wire {
-  for (const name in request) {
-    const value = request[name];
-    if (types.isUint8Array(value)) request[name] = new Uint8Array(value);
+class ByteCopier {
+  // An allocation for each item would cost a fifth of the rate, and Node's shared pool would expose the plaintexts.
+  #block = new ArrayBuffer(0);
+  #used = 0;
+
+  copyFields(request: Wire): Wire {
+    for (const name in request) {
+      const value = request[name];
+      if (types.isUint8Array(value)) request[name] = this.#copy(value);
+    }
+    return request;
   }
-  return request;
+
+  #copy(bytes: Uint8Array): Uint8Array {
+    if (this.#used + bytes.length > this.#block.byteLength) {
+      this.#block = new ArrayBuffer(Math.max(bytes.length, COPY_BLOCK_BYTES));
+      this.#used = 0;
+    }
+
+    const copy = Buffer.from(this.#block, this.#used, bytes.length);
+    copy.set(bytes);
+    this.#used += bytes.length;
+    return copy;
+  }
 }
 
 /** Checks all items before it sends the first one. */
@@ -49,8 +68,9 @@ export async function callBatch<Item, Response>(
   const itemType = method.request.fields.requests?.resolvedType as Type;
 
   const parts: Part[] = [];
+  const copier = new ByteCopier();
   for (const item of items) {
-    const request = copyBytes(toWire(itemType, toRequest(item)));
+    const request = copier.copyFields(toWire(itemType, toRequest(item)));
     const bytes = estimateBytes(request);
     let part = parts.at(-1);
     if (!part || part.requests.length === BATCH_ITEMS_MAX || part.bytes + bytes > BATCH_BYTES_MAX) {
