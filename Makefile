@@ -163,14 +163,21 @@ test-libraries: setup-libraries ## The five client libraries against three nodes
 	tools/pytest libraries -k "$(ONLY)"
 
 .PHONY: test-deploy
-test-deploy: setup-deploy ## The Helm chart, and nodes that a TPM or another KMS opens (root)
+test-deploy: setup-deploy ## The Helm chart without pods, and nodes that a TPM or another KMS opens (root)
 	tests/deploy/setup "$(TOOLS)/deploy"
 	$(PROGRAMS)
 	tools/pytest deploy -k "$(ONLY)"
 
+.PHONY: test-kubernetes
+## FROM and OLD=folders of release programs; KEEP=1 leaves the virtual machine running
+test-kubernetes: setup-kubernetes $(if $(FROM),,release) $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## The Helm chart on a real kubelet, in a virtual machine (root)
+	tests/deploy/setup "$(TOOLS)/deploy"
+	tests/kubernetes/setup "$(TOOLS)"
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(RELEASE_FOLDER)))" $(OLD_PROGRAMS) tools/pytest kubernetes -k "$(ONLY)"
+
 .PHONY: test-hosts
 ## FROM=folder of built programs
-test-hosts: setup-hosts $(if $(FROM),,setup-demo) ## The package under systemd, the image, and the chart's pods (root)
+test-hosts: setup-hosts $(if $(FROM),,setup-demo) ## The package under systemd, the image and the compose file (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
 	$(if $(FROM),,$(PROGRAMS))
 	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/pytest hosts -k "$(ONLY)"

@@ -43,8 +43,9 @@ LIBRARIES: Files = "tests/libraries", "client/README.md", "client/examples", "cl
 PRODUCTS: Files = "tests/products", "docs/protocols*", "docs/pkcs11.md", "docs/single-sign-on.md", "docs/tokens*.md", "docs/tour.sh"
 PRODUCTS_DEPLOYED: Files = "deploy/kubernetes", "deploy/claviger-issuer*", "deploy/package/pkcs11.sh"
 CHART: Files = "deploy/helm", "deploy/prometheus", "deploy/grafana", "deploy/clavigerd.example.toml", "docs/kubernetes*.md"
+KUBERNETES: Files = "tests/kubernetes", "deploy/rolling-restart.sh", "tools/build-old-release"
 BOOTED_HOSTS: Files = *PYTEST, "tests/hosts/setup", "deploy/*.service", "deploy/*.timer", "deploy/package", "docs/plan.md"
-HOSTS: Files = "tests/hosts", "deploy", "docs/tokens-ci.md"
+HOSTS: Files = "tests/hosts", "deploy", "!deploy/helm", "docs/tokens-ci.md"
 YEARS: Files = "tests/years", "jepsen/src/nemesis/clock.c", "deploy/runbooks/yearly-appointment.md", "docs/tokens.md"
 SOAK: Files = "tests/soak", "client/python/src"
 SIMULATOR: Files = "sim", "!sim/fuzz", "!*.md"
@@ -112,8 +113,9 @@ STEPS = {
     "upgrade": step("test-upgrade", NODE, HSM, TRANSIT, CLOUD_APIS, CLI, BACKUP, HARNESS, PYTEST, UPGRADE),
     "libraries": step("test-libraries", NODE, LIBRARY, PYTEST, LIBRARIES),
     "products": step("test-products", NODE, HSM, *PROTOCOLS, CLI, MODULE, PYTEST, PRODUCTS, PRODUCTS_DEPLOYED),
-    "deploy": step("test-deploy", NODE, CLI, BACKUP, PYTEST, CHART, ("tests/deploy", "docs/unwrap-program.md")),
-    "hosts": step(f"test-hosts {FROM_RELEASE}", NODE, CLI, BACKUP, BOOTED_HOSTS, HOSTS, CHART),
+    "deploy": step("test-deploy", NODE, CLI, PYTEST, CHART, ("tests/deploy", "docs/unwrap-program.md")),
+    "hosts": step(f"test-hosts {FROM_RELEASE}", NODE, CLI, BACKUP, BOOTED_HOSTS, HOSTS),
+    "kubernetes": step(f"test-kubernetes {FROM_RELEASE}", NODE, TRANSIT, CLI, BACKUP, PYTEST, CHART, KUBERNETES),
     "years": Step(f"test-years ONLY=twelve {FROM_RELEASE}", f"test-years {FROM_RELEASE}", (NODE, TRANSIT, CLI, BACKUP, BOOTED_HOSTS, YEARS)),
     "soak": Step(f"test-soak {FROM_RELEASE}", f"test-soak MINUTES=120 {FROM_RELEASE}", (NODE, *PROTOCOLS, BACKUP, BOOTED_HOSTS, SOAK)),
     "windows": step("test-windows", SHARED, CLI, PYTEST, ("tests/platforms", "tools/cross-cargo")),

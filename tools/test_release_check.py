@@ -143,7 +143,10 @@ def test_every_pattern_names_a_file():
     ("file", "outdated"),
     [
         ("node/aws/src/lib.rs", {"upgrade", "products", "soak", "fuzz", "bench", "package"}),
-        ("client/cli/src/commands/doctor.rs", {"upgrade", "products", "deploy", "hosts", "years", "windows", "install", "bench-audit", "package"}),
+        (
+            "client/cli/src/commands/doctor.rs",
+            {"upgrade", "products", "deploy", "hosts", "kubernetes", "years", "windows", "install", "bench-audit", "package"},
+        ),
         ("client/go/go.mod", {"libraries", "bench"}),
         ("docs/protocols/ceph.md", {"products", "book"}),
         ("docs/speed.md", {"book"}),

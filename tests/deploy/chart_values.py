@@ -4,9 +4,10 @@ import json
 from pathlib import Path
 
 import yaml
-from chart_pages import CHART
 from claviger_tests import TOP, run
 
+CHART = "deploy/helm/claviger"
+PAGE = "docs/kubernetes.md"
 REQUIRED = dict(cluster="acme", domain="example.org", image=dict(repository="registry.example.org/claviger"))
 
 

@@ -8,17 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from claviger_tests import TOP, run, running, try_run
-from claviger_tests.kubernetes import ApiServer
+from claviger_tests.kubernetes import RESTRICTED_PODS, ApiServer
 
 CONTROLLERS = (
     "statefulset,deployment,replicaset,endpointslice,disruption,job,serviceaccount,garbagecollector,"
     "persistentvolume-binder,pvc-protection,pv-protection"
 )
-# Every pod must meet the strictest Pod Security Standard.
-ADMISSION = dict(apiVersion="apiserver.config.k8s.io/v1", kind="AdmissionConfiguration", plugins=[dict(
-    name="PodSecurity",
-    configuration=dict(apiVersion="pod-security.admission.config.k8s.io/v1", kind="PodSecurityConfiguration", defaults=dict(enforce="restricted")),
-)])
 
 
 class ControlPlane(ApiServer):
@@ -38,7 +33,7 @@ class ControlPlane(ApiServer):
     @contextlib.contextmanager
     def started(self) -> Iterator["ControlPlane"]:
         folder = self.folder
-        (folder / "admission.json").write_text(json.dumps(ADMISSION))
+        (folder / "admission.json").write_text(json.dumps(RESTRICTED_PODS))
         (folder / "deploy").symlink_to(TOP / "deploy")
         member = "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0"
         with (

@@ -5,8 +5,7 @@ import tomllib
 
 import pytest
 import yaml
-from chart_pages import CHART, PAGE
-from chart_values import REQUIRED, render
+from chart_values import CHART, PAGE, REQUIRED, render
 from claviger_tests import TOP, needs_isolation, read_block, run, wait_until
 from control_plane import ControlPlane
 

@@ -5,8 +5,7 @@ import tomllib
 from collections.abc import Iterator
 
 import pytest
-from chart_pages import CHART
-from chart_values import REQUIRED
+from chart_values import CHART, REQUIRED
 from claviger_tests import TOP, needs_isolation, run, wait_until
 from control_plane import ControlPlane
 

@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from chart_pages import PAGE
-from chart_values import REQUIRED, render
+from chart_values import PAGE, REQUIRED, render
 from claviger_tests import read_block, run
 
 BACKUP = dict(backup=dict(enabled=True, to="s3://keys/prod", lineage="a"))

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from chart_pages import CHART
-from chart_values import REQUIRED, render
+from chart_values import CHART, REQUIRED, render
 from claviger_tests import TOP, read_block
 
 ALL_VALUES = yaml.safe_load((TOP / "tests/deploy/all-values.yaml").read_text())

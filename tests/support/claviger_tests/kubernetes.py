@@ -1,8 +1,7 @@
-"""The real kube-apiserver with its etcd on loopback, and volumes as a kubelet writes them."""
+"""The real kube-apiserver with its etcd on loopback."""
 
 import contextlib
 import json
-import os
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -12,6 +11,11 @@ from claviger_tests.programs import run, running
 from claviger_tests.skips import needs
 
 ISSUER = "https://kubernetes.default.svc.cluster.local"
+# For --admission-control-config-file: every pod must meet the strictest Pod Security Standard.
+RESTRICTED_PODS = dict(apiVersion="apiserver.config.k8s.io/v1", kind="AdmissionConfiguration", plugins=[dict(
+    name="PodSecurity",
+    configuration=dict(apiVersion="pod-security.admission.config.k8s.io/v1", kind="PodSecurityConfiguration", defaults=dict(enforce="restricted")),
+)])
 
 
 class ApiServer:
@@ -55,20 +59,3 @@ class ApiServer:
             "--service-cluster-ip-range=10.0.0.0/24", f"--service-account-issuer={ISSUER}", f"--service-account-signing-key-file={account_keys[0]}",
             *(f"--service-account-key-file={key}" for key in account_keys), *flags,
         )
-
-
-def write_volume(folder: Path, files: dict[str, bytes], mode: int, group: int) -> None:
-    """As the kubelet does: root owns the files, and one link switches to all new ones at once."""
-    data = folder / "..data"
-    if data.exists() and {file.name: file.read_bytes() for file in data.iterdir()} == files:
-        return
-    version = folder / f"..{os.urandom(4).hex()}"
-    version.mkdir(parents=True)
-    for name, content in files.items():
-        (version / name).write_bytes(content)
-        (version / name).chmod(mode)
-        os.chown(version / name, 0, group)
-        with contextlib.suppress(FileExistsError):
-            (folder / name).symlink_to(f"..data/{name}")
-    (folder / "..new").symlink_to(version.name)
-    (folder / "..new").replace(data)
