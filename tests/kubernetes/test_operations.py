@@ -107,7 +107,8 @@ def test_a_sealed_node_is_not_ready_and_blocks_the_next_eviction(installed: Work
 def test_a_rollback_past_a_replacement_keeps_all_voters(installed: Workstation):
     assert "node 2 exists, and is not in `nodes`" in installed.refusal(f"{UPGRADE} --set 'nodes={{1,3}}'")
     revision = installed.query("helm -n claviger status claviger")["version"]
-    installed.follow(read_block(OPERATIONS, "Replace a node"))
+    # Node 2 still works, so the command asks for --yes.
+    installed.follow(read_block(OPERATIONS, "Replace a node").replace("--with 4", "--with 4 --yes"))
     installed.open_node(4)
     installed.wait_for_ready_nodes(1, 3, 4)
     containers = installed.list_containers()
