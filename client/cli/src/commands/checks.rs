@@ -38,9 +38,10 @@ pub async fn run_checks(
     status: &GatheredStatus,
     time_limit: Duration,
 ) -> Vec<(CheckKind, CheckResult)> {
-    let rights = match status.is_serving_cluster_roles() {
-        true => OwnRights::fetch(client).await.map_err(|error| Failure::from(error).message),
-        false => Err("No node can answer.".to_owned()),
+    let rights = if status.is_serving_cluster_roles() {
+        OwnRights::fetch(client).await.map_err(|error| Failure::from(error).message)
+    } else {
+        Err("No node can answer.".to_owned())
     };
     // Asking without the role would leave a refused call in the audit log, which looks like an attack.
     let require = |is_allowed: fn(&OwnRights) -> bool| match &rights {
@@ -49,7 +50,9 @@ pub async fn run_checks(
         Err(why) => Err(Failure::new(why)),
     };
     let reader = || require(OwnRights::may_read_cluster);
-    let (now, members) = (clock::now(), status.members().cloned().collect::<Vec<v1::NodeStatus>>());
+
+    let now = clock::now();
+    let members: Vec<v1::NodeStatus> = status.members().cloned().collect();
     let run_one = async |kind: CheckKind| match kind {
         CheckKind::Nodes | CheckKind::Restarts | CheckKind::Disks | CheckKind::Versions if members.is_empty() => {
             Err(Failure::new("No node has listed the members."))
@@ -84,14 +87,10 @@ pub async fn run_checks(
             reader()?;
             backups::check_backups(client, &members, now, time_limit).await
         }
-        CheckKind::Certificates => Ok(certificates::check_certificates(
-            reader().ok().map(|rights| (client, rights)),
-            settings,
-            status,
-            now,
-            time_limit,
-        )
-        .await),
+        CheckKind::Certificates => {
+            let auditor = reader().ok().map(|rights| (client, rights));
+            Ok(certificates::check_certificates(auditor, settings, status, now, time_limit).await)
+        }
         CheckKind::Administrators => access::check_administrators(client, reader()?).await,
         CheckKind::Credentials => access::check_credentials(client, reader()?, now).await,
         CheckKind::Issuers => access::check_issuers(client, reader()?).await,
@@ -100,7 +99,9 @@ pub async fn run_checks(
             keys::check_keys(client, rights, now, time_limit).await
         }
     };
+
     let results = futures_util::future::join_all(kinds.iter().map(|kind| run_one(*kind))).await;
+
     let mut all = Vec::new();
     for (kind, result) in kinds.iter().zip(results) {
         let mut result = result.unwrap_or_else(|failure| CheckResult::unchecked(failure.message));

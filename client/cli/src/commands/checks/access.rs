@@ -27,6 +27,7 @@ pub async fn check_administrators(client: &Client, rights: &OwnRights) -> Result
     let roles = list_grantees(client, rights, None).await?.0.into_iter();
     let all: Vec<String> =
         roles.filter(|role| role.has_role(v1::RoleKind::Administrator)).map(|role| role.grantee).collect();
+
     let mut findings = Vec::new();
     if let [only] = &all[..] {
         let second = format!("{}/NAME", only.rsplit_once('/').map_or("", |(prefix, _)| prefix));
@@ -49,18 +50,21 @@ pub(super) fn find_credential_risk(one: &v1::Credential, all: &[v1::Credential],
     let expiry = |of: &v1::Credential| of.expire_time.map(|time| to_unix_ms(Some(&time)));
     let name = format!("The credential {} of {}", one.id, short_identity(&one.identity));
     let delete = format!("claviger credential delete {}", shell_quote(&one.id));
+
     let Some(time) = expiry(one).filter(|time| is_expiring(one, now) && now.ms_since(*time) < EXPIRES_SOON_MS) else {
-        return match is_unused(one, now) {
-            true => Some(Note.finding(format!("{name} was not used for {UNUSED_DAYS_MAX} days."), delete)),
-            false => never_expires(one).then(|| Note.finding(format!("{name} never expires."), replace_command(one))),
-        };
+        if is_unused(one, now) {
+            return Some(Note.finding(format!("{name} was not used for {UNUSED_DAYS_MAX} days."), delete));
+        }
+        return never_expires(one).then(|| Note.finding(format!("{name} never expires."), replace_command(one)));
     };
+
     let is_successor = |other: &v1::Credential| {
-        (&other.identity, &other.subject) == (&one.identity, &one.subject) && !is_expiring(other, now)
+        other.identity == one.identity && other.subject == one.subject && !is_expiring(other, now)
     };
     let message = format!("{name} {}.", describe_expiry(time, now));
     let is_still_needed =
         one.last_use_time.is_some() && !all.iter().any(|other| is_successor(other) && other.last_use_time.is_some());
+
     let finding = match all.iter().any(is_successor) {
         true if is_still_needed => {
             Warning.finding(message + " The program has never used its replacement.", "claviger credential list")
@@ -82,10 +86,12 @@ fn is_expiring(credential: &v1::Credential, now: UnixMs) -> bool {
 fn replace_command(old: &v1::Credential) -> String {
     let tenant = if old.tenant.is_empty() { String::new() } else { format!(" --tenant {}", shell_quote(&old.tenant)) };
     let create = format!("claviger credential create {}{tenant}", shell_quote(&old.identity));
+
     let Some(subject) = &old.subject else {
         let days = to_unix_ms(old.expire_time.as_ref()).ms_since(to_unix_ms(old.create_time.as_ref())).div_ceil(DAY_MS);
         return if days >= 365 { format!("{create} --expires {days} -o FILE") } else { create + " -o FILE" };
     };
+
     let claims =
         subject.claims.iter().map(|(name, value)| format!(" --claim {}", shell_quote(&format!("{name}={value}"))));
     format!(
@@ -111,9 +117,10 @@ pub fn find_issuer_risks(issuers: &[v1::Issuer], credentials: &[v1::Credential])
         let own = risks::check_issuer(issuer, issuers);
         for risk in &own {
             let message = format!("Issuer {}: {risk}.", quote_unless_plain(&issuer.name));
-            findings
-                .push(Warning.finding(message, format!("claviger issuer set {} OPTIONS", shell_quote(&issuer.name))));
+            let fix = format!("claviger issuer set {} OPTIONS", shell_quote(&issuer.name));
+            findings.push(Warning.finding(message, fix));
         }
+
         for one in credentials {
             let Some(subject) = one.subject.as_ref().filter(|subject| subject.issuer == issuer.name) else { continue };
             for risk in risks::check_subject(subject, Some(issuer)).into_iter().filter(|risk| !own.contains(risk)) {
@@ -122,5 +129,6 @@ pub fn find_issuer_risks(issuers: &[v1::Issuer], credentials: &[v1::Credential])
             }
         }
     }
+
     findings.into_iter().map(|finding| finding.about(FindingSubject::Credentials)).collect()
 }

@@ -22,6 +22,8 @@ const COPY_WAIT: Duration = Duration::from_secs(10);
 const PROBLEM_AGE_MS_MAX: u64 = DAY_MS + DAY_MS / 20;
 /// Regular backups are found without reading a week of records.
 const SEARCH_PERIODS_MS: [u64; 3] = [PROBLEM_AGE_MS_MAX, BACKUP_AGE_MS_MAX, 7 * DAY_MS];
+/// How many of the newest records are fetched if a search runs out of time.
+const NEWEST_RECORDS: u32 = 10;
 
 /// The newest audit records about snapshots.
 #[derive(Default)]
@@ -115,13 +117,20 @@ pub async fn check_backups(
         .chain(can_confirm_snapshots(members).then_some(Operation::ConfirmSnapshot));
     let mut search =
         v1::AuditSearch { operations: operations.map(|one| one.as_str().into()).collect(), ..Default::default() };
-    let (mut history, mut gap, started) = (BackupHistory::default(), None, Instant::now());
+
+    let mut history = BackupHistory::default();
+    let mut gap = None;
+    let started = Instant::now();
     for period_ms in SEARCH_PERIODS_MS {
-        (search.until, search.since) = (search.since, Some(to_timestamp(UnixMs(now.0.saturating_sub(period_ms)))));
+        search.until = search.since;
+        search.since = Some(to_timestamp(UnixMs(now.0.saturating_sub(period_ms))));
+
         let left = time_limit.saturating_sub(started.elapsed());
         let Some(gaps) = scan(client, search.clone().into(), left, |record| history.add_record(&record)).await? else {
             search.until = None;
-            fetch_newest(client, search.into(), 10).await.iter().for_each(|record| history.add_record(record));
+            for record in &fetch_newest(client, search.into(), NEWEST_RECORDS).await {
+                history.add_record(record);
+            }
             gap = Some("there was time for only a part of the audit log".into());
             break;
         };
@@ -174,6 +183,7 @@ pub(super) fn describe_gap(gap: BackupGap) -> CheckFinding {
             return Severity::Critical.finding(message, save);
         }
     };
+
     Severity::Warning.finding(message, save)
 }
 
@@ -200,6 +210,7 @@ pub(super) fn judge_backups(
         let why = why_snapshot_is_unconfirmed(members);
         text += &format!(" {} asked for a snapshot {}. {why}", short_identity(&record.caller), ago(record));
     }
+
     let has_recent_request =
         history.unconfirmed().is_some_and(|record| now.ms_since(record_time(record)) <= BACKUP_AGE_MS_MAX);
     match gap {
@@ -209,10 +220,8 @@ pub(super) fn judge_backups(
         None => {
             let fix = "claviger operator snapshot save --out FILE  # then start or fix claviger-backup";
             let stale = if history.confirmed.is_some() { "The last backup is too old. " } else { "" };
-            CheckResult::new(
-                vec![Severity::critical_when(history.confirmed.is_none()).finding(format!("{stale}{text}"), fix)],
-                "",
-            )
+            let severity = Severity::critical_when(history.confirmed.is_none());
+            CheckResult::new(vec![severity.finding(format!("{stale}{text}"), fix)], "")
         }
     }
 }

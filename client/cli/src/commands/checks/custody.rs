@@ -44,6 +44,7 @@ pub(super) fn find_share_risks(shares: &[v1::Share], threshold: usize, now: Unix
     holders.extend((1..=(threshold + SPARES_MIN).saturating_sub(usable)).map(|number| format!("NEW{number}")));
     let custodians: String = holders.iter().map(|name| format!(" --custodian {name}.custodian.pub")).collect();
     let rekey = format!("claviger operator rekey --threshold {threshold}{custodians} --out new-shares");
+
     let counts = format!("{threshold} shares are needed, and {usable} can be used");
     let mut findings = match usable.saturating_sub(threshold) {
         0 => vec![
@@ -52,6 +53,7 @@ pub(super) fn find_share_risks(shares: &[v1::Share], threshold: usize, now: Unix
         1 => vec![Note.finding(format!("There is only one spare share: {counts}."), &rekey)],
         _ => Vec::new(),
     };
+
     let unproven: Vec<_> = shares.iter().filter(|share| !is_share_proven(share, now)).collect();
     let severity = Severity::critical_when(shares.len() - unproven.len() <= threshold);
     for share in unproven {
@@ -73,7 +75,8 @@ pub async fn check_approvals(client: &Client, status: &GatheredStatus, now: Unix
         return Ok(CheckResult::new(Vec::new(), "There are no custodians who could approve requests."));
     }
     let list = ApprovalRequestList::fetch(client).await?;
-    let (policy, mut findings) = (list.policy(), Vec::new());
+    let policy = list.policy();
+    let mut findings = Vec::new();
     for (severity, operations, power) in [
         (Warning, &[Operation::DestroyKeyVersion][..], "destroy keys"),
         (Warning, &[Operation::CreateJoinTicket, Operation::AddSlot], "give the root key to a new node or HSM"),
@@ -86,13 +89,16 @@ pub async fn check_approvals(client: &Client, status: &GatheredStatus, now: Unix
             findings.push(severity.finding(message, format!("claviger approval policy{options}")));
         }
     }
+
     for call in list.calls.iter().filter(|call| call.required_approvals > 0) {
-        let (pending, number) = (&call.pending, call.pending.approval_id().to_string());
+        let pending = &call.pending;
+        let number = call.pending.approval_id().to_string();
         let state = match (call.required_approvals as usize).saturating_sub(call.approvals.len()) {
             0 => "approved, and must now be repeated".to_owned(),
             missing => format!("needs {}", pluralize(missing, "more approval")),
         };
-        let (requester, left) = (pending.requester.to_string(), format_time_left(pending.expires, now));
+        let requester = pending.requester.to_string();
+        let left = format_time_left(pending.expires, now);
         let message = format!("{} by {}: {state}, {left}.", pending.operation.as_str(), short_identity(&requester));
         let finding = Note.finding(message, format!("claviger approval show {number}"));
         findings.push(finding.due_at(pending.expires).about(FindingSubject::ApprovalRequest(number)));

@@ -44,11 +44,13 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
             .finding("The cluster is not initialized, or the disks are not mounted.", "claviger operator init --help");
         return CheckResult::new(vec![finding], "");
     }
+
     let counts = ReplicaCounts::of(members);
     let severity = Severity::critical_when(!counts.can_lose_a_node());
     let takeover_step = status.next_takeover_step();
     let mut findings =
         Vec::from_iter(takeover_step.iter().map(|step| severity.finding(&step.situation, &step.command)));
+
     if let Some(reasons) = status.describe_not_serving() {
         let has_sealed =
             members.iter().any(|node| node.reachable && !node.witness && node.state() == SealState::Sealed);
@@ -58,6 +60,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
         findings.push(severity.finding(format!("{which} node serves {calls} ({reasons})."), fix));
     }
     findings.extend(status.diverged_members().into_iter().map(describe_diverged_node));
+
     // A node with an expired certificate has its finding above.
     let has_expired = |node| {
         status.seal_statuses().any(|seal| seal.node == node && seal.not_serving_reason == "peer_certificate_expired")
@@ -69,6 +72,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
         }
         findings.push(severity.finding(message, on_host("systemctl status clavigerd", member.node)));
     }
+
     if members.iter().all(|node| node.reachable) {
         for (address, why) in status.nodes.iter().filter_map(|(address, seal)| Some((address, seal.as_ref().err()?))) {
             let attempt = Tried { endpoint: address.clone(), outcome: why.clone() };
@@ -82,9 +86,11 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
         let links = status.describe_broken_links().into_iter();
         findings.extend(links.map(|link| Warning.finding(link + " Check the firewall.", "claviger operator status")));
     }
+
     findings.extend(find_missing_hsm_keys(members));
     findings.extend(find_rehearsals(status));
     findings.extend(find_stale_reads(members));
+
     if counts.voters < 3 && takeover_step.is_none() {
         let next = next_node_number(status);
         let fix = match members.iter().find(|node| !node.votes) {
@@ -95,6 +101,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
             format!("The cluster has only {}, so it stops if one node fails.", pluralize(counts.voters, "voter"));
         findings.push(Warning.finding(message, fix));
     }
+
     CheckResult::new(findings, "Every node serves calls, and the cluster can lose one.")
 }
 
@@ -113,8 +120,9 @@ pub(super) fn find_missing_hsm_keys(members: &[NodeStatus]) -> impl Iterator<Ite
 
 fn find_stale_reads(members: &[NodeStatus]) -> Option<CheckFinding> {
     let stale = || members.iter().filter(|node| node.allow_stale_ms > 0);
-    let (longest, nodes) =
-        (stale().max_by_key(|node| node.allow_stale_ms)?, Vec::from_iter(stale().map(|node| node.node)));
+    let longest = stale().max_by_key(|node| node.allow_stale_ms)?;
+    let nodes = Vec::from_iter(stale().map(|node| node.node));
+
     let message = format!(
         "[protocols] allow_stale_ms is set on {}. There, a disabled key or a revoked right works for up to {} ms more through \
          Transit, AWS, Google and KMIP.",
@@ -138,7 +146,9 @@ pub fn next_node_number(status: &GatheredStatus) -> u64 {
 }
 
 pub fn check_restarts(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResult {
-    let (mut findings, mut manual) = (Vec::new(), Vec::new());
+    let mut findings = Vec::new();
+    let mut manual = Vec::new();
+
     for member in members.iter().filter(|node| node.reachable) {
         let node = member.node;
         let asked = status
@@ -146,11 +156,13 @@ pub fn check_restarts(status: &GatheredStatus, members: &[NodeStatus]) -> CheckR
             .iter()
             .find_map(|(address, seal)| Some((address, seal.as_ref().ok().filter(|seal| seal.node == node)?)));
         let read_log = on_host("sudo journalctl -u clavigerd", node);
+
         if member.reload_failed {
             let message =
                 format!("Node {node} cannot use its new certificate files, and would not start again. Do not stop it.");
             findings.push(Critical.finding(message, &read_log));
         }
+
         // Nodes before 0.4.0 report only `hsm`.
         let is_hsm_away = asked.is_some_and(|(_, seal)| seal.hsm == "away") && member.auto_unseal.is_empty();
         let auto_unseal = if is_hsm_away { "hsm_away" } else { &member.auto_unseal };
@@ -160,6 +172,7 @@ pub fn check_restarts(status: &GatheredStatus, members: &[NodeStatus]) -> CheckR
             "no_hsm" => "claviger operator slot list".to_owned(),
             _ => format!("claviger operator slot add --addr {address}"),
         };
+
         match describe_auto_unseal_problem(&NodeStatus { auto_unseal: auto_unseal.into(), ..member.clone() }) {
             Some(problem) => findings.push(Warning.finding(problem, fix)),
             None if auto_unseal == "ready"
@@ -168,12 +181,14 @@ pub fn check_restarts(status: &GatheredStatus, members: &[NodeStatus]) -> CheckR
             None => manual.push(node),
         }
     }
+
     let threshold = status.seal_statuses().map(|node| node.threshold).max().unwrap_or_default();
     if !manual.is_empty() && threshold > 0 {
         let message =
             format!("After a power failure, {threshold} custodians must open {}.", format_nodes(manual.iter()));
         findings.push(Note.finding(message, "claviger operator slot add --help"));
     }
+
     CheckResult {
         findings,
         all_clear: "The nodes open themselves after a restart.".into(),
@@ -202,19 +217,20 @@ pub fn check_versions(members: &[NodeStatus], cluster: Option<&GetClusterStatusR
     for node in members.iter().filter(|node| node.reachable) {
         by_version.entry(&node.version).or_default().push(node.node);
     }
+
     let each = by_version.iter().map(|(version, nodes)| format!("{version} on {}", format_nodes(nodes.iter())));
     let each = each.collect::<Vec<_>>().join("; ");
-    let mixed = Warning.finding(
-        format!("The nodes run different versions: {each}. Finish the upgrade, one node at a time."),
-        "sudo dpkg -i PACKAGE && sudo systemctl restart clavigerd  # or rpm -U; then open that node",
-    );
-    CheckResult {
-        findings: Vec::from_iter(
-            (by_version.len() > 1).then_some(mixed).into_iter().chain(cluster.and_then(find_held_level)),
-        ),
-        all_clear: format!("Version {each}."),
-        unchecked: describe_unreachable(members),
+
+    let mut findings = Vec::new();
+    if by_version.len() > 1 {
+        findings.push(Warning.finding(
+            format!("The nodes run different versions: {each}. Finish the upgrade, one node at a time."),
+            "sudo dpkg -i PACKAGE && sudo systemctl restart clavigerd  # or rpm -U; then open that node",
+        ));
     }
+    findings.extend(cluster.and_then(find_held_level));
+
+    CheckResult { findings, all_clear: format!("Version {each}."), unchecked: describe_unreachable(members) }
 }
 
 fn find_held_level(cluster: &GetClusterStatusResponse) -> Option<CheckFinding> {

@@ -36,10 +36,7 @@ pub fn is_object_overdue(object: &v1::Object, rules: KeyRules, now: UnixMs) -> b
 }
 
 pub(super) fn describe_object(object: &v1::Object) -> String {
-    match object.names.is_empty() {
-        true => object.name.clone(),
-        false => format!("{} ({})", quote_names(object), object.name),
-    }
+    if object.names.is_empty() { object.name.clone() } else { format!("{} ({})", quote_names(object), object.name) }
 }
 
 /// For an object that does not break the rule `max_rotation_period`.

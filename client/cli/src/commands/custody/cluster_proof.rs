@@ -27,9 +27,10 @@ impl VerifiedCluster {
             .iter()
             .map(|signed_config| SignedConfig::from_bytes(signed_config).ok())
             .collect::<Option<Vec<_>>>()?;
-        let (signed_genesis, member_list) =
-            (SignedGenesis::from_bytes(&proof.founding).ok()?, MemberList::from_bytes(&proof.roster).ok()?);
+        let signed_genesis = SignedGenesis::from_bytes(&proof.founding).ok()?;
+        let member_list = MemberList::from_bytes(&proof.roster).ok()?;
         let chain = ConfigChain::verify_from_genesis(signed_genesis, configs.clone(), member_list).ok()?;
+
         // Ignore invalid heads: one member that lies must not invalidate the proof of the others.
         let heads = proof.audit_heads.iter().filter_map(|head| SignedHead::from_bytes(head).ok());
         let heads = heads.filter_map(|head| verify_audit_head(&chain, &head)).collect();
@@ -39,14 +40,16 @@ impl VerifiedCluster {
     /// The custodians with this digest. The chain must name it, now or in the past.
     pub fn custodians_with_digest(&self, digest: Digest, present: &[u8]) -> Option<Custodians> {
         let is_named = |custodians: &Custodians| sha256(&[&custodians.to_bytes()]) == digest;
-        let now = self.chain.newest_config().map(|head| head.config.custodians);
-        let present = Custodians::from_bytes(present).ok().filter(|all| is_named(all) && now == Some(digest));
-        let past = self
+        let current_digest = self.chain.newest_config().map(|head| head.config.custodians);
+        let present =
+            Custodians::from_bytes(present).ok().filter(|all| is_named(all) && current_digest == Some(digest));
+
+        let mut past = self
             .configs
             .iter()
             .filter_map(|signed_config| signed_config.config.resharing.as_ref())
             .map(|signed| &signed.custodians);
-        present.or_else(|| past.into_iter().find(|all| is_named(all)).cloned())
+        present.or_else(|| past.find(|all| is_named(all)).cloned())
     }
 
     pub fn current_custodians(&self, encoded: &[u8]) -> Option<Custodians> {
@@ -56,10 +59,12 @@ impl VerifiedCluster {
     /// The state to compare with the one that a custodian has saved.
     pub fn proven_state(&self) -> Option<ProvenClusterState> {
         let config_digests = self.configs.iter().map(|signed_config| sha256(&[&signed_config.to_bytes()])).collect();
+
         // Number of records in the audit log of each member; 0 if none are proven.
         let mut audit_counts: BTreeMap<u64, u64> =
             self.chain.member_list()?.voters_and_learners().into_iter().map(|node| (node.0, 0)).collect();
         audit_counts.extend(self.heads.iter().map(|head| (head.node.0, head.number)));
+
         let state =
             ProvenClusterState::new(self.chain.lineage()?, self.chain.generation(), config_digests, audit_counts);
         Some(state.with_rehearsal(self.chain.is_rehearsal()))

@@ -251,10 +251,13 @@ fn keygen(args: &KeygenArgs) -> Result<CommandReport, Failure> {
     let openpgp = args.openpgp.as_deref().map(openpgp::find_own_key_fingerprint).transpose()?;
     let (private, public, keys) =
         custodian_files::generate_and_write_key_files(identity, &args.out, args.force, openpgp.as_deref())?;
+
     let mut json = keys_json(&keys);
-    (json["private_file"], json["public_file"]) = (json!(private), json!(public));
+    json["private_file"] = json!(private);
+    json["public_file"] = json!(public);
     json["duties"] = json!(DUTIES);
     json["openpgp_key"] = json!(openpgp);
+
     let how = openpgp.map_or_else(|| file_modes::describe_mode(&private), |key| format!("encrypted to {key}"));
     let files = format!("private file  {} ({how})\npublic file   {}\n", private.display(), public.display());
     let duties = format!("\nThe public file says, signed by you:\n  \"{DUTIES}\"\nGive it away only if you agree.\n");
@@ -276,13 +279,15 @@ fn show(path: &Path) -> Result<CommandReport, Failure> {
             let kind = describe_private_or_public(path)?;
             let duties = format!("duties        signed: \"{DUTIES}\"\n");
             let mut json = keys_json(&keys);
-            (json["file"], json["duties"]) = (json!(kind), json!(DUTIES));
+            json["file"] = json!(kind);
+            json["duties"] = json!(DUTIES);
             return Ok(CommandReport::new(json, format!("file          {kind}\n{}{duties}", keys_text(&keys))));
         }
         // The error of gpg, or about the file's mode, says more than the one below.
         Err(error) if describe_private_or_public(path)? != PUBLIC => return Err(error),
         Err(_) => {}
     }
+
     let unknown = |_| crate::files::file_error(path, "is neither a custodian's file nor a share file");
     let file = custodian_files::read_share_file_clear_part(path).map_err(unknown)?;
     Ok(CommandReport::new(share_json(&file), share_text(&file)))
@@ -291,11 +296,13 @@ fn show(path: &Path) -> Result<CommandReport, Failure> {
 /// Says whether a custodian's file is private, for people who are about to give it away.
 pub fn describe_private_or_public(path: &Path) -> Result<&'static str, Failure> {
     let text = files::normalize_line_ends_and_bom(&files::read_text(path, SHARE_FILE_BYTES_MAX)?);
-    Ok(match (custodian_files::public_keys_in_private_file(&text).is_some(), openpgp::starts_like_pgp_message(&text)) {
-        (true, _) => "private: keep it to yourself",
-        (false, true) => "private, encrypted to an OpenPGP key",
-        (false, false) => PUBLIC,
-    })
+    if custodian_files::public_keys_in_private_file(&text).is_some() {
+        Ok("private: keep it to yourself")
+    } else if openpgp::starts_like_pgp_message(&text) {
+        Ok("private, encrypted to an OpenPGP key")
+    } else {
+        Ok(PUBLIC)
+    }
 }
 
 async fn verify_share_file(
@@ -307,24 +314,29 @@ async fn verify_share_file(
         &bring.share,
         &custodian_files::read_private_key_file(&bring.private)?,
     )?;
+
     let mut json = share_json(&opened.file);
     json["verified"] = json!(true);
     let mut text = share_text(&opened.file) + "good: the share file is whole, and this private file opens it\n";
+
     if let Some(file) = transcripts {
-        let (transcripts, epoch) = (transcripts::read_unverified_file(file)?, opened.file.context.epoch());
+        let transcripts = transcripts::read_unverified_file(file)?;
         check_share_was_dealt(&bring.share, &opened, &transcripts)?;
+
         let newest = transcripts.newest_share_epoch();
-        (json["dealt"], json["replaced"]) = (json!(true), json!(newest > epoch));
-        text += &match newest > epoch {
-            false => {
-                "it is the newest share that the cluster had dealt to you when the transcripts were saved\n".to_owned()
-            }
-            true => format!(
+        let is_replaced = newest > opened.file.context.epoch();
+        json["dealt"] = json!(true);
+        json["replaced"] = json!(is_replaced);
+        if is_replaced {
+            text += &format!(
                 "the cluster dealt this share to you, and has since replaced it by one of epoch {newest}: it opens \
                  only older snapshots and copies of disks\n"
-            ),
-        };
+            );
+        } else {
+            text += "it is the newest share that the cluster had dealt to you when the transcripts were saved\n";
+        }
     }
+
     if *online {
         let client = settings.new_client()?;
         offer_share::check_caller_is_holder(&client, &opened)?;
@@ -349,6 +361,7 @@ async fn verify_share_file(
     } else {
         text += "This does not say whether it opens the cluster now. Ask the cluster, with --online, before you destroy any other share file.\n";
     }
+
     Ok(CommandReport::new(json, text))
 }
 
@@ -393,13 +406,15 @@ fn check_share_was_dealt(
     DecryptedShare { file, share }: &DecryptedShare,
     transcripts: &TranscriptFile,
 ) -> Result<(), Failure> {
-    let (lineage, epoch) = (file.context.lineage(), file.context.epoch());
+    let lineage = file.context.lineage();
+    let epoch = file.context.epoch();
     if epoch > transcripts.newest_share_epoch() {
         return Err(file_error(path, format!("belongs to epoch {epoch}, which the transcripts do not contain yet")).with_next_step(
             "transcripts contain new shares only after every holder has proven theirs (`claviger custodian accept`): \
              save them again then",
         ));
     }
+
     if transcripts.verify_and_list_custodian_actions(lineage).is_err() {
         return Err(file_error(
             path,
@@ -407,6 +422,7 @@ fn check_share_was_dealt(
         )
         .with_next_step("keep it, and compare it with the transcripts of its own cluster"));
     }
+
     let unknown_epoch = || {
         file_error(path, format!("belongs to cluster {lineage}, epoch {epoch}, which the transcripts do not contain"))
             .with_next_step(
@@ -414,12 +430,12 @@ fn check_share_was_dealt(
             )
     };
     let custodians = transcripts.verified_custodians_of_epoch(lineage, epoch).ok_or_else(unknown_epoch)?;
-    let good = share.verify_digest(&file.context, &custodians.holders).is_ok();
-    let forged = || {
-        file_error(path, "is not a share that the cluster dealt")
-            .with_next_step("keep it, and tell the other custodians: it is a forgery")
-    };
-    if good { Ok(()) } else { Err(forged()) }
+
+    if share.verify_digest(&file.context, &custodians.holders).is_err() {
+        return Err(file_error(path, "is not a share that the cluster dealt")
+            .with_next_step("keep it, and tell the other custodians: it is a forgery"));
+    }
+    Ok(())
 }
 
 /// Refuses a share that does not open the cluster now.
@@ -440,6 +456,7 @@ pub fn check_share_is_current(
         )
         .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
     }
+
     if epoch == 0 {
         return Err(file_error(
             path,
@@ -447,6 +464,7 @@ pub fn check_share_is_current(
         )
         .with_next_step("keep it, and check --addr"));
     }
+
     if file.context.epoch() > epoch {
         return Err(file_error(
             path,
@@ -460,6 +478,7 @@ pub fn check_share_is_current(
              it opens the cluster once every holder has proven theirs",
         ));
     }
+
     let held = held.ok_or_else(|| {
         file_error(path, format!("cannot open the cluster: {} does not currently hold a share", file.holder))
             .with_next_step("ask the administrators; keep the file until they have answered")
@@ -467,6 +486,7 @@ pub fn check_share_is_current(
     if held.checksum[..] == file.checksum.0 {
         return Ok(());
     }
+
     let theirs = hex::encode(&held.checksum);
     Err(file_error(
         path,
@@ -479,24 +499,32 @@ pub fn check_share_is_current(
 }
 
 pub fn share_json(file: &ShareFile) -> Value {
-    let c = &file.context;
+    let context = &file.context;
     json!({
-        "cluster": file.cluster.as_str(), "region": c.region().as_str(), "lineage": c.lineage().to_string(), "epoch": c.epoch(),
-        "slot": file.slot, "threshold": c.threshold(), "shares": c.share_count(), "index": file.index,
+        "cluster": file.cluster.as_str(), "region": context.region().as_str(),
+        "lineage": context.lineage().to_string(), "epoch": context.epoch(),
+        "slot": file.slot, "threshold": context.threshold(), "shares": context.share_count(), "index": file.index,
         "holder": file.holder.to_string(), "checksum": file.checksum.to_string(),
     })
 }
 
 fn share_text(file: &ShareFile) -> String {
-    let c = &file.context;
-    let share = format!("share         {} of {}, {} of which open", file.index, c.share_count(), c.threshold());
-    let place =
-        format!("cluster       {}, region {}, epoch {}, slot {}", file.cluster, c.region(), c.epoch(), file.slot);
+    let context = &file.context;
+    let share =
+        format!("share         {} of {}, {} of which open", file.index, context.share_count(), context.threshold());
+    let place = format!(
+        "cluster       {}, region {}, epoch {}, slot {}",
+        file.cluster,
+        context.region(),
+        context.epoch(),
+        file.slot
+    );
+
     format!(
         "{share}\nholder        {}\n{place}\nlineage       {}\n  read aloud  {}\nchecksum      {}\n",
         file.holder,
-        c.lineage(),
-        spoken_fingerprint(c.lineage()),
+        context.lineage(),
+        spoken_fingerprint(context.lineage()),
         file.checksum
     )
 }

@@ -32,6 +32,7 @@ const KEY_FILE_BYTES_MAX: usize = 4_096;
 const MESSAGE_BYTES_MAX: usize = 16_384;
 /// Longest plaintext in a share file, in bytes. Real ones are shorter.
 const PAYLOAD_BYTES_MAX: usize = 512;
+const THRESHOLD_MIN: u32 = 2;
 
 pub struct CustodianPrivateKeys {
     /// The public keys.
@@ -75,21 +76,25 @@ pub fn generate_and_write_key_files(
         return Err(Failure::new("the identity is not a custodian's")
             .with_next_step("use a name such as spiffe://example.org/claviger/custodian/alice"));
     }
+
     let (private_file, public_file) = key_file_paths(folder, &identity);
     files::refuse_existing(&[&private_file, &public_file], force).map_err(|error| {
         error.with_next_step(
             "your share may need these keys: choose another directory for new ones; --force renames the old files",
         )
     })?;
+
     #[expect(deprecated, reason = "custodians' files have X25519 keys")]
     let age = x25519::Identity::generate();
     let seed = Zeroizing::new(random::fresh_random_bytes::<32>().into_bytes());
     let keys = CustodianKeys::with_signed_duties(identity, age.to_public().to_string(), &signing_key_from_seed(&seed));
+
     let clear = format_private_file(&keys, &age, &seed);
     let private = match openpgp {
         None => clear,
         Some(fingerprint) => openpgp::encrypt(&clear, fingerprint, MESSAGE_BYTES_MAX)?,
     };
+
     files::create_private_dir(folder)?;
     for old in [&private_file, &public_file] {
         rename_to_backup_and_warn(old, "a share that was encrypted to the old keys opens only with them")?;
@@ -130,23 +135,30 @@ fn signing_key_from_seed(seed: &[u8; 32]) -> SigningKey {
 }
 
 fn format_public_file(keys: &CustodianKeys) -> Zeroizing<String> {
-    let (identity, signing, duties) = (keys.identity.to_string(), keys.signing.to_string(), keys.duties.to_string());
-    let [one, two, three, four] = PUBLIC_NAMES;
+    let identity = keys.identity.to_string();
+    let signing = keys.signing.to_string();
+    let duties = keys.duties.to_string();
+
     custodian_file_format::format_fields(
         PUBLIC_TITLE,
-        [(one, &identity), (two, &keys.recipient), (three, &signing), (four, &duties)],
+        [("identity", &identity), ("recipient", &keys.recipient), ("signing_key", &signing), ("duties", &duties)],
     )
 }
 
 fn format_private_file(keys: &CustodianKeys, age: &x25519::Identity, seed: &[u8; 32]) -> Zeroizing<String> {
-    let (identity, signing) = (keys.identity.to_string(), keys.signing.to_string());
-    let (age, seed) = (age.to_string(), Zeroizing::new(hex::encode(seed)));
-    let secrets = [("age_identity", age.expose_secret()), ("signing_seed", seed.as_str())];
-    let [one, two] = secrets;
-    custodian_file_format::format_fields(
-        PRIVATE_TITLE,
-        [("identity", &identity), ("recipient", &keys.recipient), ("signing_key", &signing), one, two],
-    )
+    let identity = keys.identity.to_string();
+    let signing = keys.signing.to_string();
+    let age = age.to_string();
+    let seed = Zeroizing::new(hex::encode(seed));
+
+    let fields: [(&str, &str); PRIVATE_NAMES.len()] = [
+        ("identity", &identity),
+        ("recipient", &keys.recipient),
+        ("signing_key", &signing),
+        ("age_identity", age.expose_secret()),
+        ("signing_seed", seed.as_str()),
+    ];
+    custodian_file_format::format_fields(PRIVATE_TITLE, fields)
 }
 
 pub fn read_public_key_file(path: &Path) -> Result<CustodianKeys, Failure> {
@@ -185,23 +197,26 @@ pub fn read_custodians_and_check_threshold(
     if names.len() != all.len() || recipients.len() != all.len() {
         return Err(Failure::new("a custodian is named twice: each custodian can hold only one share"));
     }
+
     let count = u32::try_from(all.len()).unwrap_or(u32::MAX);
-    match threshold < 2 || threshold > count {
-        true if count < 2 => Err(Failure::new(
+    if count < THRESHOLD_MIN {
+        return Err(Failure::new(
             "the threshold must be at least 2, and needs as many custodians: no person may open the cluster alone",
-        )),
-        true => Err(Failure::new(format!("with {count} custodians the threshold must be 2 to {count}"))),
-        false if count < threshold.saturating_add(SPARES_MIN as u32) && !spares.few_spares => {
-            let lost = count - threshold + 1;
-            let share = if lost == 1 { "share is lost" } else { "shares are lost" };
-            Err(Failure::new(format!("with {threshold} of {count}, all keys are lost forever if {lost} {share}"))
-                .with_next_step(format!(
-                    "name {} custodians or more, or accept that risk: --few-spares",
-                    threshold + SPARES_MIN as u32
-                )))
-        }
-        false => Ok(all),
+        ));
     }
+    if !(THRESHOLD_MIN..=count).contains(&threshold) {
+        return Err(Failure::new(format!("with {count} custodians the threshold must be 2 to {count}")));
+    }
+
+    let count_with_spares = threshold.saturating_add(SPARES_MIN as u32);
+    if count < count_with_spares && !spares.few_spares {
+        let lost = count - threshold + 1;
+        let share = if lost == 1 { "share is lost" } else { "shares are lost" };
+        let message = format!("with {threshold} of {count}, all keys are lost forever if {lost} {share}");
+        let next = format!("name {count_with_spares} custodians or more, or accept that risk: --few-spares");
+        return Err(Failure::new(message).with_next_step(next));
+    }
+    Ok(all)
 }
 
 /// Whether so few shares may be dealt that the loss of two can be the end.
@@ -215,8 +230,12 @@ pub struct SparesArgs {
 
 /// Converts public keys to the message of the API.
 pub fn keys_to_proto(keys: &CustodianKeys) -> v1::CustodianKeys {
-    let (signing_key, duties) = (keys.signing.0.to_vec().into(), keys.duties.0.to_vec().into());
-    v1::CustodianKeys { identity: keys.identity.to_string(), recipient: keys.recipient.clone(), signing_key, duties }
+    v1::CustodianKeys {
+        identity: keys.identity.to_string(),
+        recipient: keys.recipient.clone(),
+        signing_key: keys.signing.0.to_vec().into(),
+        duties: keys.duties.0.to_vec().into(),
+    }
 }
 
 /// The public keys in the text of a private file; None if it is no valid one.
@@ -231,11 +250,14 @@ struct KeyMismatch;
 fn parse_private_key_file(text: &str) -> Option<Result<CustodianPrivateKeys, KeyMismatch>> {
     let [identity, recipient, public, age, seed] =
         custodian_file_format::parse_fields(text, PRIVATE_TITLE, PRIVATE_NAMES)?;
-    let (identity, public): (Identity, VerifyingKey) = (identity.parse().ok()?, public.parse().ok()?);
+    let identity: Identity = identity.parse().ok()?;
+    let public: VerifyingKey = public.parse().ok()?;
     let age: x25519::Identity = age.parse().ok()?;
+
     let mut bytes = Zeroizing::new([0; 32]);
     hex::decode_to_slice(seed, bytes.as_mut()).ok()?;
     let signing = signing_key_from_seed(&bytes);
+
     let keys = CustodianKeys::with_signed_duties(identity, recipient.to_owned(), &signing);
     let keys_match = age.to_public().to_string() == keys.recipient && public == keys.signing;
     Some(if keys_match { Ok(CustodianPrivateKeys { keys, age, signing }) } else { Err(KeyMismatch) })
@@ -246,11 +268,13 @@ pub fn read_private_key_file(path: &Path) -> Result<CustodianPrivateKeys, Failur
     if path.extension().is_some_and(|end| end == "pub") {
         return Err(file_error(path, "is the public file").with_next_step("name the private file, NAME.custodian"));
     }
+
     let text = openpgp::decrypt_if_encrypted(
         path,
         files::read_text_of_owner_only_file(path, MESSAGE_BYTES_MAX)?,
         KEY_FILE_BYTES_MAX,
     )?;
+
     let bad = || {
         file_error(path, "is not a custodian's private file")
             .with_next_step("name the NAME.custodian that you had when the share was dealt: no newer one opens it")
@@ -274,10 +298,12 @@ pub fn read_share_file_clear_part(path: &Path) -> Result<ShareFile, Failure> {
 pub fn decrypt_and_verify_share_file(path: &Path, private: &CustodianPrivateKeys) -> Result<DecryptedShare, Failure> {
     let file = read_share_file_clear_part(path)?;
     if file.holder != private.keys.identity {
-        let (holder, mine) = (&file.holder, &private.keys.identity);
+        let holder = &file.holder;
+        let mine = &private.keys.identity;
         return Err(file_error(path, format!("is the share of {holder}, but the private file belongs to {mine}"))
             .with_next_step("name your own share file and your own private file"));
     }
+
     let payload = decrypt_age(&file.armor, &private.age);
     let payload = payload
         .ok_or_else(|| file_error(path, "does not open with this private file").with_next_step(WRONG_KEYS_HINT))?;
@@ -307,8 +333,8 @@ fn share_failure(path: &Path, error: ShareError) -> Failure {
     }
 }
 
-/// True if the share was dealt to exactly these keys. The person who dealt it could have encrypted it to keys of their
-/// own, read it, and encrypted it again to these: such a share opens as well.
+/// True if the share was dealt to exactly these keys. Decrypting a share does not prove that: the dealer could have
+/// encrypted it to their own keys, read it, and encrypted it again to these.
 pub fn is_dealt_to(dealt: Option<&CustodianKeys>, private: &CustodianPrivateKeys) -> bool {
     dealt == Some(&private.keys)
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 /// these holders exists; without holders, if any share file exists.
 pub fn prepare_output_folder(folder: &Path, holders: &[&Identity]) -> Result<(), Failure> {
     files::create_private_dir(folder)?;
+
     let taken = if holders.is_empty() {
         existing_share_files(folder)?
     } else {
@@ -19,6 +20,7 @@ pub fn prepare_output_folder(folder: &Path, holders: &[&Identity]) -> Result<(),
     files::refuse_existing(&taken.iter().map(PathBuf::as_path).collect::<Vec<_>>(), false).map_err(|error| {
         error.with_next_step("choose another directory: the existing share file may be the only copy")
     })?;
+
     let probe = folder.join(".claviger-probe");
     files::write_atomically(&probe, b"", ReadableBy::Owner)?;
     std::fs::remove_file(&probe).map_err(|e| file_error(&probe, e))
@@ -51,14 +53,14 @@ pub fn write_share_files(
         let written = written.and_then(|who| {
             files::write_atomically(&share_file_path(folder, who), share.content.as_bytes(), ReadableBy::Owner)
         });
+
         if let Err(error) = written {
             crate::output::write_stdout_ignoring_broken_pipe(share.content.as_bytes())?;
-            failure =
-                Some(error.with_next_step(
-                    "the share files that could not be written were printed instead: save each to a file",
-                ));
+            let next = "the share files that could not be written were printed instead: save each to a file";
+            failure = Some(error.with_next_step(next));
         }
     }
+
     match failure {
         Some(error) => Err(error),
         None => holders.iter().map(|who| verify_written_file(share_file_path(folder, who), who, lineage)).collect(),

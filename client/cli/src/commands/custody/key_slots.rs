@@ -110,6 +110,7 @@ pub async fn run(verb: SlotVerb, settings: &CliSettings) -> Result<CommandReport
 async fn require_both_or_either(what: SlotRequirement, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let both = matches!(what, SlotRequirement::Both);
     let answer = settings.client_for_slow_calls()?.require_slots(both).await?;
+
     let text = match what {
         SlotRequirement::Both => {
             "from now on custodians open the cluster only at a node whose HSM answers, and no HSM opens a node alone"
@@ -118,6 +119,7 @@ async fn require_both_or_either(what: SlotRequirement, settings: &CliSettings) -
             "from now on custodians open the cluster without an HSM, and each HSM with a slot opens its node alone"
         }
     };
+
     let json = json!({ "both": both, "root": answer.root, "revision": answer.revision });
     Ok(CommandReport::new(json, text.to_owned()))
 }
@@ -128,6 +130,7 @@ async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> 
         return Err(Failure::new("this command needs the address of the node with the HSM")
             .with_next_step("name it with --addr HOST:PORT"));
     };
+
     let number = node.seal_status().await?.node;
     let answer = node.add_slot(number).await.map_err(|error| {
         let is_hsm_away = error.detail() == Some(Detail::HsmFailed);
@@ -135,6 +138,7 @@ async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> 
             "read that node's log, and repair its HSM or program; `clavigerd hsm-key` on its host tries a program";
         if is_hsm_away { Failure::from(error).with_next_step(next) } else { Failure::from(error) }
     })?;
+
     let json = json!({ "slot": answer.slot, "node": number, "revision": answer.revision });
     Ok(CommandReport::new(
         json,
@@ -145,8 +149,10 @@ async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> 
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     let (slots, status) = tokio::join!(client.slots(), client.newest_cluster_status());
-    let (slots, mut nodes) = (slots?.slots, status.map(|status| status.nodes).unwrap_or_default());
+    let slots = slots?.slots;
+    let mut nodes = status.map(|status| status.nodes).unwrap_or_default();
     nodes.retain(|node| node.wanted() != v1::MemberRole::Retired);
+
     let json = slots.iter().map(|slot| slot_json(slot, &nodes)).collect::<Vec<_>>();
     let rows: Vec<_> = slots.iter().map(|slot| slot_row(slot, &nodes)).collect();
     let mut text = format_table(&["slot", "locked by", "opens"], &rows);
@@ -182,11 +188,13 @@ fn slot_row(slot: &v1::Slot, nodes: &[v1::NodeStatus]) -> Vec<String> {
         "program" => format!("the program of node {}", slot.node),
         other => other.to_owned(),
     };
+
     let if_key_fits = match (slot.together, slot.kind.as_str()) {
         (true, "custodians") => "with an HSM",
         (true, _) => "with custodians",
         (false, _) => "yes",
     };
+
     let opens = match check_key_fits(slot, nodes) {
         _ if !slot.opens => "after custodians have opened the cluster".to_owned(),
         Some(Err(why)) => format!("no: {why}"),
@@ -194,23 +202,27 @@ fn slot_row(slot: &v1::Slot, nodes: &[v1::NodeStatus]) -> Vec<String> {
         None if slot.node != 0 => format!("unknown: node {} does not say", slot.node),
         Some(Ok(())) | None => if_key_fits.to_owned(),
     };
+
     vec![slot.number.to_string(), by, opens]
 }
 
 async fn remove(args: &SlotRemoveArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (client, slot) = (settings.client_for_slow_calls()?, args.slot);
+    let client = settings.client_for_slow_calls()?;
+    let slot = args.slot;
     let known = client.slots().await?.slots.into_iter().find(|one| one.number == slot);
     let known = known.ok_or_else(|| {
         Failure::new(format!("there is no slot {slot}")).with_next_step("`claviger operator slot list` shows them")
     })?;
+
     if known.node != 0 && !args.yes {
+        let opener = if known.kind == "hsm" { "HSM" } else { "program" };
         let warning = format!(
-            "without slot {slot} the {1} of node {0} no longer opens that node, so custodians must",
-            known.node,
-            if known.kind == "hsm" { "HSM" } else { "program" }
+            "without slot {slot} the {opener} of node {} no longer opens that node, so custodians must",
+            known.node
         );
         confirm_only_if_interactive(&warning, &format!("remove slot {slot}"))?;
     }
+
     let answer = client.remove_slot(slot, known.node).await?;
     let json = json!({ "slot": slot, "revision": answer.revision });
     Ok(CommandReport::new(

@@ -60,16 +60,19 @@ pub fn verify_ceremony(
     let signature = Signature::from_bytes(&response.signature).map_err(unread)?;
     let signed = SignedCeremonyKey { key, signature };
     let lineage = lineage.copied().unwrap_or(signed.key.lineage);
-    let mandate = match response.mandate.is_empty() {
-        true => None,
-        false => Some(SignedMandate::from_bytes(&response.mandate).map_err(unread)?),
+    let mandate = if response.mandate.is_empty() {
+        None
+    } else {
+        Some(SignedMandate::from_bytes(&response.mandate).map_err(unread)?)
     };
+
     let proven = VerifiedCluster::from_proof(response.proof.as_ref())
         .and_then(|proven| Some((proven.proven_state()?, proven.chain)));
     let (cluster_state, chain) = proven.ok_or_else(|| {
         Failure::new("your share was not sent: the node sent no valid proof of its cluster's state")
             .with_next_step("ask the operators which node they opened the ceremony on")
     })?;
+
     let next_generation = signed.verify_against_chain(&chain, mandate.as_ref(), &lineage, now).map_err(|error| {
         let failure = Failure::new(format!("your share was not sent: {error}")).with_next_step(
             "check --addr, this machine's clock, and ask the operators which node they opened the ceremony on",
@@ -77,14 +80,17 @@ pub fn verify_ceremony(
         // The host ends the ceremony moments later, by its own clock. Then another attempt can succeed.
         Failure { is_transient: error == UntrustedCeremony::Expired, ..failure }
     })?;
+
     let lets_rehearse = |signed: &SignedMandate| next_generation.is_some() && signed.mandate.is_rehearsal();
     let rehearsal = chain.is_rehearsal() || mandate.as_ref().is_some_and(lets_rehearse);
+
     let ceremony = response.ceremony.unwrap_or_default();
     if ceremony.id[..] != signed.key.ceremony_id().0 {
         return Err(Failure::new(
             "your share was not sent: the node's key belongs to another ceremony, not to the one that it shows",
         ));
     }
+
     // The host has signed these four fields. The others are not verified.
     let ceremony = v1::Ceremony {
         host: signed.key.host.0,
@@ -93,6 +99,7 @@ pub fn verify_ceremony(
         expire_time: Some(to_timestamp(signed.key.expires)),
         ..ceremony
     };
+
     let founders = chain.signed_genesis().map(|founding| founding.genesis.custodians.clone()).unwrap_or_default();
     Ok(VerifiedCeremony {
         key: signed.key,
@@ -142,16 +149,17 @@ pub async fn offer_decrypted_share(
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
     let bearer = check_caller_is_holder(client, &opened)?;
-    let (file, context) = (&opened.file, &opened.file.context);
+    let file = &opened.file;
+    let share_count = file.context.share_count();
     out.print_progress(&format!(
-        "share {} of {} of cluster {}: the file is good",
-        file.index,
-        context.share_count(),
-        file.cluster
+        "share {} of {share_count} of cluster {}: the file is good",
+        file.index, file.cluster
     ))?;
+
     if let Some(report) = status::report_if_all_open(client).await {
         return Ok(report);
     }
+
     let mismatch = match status::fetch_caller_share_status(client).await {
         Ok(held) => check_share_is_current(&files.share, &opened, held).err(),
         Err(error) if options.stays && error.is_transient => None,
@@ -161,6 +169,7 @@ pub async fn offer_decrypted_share(
     if let Some(Failure { message, next, .. }) = &mismatch {
         warn(&format!("{message}. It is offered anyway. Next: {}", next.as_deref().unwrap_or_default()));
     }
+
     let offer = PendingShareOffer {
         private,
         opened,
@@ -275,9 +284,10 @@ impl PendingShareOffer<'_> {
         }
 
         let sealed = status.sealed_nodes();
-        let text = match sealed.is_empty() {
-            true => "the cluster is open: your share is not needed any more".to_owned(),
-            false => format!("the cluster is open. {}", still_sealed_text(&sealed)),
+        let text = if sealed.is_empty() {
+            "the cluster is open: your share is not needed any more".to_owned()
+        } else {
+            format!("the cluster is open. {}", still_sealed_text(&sealed))
         };
         Some(CommandReport::new(json!({ "ceremony": null, "opened": true, "opened_nodes": open }), text))
     }
@@ -299,7 +309,8 @@ pub const SHARE_EXPOSED_WARNING: &str = "your share was first encrypted to anoth
 
 /// The identity in the certificate, which must be that of the share's holder.
 pub fn check_caller_is_holder(client: &Client, opened: &DecryptedShare) -> Result<Identity, Failure> {
-    let (holder, caller) = (&opened.file.holder, client.identity());
+    let holder = &opened.file.holder;
+    let caller = client.identity();
     let bearer = caller.parse().ok().filter(|bearer| bearer == holder);
     bearer.ok_or_else(|| {
         Failure::new(format!("the share belongs to {holder}, but your certificate names {caller}"))
@@ -314,17 +325,20 @@ async fn try_offer(
     out: &Printer,
 ) -> Result<Result<CommandReport, Error>, Failure> {
     let PendingShareOffer { opened, private_file, options, .. } = offer;
+
     if let Some(wanted) = options.ceremony {
         // `begin_unseal` would begin a ceremony if none runs, so look for the named one first.
         let response =
             client.ceremony(wanted.to_bytes()).await.map_err(|error| ceremony_lookup_failure(error, wanted))?;
         if response.ceremony.is_some_and(|ceremony| ceremony.complete) {
-            let late =
-                || Failure::new("your share was not sent: the shares of others were enough, but no node is open yet");
-            let open = wait_until_opened_by_others(client).await;
-            return open.map(Ok).ok_or_else(|| late().with_next_step("ask the operator who leads the ceremony"));
+            let Some(report) = wait_until_opened_by_others(client).await else {
+                let message = "your share was not sent: the shares of others were enough, but no node is open yet";
+                return Err(Failure::new(message).with_next_step("ask the operator who leads the ceremony"));
+            };
+            return Ok(Ok(report));
         }
     }
+
     let verified = verify_ceremony(begin_ceremony(client).await?, Some(opened.file.context.lineage()), now())?;
     if options.mandate.is_some() && options.mandate != verified.mandate.as_ref().map(Mandate::digest) {
         if let Some(report) = wait_until_opened_by_others(client).await {
@@ -335,6 +349,7 @@ async fn try_offer(
         )
         .with_next_step("ask the operator whether a mandate is still needed"));
     }
+
     if let Some(wanted) = options.ceremony.filter(|wanted| *wanted != verified.key.ceremony_id()) {
         // Do not show the number that runs: the custodian must hear it from the operator who leads the ceremony.
         let host = verified.key.host;
@@ -343,32 +358,33 @@ async fn try_offer(
         ))
         .with_next_step("have the operator who leads it read out the whole number again"));
     }
+
     let current = CeremonyIdentity {
         id: verified.key.ceremony_id(),
         generation: verified.key.generation,
         seal_epoch: verified.key.seal_epoch,
     };
     let before = offer.last_ceremony.get();
+    let is_another_ceremony = before.is_some_and(|before| before.id != current.id);
     if options.stays
-        && before.is_some_and(|before| before.id != current.id)
+        && is_another_ceremony
         && let Some(report) = offer.report_if_opened(client).await
     {
         return Ok(Ok(report));
     }
-    if before.is_some_and(|before| CeremonyIdentity { id: current.id, ..before } != current) {
+    if before.is_some_and(|before| before.generation != current.generation || before.seal_epoch != current.seal_epoch) {
         let message = "your share was not sent: the cluster was sealed, or has begun another generation, since this \
                    command started";
         return Err(Failure::new(message)
             .with_next_step("ask the operators for the reason, and do not open the cluster until you know it"));
     }
+
     // `--rolled-back` counts for the first ceremony only: the user has not seen the later ones.
-    verified.cluster_state.check_rollback_and_save(
-        private_file,
-        if before.is_none() { options.trust } else { RollbackArgs::default() },
-        verified.next_generation,
-    )?;
+    let trust = if before.is_none() { options.trust } else { RollbackArgs::default() };
+    verified.cluster_state.check_rollback_and_save(private_file, trust, verified.next_generation)?;
     offer.last_ceremony.set(Some(current));
-    if before.is_some_and(|before| before.id != current.id) {
+
+    if is_another_ceremony {
         out.print_progress(
             "the node that had your share has stopped, or has ended its ceremony: this command offers your share again",
         )?;
@@ -376,6 +392,7 @@ async fn try_offer(
     if before != Some(current) {
         print_ceremony_notes(&verified, offer, out)?;
     }
+
     let is_own = |one: &v1::AcceptedShare| one.holder == offer.bearer.to_string();
     // If this share does not count, offer it all the same: the node refuses it, and says why.
     if offer.is_current && verified.ceremony.accepted.iter().any(is_own) {
@@ -384,6 +401,7 @@ async fn try_offer(
             ..Default::default()
         })));
     }
+
     match client.offer_share(build_offer_request(&verified.key, offer)?).await {
         Ok(answer) if answer.opened => {
             let sealed = GatheredStatus::gather_seal_statuses(client)
@@ -405,7 +423,7 @@ async fn try_offer(
     }
 }
 
-/// A ceremony on a restarted node leaves the nodes sealed that an operator has sealed. So such a node is the best host.
+/// Prefers a restarted node as the host, because a ceremony there does not open the nodes that an operator has sealed.
 pub async fn begin_ceremony(client: &Client) -> Result<v1::BeginUnsealResponse, Error> {
     let nodes = client.each();
     if nodes.len() > 1 {
@@ -416,9 +434,8 @@ pub async fn begin_ceremony(client: &Client) -> Result<v1::BeginUnsealResponse, 
         };
         let restarted = nodes.iter().zip(&statuses).find(|(_, seal)| seal.as_ref().is_some_and(has_restarted));
 
-        if let Some(((_, host), _)) =
-            restarted.filter(|_| statuses.iter().flatten().any(|seal| seal.sealed_by_operator))
-        {
+        let is_any_sealed_by_operator = statuses.iter().flatten().any(|seal| seal.sealed_by_operator);
+        if is_any_sealed_by_operator && let Some(((_, host), _)) = restarted {
             return host.begin_unseal().await;
         }
     }
@@ -460,11 +477,13 @@ fn print_ceremony_notes(
     offer: &PendingShareOffer<'_>,
     out: &Printer,
 ) -> Result<(), Failure> {
-    let (id, host) = (verified.key.ceremony_id(), verified.key.host);
+    let id = verified.key.ceremony_id();
+    let host = verified.key.host;
     out.print_progress(&format!("ceremony {id} on node {host}: its key is this cluster's"))?;
     if offer.was_dealt_to_other_keys(&verified.founders) {
         warn(SHARE_EXPOSED_WARNING);
     }
+
     match &verified.mandate {
         _ if verified.rehearsal => out.print_progress(&format!(
             "node {host} only rehearses a restore: it gets a copy of all keys, and the cluster goes on without it"
@@ -492,6 +511,7 @@ fn build_offer_request(key: &CeremonyKey, offer: &PendingShareOffer<'_>) -> Resu
     let mut drbg = Drbg::from_seed(random::fresh_random_bytes());
     let sealed = seal_share_to_ceremony_key(key, bearer, &opened.share, &mut drbg);
     let sealed = sealed.ok_or_else(|| Failure::new("your share was not sent: the ceremony's key is damaged"))?;
+
     // The host may pass a share on to another ceremony. Not if the custodian named this one, or will offer it again.
     let stays = offer.options.ceremony.is_some() || offer.options.stays;
     let presence = PresenceProof::sign(key, (index, bearer), stays, |message| private.sign(message));
@@ -518,15 +538,17 @@ fn offer_report(answer: &v1::OfferShareResponse) -> CommandReport {
     let ceremony = answer.ceremony.clone().unwrap_or_default();
     let json =
         json!({ "ceremony": ceremony_json(&ceremony), "opened": answer.opened, "opened_nodes": answer.opened_nodes });
-    let nodes: Vec<String> = answer.opened_nodes.iter().map(u64::to_string).collect();
-    let state = match answer.opened {
-        true => format!("open: nodes {}", nodes.join(", ")),
-        false => format!(
+
+    let state = if answer.opened {
+        let nodes: Vec<String> = answer.opened_nodes.iter().map(u64::to_string).collect();
+        format!("open: nodes {}", nodes.join(", "))
+    } else {
+        format!(
             "still needed: the shares of any {} of {}\nIf node {} stops before the cluster opens, offer your share again. {STAY_HINT}",
             missing_share_count(&ceremony),
             ceremony.missing.join(", "),
             ceremony.host
-        ),
+        )
     };
     CommandReport::new(json, format!("accepted\n{}\n{state}", ceremony_text(&ceremony)))
 }

@@ -14,6 +14,9 @@ const ARMOR_BEGIN: &str = "-----BEGIN PGP MESSAGE-----";
 const ARMOR_END: &str = "-----END PGP MESSAGE-----";
 /// Longest output of gpg about keys, in bytes.
 const KEYS_BYTES_MAX: usize = 1 << 20;
+/// Positions in a line of `gpg --with-colons` (GnuPG's doc/DETAILS).
+const RECORD_TYPE_FIELD: usize = 0;
+const FINGERPRINT_FIELD: usize = 9;
 
 /// Checks the beginning only.
 pub fn starts_like_pgp_message(text: &str) -> bool {
@@ -32,9 +35,14 @@ pub fn find_own_key_fingerprint(name: &str) -> Result<String, Failure> {
     let listed = run_gpg(&gpg_args, None, KEYS_BYTES_MAX)?.unwrap_or_default();
     let fields = |line: &str| line.split(':').map(str::to_owned).collect::<Vec<_>>();
     let lines: Vec<Vec<String>> = listed.lines().map(fields).collect();
+
     // gpg prints the fingerprint on the line after its key.
-    let keys =
-        lines.windows(2).filter(|two| two[0][0] == "sec" && two[1][0] == "fpr").map(|two| two[1].get(9).cloned());
+    let keys = lines
+        .iter()
+        .zip(lines.iter().skip(1))
+        .filter(|(line, next)| line[RECORD_TYPE_FIELD] == "sec" && next[RECORD_TYPE_FIELD] == "fpr")
+        .map(|(_, next)| next.get(FINGERPRINT_FIELD).cloned());
+
     match &keys.collect::<Option<Vec<String>>>().unwrap_or_default()[..] {
         [one] => Ok(one.clone()),
         [] => Err(Failure::new(format!("gpg has no secret key that matches {name}")).with_next_step(
@@ -55,6 +63,7 @@ pub fn encrypt(text: &str, fingerprint: &str, bytes_max: usize) -> Result<Zeroiz
     let message = run_gpg(&gpg_args, Some(text), bytes_max)?
         .filter(|message| is_whole_pgp_message(message))
         .ok_or_else(encrypt_error)?;
+
     // `--no-encrypt-to` does not switch off `recipient` in gpg.conf.
     if count_recipients(&message)? != 1 {
         return Err(Failure::new("gpg would encrypt the private file to other keys as well; nothing was written")
@@ -104,13 +113,18 @@ fn run_gpg(gpg_args: &[&str], input: Option<&str>, bytes_max: usize) -> Result<O
             .with_next_step("install GnuPG (Debian's packages gpg and gpg-agent)")
     };
     let mut gpg = spawned.map_err(missing)?;
-    if let (Some(text), Some(mut stdin)) = (input, gpg.stdin.take()) {
+
+    if let Some(mut stdin) = gpg.stdin.take()
+        && let Some(text) = input
+    {
         // Ignored: if gpg stops reading early, its exit status reports the failure.
         let _ = stdin.write_all(text.as_bytes());
     }
+
     let output = gpg.stdout.take().map_or(Ok(None), |stdout| files::read_bounded(stdout, bytes_max));
     // Wait for gpg even after an error, so that no zombie process is left.
     let good = gpg.wait().is_ok_and(|status| status.success());
+
     let bytes = output.map_err(|e| Failure::new(format!("gpg failed: {e}")))?;
     let text = bytes.filter(|_| good).and_then(|mut bytes| String::from_utf8(std::mem::take(&mut *bytes)).ok());
     Ok(text.map(Zeroizing::new))

@@ -83,11 +83,13 @@ pub struct RetypeArgs {
 
 pub fn write_sheet(args: &SheetArgs) -> Result<CommandReport, Failure> {
     files::refuse_existing(&[&args.out], args.force)?;
+
     let text = files::normalize_line_ends_and_bom(&files::read_text(&args.file, SHARE_FILE_BYTES_MAX)?);
     let heading = heading_for_file_text(&text)
         .ok_or_else(|| file_error(&args.file, "is neither a share file nor a custodian's private file"))?;
     let page = page::render_svg(&heading, &text, &encode_lines(text.as_bytes()));
     let page = page.ok_or_else(|| file_error(&args.file, "is too long for one page"))?;
+
     custodian_files::back_up_if_share_or_private_file(&args.out)?;
     files::write_atomically(&args.out, page.as_bytes(), ReadableBy::Owner)?;
     let message = format!("{}: print it, then remove it", args.out.display());
@@ -97,11 +99,13 @@ pub fn write_sheet(args: &SheetArgs) -> Result<CommandReport, Failure> {
 /// Restores the file from typed lines.
 pub fn restore_from_typed_lines(args: &RetypeArgs) -> Result<CommandReport, Failure> {
     files::refuse_existing(&[&args.out], args.force)?;
+
     let typed = files::read_text(&args.lines, TYPED_BYTES_MAX)?;
     let bytes =
         decode_lines(&files::normalize_line_ends_and_bom(&typed)).map_err(|error| file_error(&args.lines, error))?;
     let whole = std::str::from_utf8(&bytes).ok().and_then(heading_for_file_text);
     let heading = whole.ok_or_else(|| file_error(&args.lines, "is incomplete: lines are missing at its end"))?;
+
     custodian_files::back_up_if_share_or_private_file(&args.out)?;
     files::write_atomically(&args.out, &bytes, ReadableBy::Owner)?;
     Ok(CommandReport::new(json!({ "file": args.out }), format!("{}: {}", args.out.display(), heading.title)))
@@ -119,8 +123,8 @@ const RESTORE_HINT: &str = "To restore the file: scan the code, or type the line
 /// The heading for a file. None if the file does not belong on a page.
 fn heading_for_file_text(text: &str) -> Option<SheetHeading> {
     if let Ok(file) = text.parse::<claviger_core::custody::share::ShareFile>() {
-        let (context, cluster) = (&file.context, &file.cluster);
-        let title = format!("Share {} of {} of cluster {cluster}", file.index, context.share_count());
+        let context = &file.context;
+        let title = format!("Share {} of {} of cluster {}", file.index, context.share_count(), file.cluster);
         let opens = format!(
             "any {} of them open it; region {}, epoch {}",
             context.threshold(),
@@ -133,6 +137,7 @@ fn heading_for_file_text(text: &str) -> Option<SheetHeading> {
             details: vec![file.holder.to_string(), opens, lineage, RESTORE_HINT.to_owned()],
         });
     }
+
     if openpgp::is_whole_pgp_message(text) {
         let details = vec![
             "Only the OpenPGP key that it is encrypted to opens it: `gpg -d`.".to_owned(),
@@ -140,6 +145,7 @@ fn heading_for_file_text(text: &str) -> Option<SheetHeading> {
         ];
         return Some(SheetHeading { title: "Keys of a custodian, encrypted".to_owned(), details });
     }
+
     let keys = custodian_files::public_keys_in_private_file(text)?;
     let details = vec![
         keys.identity.to_string(),
@@ -189,6 +195,7 @@ fn decode_lines(typed: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     let first = lines.iter().position(|line| decode_line(1, line).is_ok());
     // If line 1 is wrong, report that, and not the title.
     let first = first.or_else(|| lines.iter().position(|line| line.starts_with(|c: char| c.is_ascii_digit())));
+
     for (number, line) in (1_usize..).zip(&lines[first.unwrap_or(0)..]) {
         let part = decode_line(number, line)?;
         bytes.extend_from_slice(&part);
@@ -202,11 +209,14 @@ fn decode_lines(typed: &str) -> Result<Zeroizing<Vec<u8>>, String> {
 fn decode_line(number: usize, line: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     let all: Zeroizing<String> =
         Zeroizing::new(line.chars().filter(|c| !c.is_whitespace()).map(normalize_char).collect());
-    let (long, short) = (format!("{number:02}"), number.to_string());
-    let Some(letters) = all.strip_prefix(&long).or_else(|| all.strip_prefix(&short)) else {
+
+    let padded = format!("{number:02}");
+    let unpadded = number.to_string();
+    let Some(letters) = all.strip_prefix(&padded).or_else(|| all.strip_prefix(&unpadded)) else {
         // Do not show the line: it can be a secret.
         return Err(format!("line {number} of the sheet is missing, or does not begin with its number"));
     };
+
     let good = letters.len().checked_sub(CHECK_CHARS).filter(|_| letters.is_ascii()).and_then(|end| {
         let (text, checksum) = letters.split_at(end);
         let part = Zeroizing::new(LETTERS.decode(text.as_bytes()).ok()?);

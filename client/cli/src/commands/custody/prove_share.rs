@@ -58,18 +58,23 @@ pub async fn prove_share_to_cluster(args: &RehearseArgs, settings: &CliSettings)
     let opened = custodian_files::decrypt_and_verify_share_file(&files.share, &private)?;
     let client = settings.new_client()?;
     check_caller_is_holder(&client, &opened)?;
+
     let answer = client.shares().await?;
     let (state, custodians) = verify_share_list(&answer, opened.file.context.lineage())?;
     state.check_rollback_and_save(&files.private, args.trust, None)?;
+
     let holder = custodians.holders.iter().find(|holder| holder.index == opened.share.index());
     // The node lists the keys that shares were dealt to only for the current shares.
     let present = opened.file.context.epoch() == custodians.epoch;
     if present && !custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), &private) {
         return Err(Failure::new(format!("nothing is signed: {}", offer_share::SHARE_EXPOSED_WARNING)));
     }
-    let proof = sign_share_proof(&files.share, (&private, &opened), &custodians, UnixMs(answer.time_ms))?;
+
+    let proof = sign_share_proof(&files.share, &private, &opened, &custodians, UnixMs(answer.time_ms))?;
     let response = client.prove_share(v1::ProveShareRequest { time_ms: answer.time_ms, proof: Some(proof) }).await?;
-    let (index, count) = (opened.file.index, response.shares.len());
+
+    let index = opened.file.index;
+    let count = response.shares.len();
     let text = format!(
         "your share, {index} of {count}, is one of those that open the cluster\n\n{}",
         shares_table(&response.shares)
@@ -96,6 +101,7 @@ fn verify_share_list(
         Failure::new("nothing is signed: the node sent no valid proof of who holds the shares of your cluster")
             .with_next_step("check --addr, and ask the operators which nodes belong to the cluster")
     };
+
     let cluster = VerifiedCluster::from_proof(answer.proof.as_ref()).ok_or_else(invalid_proof)?;
     let custodians = cluster.current_custodians(&answer.custodians).ok_or_else(invalid_proof)?;
     let ours = cluster.chain.lineage() == Some(*lineage);
@@ -105,7 +111,8 @@ fn verify_share_list(
 
 fn sign_share_proof(
     path: &Path,
-    (private, opened): (&CustodianPrivateKeys, &DecryptedShare),
+    private: &CustodianPrivateKeys,
+    opened: &DecryptedShare,
     custodians: &Custodians,
     moment: UnixMs,
 ) -> Result<v1::ShareSignature, Failure> {
@@ -121,6 +128,7 @@ fn sign_share_proof(
             "`claviger custodian verify SHARE_FILE --private-file FILE --online` says which of your files counts",
         ));
     }
+
     if clock::now().0.abs_diff(moment.0) > CLOCKS_MS_MAX {
         return Err(Failure::new(format!(
             "nothing is signed: the node's clock says {moment}, but this machine's clock says {}",
@@ -128,6 +136,7 @@ fn sign_share_proof(
         ))
         .with_next_step("correct the clock that is wrong"));
     }
+
     Ok(private.sign_consent(&share_verification::digest_to_sign(lineage, custodians, moment), opened))
 }
 

@@ -89,6 +89,7 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
         (false, true) => node.begin_recovery_without(args.unasked.clone()).await?,
         (false, false) => node.begin_recovery_with(with.clone()).await?,
     };
+
     let (mandate, cluster) = verify_mandate(&answer, None)?;
     if args.rehearsal && !mandate.is_rehearsal() {
         let message =
@@ -100,6 +101,7 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
         let message = "the node's release does not support --with: do not sign the mandate that it asks for";
         return Err(Failure::new(message).with_next_step("install this release on it, or leave --with out"));
     }
+
     let recovery = answer.recovery.unwrap_or_default();
     let status = node.cluster_status().await.unwrap_or_default();
     warn_about_omitted_nodes(&mandate, &status);
@@ -167,6 +169,7 @@ pub async fn consent_to_mandate(
     let private = custodian_files::read_private_key_file(identity)?;
     let opened = custodian_files::decrypt_and_verify_share_file(&files.share, &private)?;
     check_caller_is_holder(&node, &opened)?;
+
     let v1::GetRecoveryResponse { recovery, proof } = node.recovery().await.map_err(recovery_failure)?;
     let response = v1::BeginRecoveryResponse { recovery, proof };
     let (mandate, cluster) = verify_mandate(&response, Some(&opened))?;
@@ -186,10 +189,10 @@ pub async fn consent_to_mandate(
         description.text += BEHIND_WARNING;
         description.json["behind"] = json!(true);
     }
+
     let state = cluster.proven_state().filter(|_| !mandate.is_rehearsal());
-    if state
-        .as_ref()
-        .map_or(Ok(false), |state| state.has_signed_other_mandate(identity, mandate.generation, &mandate.digest()))?
+    if let Some(state) = &state
+        && state.has_signed_other_mandate(identity, mandate.generation, &mandate.digest())?
     {
         description.text += SIGNED_ANOTHER_WARNING;
         description.json["signed_another"] = json!(true);
@@ -217,9 +220,11 @@ pub async fn consent_to_mandate(
     if let Some(state) = state {
         state.remember_signed_mandate(identity, mandate.generation, Some(&mandate.digest()));
     }
-    let (digest, consent) = (mandate.digest(), private.sign_consent(&mandate.digest(), &opened));
+    let digest = mandate.digest();
+    let consent = private.sign_consent(&digest, &opened);
     let request = v1::ConsentToRecoveryRequest { mandate: digest.to_bytes().into(), consent: Some(consent) };
     let recovery = node.consent_to_recovery(request).await.map_err(recovery_failure)?.recovery.unwrap_or_default();
+
     let survivor = mandate.survivor.node;
     let next = match (recovery.given, options.stays) {
         (true, true) => {
@@ -230,6 +235,7 @@ pub async fn consent_to_mandate(
         ),
         (false, _) => progress_text(&recovery),
     };
+
     let mut json = json!({ "mandate": description.json, "signed": true, "recovery": progress_json(&recovery) });
     if !options.stays {
         return Ok(CommandReport::new(json, format!("signed\n{next}")));
@@ -292,37 +298,45 @@ fn verify_mandate(
     let bytes = answer.recovery.as_ref().map(|recovery| &recovery.mandate[..]).unwrap_or_default();
     let unread = |_| Failure::new("this release of claviger cannot read the mandate that the node sent");
     let mandate = Mandate::from_bytes(bytes).map_err(unread)?;
+
     let cluster = VerifiedCluster::from_proof(answer.proof.as_ref())
         .ok_or_else(|| Failure::new("nothing is signed: the node sent no valid proof of its cluster's state"))?;
     let chain = &cluster.chain;
+
     let lineage: Lineage = opened.map_or(mandate.lineage, |opened| *opened.file.context.lineage());
+    if chain.lineage() != Some(lineage) || mandate.lineage != lineage {
+        return Err(Failure::new("nothing is signed: the mandate is for another cluster, not for the share's cluster"));
+    }
+    if !matches_chain(&mandate, chain) {
+        return Err(Failure::new("nothing is signed: the mandate does not match this node and the data that it shows"));
+    }
+
+    let now = clock::now();
+    if mandate.expires <= now || mandate.expires > now.plus_ms(MANDATE_MS_MAX) {
+        return Err(Failure::new(
+            "nothing is signed: the mandate has expired, or is valid for too long, or this machine's clock is wrong",
+        ));
+    }
+    Ok((mandate, cluster))
+}
+
+fn matches_chain(mandate: &Mandate, chain: &ConfigChain) -> bool {
     let head = chain.newest_config().filter(|head| sha256(&[&head.to_bytes()]) == mandate.head);
-    let follows = head.is_some_and(|head| head.config.generation + 1 == mandate.generation);
-    let member = chain.member_list().and_then(|member_list| member_list.member(mandate.survivor.node));
-    let known = match mandate.source {
+    let follows_head = head.is_some_and(|head| head.config.generation + 1 == mandate.generation);
+
+    let survivor = &mandate.survivor;
+    let member = chain.member_list().and_then(|member_list| member_list.member(survivor.node));
+    let is_survivor_valid = match mandate.source {
         RecoverySource::Survivor(_) => member.is_some_and(|entry| {
-            (entry.key, entry.disk) == (mandate.survivor.key, mandate.survivor.disk)
-                && entry.role != MemberRole::Retired
+            entry.key == survivor.key && entry.disk == survivor.disk && entry.role != MemberRole::Retired
         }),
         RecoverySource::Restored(_) | RecoverySource::Rehearsed(_) => member.is_none(),
     };
-    let present = chain.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
-    let stay = mandate.stay.is_subset(&present) && !mandate.stay.contains(&mandate.survivor.node);
-    let ours = chain.lineage() == Some(lineage) && mandate.lineage == lineage;
-    let now = clock::now();
-    let in_time = mandate.expires > now && mandate.expires <= now.plus_ms(MANDATE_MS_MAX);
-    match (ours, follows && known && stay, in_time) {
-        (true, true, true) => Ok((mandate, cluster)),
-        (false, ..) => {
-            Err(Failure::new("nothing is signed: the mandate is for another cluster, not for the share's cluster"))
-        }
-        (_, false, _) => {
-            Err(Failure::new("nothing is signed: the mandate does not match this node and the data that it shows"))
-        }
-        (.., false) => Err(Failure::new(
-            "nothing is signed: the mandate has expired, or is valid for too long, or this machine's clock is wrong",
-        )),
-    }
+
+    let members = chain.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
+    let only_other_members_stay = mandate.stay.is_subset(&members) && !mandate.stay.contains(&survivor.node);
+
+    follows_head && is_survivor_valid && only_other_members_stay
 }
 
 struct MandateDescription {
@@ -340,6 +354,7 @@ fn describe_mandate(
     let location = status.nodes.iter().find(|one| one.node == status.node).map_or("", |own| &own.location);
     let genesis = chain.signed_genesis().map(|founding| &founding.genesis);
     let (cluster, region) = genesis.map(|g| (g.cluster.to_string(), g.region.to_string())).unwrap_or_default();
+
     let survivor = &mandate.survivor;
     let leave = chain
         .member_list()
@@ -348,16 +363,20 @@ fn describe_mandate(
         .unwrap_or_default();
     let leaves = |node: &NodeId| *node != survivor.node && !mandate.stay.contains(node);
     let leave: Vec<u64> = leave.into_iter().filter(leaves).map(|node| node.0).collect();
-    let (purpose, left) = match mandate.is_rehearsal() {
-        true => (REHEARSAL_NOTICE, "no node: the cluster goes on without this one".to_owned()),
-        false => ("", format!("nodes {}, permanently", join_node_ids(&leave))),
+    let purpose = if mandate.is_rehearsal() { REHEARSAL_NOTICE } else { "" };
+    let left = if mandate.is_rehearsal() {
+        "no node: the cluster goes on without this one".to_owned()
+    } else {
+        format!("nodes {}, permanently", join_node_ids(&leave))
     };
+
     let stay: Vec<u64> = mandate.stay.iter().map(|node| node.0).collect();
     let beside = match &stay[..] {
         [] => "alone".to_owned(),
         [one] => format!("with node {one}"),
         nodes => format!("with nodes {}", join_node_ids(nodes)),
     };
+
     let (state, source) = match &mandate.source {
         RecoverySource::Survivor(end) => (
             format!("its own disk: log up to entry {} of term {}{}", end.index, end.term, describe_data_loss(recovery)),
@@ -369,11 +388,13 @@ fn describe_mandate(
             let header = header.ok_or_else(|| {
                 Failure::new("nothing is signed: the node does not say which snapshot it continues from")
             })?;
-            let (time, revision) = (header.time.to_string(), header.revision);
+            let time = header.time.to_string();
+            let revision = header.revision;
             let state = format!("the snapshot {image},\n            as the cluster was {time}, at revision {revision}");
             (state, json!({ "restored": image.to_string(), "time": time, "revision": revision }))
         }
     };
+
     let unasked = match &recovery.unasked[..] {
         [] => String::new(),
         nodes => format!(
@@ -387,6 +408,7 @@ fn describe_mandate(
         let risk = revocation::describe_lease(node);
         format!("\nATTENTION   node {} may still run. {risk} Seal it or shut it down first", node.node)
     }));
+
     let asked = |one: &v1::MemberAnswer| {
         format!("\nasked       node {} at {}: {}", one.node, one.address.escape_debug(), one.answer.escape_debug())
     };
@@ -396,10 +418,12 @@ fn describe_mandate(
         .iter()
         .map(|one| json!({ "node": one.node, "address": one.address, "answer": one.answer }))
         .collect();
+
     let place = match location {
         "" => String::new(),
         location => format!("\nlocation    {}, as the node says", location.escape_debug()),
     };
+
     let text = format!(
         "{purpose}mandate     {}\ncluster     {cluster}\nlineage     {}\n            read aloud {}\nasked by    {}\ngeneration  {}\ncontinues   node {} {beside}, disk {}{place}\n\
          data        {state}\nremoves     {left}\nuntil       {}{asked}{unasked}{still_serve}",
@@ -412,6 +436,7 @@ fn describe_mandate(
         survivor.disk,
         format_expiry(mandate.expires),
     );
+
     let json = json!({
         "digest": mandate.digest().to_string(), "lineage": mandate.lineage.to_string(), "opener": mandate.opener.to_string(), "cluster": cluster, "region": region,
         "generation": mandate.generation, "node": survivor.node.0, "disk": survivor.disk.to_string(), "ground": source,

@@ -155,9 +155,10 @@ pub async fn deal_shares_to_named_custodians(
         custodian_files::read_custodians_and_check_threshold(&args.custodians, args.threshold, args.spares)?;
     dealt_shares::prepare_output_folder(&args.out, &custodians.iter().map(|keys| &keys.identity).collect::<Vec<_>>())?;
     let custodians = custodians.iter().map(custodian_files::keys_to_proto).collect();
-    let (threshold, few_spares) = (args.threshold, args.spares.few_spares);
-    begin_resharing(v1::BeginResharingRequest { threshold, custodians, few_spares }, args.anew, &args.out, settings)
-        .await
+
+    let request =
+        v1::BeginResharingRequest { threshold: args.threshold, custodians, few_spares: args.spares.few_spares };
+    begin_resharing(request, args.anew, &args.out, settings).await
 }
 
 async fn begin_resharing(
@@ -173,6 +174,7 @@ async fn begin_resharing(
         // New shares may have been dealt already, and custodians may have signed for them: stop here.
         Err(error) => return Err(error.into()),
     };
+
     match pending {
         Some(pending) if discard_args.discard => confirm_discard(&pending, prompt_yes_or_no)?,
         Some(pending) if has_expired(&parse_resharing(&pending)?) => {
@@ -190,12 +192,15 @@ async fn begin_resharing(
         }
         None => {}
     }
+
     let answer = client.begin_resharing(request).await?;
     let state = answer.resharing.unwrap_or_default();
     let resharing = parse_resharing(&state)?;
     let holders: Vec<&Identity> = resharing.next.holders.iter().map(|holder| &holder.keys.identity).collect();
     let written = dealt_shares::write_share_files(folder, &answer.shares, &holders, &resharing.lineage.0)?;
-    let (description, digest) = (describe_resharing(&resharing), resharing.digest());
+
+    let description = describe_resharing(&resharing);
+    let digest = resharing.digest();
     let how = format!(
         "new share files, one for each holder to take away:{}\n\
          with a new and an old share: claviger custodian accept NEW_SHARE_FILE OLD_SHARE_FILE --private-file FILE --resharing {digest}\n\
@@ -204,6 +209,7 @@ async fn begin_resharing(
          Everybody must KEEP their old share until all new ones are proven: `claviger operator resharing` shows who is missing.",
         dealt_shares::format_paths(&written)
     );
+
     let json = json!({ "resharing": description.json, "shares": written, "progress": progress::to_json(&state) });
     Ok(CommandReport::new(json, format!("{}\n{how}", description.text)))
 }
@@ -213,6 +219,7 @@ async fn begin_resharing(
 fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<bool>) -> Result<(), Failure> {
     let Some(lost) = progress::describe_discard_loss(pending) else { return Ok(()) };
     warn(&format!("this discards the new shares that were dealt already: {lost}"));
+
     let holders: Vec<String> =
         pending.agreed.iter().map(|one| one.identity.clone()).chain(pending.missing.clone()).collect();
     let question = format!(
@@ -220,6 +227,7 @@ fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<
         pending.threshold,
         join_short_names(&holders)
     );
+
     match prompt(&question) {
         Some(false) => Err(Failure::new(
             "nothing has changed: the new shares that were dealt already may be the last that can open the cluster",
@@ -244,9 +252,12 @@ pub async fn show_or_force_finish_resharing(
     let client = settings.client_for_slow_calls()?;
     let answer = client.resharing().await.map_err(resharing_failure)?;
     let VerifiedResharing { resharing, .. } = verify_resharing(&answer, None)?;
-    let (mut state, description) = (answer.resharing.unwrap_or_default(), describe_resharing(&resharing));
+
+    let mut state = answer.resharing.unwrap_or_default();
+    let description = describe_resharing(&resharing);
     let reader = if has_expired(&resharing) { Audience::TooLate } else { Audience::Operator };
     let mut text = description.text;
+
     if !args.without.is_empty() {
         let without: Vec<String> = args.without.iter().map(Identity::to_string).collect();
         text = format!(
@@ -256,6 +267,7 @@ pub async fn show_or_force_finish_resharing(
         client.finish_resharing_without(resharing.digest().to_bytes(), without).await?;
         state.done = true;
     }
+
     let json = json!({ "resharing": description.json, "progress": progress::to_json(&state) });
     Ok(CommandReport::new(json, format!("{text}\n{}", progress::to_text(&state, reader))))
 }
@@ -271,23 +283,28 @@ pub async fn accept_new_shares(
         .iter()
         .map(|path| Ok((path.as_path(), custodian_files::decrypt_and_verify_share_file(path, &private)?)));
     let opened = opened.collect::<Result<Vec<_>, Failure>>()?;
+
     let client = settings.new_client()?;
     for (_, opened) in &opened {
         check_caller_is_holder(&client, opened)?;
     }
+
     let answer = match client.resharing().await {
         Ok(answer) => answer,
         Err(error) => return report_no_resharing(error, &opened, &client).await,
     };
     let verified = verify_resharing(&answer, opened.first().map(|(_, opened)| opened.file.context.lineage()))?;
     verified.cluster_state.check_rollback_and_save(&args.identity, args.trust, None)?;
-    let (description, given) =
-        (describe_resharing(&verified.resharing), verified.classify_shares_as_new_or_old(&opened)?);
+
+    let description = describe_resharing(&verified.resharing);
+    let given = verified.classify_shares_as_new_or_old(&opened)?;
     if let Some(new) = given.new {
         verified.check_dealt_to_own_keys(new, &private)?;
     }
-    let named = args.resharing.as_deref().map(|named| verified.check_typed_digest(named)).transpose()?.is_some();
-    if given.old.is_some() && !named {
+
+    if let Some(typed_digest) = &args.resharing {
+        verified.check_typed_digest(typed_digest)?;
+    } else if given.old.is_some() {
         let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, run the command again with \
                    --resharing DIGEST";
         return Ok(CommandReport::new(
@@ -295,11 +312,13 @@ pub async fn accept_new_shares(
             format!("{}\n{how}", description.text),
         ));
     }
+
     out.print_progress(&description.text)?;
     let state = match client.consent_to_resharing(verified.build_consent_request(&private, &given)).await {
         Ok(answer) => answer.resharing.unwrap_or_default(),
         Err(error) => return report_no_resharing(error, &opened, &client).await,
     };
+
     let json = json!({ "resharing": description.json, "signed": true, "progress": progress::to_json(&state) });
     let holds = verified.custodians.holders.iter().any(|holder| holder.keys.identity == private.keys.identity);
     let reader = if holds { Audience::Holder } else { Audience::NewHolder };
@@ -368,6 +387,7 @@ fn verify_resharing(
     let resharing = parse_resharing(&answer.resharing.clone().unwrap_or_default())?;
     let cluster = VerifiedCluster::from_proof(answer.proof.as_ref())
         .ok_or_else(|| Failure::new("nothing is signed: the node sent no valid proof of its cluster's state"))?;
+
     let mismatch =
         || Failure::new("nothing is signed: the new shares were not dealt to replace this cluster's current shares");
     if lineage.is_some_and(|lineage| *lineage != resharing.lineage) {
@@ -376,10 +396,11 @@ fn verify_resharing(
         )
         .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
     }
+
     let head = cluster.chain.newest_config().map(|signed_config| &signed_config.config).ok_or_else(mismatch)?;
     let custodians = cluster.current_custodians(&answer.custodians).ok_or_else(mismatch)?;
-    let ours = lineage.is_none_or(|lineage| *lineage == resharing.lineage)
-        && (resharing.lineage, resharing.generation) == (head.lineage, head.generation)
+    let ours = resharing.lineage == head.lineage
+        && resharing.generation == head.generation
         && custodians.epoch.checked_add(1) == Some(resharing.next.epoch);
     let cluster_state = cluster.proven_state().filter(|_| ours).ok_or_else(mismatch)?;
     Ok(VerifiedResharing { resharing, custodians, cluster_state })
@@ -397,6 +418,7 @@ impl VerifiedResharing {
                 let context = ShareContext::from_custodians(self.resharing.lineage, custodians);
                 context.is_ok_and(|context| opened.share.verify_digest(&context, &custodians.holders).is_ok())
             };
+
             let place = match (fits(&self.resharing.next), fits(&self.custodians)) {
                 (true, _) => &mut given.new,
                 (false, true) => &mut given.old,
@@ -406,6 +428,7 @@ impl VerifiedResharing {
                     return Err(file_error(path, message).with_next_step(next));
                 }
             };
+
             if place.replace(opened).is_some() {
                 return Err(file_error(path, "holds the same share as the other file"));
             }
@@ -420,14 +443,14 @@ impl VerifiedResharing {
         given: &GivenShares<'_>,
     ) -> v1::ConsentToResharingRequest {
         let digest = self.resharing.digest();
-        let [proof, consent] =
-            [given.new, given.old].map(|share| share.map(|opened| private.sign_consent(&digest, opened)));
+        let proof = given.new.map(|new| private.sign_consent(&digest, new));
+        let consent = given.old.map(|old| private.sign_consent(&digest, old));
         v1::ConsentToResharingRequest { resharing: digest.to_bytes().into(), proof, consent, ..Default::default() }
     }
 
-    /// Refuses a new share that was first encrypted to other keys. The person who has new shares dealt names these
-    /// keys: with keys of their own they could read the share, and encrypt it again to its holder. Only the holder can
-    /// notice that, and the new shares do not count without the holder's proof.
+    /// Refuses a new share that was first encrypted to other keys. The person who begins a resharing names the keys. With
+    /// their own keys, they could read the share and encrypt it again to its holder. Only the holder can notice that, and
+    /// the new shares do not count without the holder's proof.
     fn check_dealt_to_own_keys(&self, new: &DecryptedShare, private: &CustodianPrivateKeys) -> Result<(), Failure> {
         let holder = self.resharing.next.holders.iter().find(|holder| holder.index == new.share.index());
         if custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), private) {
@@ -465,6 +488,7 @@ struct ResharingDescription {
 fn describe_resharing(resharing: &Resharing) -> ResharingDescription {
     let Resharing { lineage, next, expires, opener, .. } = resharing;
     let holders: Vec<String> = next.holders.iter().map(|holder| holder.keys.identity.to_string()).collect();
+
     let text = format!(
         "new shares  {}\n read aloud {}\nlineage     {lineage}\ndealt by    {opener}\nregion      {}, epoch {}\nuntil       {expires} ({})\n\
          opened by   any {} of\n  {}",
@@ -476,6 +500,7 @@ fn describe_resharing(resharing: &Resharing) -> ResharingDescription {
         next.threshold,
         holders.join("\n  "),
     );
+
     let json = json!({
         "digest": resharing.digest().to_string(), "lineage": lineage.to_string(), "region": next.region.as_str(),
         "opener": opener.to_string(), "epoch": next.epoch, "threshold": next.threshold, "holders": holders,

@@ -71,11 +71,13 @@ impl ProvenClusterState {
         let path = self.state_file_path(identity);
         let Some(newest) = self.config_digests.len().checked_sub(1) else { return Ok(()) };
         self.check_not_superseded_by_mandate(identity, trust, next_generation)?;
+
         let known = read_saved_state(&path)?.filter(|_| !trust.rolled_back);
-        let good = |saved: &SavedClusterState| {
-            next_generation.map_or_else(|| self.contains_saved_state(saved), |generation| saved.generation < generation)
+        let is_up_to_date = |saved: &SavedClusterState| match next_generation {
+            Some(generation) => saved.generation < generation,
+            None => self.contains_saved_state(saved),
         };
-        if known.as_ref().is_some_and(|saved| !good(saved)) {
+        if known.as_ref().is_some_and(|saved| !is_up_to_date(saved)) {
             return Err(Failure::new(
                 "your share was not used: the cluster is older than when you last saw it, so its disks were rolled \
                  back, or it is a copy",
@@ -85,16 +87,22 @@ impl ProvenClusterState {
                  to use them, add --rolled-back",
             ));
         }
+
         if let Some(generation) = next_generation.filter(|_| !self.rehearsal)
-            && self.read_saved_mandate(identity)?.is_none_or(|(signed, _)| signed < generation)
+            && self.read_saved_mandate(identity)?.is_none_or(|saved| saved.generation < generation)
         {
             self.remember_signed_mandate(identity, generation, None);
         }
         if next_generation.is_some() || self.rehearsal {
             return Ok(());
         }
-        let (digest, audit_counts) = (self.config_digests[newest], self.audit_counts.clone());
-        let now = SavedClusterState { generation: self.generation, config_number: newest, digest, audit_counts };
+
+        let now = SavedClusterState {
+            generation: self.generation,
+            config_number: newest,
+            digest: self.config_digests[newest],
+            audit_counts: self.audit_counts.clone(),
+        };
         if known.as_ref() != Some(&now)
             && let Err(error) =
                 files::write_atomically(&path, self.format_state_file(&now).as_bytes(), ReadableBy::Anyone)
@@ -113,7 +121,7 @@ impl ProvenClusterState {
     /// first has disabled.
     pub fn remember_signed_mandate(&self, identity: &Path, generation: u64, signed: Option<&Digest>) {
         let text = format!("{generation} {}\n", signed.map(Digest::to_string).unwrap_or_default());
-        let path = self.state_file_path(identity).with_extension("signed");
+        let path = self.mandate_file_path(identity);
         if let Err(error) = files::write_atomically(&path, text.as_bytes(), ReadableBy::Anyone) {
             warn(&format!(
                 "your signature could not be noted, so nothing keeps you from opening the nodes that leave: {}",
@@ -122,20 +130,20 @@ impl ProvenClusterState {
         }
     }
 
-    /// The generation that [`ProvenClusterState::remember_signed_mandate`] has saved, and the digest, which may be
-    /// empty.
-    fn read_saved_mandate(&self, identity: &Path) -> Result<Option<(u64, String)>, Failure> {
-        let path = self.state_file_path(identity).with_extension("signed");
+    fn read_saved_mandate(&self, identity: &Path) -> Result<Option<SavedMandate>, Failure> {
+        let path = self.mandate_file_path(identity);
         if !path.exists() {
             return Ok(None);
         }
+
         let text = files::read_text(&path, FILE_BYTES_MAX)?;
         let mut words = text.split_whitespace();
         let generation = words.next().and_then(|word| word.parse().ok()).ok_or_else(|| {
             file_error(&path, "is damaged: it should hold the generation of the last mandate that you signed")
                 .with_next_step("remove it, and try again")
         })?;
-        Ok(Some((generation, words.next().unwrap_or_default().to_owned())))
+        let digest = words.next().unwrap_or_default().to_owned();
+        Ok(Some(SavedMandate { generation, digest }))
     }
 
     pub fn has_signed_other_mandate(
@@ -144,9 +152,8 @@ impl ProvenClusterState {
         generation: u64,
         mandate: &Digest,
     ) -> Result<bool, Failure> {
-        Ok(self
-            .read_saved_mandate(identity)?
-            .is_some_and(|(signed, digest)| signed >= generation && digest != mandate.to_string()))
+        let saved = self.read_saved_mandate(identity)?;
+        Ok(saved.is_some_and(|saved| saved.generation >= generation && saved.digest != mandate.to_string()))
     }
 
     /// Refuses a generation that is older than a mandate which the custodian has signed. `--rolled-back` skips this
@@ -157,10 +164,11 @@ impl ProvenClusterState {
         trust: RollbackArgs,
         next_generation: Option<u64>,
     ) -> Result<(), Failure> {
-        let Some((signed, _)) = self.read_saved_mandate(identity)? else { return Ok(()) };
+        let Some(SavedMandate { generation: signed, .. }) = self.read_saved_mandate(identity)? else { return Ok(()) };
         if next_generation.unwrap_or(self.generation) >= signed || self.rehearsal || trust.rolled_back {
             return Ok(());
         }
+
         let message = format!(
             "your share was not used: you signed or opened a mandate for generation {signed}, and these nodes are of the older generation {}",
             self.generation
@@ -168,7 +176,7 @@ impl ProvenClusterState {
         Err(Failure::new(message).with_next_step(format!(
             "ask the operators. To get lost keys out of these nodes while no program reaches them, add --rolled-back. If that \
              mandate was never carried out, remove {}",
-            self.state_file_path(identity).with_extension("signed").display()
+            self.mandate_file_path(identity).display()
         )))
     }
 
@@ -206,16 +214,31 @@ impl ProvenClusterState {
         name.into()
     }
 
+    fn mandate_file_path(&self, identity: &Path) -> PathBuf {
+        self.state_file_path(identity).with_extension("signed")
+    }
+
     fn format_state_file(&self, saved: &SavedClusterState) -> String {
-        let (lineage, generation) = (self.lineage.to_string(), saved.generation.to_string());
-        let (link, digest) = (saved.config_number.to_string(), saved.digest.to_string());
         let audit_counts: Vec<String> =
-            saved.audit_counts.iter().map(|(node, audit_counts)| format!("{node}:{audit_counts}")).collect();
-        let values = [lineage, generation, link, digest, audit_counts.join(" ")];
-        let mut fields = FIELD_NAMES.iter().zip(&values).map(|(name, value)| (*name, value.as_str()));
-        let fields: [_; FIELD_NAMES.len()] = std::array::from_fn(|_| fields.next().expect("as many values as names"));
+            saved.audit_counts.iter().map(|(node, count)| format!("{node}:{count}")).collect();
+        let values = [
+            self.lineage.to_string(),
+            saved.generation.to_string(),
+            saved.config_number.to_string(),
+            saved.digest.to_string(),
+            audit_counts.join(" "),
+        ];
+
+        let fields: [_; FIELD_NAMES.len()] = std::array::from_fn(|at| (FIELD_NAMES[at], values[at].as_str()));
         custodian_file_format::format_fields(TITLE, fields).to_string()
     }
+}
+
+/// What [`ProvenClusterState::remember_signed_mandate`] has saved.
+struct SavedMandate {
+    generation: u64,
+    /// Empty if the custodian opened the node without signing its mandate.
+    digest: String,
 }
 
 /// The saved state of a cluster.
@@ -232,30 +255,32 @@ fn read_saved_state(path: &Path) -> Result<Option<SavedClusterState>, Failure> {
     if !path.exists() {
         return Ok(None);
     }
+
     let text = files::read_text(path, FILE_BYTES_MAX)?;
-    let saved = custodian_file_format::parse_fields(&text, TITLE, FIELD_NAMES).and_then(
-        |[_, generation, link, digest, audit_counts]| {
-            let mut bytes = [0; 32];
-            hex::decode_to_slice(digest, &mut bytes).ok()?;
-            let parse_count = |text: &str| {
-                text.split_once(':')
-                    .and_then(|(node, audit_counts)| Some((node.parse().ok()?, audit_counts.parse().ok()?)))
-            };
-            let audit_counts =
-                audit_counts.split_whitespace().map(parse_count).collect::<Option<BTreeMap<u64, u64>>>()?;
-            Some(SavedClusterState {
-                generation: generation.parse().ok()?,
-                config_number: link.parse().ok()?,
-                digest: Digest(bytes),
-                audit_counts,
-            })
-        },
-    );
-    let bad = || {
+    let saved = parse_saved_state(&text).ok_or_else(|| {
         file_error(path, "is damaged: it should hold the last state that you saw of the cluster")
             .with_next_step("if you know why, remove it, and try again")
+    })?;
+    Ok(Some(saved))
+}
+
+fn parse_saved_state(text: &str) -> Option<SavedClusterState> {
+    let [_, generation, link, digest, audit_counts] = custodian_file_format::parse_fields(text, TITLE, FIELD_NAMES)?;
+    let mut digest_bytes = [0; 32];
+    hex::decode_to_slice(digest, &mut digest_bytes).ok()?;
+
+    let parse_count = |word: &str| -> Option<(u64, u64)> {
+        let (node, count) = word.split_once(':')?;
+        Some((node.parse().ok()?, count.parse().ok()?))
     };
-    saved.map(Some).ok_or_else(bad)
+    let audit_counts = audit_counts.split_whitespace().map(parse_count).collect::<Option<BTreeMap<u64, u64>>>()?;
+
+    Some(SavedClusterState {
+        generation: generation.parse().ok()?,
+        config_number: link.parse().ok()?,
+        digest: Digest(digest_bytes),
+        audit_counts,
+    })
 }
 
 #[cfg(test)]

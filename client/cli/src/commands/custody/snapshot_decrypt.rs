@@ -84,6 +84,7 @@ pub fn run(verb: SnapshotDecryptVerb) -> Result<CommandReport, Failure> {
     if args.ciphertexts.is_empty() {
         return Ok(list_keys(&opened));
     }
+
     for path in &args.ciphertexts {
         match &args.out {
             None => decrypt_file(&opened, path, &context, std::io::stdout().lock())?,
@@ -91,6 +92,7 @@ pub fn run(verb: SnapshotDecryptVerb) -> Result<CommandReport, Failure> {
                 let name =
                     if path.extension().is_some_and(|end| end == "clav") { path.file_stem() } else { path.file_name() };
                 let target = folder.join(name.ok_or_else(|| file_error(path, "is not a file name"))?);
+
                 files::refuse_existing(&[&target], false)?;
                 let (file, temp_file) = TempFile::create(&target, ReadableBy::Owner)?;
                 decrypt_file(&opened, path, &context, &file)?;
@@ -107,13 +109,16 @@ fn open_snapshot_with_shares(args: &SnapshotDecryptArgs) -> Result<OpenedSnapsho
             Failure::new("each --share needs the --private-file that opens it").with_next_step("give them in pairs")
         );
     }
+
     let mut sealed = EncryptedKeys::default();
     let snapshot =
         read_and_verify_with_chunk_callback(&args.snapshot, |chunk| sealed.keep_key_records_of_chunk(chunk))?;
+
     let share = |(share, identity): (&PathBuf, &PathBuf)| {
         Ok(decrypt_and_verify_share_file(share, &read_private_key_file(identity)?)?.share)
     };
     let shares = args.shares.iter().zip(&args.identities).map(share).collect::<Result<Vec<_>, Failure>>()?;
+
     OpenedSnapshot::open_with_shares(&snapshot, sealed, &shares).map_err(|error| {
         let failure = file_error(&args.snapshot, error);
         match error {
@@ -134,6 +139,7 @@ fn open_snapshot_with_shares(args: &SnapshotDecryptArgs) -> Result<OpenedSnapsho
 fn list_keys(opened: &OpenedSnapshot) -> CommandReport {
     let mut keys: Vec<&KeyRecord> = opened.keys().collect();
     keys.sort_unstable_by_key(|key| key.name.to_string());
+
     let row = |key: &&KeyRecord| {
         vec![
             key.name.to_string(),
@@ -143,9 +149,10 @@ fn list_keys(opened: &OpenedSnapshot) -> CommandReport {
         ]
     };
     let json = |key: &&KeyRecord| {
-        let (name, state) = (key.name.to_string(), key.state.as_str());
-        json!({ "name": name, "id": key.id.to_string(), "state": state, "versions": key.versions.len() })
+        let name = key.name.to_string();
+        json!({ "name": name, "id": key.id.to_string(), "state": key.state.as_str(), "versions": key.versions.len() })
     };
+
     let rows: Vec<_> = keys.iter().map(row).collect();
     let json = json!({ "keys": keys.iter().map(json).collect::<Vec<_>>() });
     CommandReport::new(json, format_table(&["key", "state", "versions", "created"], &rows))
@@ -161,6 +168,7 @@ fn decrypt_file(
     let undecryptable =
         || file_error(path, "does not open").with_next_step("check the --context pairs, and that the file is whole");
     let foreign = |_| file_error(path, "is not a Claviger ciphertext");
+
     let mut file = File::open(path).map_err(read_error)?;
     let mut head = Vec::new();
     (&mut file).take(STREAM_HEADER_BYTES as u64).read_to_end(&mut head).map_err(read_error)?;
@@ -169,6 +177,7 @@ fn decrypt_file(
             file_error(path, "is a ciphertext as Base64 text").with_next_step("make it binary first: `base64 -d`")
         );
     }
+
     if Suite::detect(&head) != Some(Suite::Stream) {
         file.take(CIPHERTEXT_BYTES_MAX as u64).read_to_end(&mut head).map_err(read_error)?;
         unwrap_aws_blob(&mut head);
@@ -178,16 +187,19 @@ fn decrypt_file(
         let clear = key.open(&ciphertext, context).map_err(|_| undecryptable())?;
         return to.write_all(clear.expose()).and_then(|()| to.flush()).map_err(write_error);
     }
+
     let header = StreamHeader::parse(&head).map_err(foreign)?;
     let material = find_key_material(opened, path, header.header())?;
     let mut opener = StreamOpener::begin(&material, context, header).map_err(|_| undecryptable())?;
-    let (mut cutter, mut piece) = (Chunker::new(SEALED_CHUNK_BYTES), vec![0; SEALED_CHUNK_BYTES]);
+    let mut cutter = Chunker::new(SEALED_CHUNK_BYTES);
+    let mut piece = vec![0; SEALED_CHUNK_BYTES];
     loop {
         let count = file.read(&mut piece).map_err(read_error)?;
         if count == 0 {
             let clear = opener.open_last(&material, cutter.into_last_chunk().expose()).map_err(|_| undecryptable())?;
             return to.write_all(clear.expose()).and_then(|()| to.flush()).map_err(write_error);
         }
+
         let mut rest = &piece[..count];
         while let Some(chunk) = cutter.next_chunk(&mut rest) {
             let (clear, next) = opener.open_middle_chunk(&material, chunk.expose()).map_err(|_| undecryptable())?;

@@ -75,37 +75,39 @@ pub struct TranscriptVerifyArgs {
 pub async fn run(verb: TranscriptVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
         TranscriptVerb::Show => verify_and_report(&fetch_unverified(&settings.new_client()?).await?, None),
-        TranscriptVerb::Save(args) => {
-            args.refuse_existing_unless_forced()?;
-            let transcripts = fetch_unverified(&settings.new_client()?).await?;
-            // Save invalid transcripts, too: they are evidence.
-            let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
-            file.write_all(&transcripts.to_bytes()).map_err(|e| files::file_error(&args.out, e))?;
-            temp_file.persist(&file)?;
-            let output = verify_and_report(&transcripts, None);
-            output
-                .map(|output| CommandReport {
-                    text: format!("{}saved in {}\n", output.text, args.out.display()),
-                    ..output
-                })
-                .map_err(|failure| files::file_error(&args.out, format!("is written, and {}", failure.message)))
-        }
-        TranscriptVerb::Verify(args) => {
-            let proven = verify_and_report(&read_unverified_file(&args.file)?, args.lineage.as_ref());
-            let whose = match args.lineage {
-                Some(_) => "",
-                None => "; this does not say whether they are of your cluster: add --lineage",
-            };
-            let verdict = |output: CommandReport| match output.exit {
-                0 => CommandReport {
-                    text: format!("{}good: every signature in it holds{whose}\n", output.text),
-                    ..output
-                },
-                _ => output,
-            };
-            proven.map(verdict).map_err(|failure| files::file_error(&args.file, failure.message))
-        }
+        TranscriptVerb::Save(args) => save(&args, settings).await,
+        TranscriptVerb::Verify(args) => verify_file(&args),
     }
+}
+
+async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    args.refuse_existing_unless_forced()?;
+    let transcripts = fetch_unverified(&settings.new_client()?).await?;
+
+    // Save invalid transcripts, too: they are evidence.
+    let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
+    file.write_all(&transcripts.to_bytes()).map_err(|e| files::file_error(&args.out, e))?;
+    temp_file.persist(&file)?;
+
+    let mut report = verify_and_report(&transcripts, None)
+        .map_err(|failure| files::file_error(&args.out, format!("is written, and {}", failure.message)))?;
+    report.text += &format!("saved in {}\n", args.out.display());
+    Ok(report)
+}
+
+fn verify_file(args: &TranscriptVerifyArgs) -> Result<CommandReport, Failure> {
+    let transcripts = read_unverified_file(&args.file)?;
+    let mut report = verify_and_report(&transcripts, args.lineage.as_ref())
+        .map_err(|failure| files::file_error(&args.file, failure.message))?;
+
+    if report.exit == 0 {
+        let caveat = match args.lineage {
+            Some(_) => "",
+            None => "; this does not say whether they are of your cluster: add --lineage",
+        };
+        report.text += &format!("good: every signature in it holds{caveat}\n");
+    }
+    Ok(report)
 }
 
 /// Reads a file of transcripts, without verifying them.
@@ -128,16 +130,19 @@ fn verify_and_report(transcripts: &TranscriptFile, wanted: Option<&LineageArg>) 
     if wanted.is_some_and(|wanted| !wanted.matches(&lineage)) {
         return Err(Failure::new("it belongs to another cluster"));
     }
+
     let VerifiedTranscripts { actions, unproven } =
         transcripts.verify_and_list_custodian_actions(&lineage).map_err(|error| Failure::new(error.to_string()))?;
     if !unproven.is_empty() {
         let named: Vec<String> = unproven.iter().map(ToString::to_string).collect();
         warn(&format!("left out, as its signatures are not valid: ceremony {}", named.join(", and ceremony ")));
     }
+
     let unsworn = transcripts.custodians_without_signed_duties();
     if !unsworn.is_empty() {
         warn(&format!("these custodians have not signed the duties that the file shows: {}", join_names(&unsworn)));
     }
+
     let custodians: Vec<&Identity> = genesis.custodians.iter().map(|keys| &keys.identity).collect();
     let mut rows = vec![vec![
         genesis.initialized_at.to_string(),
@@ -147,12 +152,15 @@ fn verify_and_report(transcripts: &TranscriptFile, wanted: Option<&LineageArg>) 
     rows.extend(
         actions.iter().map(|done| vec![done.time.to_string(), describe_action(&done.action), join_names(&done.by)]),
     );
+
+    let is_verified = unproven.is_empty() && unsworn.is_empty();
     let json = json!({
-        "verified": unproven.is_empty() && unsworn.is_empty(), "unproven": unproven.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "verified": is_verified, "unproven": unproven.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "cluster": genesis.cluster.to_string(), "region": genesis.region.to_string(),
         "lineage": lineage.to_string(), "founded_time": genesis.initialized_at.to_string(),
         "deeds": actions.iter().map(action_json).collect::<Vec<_>>(), "duties": transcripts.duties,
     });
+
     let text = format!(
         "cluster {}, founded in region {}\nlineage {lineage}\n\n{}\nThe custodians' duties:\n  \"{}\"\n",
         genesis.cluster,
@@ -160,7 +168,7 @@ fn verify_and_report(transcripts: &TranscriptFile, wanted: Option<&LineageArg>) 
         format_table(&["time", "what", "who"], &rows),
         transcripts.duties
     );
-    let exit = if unproven.is_empty() && unsworn.is_empty() { 0 } else { EXIT_FAILED };
+    let exit = if is_verified { 0 } else { EXIT_FAILED };
     Ok(CommandReport { exit, ..CommandReport::new(json, text) })
 }
 
@@ -188,7 +196,9 @@ pub fn join_names<'a>(people: impl IntoIterator<Item = &'a Identity>) -> String 
 }
 
 fn action_json(done: &ProvenAction) -> Value {
-    let (time, by) = (done.time.to_string(), done.by.iter().map(Identity::to_string).collect::<Vec<_>>());
+    let time = done.time.to_string();
+    let by = done.by.iter().map(Identity::to_string).collect::<Vec<_>>();
+
     match &done.action {
         CustodianAction::Opened { ceremony, host, opener } => json!({
             "deed": "opened", "ceremony": ceremony.to_string(), "time": time, "host": host.0, "opener": opener.to_string(), "by": by,

@@ -14,29 +14,42 @@ const LINE_MM: f32 = 3.5;
 const LINE_MM_MIN: f32 = 2.9;
 /// Lowest position of the last line: printers leave a margin.
 const BOTTOM_MM: f32 = 284.0;
+/// The heading: distances from the top of the page, and between two lines of details.
+const TITLE_TOP_MM: f32 = 20.0;
+const DETAILS_TOP_MM: f32 = 28.0;
+const DETAIL_LINE_MM: f32 = 5.0;
+/// Distance between the QR code and the first line to type.
+const CODE_GAP_MM: f32 = 8.0;
+const TITLE_FONT_MM: f32 = 7.0;
+const DETAIL_FONT_MM: f32 = 3.6;
+const LINE_FONT_MM: f32 = 2.7;
 
 /// None if the text is too long for one page.
 pub fn render_svg(heading: &SheetHeading, text: &str, lines: &[Zeroizing<String>]) -> Option<Zeroizing<String>> {
     let code = QrCode::with_error_correction_level(text, EcLevel::M).ok()?;
-    let top = CODE_TOP_MM + CODE_MM + 8.0;
+    let top = CODE_TOP_MM + CODE_MM + CODE_GAP_MM;
     let pitch = LINE_MM.min((BOTTOM_MM - top) / lines.len() as f32);
     if pitch < LINE_MM_MIN {
         return None;
     }
+
     // The buffer never moves, so no copy of a secret is left in memory.
     let mut page = Zeroizing::new(String::with_capacity(1 << 20));
     page.push_str(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"210mm\" height=\"297mm\" viewBox=\"0 0 210 297\">\n\
          <rect width=\"210\" height=\"297\" fill=\"white\"/>\n",
     );
-    push_text_element(&mut page, 20.0, 7.0, "sans-serif", &heading.title);
+
+    push_text_element(&mut page, TITLE_TOP_MM, TITLE_FONT_MM, "sans-serif", &heading.title);
     for (n, line) in heading.details.iter().enumerate() {
-        push_text_element(&mut page, 28.0 + 5.0 * n as f32, 3.6, "sans-serif", line);
+        push_text_element(&mut page, DETAILS_TOP_MM + DETAIL_LINE_MM * n as f32, DETAIL_FONT_MM, "sans-serif", line);
     }
+
     push_qr_code(&mut page, &code);
     for (n, line) in lines.iter().enumerate() {
-        push_text_element(&mut page, top + pitch * n as f32, 2.7, "monospace", line);
+        push_text_element(&mut page, top + pitch * n as f32, LINE_FONT_MM, "monospace", line);
     }
+
     page.push_str("</svg>\n");
     Some(page)
 }
@@ -56,7 +69,9 @@ fn push_text_element(page: &mut String, y: f32, size: f32, font: &str, text: &st
 
 /// The dark squares, row by row.
 fn push_qr_code(page: &mut String, code: &QrCode) {
-    let (width, scale) = (code.width(), CODE_MM / code.width() as f32);
+    let width = code.width();
+    let scale = CODE_MM / width as f32;
+
     let _ = write!(page, "<path transform=\"translate(15 {CODE_TOP_MM}) scale({scale})\" d=\"");
     for y in 0..width {
         for x in (0..width).filter(|x| code[(*x, y)] == Color::Dark) {

@@ -37,17 +37,20 @@ pub fn to_text(state: &v1::Resharing, reader: Audience) -> String {
     if state.done {
         return DONE_TEXT.to_owned();
     }
+
     let list = |who: &[String]| who.iter().map(|who| format!("\n  {who}")).collect::<String>();
-    let some = |what: &str, who: &[v1::Signer]| match who.is_empty() {
-        true => String::new(),
-        false => format!("{what}:{}\n", signers_text(who)),
+    let section = |heading: &str, who: &[v1::Signer]| {
+        if who.is_empty() { String::new() } else { format!("{heading}:{}\n", signers_text(who)) }
     };
-    let proven = some("have proven their new shares", &state.proven);
-    let unproven = match state.unproven.is_empty() {
-        true => "every new share is proven\n".to_owned(),
-        false => format!("have not proven theirs yet:{}\n", list(&state.unproven)),
+
+    let proven = section("have proven their new shares", &state.proven);
+    let unproven = if state.unproven.is_empty() {
+        "every new share is proven\n".to_owned()
+    } else {
+        format!("have not proven theirs yet:{}\n", list(&state.unproven))
     };
-    let agreed = some("agree, with their old shares", &state.agreed);
+
+    let agreed = section("agree, with their old shares", &state.agreed);
     let missing = match missing_consent_count(state) {
         0 => "enough old holders agree\n".to_owned(),
         needed => format!("{needed} more must agree, any of:{}\n", list(&state.missing)),
@@ -85,8 +88,10 @@ fn keep_old_share_advice(state: &v1::Resharing, reader: Audience) -> String {
 
 /// What must happen before the new shares count.
 pub fn describe_remaining_steps(state: &v1::Resharing) -> String {
-    let (needed, late) = (missing_consent_count(state), &state.unproven);
+    let needed = missing_consent_count(state);
+    let late = &state.unproven;
     let has = if late.len() == 1 { "has" } else { "have" };
+
     match (late.is_empty(), needed) {
         (false, 0) => format!("{} {has} proven theirs", join_short_names(late)),
         (false, _) => format!("{} {has} proven theirs, and {}", join_short_names(late), missing_consents_text(needed)),
