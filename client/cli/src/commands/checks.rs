@@ -4,6 +4,7 @@ pub mod access;
 #[cfg(test)]
 mod alert_tests;
 pub mod backups;
+mod certificate_expiry;
 mod certificates;
 mod clocks;
 pub mod custody;

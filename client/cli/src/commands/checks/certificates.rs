@@ -1,7 +1,8 @@
 //! Checks when the certificates of the nodes and of recent callers expire.
 
-use super::finding::Severity::{Critical, Note, Warning};
-use super::finding::{CheckFinding, CheckResult, EXPIRES_SOON_MS, FindingSubject, Severity, describe_expiry};
+use super::certificate_expiry::{RENEW, find_start_of_certificate, is_caller_due, judge_expiry};
+use super::finding::Severity::{Note, Warning};
+use super::finding::{CheckFinding, CheckResult, EXPIRES_SOON_MS, FindingSubject, describe_expiry};
 use super::nodes::describe_unasked_members;
 use super::people::find_locked_out_people;
 use crate::commands::audit::logs::{LogQuery, WHOLE_PERIOD};
@@ -21,8 +22,6 @@ use std::time::Duration;
 
 /// A busy cluster has too many records in a day to wait for all.
 const CALLERS_TIME_MAX: Duration = Duration::from_secs(3);
-pub(super) const RENEW: &str =
-    "claviger cert renew FILE --ca DIR  # with a plan, run its renew.sh and deploy.sh instead";
 const CHANGE_CA: &str = "sh PLAN_DIRECTORY/renew.sh --change-ca trust  # see deploy/runbooks/change-authority.md";
 
 /// `auditor` is None if the caller cannot read the audit log.
@@ -69,31 +68,6 @@ pub async fn check_certificates(
     result
 }
 
-/// None until the warning period, which lasts up to `longest_warning_ms`. Without `start`, only the time that is left counts.
-pub(super) fn judge_expiry(
-    start: Option<UnixMs>,
-    end: UnixMs,
-    longest_warning_ms: u64,
-    now: UnixMs,
-) -> Option<Severity> {
-    let left_ms = end.ms_since(now);
-    let lifetime_ms = start.map_or(u64::MAX, |start| end.ms_since(start));
-    // Two days of 90, and the same part of a shorter lifetime.
-    let critical_ms = (lifetime_ms / 45).min(2 * DAY_MS);
-
-    if left_ms <= critical_ms {
-        return Some(Critical);
-    }
-    (left_ms < expiry::warning_period_ms(lifetime_ms, longest_warning_ms)).then_some(Warning)
-}
-
-/// Nodes before 0.5.0 report no lifetimes. Most of their callers have 90 days, which must not be due after 30.
-pub(super) fn is_caller_due(status: &GatheredStatus, caller: &str, end: UnixMs, now: UnixMs) -> bool {
-    let knows_lifetimes = status.seal_statuses().all(|seal| !seal.certificates.is_empty());
-    let longest_ms = if knows_lifetimes { expiry::WARNING_MS_MAX } else { EXPIRES_SOON_MS };
-    judge_expiry(find_start_of_certificate(status, caller, end), end, longest_ms, now).is_some()
-}
-
 fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<CheckFinding> {
     // Nodes before 0.5.0 report only their first expiry.
     let first = [v1::CertificateValidity { expire_time: seal.certificate_expire_time, ..Default::default() }];
@@ -120,13 +94,6 @@ fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<C
         Some(severity.finding(message, fix).due_at(end))
     };
     all.iter().filter_map(find).collect()
-}
-
-/// The start of a caller's certificate, if a node remembers it.
-fn find_start_of_certificate(status: &GatheredStatus, caller: &str, end: UnixMs) -> Option<UnixMs> {
-    let mut known = status.seal_statuses().flat_map(|seal| &seal.caller_certificates);
-    let found = known.find(|one| one.name == caller && to_unix_ms(one.expire_time.as_ref()) == end)?;
-    Some(to_unix_ms(found.start_time.as_ref()))
 }
 
 /// Judges the newest certificate that each caller has used in the last day. Workloads are left out, because their mesh

@@ -1,8 +1,7 @@
 //! Warns before the cluster deletes key material: when a caller has been refused, and shortly before the deadline.
 
 use super::finding::Severity::{Critical, Note, Warning};
-use super::finding::{CheckFinding, FindingSubject};
-use super::keys::describe_due_time;
+use super::finding::{CheckFinding, FindingSubject, describe_due_time};
 use super::objects::describe_object;
 use crate::commands::audit::scan::scan;
 use crate::display::{

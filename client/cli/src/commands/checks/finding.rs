@@ -115,3 +115,12 @@ impl CheckResult {
 pub fn describe_expiry(time: UnixMs, now: UnixMs) -> String {
     format!("{} {}", if time > now { "expires" } else { "expired" }, format_relative(time, now))
 }
+
+pub(super) fn describe_due_time(due: UnixMs, now: UnixMs) -> String {
+    if due > now { format_relative(due, now) } else { "any time now".into() }
+}
+
+/// For a key that only a person can rotate, and that breaks the rule at `due`. Under a short rule, a new key must not warn at once.
+pub(super) fn choose_severity_before_breach(due: UnixMs, period_max_ms: u64, now: UnixMs) -> Severity {
+    if due.ms_since(now) <= EXPIRES_SOON_MS.min(period_max_ms / 2) { Severity::Warning } else { Severity::Note }
+}

@@ -1,7 +1,6 @@
 //! Finds the keys and KMIP objects that break a rule of the key policy. Nodes refuse new ones, so these are older than the rule, or
 //! only a person can rotate them.
 
-use super::finding::{EXPIRES_SOON_MS, Severity};
 use super::objects::{is_object_in_use, object_age_ms};
 use super::rotation_age::{RotationAge, rotation_age};
 use super::transit_move::is_convergent;
@@ -67,11 +66,6 @@ pub fn is_rotated_by_rule(key: &v1::Key) -> bool {
         && primary_version(key).is_some_and(|primary| primary.state() == v1::KeyVersionState::Enabled);
 
     key.algorithm() == v1::Algorithm::Aes256Gcm && is_only_here && encrypts && key.exempt_time.is_none()
-}
-
-/// For a key that only a person can rotate, and that breaks the rule at `due`. Under a short rule, a new key must not warn at once.
-pub(super) fn choose_severity_before_breach(due: UnixMs, period_max_ms: u64, now: UnixMs) -> Severity {
-    if due.ms_since(now) <= EXPIRES_SOON_MS.min(period_max_ms / 2) { Severity::Warning } else { Severity::Note }
 }
 
 /// A clause about the key.

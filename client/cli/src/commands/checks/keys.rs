@@ -2,10 +2,10 @@
 
 use super::destructions::{PendingDestruction, Refusals, search_refusals};
 use super::finding::Severity::{Critical, Note, Warning};
-use super::finding::{CheckFinding, CheckResult, FindingSubject};
+use super::finding::{CheckFinding, CheckResult, FindingSubject, choose_severity_before_breach, describe_due_time};
 use super::key_policy::{
-    RuleViolation, choose_severity_before_breach, describe_old_signer, find_key_violations, find_object_violations,
-    suggest_exemption_for_lookups, suggest_rotation, suggest_search_for_old_signers,
+    RuleViolation, describe_old_signer, find_key_violations, find_object_violations, suggest_exemption_for_lookups,
+    suggest_rotation, suggest_search_for_old_signers,
 };
 use super::nodes::on_host;
 use super::objects::{describe_object, find_old_object};
@@ -13,7 +13,7 @@ use super::rotation_age::rotation_age;
 use super::transit_move::{ImportTraces, explain_pause, find_imported_primary, is_convergent, is_rotation_paused};
 use crate::commands::key::{TenantAliases, describe_unreadable};
 use crate::commands::object::{TenantObjects, fetch_restorable_objects};
-use crate::display::{format_relative, name_with_aliases, pluralize, shell_quote, version_state_label};
+use crate::display::{name_with_aliases, pluralize, shell_quote, version_state_label};
 use crate::failure::Failure;
 use crate::key_rules::{self, fetch_cluster_rules};
 use crate::rights::read::OwnRights;
@@ -169,10 +169,6 @@ pub fn find_unreadable_records(node: &v1::NodeStatus) -> Option<CheckFinding> {
         );
         Critical.finding(message, on_host("sudo journalctl -u clavigerd", node.node))
     })
-}
-
-pub(super) fn describe_due_time(due: UnixMs, now: UnixMs) -> String {
-    if due > now { format_relative(due, now) } else { "any time now".into() }
 }
 
 fn describe_key(name: &str, aliases: &[String]) -> String {

@@ -1,9 +1,7 @@
 //! Checks for old KMIP keys.
 
-use super::finding::CheckFinding;
 use super::finding::Severity::{Note, Warning};
-use super::key_policy::choose_severity_before_breach;
-use super::keys::describe_due_time;
+use super::finding::{CheckFinding, choose_severity_before_breach, describe_due_time};
 use super::rotation_age::UNSCHEDULED_MS;
 use crate::commands::object::quote_names;
 use crate::display::{pluralize, shell_quote, to_unix_ms};

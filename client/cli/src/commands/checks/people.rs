@@ -1,7 +1,7 @@
 //! Finds custodians and administrators whose certificates are denied or expire. They call rarely, and only the audit log ties a
 //! certificate to a person.
 
-use super::certificates::{RENEW, is_caller_due};
+use super::certificate_expiry::{RENEW, is_caller_due};
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, FindingSubject, describe_expiry};
 use crate::commands::audit::logs::MergedLogs;

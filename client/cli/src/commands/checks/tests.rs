@@ -103,7 +103,7 @@ fn wrong_clock_is_named_and_a_slow_answer_is_no_offset() {
 fn certificate_is_judged_by_its_lifetime() {
     let judge = |lifetime_days: Option<u64>, hours_left: u64| {
         let end = NOW.plus_ms(hours_left * DAY_MS / 24);
-        certificates::judge_expiry(lifetime_days.map(|days| UnixMs(end.0 - days * DAY_MS)), end, 60 * DAY_MS, NOW)
+        certificate_expiry::judge_expiry(lifetime_days.map(|days| UnixMs(end.0 - days * DAY_MS)), end, 60 * DAY_MS, NOW)
     };
     assert_eq!([23, 3, 0].map(|hours| judge(Some(1), hours)), [None, Some(Warning), Some(Critical)]);
     assert_eq!([16, 13, 1].map(|days| judge(Some(90), days * 24)), [None, Some(Warning), Some(Critical)]);

@@ -1,12 +1,13 @@
 //! `claviger custodian`: commands for the holder of a share.
 
 use crate::backup_status::BackupGap;
-use crate::commands::custody::custodian_files::{self, DecryptedShare};
+pub use crate::commands::custody::custodian_files::CustodianFiles;
+use crate::commands::custody::custodian_files::{self, DecryptedShare, ShareFileArgs};
 use crate::commands::custody::offer_share::OfferOptions;
 use crate::commands::custody::recovery::ConsentOptions;
 use crate::commands::custody::rollback_check::RollbackArgs;
 use crate::commands::custody::{offer_share, openpgp, paper_backup, prove_share, recovery, reshare, transcripts};
-use crate::commands::status::{self, CallerShareStatus};
+use crate::commands::status;
 use crate::confirm::{confirm_only_if_interactive, is_interactive};
 use crate::display::parse_spoken_id;
 use crate::failure::Failure;
@@ -186,29 +187,6 @@ pub struct CustodianShowArgs {
     file: PathBuf,
 }
 
-/// A share with what opens it.
-#[derive(Args)]
-pub struct ShareFileArgs {
-    /// The custodian's share file, NAME.share [default: `share_file` in the configuration file].
-    #[arg(value_name = "SHARE_FILE")]
-    share: Option<PathBuf>,
-    /// The custodian's private file, NAME.custodian [default: `private_file` in the configuration file].
-    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
-    identity: Option<PathBuf>,
-}
-
-pub struct CustodianFiles {
-    pub share: PathBuf,
-    pub private: PathBuf,
-}
-
-impl ShareFileArgs {
-    pub fn resolve(&self, settings: &CliSettings) -> Result<CustodianFiles, Failure> {
-        let share = settings.share_file(self.share.as_deref())?;
-        Ok(CustodianFiles { share, private: settings.private_file(self.identity.as_deref())? })
-    }
-}
-
 /// Whether the command waits until the nodes are open.
 #[derive(Args)]
 pub struct StayArgs {
@@ -340,7 +318,7 @@ async fn verify_share_file(
     if *online {
         let client = settings.new_client()?;
         offer_share::check_caller_is_holder(&client, &opened)?;
-        check_share_is_current(&bring.share, &opened, status::fetch_caller_share_status(&client).await?)?;
+        offer_share::check_share_is_current(&bring.share, &opened, status::fetch_caller_share_status(&client).await?)?;
         check_holder_has_role(&client, &bring.share).await?;
         json["counts"] = json!(true);
         text += "it is the one that opens the cluster now\n";
@@ -436,66 +414,6 @@ fn check_share_was_dealt(
             .with_next_step("keep it, and tell the other custodians: it is a forgery"));
     }
     Ok(())
-}
-
-/// Refuses a share that does not open the cluster now.
-pub fn check_share_is_current(
-    path: &Path,
-    opened: &DecryptedShare,
-    CallerShareStatus { lineage, epoch, share: held }: CallerShareStatus,
-) -> Result<(), Failure> {
-    let file = &opened.file;
-    if lineage.is_some_and(|cluster_lineage| cluster_lineage != *file.context.lineage()) {
-        let theirs = spoken_fingerprint(file.context.lineage());
-        return Err(file_error(
-            path,
-            format!(
-                "is a share of cluster {} ({theirs}), but the nodes that were asked belong to another cluster",
-                file.cluster
-            ),
-        )
-        .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
-    }
-
-    if epoch == 0 {
-        return Err(file_error(
-            path,
-            "cannot be compared with its cluster, because the nodes that were asked are not initialized",
-        )
-        .with_next_step("keep it, and check --addr"));
-    }
-
-    if file.context.epoch() > epoch {
-        return Err(file_error(
-            path,
-            format!(
-                "does not open the cluster now: it is a new share, of epoch {}, and only shares of epoch {epoch} do",
-                file.context.epoch()
-            ),
-        )
-        .with_next_step(
-            "offer your old share, and keep both. `claviger custodian accept` proves the new one, and says if it was discarded; \
-             it opens the cluster once every holder has proven theirs",
-        ));
-    }
-
-    let held = held.ok_or_else(|| {
-        file_error(path, format!("cannot open the cluster: {} does not currently hold a share", file.holder))
-            .with_next_step("ask the administrators; keep the file until they have answered")
-    })?;
-    if held.checksum[..] == file.checksum.0 {
-        return Ok(());
-    }
-
-    let theirs = hex::encode(&held.checksum);
-    Err(file_error(
-        path,
-        format!("can no longer open the cluster: your share of the cluster is of epoch {epoch}, checksum {theirs}"),
-    )
-    .with_next_step(
-        "find the file with that checksum (`claviger custodian show FILE`), and do not destroy any other before you \
-         have it",
-    ))
 }
 
 pub fn share_json(file: &ShareFile) -> Value {

@@ -5,6 +5,7 @@ use crate::failure::Failure;
 use crate::files::{self, ReadableBy, file_error};
 use crate::output::warn;
 use crate::random;
+use crate::settings::CliSettings;
 use age::secrecy::ExposeSecret;
 use age::{armor::ArmoredReader, x25519};
 use claviger_client::v1;
@@ -33,6 +34,29 @@ const MESSAGE_BYTES_MAX: usize = 16_384;
 /// Longest plaintext in a share file, in bytes. Real ones are shorter.
 const PAYLOAD_BYTES_MAX: usize = 512;
 const THRESHOLD_MIN: u32 = 2;
+
+/// A share with what opens it.
+#[derive(clap::Args)]
+pub struct ShareFileArgs {
+    /// The custodian's share file, NAME.share [default: `share_file` in the configuration file].
+    #[arg(value_name = "SHARE_FILE")]
+    share: Option<PathBuf>,
+    /// The custodian's private file, NAME.custodian [default: `private_file` in the configuration file].
+    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
+    identity: Option<PathBuf>,
+}
+
+pub struct CustodianFiles {
+    pub share: PathBuf,
+    pub private: PathBuf,
+}
+
+impl ShareFileArgs {
+    pub fn resolve(&self, settings: &CliSettings) -> Result<CustodianFiles, Failure> {
+        let share = settings.share_file(self.share.as_deref())?;
+        Ok(CustodianFiles { share, private: settings.private_file(self.identity.as_deref())? })
+    }
+}
 
 pub struct CustodianPrivateKeys {
     /// The public keys.

@@ -2,16 +2,17 @@
 
 use crate::clock::now;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
-use crate::commands::custody::custodian::{CustodianFiles, check_share_is_current};
-use crate::commands::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
+use crate::commands::custody::custodian_files::{self, CustodianFiles, CustodianPrivateKeys, DecryptedShare};
 use crate::commands::custody::rollback_check::{ProvenClusterState, RollbackArgs};
-use crate::commands::status::{self, GatheredStatus};
+use crate::commands::status::{self, CallerShareStatus, GatheredStatus};
 use crate::display::{ceremony_json, ceremony_text, format_nodes};
 use crate::failure::Failure;
+use crate::files::file_error;
 use crate::output::{CommandReport, Printer, warn};
 use crate::random;
 use crate::settings::CliSettings;
 use claviger_client::{Client, Error, v1};
+use claviger_core::cluster::config_chain::spoken_fingerprint;
 use claviger_core::cluster::member_list::CustodianKeys;
 use claviger_core::codec::Canonical;
 use claviger_core::custody::ceremony::{CeremonyKey, PresenceProof, SignedCeremonyKey, UntrustedCeremony};
@@ -316,6 +317,66 @@ pub fn check_caller_is_holder(client: &Client, opened: &DecryptedShare) -> Resul
         Failure::new(format!("the share belongs to {holder}, but your certificate names {caller}"))
             .with_next_step("use the custodian's own certificate")
     })
+}
+
+/// Refuses a share that does not open the cluster now.
+pub fn check_share_is_current(
+    path: &Path,
+    opened: &DecryptedShare,
+    CallerShareStatus { lineage, epoch, share: held }: CallerShareStatus,
+) -> Result<(), Failure> {
+    let file = &opened.file;
+    if lineage.is_some_and(|cluster_lineage| cluster_lineage != *file.context.lineage()) {
+        let theirs = spoken_fingerprint(file.context.lineage());
+        return Err(file_error(
+            path,
+            format!(
+                "is a share of cluster {} ({theirs}), but the nodes that were asked belong to another cluster",
+                file.cluster
+            ),
+        )
+        .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
+    }
+
+    if epoch == 0 {
+        return Err(file_error(
+            path,
+            "cannot be compared with its cluster, because the nodes that were asked are not initialized",
+        )
+        .with_next_step("keep it, and check --addr"));
+    }
+
+    if file.context.epoch() > epoch {
+        return Err(file_error(
+            path,
+            format!(
+                "does not open the cluster now: it is a new share, of epoch {}, and only shares of epoch {epoch} do",
+                file.context.epoch()
+            ),
+        )
+        .with_next_step(
+            "offer your old share, and keep both. `claviger custodian accept` proves the new one, and says if it was discarded; \
+             it opens the cluster once every holder has proven theirs",
+        ));
+    }
+
+    let held = held.ok_or_else(|| {
+        file_error(path, format!("cannot open the cluster: {} does not currently hold a share", file.holder))
+            .with_next_step("ask the administrators; keep the file until they have answered")
+    })?;
+    if held.checksum[..] == file.checksum.0 {
+        return Ok(());
+    }
+
+    let theirs = hex::encode(&held.checksum);
+    Err(file_error(
+        path,
+        format!("can no longer open the cluster: your share of the cluster is of epoch {epoch}, checksum {theirs}"),
+    )
+    .with_next_step(
+        "find the file with that checksum (`claviger custodian show FILE`), and do not destroy any other before you \
+         have it",
+    ))
 }
 
 /// One attempt. The inner error says that the ceremony is over.

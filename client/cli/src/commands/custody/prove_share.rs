@@ -2,8 +2,7 @@
 
 use crate::clock;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
-use crate::commands::custody::custodian::ShareFileArgs;
-use crate::commands::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
+use crate::commands::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare, ShareFileArgs};
 use crate::commands::custody::offer_share::{self, check_caller_is_holder};
 use crate::commands::custody::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::display::format_timestamp;

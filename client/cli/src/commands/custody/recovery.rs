@@ -6,8 +6,7 @@ mod survivor;
 
 use crate::clock;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
-use crate::commands::custody::custodian::CustodianFiles;
-use crate::commands::custody::custodian_files::{self, DecryptedShare};
+use crate::commands::custody::custodian_files::{self, CustodianFiles, DecryptedShare};
 use crate::commands::custody::offer_share::{OfferOptions, check_caller_is_holder, offer_decrypted_share};
 use crate::confirm::{confirm_only_if_interactive, is_interactive};
 use crate::display::{format_expiry, format_nodes, format_timestamp, matches_typed_digest, signers_json, signers_text};
