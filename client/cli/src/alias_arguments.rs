@@ -64,6 +64,7 @@ async fn resolve_aliases(texts: Vec<String>, settings: &CliSettings) -> Option<B
     if names.is_empty() {
         return None;
     }
+
     let client = settings.new_client().ok()?;
     let rights = OwnRights::fetch(&client).await.ok()?;
 
@@ -92,7 +93,9 @@ fn list_key_arguments(words: &[String], settings: &CliSettings) -> Option<Vec<St
     let mut command = &Cli::command();
     let mut matches = &parse(words)?;
     // A custodian's KEY is an OpenPGP key.
-    matches.subcommand_name().filter(|name| *name != "custodian")?;
+    if matches.subcommand_name()? == "custodian" {
+        return None;
+    }
     while let Some((name, inner)) = matches.subcommand() {
         command = command.find_subcommand(name)?;
         matches = inner;
@@ -129,6 +132,7 @@ fn replace_key_argument(words: &mut Vec<String>, alias: &str, key: &str, setting
             *words = replaced;
         }
     }
+
     // The alias came from CLAVIGER_KEY or from the configuration file.
     if count(words, alias) > 0 {
         words.extend(["--key".to_owned(), key.to_owned()]);

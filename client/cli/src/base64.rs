@@ -11,6 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const LINE_BYTES: usize = 57;
 /// Bytes of text read at a time.
 const PIECE_BYTES: usize = 64 << 10;
+/// Four characters encode three bytes.
+const GROUP_SYMBOLS: usize = 4;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 pub fn encode_as_lines(bytes: &[u8]) -> Vec<u8> {
@@ -39,6 +41,7 @@ impl<W: AsyncWrite + Unpin> Encoder<W> {
                 count => self.written += count,
             }
         }
+
         self.lines.clear();
         self.written = 0;
         Poll::Ready(Ok(()))
@@ -48,10 +51,12 @@ impl<W: AsyncWrite + Unpin> Encoder<W> {
 impl<W: AsyncWrite + Unpin> AsyncWrite for Encoder<W> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
         ready!(self.poll_write_lines(cx))?;
+
         self.rest.extend_from_slice(bytes);
         let whole = self.rest.len() / LINE_BYTES * LINE_BYTES;
         self.lines = encode_as_lines(&self.rest[..whole]);
         self.rest.drain(..whole);
+
         Poll::Ready(Ok(bytes.len()))
     }
 
@@ -63,6 +68,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Encoder<W> {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let last = encode_as_lines(&std::mem::take(&mut self.rest));
         self.lines.extend(last);
+
         ready!(self.poll_write_lines(cx))?;
         Pin::new(&mut self.to).poll_shutdown(cx)
     }
@@ -84,8 +90,16 @@ pub struct Decoder<R> {
 
 impl<R: AsyncRead + Unpin> Decoder<R> {
     pub fn new(from: R) -> Self {
-        let (piece, symbols, decoded) = (vec![0; PIECE_BYTES], Vec::new(), Vec::new());
-        Decoder { from, piece, offset: 0, symbols, padded: false, decoded, taken: 0, ended: false }
+        Decoder {
+            from,
+            piece: vec![0; PIECE_BYTES],
+            offset: 0,
+            symbols: Vec::new(),
+            padded: false,
+            decoded: Vec::new(),
+            taken: 0,
+            ended: false,
+        }
     }
 
     fn decode_piece(&mut self, count: usize) -> Result<()> {
@@ -103,9 +117,11 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
                 }
             }
         }
+
         self.offset += count;
         self.ended = count == 0;
-        let whole = self.symbols.len() / 4 * 4;
+
+        let whole = self.symbols.len() / GROUP_SYMBOLS * GROUP_SYMBOLS;
         let ready = if self.ended { self.symbols.len() } else { whole };
         let decoded = BASE64_NOPAD.decode(&self.symbols[..ready]);
         self.decoded =
@@ -125,6 +141,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Decoder<R> {
             let count = piece.filled().len();
             this.decode_piece(count)?;
         }
+
         let count = to.remaining().min(this.decoded.len() - this.taken);
         to.put_slice(&this.decoded[this.taken..this.taken + count]);
         this.taken += count;

@@ -5,11 +5,13 @@ use claviger_client::CIPHERTEXT_EXTRA_BYTES;
 use claviger_core::keys::aws::split_blob;
 use claviger_core::name::KeyName;
 
-/// The first bytes of every ciphertext. The format follows; it is not checked here, because a newer node may know more formats.
+/// The first bytes of every ciphertext. The format that follows is not checked here: a newer node may know more formats.
 const MAGIC: &[u8] = b"CLAV";
 /// The same in Base64 and in hexadecimal.
 const MAGIC_BASE64: &[u8] = b"Q0xBV";
 const MAGIC_HEX: &[u8] = b"434c4156";
+/// The first bytes of a CiphertextBlob of the AWS API.
+const AWS_BLOB_MAGIC: &[u8] = b"CLAW";
 
 /// The first bytes of other files, what they are, and what to do with them.
 const FOREIGN_FORMATS: &[(&[u8], &str, &str)] = &[
@@ -35,12 +37,18 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     if head.is_empty() {
         return Err(failure("is empty: there is no ciphertext in it"));
     }
+
     if head.starts_with(MAGIC) {
-        let (bytes, least) = (head.len(), CIPHERTEXT_EXTRA_BYTES);
-        let cut = || failure(&format!("is cut off: it has {bytes} bytes, and a ciphertext has at least {least}"));
-        return if bytes < least { Err(cut().with_next_step("copy the whole file again")) } else { Ok(()) };
+        let bytes = head.len();
+        if bytes < CIPHERTEXT_EXTRA_BYTES {
+            let what =
+                format!("is cut off: it has {bytes} bytes, and a ciphertext has at least {CIPHERTEXT_EXTRA_BYTES}");
+            return Err(failure(&what).with_next_step("copy the whole file again"));
+        }
+        return Ok(());
     }
-    if head.starts_with(b"CLAW") {
+
+    if head.starts_with(AWS_BLOB_MAGIC) {
         return Err(match split_blob(head) {
             Some(_) => failure(
                 "is a CiphertextBlob of the AWS API: encrypt it again with AWS's ReEncrypt (`aws kms re-encrypt`)",
@@ -51,6 +59,7 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     if let Some((_, what, next)) = FOREIGN_FORMATS.iter().find(|(magic, ..)| head.starts_with(magic)) {
         return Err(failure(&format!("is not a Claviger ciphertext, but {what}")).with_next_step(*next));
     }
+
     let text = trim_text_start(head);
     if is_base64_ciphertext(head) {
         return Err(failure("is a ciphertext as Base64 text").with_next_step("add --base64"));
@@ -64,6 +73,7 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     if let Some(kind) = parse_armor_label(text) {
         return Err(failure(&format!("is not a Claviger ciphertext, but armored text: {kind}")));
     }
+
     Err(failure("is not a ciphertext from `claviger encrypt`"))
 }
 

@@ -7,10 +7,10 @@ use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
 ///
 /// `warning` is a sentence about what is at stake, `action` an infinitive: "retire node 2".
 pub fn confirm_or_require_yes_flag(warning: &str, action: &str) -> Result<(), Failure> {
-    match is_interactive() {
-        true => prompt_for_yes(warning, action),
-        false => Err(Failure::new(warning).with_next_step(format!("to {action} anyway, add --yes"))),
+    if !is_interactive() {
+        return Err(Failure::new(warning).with_next_step(format!("to {action} anyway, add --yes")));
     }
+    prompt_for_yes(warning, action)
 }
 
 /// Like [`confirm_or_require_yes_flag`], but proceeds if there is no terminal: scripts already used these commands before the prompt was
@@ -27,6 +27,7 @@ fn prompt_for_yes(warning: &str, action: &str) -> Result<(), Failure> {
     let mut out = stderr().lock();
     write!(out, "{warning}\nTo {action}, type yes: ")?;
     out.flush()?;
+
     let mut answer = String::new();
     stdin().lock().read_line(&mut answer)?;
     match answer.trim() {

@@ -79,10 +79,10 @@ pub fn pluralize_with_is_or_are(count: usize, noun: &str) -> String {
 /// not be able to inject commands.
 pub fn shell_quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:+=,".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace(char::is_control, "?").replace('\'', "'\\''")),
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
     }
+    format!("'{}'", word.replace(char::is_control, "?").replace('\'', "'\\''"))
 }
 
 /// Text that another caller chose, in quotes and with escapes if it could be taken for something else.
@@ -152,6 +152,7 @@ pub fn key_json(key: &v1::Key) -> Value {
             "last_old_signature_time": maybe(v.last_old_signature_time),
         })
     };
+
     let hsm_object = |object: &v1::HsmObject| {
         // For an attached object, only `GetKey` returns the ID and this flag.
         let exportable_under_wrap = (!object.id.is_empty()).then_some(object.exportable_under_wrap);
@@ -160,6 +161,7 @@ pub fn key_json(key: &v1::Key) -> Value {
             "exportable_under_wrap": exportable_under_wrap, "awaits_backup": object.awaits_backup,
         })
     };
+
     json!({
         "name": key.name, "id": hex::encode(&key.id), "algorithm": algorithm_label(key.algorithm), "state": key_state_label(key.state),
         "primary_version": key.primary_version, "min_decrypt_version": key.min_decrypt_version,
@@ -208,10 +210,12 @@ pub fn key_row(key: &v1::Key) -> Vec<String> {
         Algorithm::from_number(key.algorithm).is_some_and(|known| known.purposes().first() == Some(&Purpose::Sign));
     let verb = if signs { "verifies" } else { "decrypts" };
     let versions = format!("{} ({verb} from {})", key.primary_version, key.min_decrypt_version);
+
     // A key whose primary version does not work must not look healthy.
     let primary = primary_version(key).map(version_state_label).filter(|state| *state != "enabled");
     let state =
         primary.map_or(key_state_label(key.state).into(), |state| format!("version {} {state}", key.primary_version));
+
     vec![
         key.name.clone(),
         state,
@@ -231,9 +235,13 @@ pub fn format_key_hash(bytes: &[u8]) -> String {
 
 /// What an audit record is about, and what it changes or leads to: names, or the first digits of hashes.
 pub fn audit_record_subjects(record: &v1::AuditPage) -> [String; 2] {
-    let name_or_hash = |name: &String, hash: &String| match name.is_empty() {
-        true => hash.get(..16).map(|digits| format!("#{digits}")).unwrap_or_default(),
-        false => name.clone(),
+    const HASH_DIGITS_SHOWN: usize = 16;
+
+    let name_or_hash = |name: &String, hash: &String| {
+        if !name.is_empty() {
+            return name.clone();
+        }
+        hash.get(..HASH_DIGITS_SHOWN).map(|digits| format!("#{digits}")).unwrap_or_default()
     };
     [name_or_hash(&record.resource_name, &record.resource), name_or_hash(&record.destination_name, &record.destination)]
 }
@@ -265,7 +273,13 @@ pub fn join_short_names(identities: &[String]) -> String {
 }
 
 pub fn ceremony_json(ceremony: &v1::Ceremony) -> Value {
-    let share = |s: &v1::AcceptedShare| json!({ "index": s.index, "holder": s.holder, "bearer": s.bearer, "time": format_timestamp(s.time.as_ref()) });
+    let share = |share: &v1::AcceptedShare| {
+        json!({
+            "index": share.index, "holder": share.holder, "bearer": share.bearer,
+            "time": format_timestamp(share.time.as_ref()),
+        })
+    };
+
     json!({
         "id": hex::encode(&ceremony.id), "host": ceremony.host, "threshold": ceremony.threshold, "opener": ceremony.opener,
         "open_time": format_timestamp(ceremony.open_time.as_ref()), "expire_time": format_timestamp(ceremony.expire_time.as_ref()),
@@ -332,16 +346,15 @@ pub fn ceremony_text(ceremony: &v1::Ceremony) -> String {
     let id = hex::encode(&ceremony.id);
     let have = ceremony.accepted.len();
     let mut text = format!("ceremony {id}: {have} of {} shares, on node {}", ceremony.threshold, ceremony.host);
-    match ceremony.complete {
-        true => text += ": all that are needed have come",
-        false => {
-            let (until, left) = (
-                format_timestamp(ceremony.expire_time.as_ref()),
-                format_time_left(ceremony_expiry(ceremony), clock::now()),
-            );
-            text += &format!(", until {until} ({left})");
-        }
+
+    if ceremony.complete {
+        text += ": all that are needed have come";
+    } else {
+        let until = format_timestamp(ceremony.expire_time.as_ref());
+        let left = format_time_left(ceremony_expiry(ceremony), clock::now());
+        text += &format!(", until {until} ({left})");
     }
+
     for share in &ceremony.accepted {
         text += &format!("\n  share {} of {}, at {}", share.index, share.holder, format_timestamp(share.time.as_ref()));
     }

@@ -83,9 +83,8 @@ impl Failure {
     /// Rewrites the denial of a preparatory call, so that it names what `purpose` needs.
     #[must_use]
     pub fn reword_denial_for_operation(mut self, purpose: Operation) -> Self {
-        let (Some(caller), Some(denied)) = (self.metadata.get("caller"), self.metadata.get("operation")) else {
-            return self;
-        };
+        let Some(caller) = self.metadata.get("caller") else { return self };
+        let Some(denied) = self.metadata.get("operation") else { return self };
         if denied.starts_with(purpose.as_str()) {
             return self;
         }
@@ -97,7 +96,7 @@ impl Failure {
         self
     }
 
-    /// Replaces advice that a caller with a token cannot follow, or must not: a role gets all tokens of its identity refused.
+    /// Replaces advice that does not fit a caller with a token. For example, nodes refuse all tokens of an identity with a role.
     #[must_use]
     pub fn adapt_advice_to_token(self) -> Self {
         use AllowedCallers::*;
@@ -170,13 +169,13 @@ impl From<ConfigError> for Failure {
                 "name the nodes as --addr host:port,host:port, in CLAVIGER_ADDR, or as `addr` in the configuration file"
             }
             ConfigError::KeyTooOpen(path) => {
-                let advice = file_modes::advise_on_exposed_file(path);
+                let mut advice = file_modes::advise_on_exposed_file(path);
+                if cfg!(target_os = "linux") {
+                    advice += "; in Kubernetes, give its volume the defaultMode 0440";
+                }
                 return Failure::new(format!("{}: other users can read this private key", path.display()))
                     .with_reason("config")
-                    .with_next_step(match cfg!(target_os = "linux") {
-                        true => format!("{advice}; in Kubernetes, give its volume the defaultMode 0440"),
-                        false => advice,
-                    });
+                    .with_next_step(advice);
             }
             ConfigError::NoIdentity(_) => {
                 "issue another with `claviger cert issue`; `claviger cert show` shows what this one says"
@@ -185,6 +184,7 @@ impl From<ConfigError> for Failure {
                 "check --tls-ca, --tls-cert and --tls-key, or CLAVIGER_CA, CLAVIGER_CERT and CLAVIGER_KEY_FILE"
             }
         };
+
         Failure::new(cause.to_string()).with_reason("config").with_next_step(next)
     }
 }
@@ -338,6 +338,7 @@ fn refusal_with_next_step(message: String, reason: &str, detail: Option<Detail>)
         }
         _ => return Failure::new(message),
     };
+
     Failure::new(message).with_next_step(next)
 }
 
@@ -353,11 +354,6 @@ const OTHER_AUTHORITY_HINT: &str = "these nodes have certificates from another C
                                (CLAVIGER_CA) must belong to the same cluster";
 
 fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
-    let attempts = || {
-        // An address can be tried several times: show each outcome once.
-        let each: BTreeSet<String> = tried.iter().map(|t| format!("{} ({})", t.endpoint, t.outcome)).collect();
-        each.into_iter().collect::<Vec<_>>().join(", ")
-    };
     match why {
         Why::Sealed => Failure::sealed(
             message,
@@ -365,21 +361,7 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
              node with `claviger custodian offer SHARE_FILE --private-file FILE`",
         ),
         Why::NotFounded => Failure::sealed(message, NO_CLUSTER_HINT),
-        Why::Unreachable => {
-            let has_met = |detail| tried.iter().any(|attempt| attempt.detail() == Some(detail));
-            let how = match () {
-                () if has_met(Detail::NodeCertificateExpired) => EXPIRED_NODE_HINT,
-                () if has_met(Detail::OtherCa) => OTHER_AUTHORITY_HINT,
-                () if has_met(Detail::WrongPort) => WRONG_PORT_HINT,
-                () => UNREACHABLE_HINT,
-            };
-            let clock = match has_met(Detail::NodeCertificateNotYetValid) {
-                true => format!("correct this machine's clock if it is wrong: it says {}. Else ", clock::now()),
-                false => String::new(),
-            };
-            let tried = if tried.is_empty() { String::new() } else { format!("; tried {}", attempts()) };
-            Failure::new(message).with_next_step(format!("{clock}{how}{tried}"))
-        }
+        Why::Unreachable => Failure::new(message).with_next_step(advise_on_unreachable_nodes(tried)),
         Why::Leaving => Failure::new(message).with_next_step("name another node with --addr"),
         Why::Unknown => Failure::new(message).with_next_step("check whether it was done before you repeat it"),
         Why::NoQuorum => {
@@ -389,4 +371,30 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
             Failure::new(message).with_next_step("try again, or allow more time with --deadline-ms")
         }
     }
+}
+
+fn advise_on_unreachable_nodes(tried: &[Tried]) -> String {
+    let has_met = |detail| tried.iter().any(|attempt| attempt.detail() == Some(detail));
+
+    let mut advice = String::new();
+    if has_met(Detail::NodeCertificateNotYetValid) {
+        advice += &format!("correct this machine's clock if it is wrong: it says {}. Else ", clock::now());
+    }
+    advice += if has_met(Detail::NodeCertificateExpired) {
+        EXPIRED_NODE_HINT
+    } else if has_met(Detail::OtherCa) {
+        OTHER_AUTHORITY_HINT
+    } else if has_met(Detail::WrongPort) {
+        WRONG_PORT_HINT
+    } else {
+        UNREACHABLE_HINT
+    };
+
+    if !tried.is_empty() {
+        // An address can be tried several times: show each outcome once.
+        let outcomes: BTreeSet<String> =
+            tried.iter().map(|one| format!("{} ({})", one.endpoint, one.outcome)).collect();
+        advice += &format!("; tried {}", Vec::from_iter(outcomes).join(", "));
+    }
+    advice
 }

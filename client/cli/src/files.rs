@@ -102,6 +102,7 @@ impl TempFile {
             ReadableBy::Owner => os::create_private_file(&temp_path),
             ReadableBy::Anyone => File::create_new(&temp_path),
         };
+
         let file = created.map_err(|e| file_error(&path, e))?;
         Ok((file, TempFile { path, temp_path: Some(temp_path), readers }))
     }
@@ -237,8 +238,9 @@ pub fn rename_to_backup(path: &Path) -> Result<Option<PathBuf>, Failure> {
     if path.symlink_metadata().is_err() {
         return Ok(None);
     }
-    let kept = (1..).map(|n| PathBuf::from(format!("{}.old-{n}", path.display())));
-    let kept = kept.into_iter().find(|kept| kept.symlink_metadata().is_err());
+
+    let mut candidates = (1..).map(|n| PathBuf::from(format!("{}.old-{n}", path.display())));
+    let kept = candidates.find(|kept| kept.symlink_metadata().is_err());
     let kept = kept.ok_or_else(|| file_error(path, "cannot be renamed"))?;
     fs::rename(path, &kept).map_err(|e| file_error(path, e))?;
     Ok(Some(kept))

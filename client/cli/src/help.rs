@@ -67,8 +67,10 @@ Examples:
 
 /// Replaces clap's single list of commands with one list for each group.
 pub fn group_commands(root: Command) -> Command {
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
+
     let mut template = String::from("{about}\n\n{usage-heading} {usage}\n\n");
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     for (heading, names) in GROUPS {
         template += &format!("{header}{heading}:{header:#}\n");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
@@ -77,6 +79,7 @@ pub fn group_commands(root: Command) -> Command {
         }
         template.push('\n');
     }
+
     template += &format!("{header}Options:{header:#}\n{{options}}{{after-help}}");
     root.help_template(template)
 }

@@ -27,6 +27,7 @@ impl InputSource {
             let input = Box::new(tokio::fs::File::from_std(duplicate_stream(std::io::stdin())?));
             return Ok(InputSource { name: "the standard input".into(), input, bytes: None });
         };
+
         let file = std::fs::File::open(path).map_err(|e| files::file_error(path, e))?;
         let known = file.metadata().map_err(|e| files::file_error(path, e))?;
         let bytes = known.is_file().then_some(known.len());
@@ -46,6 +47,7 @@ impl InputSource {
                 Err(e) => return Err(Failure::new(format!("{}: {e}", self.name))),
             }
         }
+
         head.truncate(filled);
         Ok(head)
     }

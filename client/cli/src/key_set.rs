@@ -21,6 +21,7 @@ pub async fn read(file: &Path) -> Result<String, Failure> {
         return Err(Failure::new("the keys must be in a file, not in an argument")
             .with_next_step("name the file, or give `-` and send the keys to the standard input"));
     }
+
     let mut source = InputSource::open(Some(file))?;
     let bytes = source.read_up_to(FILE_BYTES_MAX + 1).await?;
     extract_keys(&bytes)
@@ -44,6 +45,7 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
         }
         _ => {}
     }
+
     // The parser's own message could quote a secret.
     let json: Value = serde_json::from_slice(text).map_err(|error| {
         Failure::new(format!("is not JSON, or is cut off: line {}, column {}", error.line(), error.column()))
@@ -63,6 +65,7 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
             }
         };
     };
+
     // Nodes refuse these too, but a secret should not leave this machine. Some issuers publish these members empty.
     let is_filled = |member: &Value| !member.is_null() && member.as_str() != Some("");
     if keys.iter().any(|key| is_filled(&key["d"]) || is_filled(&key["k"])) {
@@ -71,11 +74,15 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
     if keys.is_empty() {
         return refuse("holds no keys", "check the command that fetches the keys");
     }
+
     let mut keys = keys.clone();
     if json!({ "keys": keys }).to_string().len() > KEY_SET_BYTES_MAX {
         // Nodes do not read the certificates, which are most of a set.
-        keys.iter_mut().filter_map(Value::as_object_mut).for_each(|key| drop(key.remove("x5c")));
+        for key in keys.iter_mut().filter_map(Value::as_object_mut) {
+            key.remove("x5c");
+        }
     }
+
     let set = json!({ "keys": keys }).to_string();
     if set.len() > KEY_SET_BYTES_MAX {
         return Err(Failure::new("has more than 64 KiB of keys, the limit of a key set"));
@@ -93,10 +100,12 @@ pub fn describe_keys(set: &str) -> Vec<String> {
             "EC" => &["crv", "kty", "x", "y"],
             _ => &["crv", "kty", "x"],
         };
+
         let required: BTreeMap<&str, &Value> = members.iter().map(|name| (*name, &key[*name])).collect();
         let digest = sha256(&[json!(required).to_string().as_bytes()]);
         format!("key {kid}: {kty}, thumbprint {}", BASE64URL_NOPAD.encode(&digest.0))
     };
+
     set["keys"].as_array().into_iter().flatten().map(describe).collect()
 }
 

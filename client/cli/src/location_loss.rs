@@ -94,6 +94,7 @@ impl LocationLoss<'_> {
             ),
             LossEffect::OnlyBackupsRemain => "all programs stop, and only a backup brings the keys back".to_owned(),
         };
+
         format!("If {} is lost, {outcome}.", self.location)
     }
 }

@@ -94,6 +94,7 @@ fn print_usage_error(usage: &clap::Error) -> ExitCode {
             .with_reason("usage")
             .print(OutputFormat::Json);
     }
+
     let _ = usage.print(); // ignored: there is no other place to report it
     if is_help_or_version { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -106,6 +107,7 @@ fn output_format_for_usage_error() -> OutputFormat {
         let joined = words.iter().find_map(|word| word.strip_prefix(option)?.strip_prefix('=').map(str::to_owned));
         separate.or(joined).or_else(|| std::env::var(variable).ok().filter(|value| !value.is_empty()))
     };
+
     let global = GlobalArgs { config: value("--config", "CLAVIGER_CONFIG").map(Into::into), ..GlobalArgs::default() };
     match value("--output", "CLAVIGER_OUTPUT") {
         Some(word) => OutputFormat::from_str(&word, false).unwrap_or_default(),
@@ -118,6 +120,7 @@ fn run_command_and_print_result(cli: Cli) -> ExitCode {
         Ok(settings) => settings,
         Err(failure) => return report_bad_settings(&cli, failure.with_reason("config")),
     };
+
     if settings.output == OutputFormat::Csv && !cli.verb.supports_csv() {
         let failure = Failure::new("only `claviger audit search` writes CSV");
         return failure.with_next_step("use --output json or --output table").print(settings.output);
@@ -126,15 +129,19 @@ fn run_command_and_print_result(cli: Cli) -> ExitCode {
         let failure = Failure::new("this command is about the whole cluster, and cannot be limited to a tenant");
         return failure.with_reason("usage").with_next_step("leave out --tenant").print(settings.output);
     }
-    let (out, purpose) = (Printer::new(settings.output), intended_operation::for_verb(&cli.verb));
+
+    let out = Printer::new(settings.output);
+    let purpose = intended_operation::for_verb(&cli.verb);
     let result = dispatch(cli.verb, &settings, &out).and_then(|report| out.print(&report).map(|()| report.exit));
     let failure = match (result, purpose) {
         (Ok(exit), _) => return ExitCode::from(exit),
         (Err(failure), Some(purpose)) => failure.reword_denial_for_operation(purpose),
         (Err(failure), None) => failure,
     };
+
     let has_token = matches!(settings.token_path(), Ok(Some(_)));
-    if has_token { failure.adapt_advice_to_token() } else { failure }.print(settings.output)
+    let failure = if has_token { failure.adapt_advice_to_token() } else { failure };
+    failure.print(settings.output)
 }
 
 /// A scheduled `doctor` must not fail unnoticed.
@@ -161,6 +168,7 @@ fn dispatch(verb: Verb, settings: &CliSettings, out: &Printer) -> Result<Command
         output::warn(&resolved.describe_aliases());
         run_verb(verb, settings, out).await
     });
+
     // Do not wait for a pending read of standard input: it may never end.
     runtime.shutdown_background();
     report

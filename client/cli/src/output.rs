@@ -64,7 +64,8 @@ pub fn warn(line: &str) {
 
 /// Asks a person, who must type yes. None without a terminal: programs are never asked.
 pub fn prompt_yes_or_no(question: &str) -> Option<bool> {
-    let (stdin, mut stderr) = (std::io::stdin(), std::io::stderr());
+    let stdin = std::io::stdin();
+    let mut stderr = std::io::stderr();
     if !stdin.is_terminal() || !stderr.is_terminal() {
         return None;
     }
@@ -122,6 +123,7 @@ pub fn format_table(head: &[&str], rows: &[Vec<String>]) -> String {
             *width = (*width).max(cell.chars().count());
         }
     }
+
     let line = |cells: &mut dyn Iterator<Item = &str>| {
         let padded: Vec<String> = cells.zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
         padded.join("  ").trim_end().to_owned()

@@ -3,19 +3,32 @@
 use prost_types::Duration;
 use serde::{Deserialize, Deserializer, de};
 
-const UNITS: [(char, &str, i64); 4] =
-    [('d', "day", 86_400), ('h', "hour", 3_600), ('m', "minute", 60), ('s', "second", 1)];
+#[derive(Clone, Copy)]
+struct PeriodUnit {
+    letter: char,
+    word: &'static str,
+    seconds: i64,
+}
+
+const DAY: PeriodUnit = PeriodUnit { letter: 'd', word: "day", seconds: 86_400 };
+const HOUR: PeriodUnit = PeriodUnit { letter: 'h', word: "hour", seconds: 3_600 };
+const MINUTE: PeriodUnit = PeriodUnit { letter: 'm', word: "minute", seconds: 60 };
+const SECOND: PeriodUnit = PeriodUnit { letter: 's', word: "second", seconds: 1 };
 
 /// Reads `90` and `90d` as days, also `36h` and `5s`.
 pub fn parse(text: &str) -> Result<Duration, String> {
     // Not `m`: people would mean months.
-    let with_unit = UNITS
-        .iter()
-        .filter(|unit| unit.0 != 'm')
-        .find_map(|(letter, _, seconds)| Some((text.strip_suffix(*letter)?, *seconds)));
-    let (count, unit) = with_unit.unwrap_or((text, UNITS[0].2));
-    let count: u32 = count.parse().map_err(|_| "write a number of days, such as 90, or hours, such as 36h")?;
-    Ok(Duration { seconds: i64::from(count) * unit, nanos: 0 })
+    parse_with_units(text, &[DAY, HOUR, SECOND], DAY)
+        .ok_or_else(|| "write a number of days, such as 90, or hours, such as 36h".into())
+}
+
+/// Reads a number, followed by the letter of one of `units`. A number alone has the unit `default`.
+fn parse_with_units(text: &str, units: &[PeriodUnit], default: PeriodUnit) -> Option<Duration> {
+    let with_unit = units.iter().find_map(|unit| Some((text.strip_suffix(unit.letter)?, *unit)));
+    let (count, unit) = with_unit.unwrap_or((text, default));
+
+    let count: u32 = count.parse().ok()?;
+    Some(Duration { seconds: i64::from(count) * unit.seconds, nanos: 0 })
 }
 
 /// The same, and `never` as 0.
@@ -25,8 +38,9 @@ pub fn parse_or_never(text: &str) -> Result<Duration, String> {
 
 /// In the largest unit that divides it: "90 days".
 pub fn to_text(period: Duration) -> String {
-    let (_, word, unit) = UNITS.into_iter().find(|(.., unit)| period.seconds % unit == 0).unwrap_or(UNITS[3]);
-    format!("{} {word}{}", period.seconds / unit, if period.seconds == unit { "" } else { "s" })
+    let unit = [DAY, HOUR, MINUTE].into_iter().find(|unit| period.seconds % unit.seconds == 0).unwrap_or(SECOND);
+    let count = period.seconds / unit.seconds;
+    format!("{count} {}{}", unit.word, if count == 1 { "" } else { "s" })
 }
 
 /// Rounded up to a unit that people read at a glance.
@@ -42,10 +56,8 @@ pub fn to_rounded_text(period: Duration) -> String {
 
 /// Reads `12` and `12h` as hours, also `30m` and `10s`.
 pub fn parse_hours(text: &str) -> Result<Duration, String> {
-    let with_unit = UNITS[1..].iter().find_map(|(letter, _, seconds)| Some((text.strip_suffix(*letter)?, *seconds)));
-    let (count, unit) = with_unit.unwrap_or((text, UNITS[1].2));
-    let count: u32 = count.parse().map_err(|_| "write a whole number of hours, such as 12, or minutes, such as 30m")?;
-    Ok(Duration { seconds: i64::from(count) * unit, nanos: 0 })
+    parse_with_units(text, &[HOUR, MINUTE, SECOND], HOUR)
+        .ok_or_else(|| "write a whole number of hours, such as 12, or minutes, such as 30m".into())
 }
 
 pub fn to_seconds(period: Option<Duration>) -> Option<i64> {

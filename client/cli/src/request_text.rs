@@ -15,11 +15,13 @@ pub fn format_request_body(operation: Operation, body: &[u8]) -> Result<String, 
         Failure::new("this release of claviger does not know every field of the call, so it cannot show all of it")
             .with_next_step("install the nodes' release of claviger on this machine")
     };
+
     let pool = DescriptorPool::decode(DESCRIPTOR_SET).map_err(|_| unreadable())?;
     let (service, method) = operation.rpc_path().split_once('/').ok_or_else(unreadable)?;
     let service = pool.get_service_by_name(service).ok_or_else(unreadable)?;
     let descriptor = service.methods().find(|one| one.name() == method).ok_or_else(unreadable)?.input();
     let message = DynamicMessage::decode(descriptor, body).map_err(|_| unreadable())?;
+
     let mut lines = Vec::new();
     append_field_lines(&message, "    ", &mut lines).ok_or_else(unreadable)?;
     Ok(lines.join("\n"))
@@ -30,6 +32,7 @@ fn append_field_lines(message: &DynamicMessage, margin: &str, lines: &mut Vec<St
     if message.unknown_fields().next().is_some() {
         return None;
     }
+
     for (field, value) in message.fields() {
         if let Value::Map(entries) = value {
             let value_field = field.kind().as_message()?.map_entry_value_field();
@@ -41,6 +44,7 @@ fn append_field_lines(message: &DynamicMessage, margin: &str, lines: &mut Vec<St
             lines.extend(rows);
             continue;
         }
+
         let all = match value {
             Value::List(all) => &all[..],
             one => std::slice::from_ref(one),
@@ -55,6 +59,7 @@ fn append_field_lines(message: &DynamicMessage, margin: &str, lines: &mut Vec<St
             }
         }
     }
+
     Some(())
 }
 
@@ -87,6 +92,7 @@ pub fn fingerprint_lines(operation: Operation, body: &[u8]) -> String {
         }
         _ => None,
     };
+
     let key = line.and_then(|line| line.parse::<SshPublicKey>().ok());
     key.map(|key| format!("\n    fingerprint: {}", key.fingerprint())).unwrap_or_default()
 }

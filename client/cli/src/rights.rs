@@ -58,7 +58,8 @@ impl Right {
 
     /// True if both allow the same use of at least one key.
     pub fn overlaps(&self, other: &Right) -> bool {
-        let (Right::Key(usage, ours), Right::Key(other_usage, theirs)) = (self, other) else { return false };
+        let Right::Key(usage, ours) = self else { return false };
+        let Right::Key(other_usage, theirs) = other else { return false };
         usage == other_usage && (resource_covers(ours, theirs) || resource_covers(theirs, ours))
     }
 }
@@ -169,6 +170,7 @@ impl GranteeRights {
         let mut rights: RightSet =
             role.kinds().filter(|kind| *kind != v1::RoleKind::KeyUser).map(Right::Role).collect();
         let stored_order = role.keys.iter().map(|grant| grant.key.clone()).collect();
+
         for mut grant in role.keys {
             let resource = std::mem::take(&mut grant.key);
             let allowed = flags_by_use_mut(&mut grant).into_iter().filter(|(_, flag)| **flag);
@@ -190,9 +192,12 @@ impl GranteeRights {
     pub fn to_role(&self) -> v1::Role {
         let key_grant = |(resource, uses): (&str, Vec<GrantUse>)| {
             let mut grant = v1::KeyGrant { key: resource.into(), ..Default::default() };
-            flags_by_use_mut(&mut grant).into_iter().for_each(|(usage, flag)| *flag = uses.contains(&usage));
+            for (usage, flag) in flags_by_use_mut(&mut grant) {
+                *flag = uses.contains(&usage);
+            }
             grant
         };
+
         v1::Role {
             identity: self.grantee.clone(),
             kinds: self.kinds().map(i32::from).collect(),
@@ -255,10 +260,12 @@ impl GranteeRights {
             }
             json
         };
+
         let mut grants: Vec<_> = self.grants().into_iter().collect();
         grants.sort_by_key(|(resource, _)| {
             self.stored_order.iter().position(|one| one == resource).unwrap_or(usize::MAX)
         });
+
         json!({
             "identity": self.grantee, "kinds": self.kinds().map(role_label).collect::<Vec<_>>(),
             "keys": grants.into_iter().map(grant_json).collect::<Vec<_>>(), "revision": self.revision,

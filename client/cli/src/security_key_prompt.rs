@@ -17,6 +17,7 @@ pub fn show_and_sign_call(key: Option<&Path>, call: &Unconfirmed) -> Result<Vec<
     let operation = Operation::from_rpc_path(&call.rpc).ok_or("this release of claviger does not know the call")?;
     let fields = format_request_body(operation, &call.request).map_err(|failure| failure.message)?;
     let fields = fields + &fingerprint_lines(operation, &call.request);
+
     let shown = fields.lines().filter(|line| !line.trim_start().starts_with("request_id:"));
     let shown: String = shown.flat_map(|line| "\n".chars().chain(line.chars().take(LINE_CHARS_MAX))).collect();
     warn(&format!("{} needs the PIN and a touch of your security key{shown}", operation.as_str()));
@@ -27,15 +28,18 @@ pub fn show_and_sign_call(key: Option<&Path>, call: &Unconfirmed) -> Result<Vec<
 pub fn sign_with_ssh_keygen(key: Option<&Path>, message: &str) -> Result<Vec<u8>, String> {
     let key = key.ok_or("no security key is named: give --security-key FILE")?;
     fs::metadata(key).map_err(|error| format!("your security key's file {}: {error}", key.display()))?;
+
     // The message is in a file, because ssh-keygen asks for the PIN only if its standard input is a terminal.
     let folder = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let statement = folder.path().join("statement");
     fs::write(&statement, message).map_err(|error| format!("{}: {error}", statement.display()))?;
+
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", "claviger", "-f"]).arg(key).arg(&statement);
     // An agent cannot ask for a PIN at this terminal.
     command.env_remove("SSH_AUTH_SOCK").stdin(terminal_stdin()).stdout(stderr());
     let ended = command.status().map_err(|error| format!("ssh-keygen of OpenSSH 8.4 or newer is needed: {error}"))?;
+
     let armored = fs::read(statement.with_extension("sig")).ok().filter(|_| ended.success());
     let signature = armored.and_then(|armored| pem::parse(armored).ok()).map(pem::Pem::into_contents);
     signature.ok_or_else(|| {

@@ -67,23 +67,22 @@ impl CliSettings {
     pub fn load(global: &GlobalArgs) -> Result<Self, Failure> {
         let stored = match &global.config {
             Some(path) => read_config_file(path)?,
-            None => default_config_path()
-                .filter(|path| path.exists())
-                .map(|path| read_config_file(&path))
-                .transpose()?
-                .unwrap_or_default(),
+            None => match default_config_path() {
+                Some(path) if path.exists() => read_config_file(&path)?,
+                _ => CliConfigFile::default(),
+            },
         };
+
         let deadline_ms = global.deadline_ms.or(stored.deadline_ms);
         if deadline_ms.is_some_and(|ms| ms == 0 || ms > DEADLINE_MS_MAX) {
             return Err(Failure::new("a deadline is 1 to 600000 milliseconds"));
         }
+
         let typed_tenant = global.tenant.as_deref().filter(|_| global.is_tenant_typed);
+        let stored_addr = stored.addr.map(|addr| addr.as_str().map_or_else(|| addr.to_string(), str::to_owned));
         Ok(CliSettings {
             output: global.output.or(stored.output).unwrap_or_default(),
-            addr: global
-                .addr
-                .clone()
-                .or(stored.addr.map(|addr| addr.as_str().map_or_else(|| addr.to_string(), str::to_owned))),
+            addr: global.addr.clone().or(stored_addr),
             ca: expand_home(&global.ca)?.or(stored.ca),
             cert: expand_home(&global.cert)?.or(stored.cert),
             key_file: expand_home(&global.key_file)?.or(stored.key_file),
@@ -163,18 +162,22 @@ impl CliSettings {
         })?;
         let ca = require_path(&self.ca, "--tls-ca", "CLAVIGER_CA", "ca")?;
         let deadline = self.deadline_ms.map(Duration::from_millis).or(default_deadline);
+
         if let Some(token_file) = self.token_path()? {
             let mut config = TokenConfig::new(endpoints, ca, token_file);
-            (config.domain, config.deadline) = (self.domain.clone(), deadline.unwrap_or(config.deadline));
+            config.domain = self.domain.clone();
+            config.deadline = deadline.unwrap_or(config.deadline);
             let next = "check --token-file and --tls-ca, or CLAVIGER_TOKEN_FILE and CLAVIGER_CA";
             return Client::with_token(&config).map_err(|error| Failure::from(error).with_next_step(next));
         }
+
         let files = Files {
             ca,
             cert: self.certificate_path()?,
             key: require_path(&self.key_file, "--tls-key", "CLAVIGER_KEY_FILE", "key_file")?,
         };
         crate::x509::warn_if_expiring(&files.cert);
+
         let mut config = Config::new(endpoints, files);
         config.domain = self.domain.clone();
         config.deadline = deadline.unwrap_or(config.deadline);
@@ -214,6 +217,7 @@ impl CliSettings {
             Failure::new(format!("the key's name: {bad}"))
                 .with_next_step("use a name such as `invoices` or `tenants/acme/keys/invoices`")
         };
+
         if given.contains('/') {
             return given.parse().map_err(bad);
         }
@@ -270,6 +274,7 @@ fn expand_home(given: &Option<PathBuf>) -> Result<Option<PathBuf>, Failure> {
 fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
     let text = files::read_text(path, CONFIG_BYTES_MAX)?;
     let mut stored: CliConfigFile = toml::from_str(&text).map_err(|e| toml_error_with_location(path, &text, &e))?;
+
     let folder = path.parent().unwrap_or(Path::new(""));
     let CliConfigFile { ca, cert, key_file, token_file, security_key, share_file, private_file, .. } = &mut stored;
     for file in [ca, cert, key_file, token_file, security_key, share_file, private_file].into_iter().flatten() {
@@ -282,8 +287,9 @@ fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
 /// `file:line: error`, with the name of the key.
 pub fn toml_error_with_location(path: &Path, text: &str, error: &toml::de::Error) -> Failure {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-    let (line, key) =
-        (before.matches('\n').count() + 1, error.span().and_then(|span| toml_key_at_offset(text, span.start)));
+    let line = before.matches('\n').count() + 1;
+    let key = error.span().and_then(|span| toml_key_at_offset(text, span.start));
+
     // A missing field is reported at the start of its table, where another key may be.
     let key = key
         .filter(|_| !error.message().starts_with("missing field"))

@@ -71,15 +71,14 @@ async fn suggest_similar_tenant(client: &Client, typed: &str) -> String {
 
 /// The short names of all tenants that have keys or objects, sorted.
 pub async fn list_all_tenants(client: &Client) -> Result<Vec<String>, Failure> {
-    let (mut names, mut token) = (Vec::new(), bytes::Bytes::new());
+    let mut names = Vec::new();
+    let mut token = bytes::Bytes::new();
+
     loop {
         let page = client.list_tenants(token).await?;
-        names.extend(
-            page.names
-                .iter()
-                .chain(&page.names_with_only_objects)
-                .map(|name| name.strip_prefix("tenants/").unwrap_or(name).to_owned()),
-        );
+        let full_names = page.names.iter().chain(&page.names_with_only_objects);
+        names.extend(full_names.map(|name| name.strip_prefix("tenants/").unwrap_or(name).to_owned()));
+
         token = page.next_page_token;
         if token.is_empty() {
             names.sort();

@@ -76,10 +76,14 @@ pub fn parse_certificate(der: &[u8]) -> Option<CertificateFacts> {
 /// Tells the user, once in a command, that their certificate is about to expire. The client reports an expired or unreadable one.
 pub fn warn_if_expiring(file: &Path) {
     static WARNED: Once = Once::new();
-    let (Ok(chain), now) = (read_certificates(file), clock::now().0) else { return };
-    let (from, until) = (chain[0].not_before, chain[0].not_after);
-    if now < until.0 && expiry::is_renewal_due(from.0, until.0, now) {
-        let next = match chain[0].uris.first().map(|uri| uri.parse()) {
+
+    let Ok(chain) = read_certificates(file) else { return };
+    let own = &chain[0];
+    let until = own.not_after;
+    let now = clock::now().0;
+
+    if now < until.0 && expiry::is_renewal_due(own.not_before.0, until.0, now) {
+        let next = match own.uris.first().map(|uri| uri.parse()) {
             Some(Ok(SpiffeId::Workload(_))) => "its issuer should have renewed it by now",
             _ => "have it renewed: `claviger cert renew`",
         };

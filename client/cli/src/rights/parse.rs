@@ -35,9 +35,10 @@ pub fn warn_if_claviger_is_mistyped(uri: &str) {
 pub fn parse_rights(words: &[String], settings: &CliSettings) -> Result<RightSet, Failure> {
     let mut rights = RightSet::new();
     for word in words {
-        match word.contains('=') {
-            true => rights.extend(parse_key_grant(word, settings)?),
-            false => _ = rights.insert(parse_role(word).map_err(|_| unknown_right_error(word))?),
+        if word.contains('=') {
+            rights.extend(parse_key_grant(word, settings)?);
+        } else {
+            rights.insert(parse_role(word).map_err(|_| unknown_right_error(word))?);
         }
     }
     Ok(rights)
@@ -65,6 +66,7 @@ pub fn parse_key_grant(text: &str, settings: &CliSettings) -> Result<RightSet, F
     let bad =
         || hint_if_file(text, Failure::new(format!("{text:?} gives no right to a key")).with_next_step(USES_HINT));
     let (key, words) = text.rsplit_once('=').ok_or_else(bad)?;
+
     let mut uses = Vec::new();
     for word in words.split(',') {
         uses.push(GrantUse::from_label(word).filter(|usage| !uses.contains(usage)).ok_or_else(bad)?);
@@ -72,10 +74,9 @@ pub fn parse_key_grant(text: &str, settings: &CliSettings) -> Result<RightSet, F
     if uses.iter().any(|usage| usage.is_for_objects()) && !key.ends_with("/objects/*") {
         return Err(bad().with_next_step("for the objects of KMIP clients, write --objects TENANT=RIGHTS"));
     }
-    let resource = match key.contains('/') {
-        true => key.to_owned(),
-        false => format!("tenants/{}/keys/{key}", settings.default_tenant()?),
-    };
+
+    let resource =
+        if key.contains('/') { key.to_owned() } else { format!("tenants/{}/keys/{key}", settings.default_tenant()?) };
     if uses.contains(&GrantUse::Administer) && !resource.ends_with("/keys/*") {
         return Err(Failure::new(format!("{text:?}: `administer` is a right to a whole tenant"))
             .with_next_step("write --tenant TENANT '*=administer'"));
@@ -84,6 +85,7 @@ pub fn parse_key_grant(text: &str, settings: &CliSettings) -> Result<RightSet, F
         Failure::new(format!("{text:?}: {invalid}"))
             .with_next_step("name keys as invoices, 'orders-*', '*' or tenants/acme/keys/invoices")
     })?;
+
     Ok(uses.into_iter().map(|usage| Right::Key(usage, resource.clone())).collect())
 }
 
@@ -93,10 +95,7 @@ fn unknown_right_error(word: &str) -> Failure {
 }
 
 fn hint_if_file(word: &str, failure: Failure) -> Failure {
-    match Path::new(word).exists() {
-        true => failure.with_next_step(format!("{word:?} is a file: {QUOTE_HINT}")),
-        false => failure,
-    }
+    if Path::new(word).exists() { failure.with_next_step(format!("{word:?} is a file: {QUOTE_HINT}")) } else { failure }
 }
 
 #[cfg(test)]

@@ -89,8 +89,8 @@ impl OwnRights {
         self.choose_tenants(settings, self.may_change_roles())
     }
 
-    /// A variable or a configuration file may name a tenant only to shorten the names of keys, so they hide nothing from a caller
-    /// who may see all tenants.
+    /// Only `--tenant` limits a caller who may see all tenants. A variable or a configuration file may name a tenant just to
+    /// shorten the names of keys.
     fn choose_tenants(&self, settings: &CliSettings, may_all: bool) -> Result<Option<BTreeSet<String>>, Failure> {
         let administered = self.administered_tenants();
         Ok(match settings.tenant_option() {
@@ -138,8 +138,10 @@ impl RightsWithPatterns {
             let own = fetch_role_or_empty(client, &uri).await?;
             return Ok(RightsWithPatterns { own, patterns: Vec::new(), revision: client.revision() });
         }
+
         let (all, revision) = list_grants(client, tenants, &uri).await?;
         let mut found = RightsWithPatterns::split(&uri, all.into_values().collect(), revision);
+
         let role = match tenants {
             None if found.own.rights.iter().any(Right::fits_in_role_message) => {
                 fetch_role_or_empty(client, &uri).await?
@@ -176,8 +178,10 @@ pub async fn list_grantees_in_stored_order(
     if tenants.is_some() && caller.has_grant_calls() {
         return list_grants(client, tenants, "").await.map(|(all, revision)| (all.into_values().collect(), revision));
     }
+
     let roles = list_roles_until(client, |_| false).await?;
     let mut grants = if caller.has_grant_calls() { list_grants(client, None, "").await?.0 } else { BTreeMap::new() };
+
     let join = |role: GranteeRights| match grants.remove(&role.grantee) {
         Some(grants) => join_role_and_grants(role, &grants),
         None => role,
@@ -200,7 +204,9 @@ pub async fn list_grants(
     tenants: Option<&BTreeSet<String>>,
     grantee: &str,
 ) -> Result<(BTreeMap<String, GranteeRights>, u64), Failure> {
-    let (mut all, mut revision) = (BTreeMap::new(), 0);
+    let mut all = BTreeMap::new();
+    let mut revision = 0;
+
     for tenant in tenants.cloned().unwrap_or_else(|| [String::new()].into()) {
         let mut request =
             v1::ListGrantsRequest { tenant, grantee: grantee.into(), page_size: PAGE_SIZE, ..Default::default() };
@@ -211,7 +217,9 @@ pub async fn list_grants(
                     all.entry(one.grantee.clone()).or_insert_with(|| GranteeRights::without_rights(&one.grantee));
                 entry.rights.extend(one.rights);
             }
-            (request.page_token, revision) = (page.next_page_token, page.revision);
+
+            request.page_token = page.next_page_token;
+            revision = page.revision;
             if request.page_token.is_empty() {
                 break;
             }
@@ -255,6 +263,7 @@ pub async fn fetch_role_or_empty(client: &Client, uri: &str) -> Result<GranteeRi
 pub async fn fetch_denied_certificates(client: &Client) -> Result<(Vec<v1::DeniedCertificate>, u64), Failure> {
     let v1::ListDeniedCertificatesResponse { key_hashes, revision, mut certificates } =
         client.denied_certificates().await?;
+
     // Nodes of 0.2.0 send only the hashes.
     if certificates.is_empty() {
         certificates
