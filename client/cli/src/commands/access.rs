@@ -166,7 +166,9 @@ async fn fetch_plan(
         plan.add_unlisted_tenants(&state, directory);
     }
 
-    plan.warnings.iter().for_each(|warning| warn(warning));
+    for warning in &plan.warnings {
+        warn(warning);
+    }
     Ok(plan)
 }
 

@@ -78,7 +78,7 @@ Examples:
   claviger approval policy --approvals 2 --operation CreateJoinTicket --without CreateCredential
   claviger approval policy --none";
 
-/// Feature level 7 adds these to the policy. Commands that were written before it do not name them, and must not remove them.
+/// Feature level 7 adds these to the policy. Older scripts do not name them, and must not remove them by accident.
 const KEPT_OPERATIONS: [Operation; 2] = [Operation::CreateCredential, Operation::SetIssuer];
 
 /// Longest description of a call in the list, in characters.
@@ -159,22 +159,7 @@ fn parse_kept_operation(word: &str) -> Result<Operation, String> {
 pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     match verb {
         ApprovalVerb::List => list(settings).await,
-        ApprovalVerb::Show(call) => {
-            let (request, response) = find_request(&call.id, settings).await?;
-            let (good, mut json) =
-                (verified_approvers(&request.pending, &request.approvals, &response), request.to_json());
-            json["verified"] = json!(good);
-            let signatures = match (good.is_empty(), request.approvals.is_empty()) {
-                (false, _) => format!("good: {}", good.join(", ")),
-                (true, true) => "none".to_owned(),
-                (true, false) if response.proof.is_none() => {
-                    "not verified: that needs the role administrator, auditor or custodian".to_owned()
-                }
-                (true, false) => "cannot be verified: the custodians have changed since".to_owned(),
-            };
-            let text = request.to_text()? + &request.fetch_credential_line(settings).await?;
-            Ok(CommandReport::new(json, format!("{text}\nsignatures   {signatures}")))
-        }
+        ApprovalVerb::Show(call) => show(&call.id, settings).await,
         ApprovalVerb::Sign(args) => sign::run(&args, settings, out).await,
         ApprovalVerb::Withdraw(call) => {
             let revision = settings.new_client()?.withdraw_request(call.id.0).await?.revision;
@@ -187,6 +172,27 @@ pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> R
         ApprovalVerb::Policy(args) if !args.add.is_empty() => add_to_policy(&args.add, &settings.new_client()?).await,
         ApprovalVerb::Policy(args) => set_policy(&args, settings).await,
     }
+}
+
+async fn show(id: &RequestId, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (request, response) = find_request(id, settings).await?;
+    let verified = verified_approvers(&request.pending, &request.approvals, &response);
+
+    let mut json = request.to_json();
+    json["verified"] = json!(verified);
+
+    let signatures = if !verified.is_empty() {
+        format!("good: {}", verified.join(", "))
+    } else if request.approvals.is_empty() {
+        "none".to_owned()
+    } else if response.proof.is_none() {
+        "not verified: that needs the role administrator, auditor or custodian".to_owned()
+    } else {
+        "cannot be verified: the custodians have changed since".to_owned()
+    };
+
+    let text = request.to_text()? + &request.fetch_credential_line(settings).await?;
+    Ok(CommandReport::new(json, format!("{text}\nsignatures   {signatures}")))
 }
 
 /// A call that waits for approvals, or was carried out.
@@ -203,6 +209,7 @@ impl ParsedApprovalRequest {
     fn from_proto(message: v1::ApprovalRequest) -> Result<ParsedApprovalRequest, Failure> {
         let pending = PendingApproval::from_bytes(&message.petition)
             .map_err(|_| Failure::new("this release of claviger cannot read a call that the node sent"))?;
+
         Ok(ParsedApprovalRequest {
             pending,
             approvals: message.approvals,
@@ -224,7 +231,14 @@ impl ParsedApprovalRequest {
 
     fn to_json(&self) -> serde_json::Value {
         let PendingApproval { lineage, generation, requester, operation, body, expires, .. } = &self.pending;
-        let approval = |one: &v1::Approval| json!({ "custodian": one.custodian, "signature": hex::encode(&one.signature), "time": format_timestamp(one.time.as_ref()) });
+        let approval = |one: &v1::Approval| {
+            json!({
+                "custodian": one.custodian,
+                "signature": hex::encode(&one.signature),
+                "time": format_timestamp(one.time.as_ref()),
+            })
+        };
+
         json!({
             "request": self.pending.approval_id().to_string(), "operation": operation.as_str(), "requester": requester.to_string(),
             "lineage": lineage.to_string(), "generation": generation,
@@ -259,9 +273,11 @@ impl ParsedApprovalRequest {
         let enough = self.done_time.is_none()
             && self.required_approvals > 0
             && self.approvals.len() >= self.required_approvals as usize;
-        let next =
-            || format!("\nThe call has all approvals. Tell {} to run the command again.", self.pending.requester);
-        enough.then(next).unwrap_or_default()
+        if !enough {
+            return String::new();
+        }
+
+        format!("\nThe call has all approvals. Tell {} to run the command again.", self.pending.requester)
     }
 
     /// For `AllowCertificate`: what its hash stands for, if the caller may list credentials.
@@ -269,6 +285,7 @@ impl ParsedApprovalRequest {
         if self.pending.operation != Operation::AllowCertificate {
             return Ok(String::new());
         }
+
         let hash = v1::AllowCertificateRequest::decode(&self.pending.body[..]).unwrap_or_default().key_hash;
         let all = credential::fetch_all_if_permitted(&settings.new_client()?).await;
         Ok(all
@@ -279,17 +296,22 @@ impl ParsedApprovalRequest {
     /// Shows the whole call, so that custodians know what they sign.
     pub fn to_text(&self) -> Result<String, Failure> {
         let PendingApproval { lineage, requester, operation, body, expires, .. } = &self.pending;
+
         let approved: Vec<&str> = self.approvals.iter().map(|one| one.custodian.as_str()).collect();
         let approved = if approved.is_empty() { "no custodian yet".to_owned() } else { approved.join(", ") };
+
+        let mut details = format_request_body(*operation, body)?;
+        details += &fingerprint_lines(*operation, body);
+        details += &consequences_note(*operation, body);
+        if let Some(subjects) = self.describe_replaced_issuer() {
+            details += &format!("\nsubjects     {subjects}");
+        }
+
         Ok(format!(
-            "request      {}\nasked by     {requester}\ncall         {}\n{}\nuntil        {}\nlineage      {lineage}\n\
+            "request      {}\nasked by     {requester}\ncall         {}\n{details}\nuntil        {}\nlineage      {lineage}\n\
              state        {}\napproved by  {approved}",
             self.pending.approval_id(),
             operation.as_str(),
-            format_request_body(*operation, body)?
-                + &fingerprint_lines(*operation, body)
-                + &consequences_note(*operation, body)
-                + &self.describe_replaced_issuer().map(|text| format!("\nsubjects     {text}")).unwrap_or_default(),
             format_expiry(*expires),
             self.state_text(),
         ))
@@ -305,12 +327,15 @@ pub struct ApprovalRequestList {
 
 impl ApprovalRequestList {
     pub async fn fetch(client: &Client) -> Result<ApprovalRequestList, Failure> {
-        let (mut calls, mut token) = (Vec::new(), bytes::Bytes::new());
+        let mut calls = Vec::new();
+        let mut token = bytes::Bytes::new();
+
         loop {
             let mut page = client.approvals(token).await?;
             for one in std::mem::take(&mut page.requests) {
                 calls.push(ParsedApprovalRequest::from_proto(one)?);
             }
+
             if page.next_page_token.is_empty() {
                 calls.sort_by_key(|one| (one.required_approvals == 0, Reverse(one.pending.expires)));
                 return Ok(ApprovalRequestList { calls, last_page: page });
@@ -338,14 +363,13 @@ const ALWAYS_REQUIRED_TEXT: &str = "`key export`, `operator slot require`, `oper
                       `security-key require --off`, loosening the key policy, and removing one of the last slots, always need approvals";
 
 pub fn policy_text(policy: &v1::ApprovalPolicy) -> String {
-    match policy.operations.is_empty() {
-        true => format!("the policy lists no calls; {ALWAYS_REQUIRED_TEXT}"),
-        false => format!(
-            "each call of {} needs {}; {ALWAYS_REQUIRED_TEXT}",
-            policy.operations.join(", "),
-            pluralize(policy.approvals, "approval")
-        ),
+    if policy.operations.is_empty() {
+        return format!("the policy lists no calls; {ALWAYS_REQUIRED_TEXT}");
     }
+
+    let operations = policy.operations.join(", ");
+    let approvals = pluralize(policy.approvals, "approval");
+    format!("each call of {operations} needs {approvals}; {ALWAYS_REQUIRED_TEXT}")
 }
 
 fn policy_json(policy: &v1::ApprovalPolicy) -> serde_json::Value {
@@ -354,8 +378,10 @@ fn policy_json(policy: &v1::ApprovalPolicy) -> serde_json::Value {
 
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let approvals = ApprovalRequestList::fetch(&settings.new_client()?).await?;
-    let (policy, all) = (approvals.policy(), approvals.calls);
+    let policy = approvals.policy();
+    let all = approvals.calls;
     let what = policy_text(&policy);
+
     let row = |one: &ParsedApprovalRequest| {
         let PendingApproval { requester, operation, expires, .. } = &one.pending;
         let number = one.pending.approval_id().to_string();
@@ -369,12 +395,12 @@ async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
         ]
     };
     let rows = all.iter().map(row).collect::<Vec<_>>();
-    let text = match rows.is_empty() {
-        true => format!("no call waits for approvals\n\npolicy: {what}"),
-        false => {
-            format!("{what}\n\n{}", format_table(&["request", "call", "about", "state", "asked by", "until"], &rows))
-        }
+    let text = if rows.is_empty() {
+        format!("no call waits for approvals\n\npolicy: {what}")
+    } else {
+        format!("{what}\n\n{}", format_table(&["request", "call", "about", "state", "asked by", "until"], &rows))
     };
+
     let json = json!({
         "policy": policy_json(&policy),
         "requests": all.iter().map(ParsedApprovalRequest::to_json).collect::<Vec<_>>(),
@@ -388,6 +414,7 @@ async fn find_request(
 ) -> Result<(ParsedApprovalRequest, v1::ListApprovalsResponse), Failure> {
     let ApprovalRequestList { calls: all, last_page: response } =
         ApprovalRequestList::fetch(&settings.new_client()?).await?;
+
     let found = all.into_iter().find(|one| one.pending.approval_id() == *id);
     let none = || {
         Failure::new("no pending request has that number")
@@ -396,8 +423,8 @@ async fn find_request(
     Ok((found.ok_or_else(none)?, response))
 }
 
-/// Custodians whose signatures on this call are valid. The keys are those of the custodians that the config chain named
-/// when the call was made: they may have been replaced since.
+/// Custodians whose signatures on this call are valid. Uses the custodians' keys from the time of the call, as the config
+/// chain names them: the custodians may have been replaced since.
 fn verified_approvers(
     pending: &PendingApproval,
     approvals: &[v1::Approval],
@@ -407,18 +434,18 @@ fn verified_approvers(
     let custodians =
         cluster.and_then(|cluster| cluster.custodians_with_digest(pending.custodians, &response.custodians));
     let holders = custodians.map_or_else(Vec::new, |all| all.holders);
+
+    // Nodes store the requester's own signature only when custodians appoint an administrator.
+    let verify = if pending.operation == Operation::SetRole { Approval::is_signed_by } else { Approval::is_valid_for };
     let good = |one: &&v1::Approval| {
-        let read = one.custodian.parse().ok().zip(one.signature[..].try_into().ok());
-        read.is_some_and(|(custodian, signature)| {
-            // The signature does not cover the time and the certificate.
-            let (time, key) = (UnixMs(0), KeyHash([0; 32]));
-            let approval = Approval { custodian, signature: Signature(signature), time, key };
-            // Nodes store the requester's own signature only when custodians appoint an administrator.
-            let verify =
-                if pending.operation == Operation::SetRole { Approval::is_signed_by } else { Approval::is_valid_for };
-            holders.iter().any(|holder| verify(&approval, pending, &holder.keys))
-        })
+        let Ok(custodian) = one.custodian.parse() else { return false };
+        let Ok(signature) = one.signature[..].try_into() else { return false };
+
+        // The signature does not cover the time and the certificate.
+        let approval = Approval { custodian, signature: Signature(signature), time: UnixMs(0), key: KeyHash([0; 32]) };
+        holders.iter().any(|holder| verify(&approval, pending, &holder.keys))
     };
+
     approvals.iter().filter(good).map(|one| one.custodian.clone()).collect()
 }
 
@@ -431,6 +458,7 @@ async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<Command
             operation.as_str()
         )));
     }
+
     let client = settings.new_client()?;
     let mut operations: Vec<String> = args.operations.iter().map(|operation| operation.as_str().to_owned()).collect();
     if !args.none {
@@ -440,6 +468,7 @@ async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<Command
             KEPT_OPERATIONS.iter().filter(|one| !args.operations.contains(one) && !args.without.contains(one));
         operations.extend(unnamed.map(|one| one.as_str().to_owned()).filter(|name| adds_both || before.contains(name)));
     }
+
     // The API requires a number even if the policy lists no calls.
     store_policy(v1::ApprovalPolicy { approvals: args.approvals.unwrap_or(1), operations }, &client).await
 }
@@ -448,17 +477,18 @@ async fn add_to_policy(added: &[Operation], client: &Client) -> Result<CommandRe
     let mut policy = client.approvals(Default::default()).await?.policy.unwrap_or_default();
     if policy.operations.is_empty() {
         let seal = client.seal_status().await?;
-        let default =
-            ApprovalPolicy::default_for_new_cluster(seal.threshold.try_into().unwrap_or(u8::MAX), seal.shares as usize);
-        let default =
-            default.ok_or_else(|| Failure::new("this cluster has no custodians who could approve requests"))?;
+        let threshold = seal.threshold.try_into().unwrap_or(u8::MAX);
+        let default = ApprovalPolicy::default_for_new_cluster(threshold, seal.shares as usize)
+            .ok_or_else(|| Failure::new("this cluster has no custodians who could approve requests"))?;
         policy.approvals = default.required_approvals().into();
     }
+
     for name in added.iter().map(|operation| operation.as_str().to_owned()) {
         if !policy.operations.contains(&name) {
             policy.operations.push(name);
         }
     }
+
     store_policy(policy, client).await
 }
 

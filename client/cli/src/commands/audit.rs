@@ -99,7 +99,9 @@ fn verify_log_files(args: &VerifyArgs) -> Result<CommandReport, Failure> {
     let signer = signer_key(args)?;
     let known = args.snapshot.as_deref().map(|path| head_from_snapshot(path, &signer)).transpose()?;
     let sought = known.map_or(0, |head| head.number);
-    let (mut reader, mut removals) = (AuditLogReader::new(signer, args.lineage).with_sought_record(sought), Vec::new());
+
+    let mut reader = AuditLogReader::new(signer, args.lineage).with_sought_record(sought);
+    let mut removals = Vec::new();
     for (nth, path) in args.files.iter().enumerate() {
         if nth > 0 {
             reader.begin_next_file().map_err(|broken| file_error(&args.files[nth - 1], broken))?;
@@ -107,10 +109,12 @@ fn verify_log_files(args: &VerifyArgs) -> Result<CommandReport, Failure> {
         feed_file_and_collect_removals(&mut reader, path, &mut removals)?;
     }
     let summary = reader.finish();
+
     if let Some(head) = &known {
         check_contains_head(&summary, head)?;
     }
     let coverage = check_signed_coverage(&summary, args.first, &removals)?;
+
     let mut report = CommandReport::new(summary_json(&summary, &coverage), summary_text(&summary, &coverage));
     if let Some(head) = known {
         report.text += &format!("the newest record that the snapshot knows is in the files: {}\n", head.number);
@@ -133,7 +137,9 @@ fn head_from_snapshot(path: &Path, signer: &VerifyingKey) -> Result<AuditLogHead
 
 /// Checks that the files hold the newest record that the snapshot knows.
 fn check_contains_head(summary: &AuditLogSummary, known: &AuditLogHead) -> Result<(), Failure> {
-    let (number, last) = (known.number, summary.first + summary.records.saturating_sub(1));
+    let number = known.number;
+    let last = summary.first + summary.records.saturating_sub(1);
+
     match summary.sought_hash {
         Some(hash) if hash == known.hash => Ok(()),
         Some(_) => Err(Failure::new(format!(
@@ -155,8 +161,12 @@ fn check_contains_head(summary: &AuditLogSummary, known: &AuditLogHead) -> Resul
     }
 }
 
-/// The number of a record that reports a removal of old records, and how many records were removed by then.
-type Removal = (u64, u64);
+/// A record that reports a removal of old records.
+struct Removal {
+    record_number: u64,
+    /// How many records had been removed by then, in total.
+    removed_count: u64,
+}
 
 /// Records that a signed head covers.
 struct SignedCoverage {
@@ -179,8 +189,9 @@ fn check_signed_coverage(
         let failure = Failure::new("the node has signed none of these records, so anyone could have written them");
         failure.with_next_step("name the newer files, too: a node signs its log every second while it is open")
     })?;
-    let signed = removals.iter().filter(|(record, _)| *record <= head.head.number);
-    let removed = signed.map(|(_, gone)| *gone).max().unwrap_or(0);
+
+    let signed = removals.iter().filter(|removal| removal.record_number <= head.head.number);
+    let removed = signed.map(|removal| removal.removed_count).max().unwrap_or(0);
     let first = first.max(removed + 1);
     if begins > first {
         let missing = Failure::new(format!(
@@ -192,6 +203,7 @@ fn check_signed_coverage(
              with --first {begins}"
         )));
     }
+
     let records = head.head.number + 1 - begins;
     Ok(SignedCoverage { head, removed, records, uncovered: summary.records - records })
 }
@@ -214,11 +226,13 @@ fn feed_file_and_collect_removals(
 ) -> Result<(), Failure> {
     let mut file = std::fs::File::open(path).map_err(|e| file_error(path, e))?;
     let mut chunk = vec![0; CHUNK_BYTES];
+
     loop {
         let count = file.read(&mut chunk).map_err(|e| file_error(path, e))?;
         if count == 0 {
             return Ok(());
         }
+
         let broken = |broken| {
             if path.extension().is_some_and(|extension| COMPRESSED_EXTENSIONS.iter().any(|known| extension == *known)) {
                 return file_error(path, "is compressed")
@@ -229,7 +243,7 @@ fn feed_file_and_collect_removals(
         };
         let mut each = |record: AuditRecord| {
             if record.outcome == OutcomeCode::Removed {
-                removals.push((record.number, record.count));
+                removals.push(Removal { record_number: record.number, removed_count: record.count });
             }
         };
         reader.feed(&chunk[..count], &mut each).map_err(broken)?;
@@ -255,6 +269,7 @@ fn summary_text(summary: &AuditLogSummary, coverage: &SignedCoverage) -> String 
         "good: records {} to {number}, none missing, none changed; signed by node {node} at {time}\n",
         summary.first
     );
+
     if coverage.removed > 0 {
         text += &format!(
             "the node removed records 1 to {}: they exceeded its `keep_days` or `keep_bytes`\n",

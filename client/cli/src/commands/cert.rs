@@ -215,21 +215,26 @@ pub fn run(verb: CertVerb) -> Result<CommandReport, Failure> {
 }
 
 fn create_ca(args: &CreateCaArgs) -> Result<CommandReport, Failure> {
-    let (certificate_file, key_file) = (args.out.join("ca.crt"), args.out.join("ca.key"));
+    let certificate_file = args.out.join("ca.crt");
+    let key_file = args.out.join("ca.key");
     files::refuse_existing(&[&certificate_file, &key_file], args.force)?;
+
     let mut params = base_params(&args.authority_name(), now_s() + args.days * DAY_S);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
     let key = generate_key(match args.algorithm {
         None | Some(CertAlgorithm::Ed25519) => &PKCS_ED25519,
         Some(CertAlgorithm::P256) => &PKCS_ECDSA_P256_SHA256,
         Some(CertAlgorithm::Rsa3072) => &PKCS_RSA_SHA256,
     })?;
     let certificate = params.self_signed(&key).map_err(generation_error)?;
+
     files::create_private_dir(&args.out)?;
     back_up_key_and_certificate(&certificate_file, &key_file)?;
     write_private_key(&key_file, &key)?;
     files::write_atomically(&certificate_file, certificate.pem().as_bytes(), ReadableBy::Anyone)?;
+
     let mut report = certificate_report(&certificate_file, Some(&key_file), certificate.der())?;
     if args.algorithm.is_none() {
         report.text += PEERS_ONLY_NOTE;
@@ -238,9 +243,10 @@ fn create_ca(args: &CreateCaArgs) -> Result<CommandReport, Failure> {
 }
 
 fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
-    let (certificate_file, key_file) = (append_extension(&args.out, "crt"), append_extension(&args.out, "key"));
-    let new: &[&Path] =
-        if args.key.is_some() || args.csr.is_some() { &[&certificate_file] } else { &[&certificate_file, &key_file] };
+    let certificate_file = append_extension(&args.out, "crt");
+    let key_file = append_extension(&args.out, "key");
+    let brings_key = args.key.is_some() || args.csr.is_some();
+    let new: &[&Path] = if brings_key { &[&certificate_file] } else { &[&certificate_file, &key_file] };
     files::refuse_existing(new, args.force).map_err(|exists| {
         exists.with_next_step(format!(
             "renew it with `claviger cert renew {} --ca {}`; or choose another place, or replace it with --force",
@@ -248,16 +254,19 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
             args.ca.display()
         ))
     })?;
+
     let identity = identity_from_args(args)?;
     let replaced = x509::read_certificates(&certificate_file).ok().map(|mut all| all.swap_remove(0));
     // A node's key is its identity in the cluster: the node cannot start with another one.
     let is_same_node = kind_of(&identity) == Some(IdentityKind::Node)
         && replaced.as_ref().is_none_or(|old| old.uris == [identity.to_string()]);
-    let keeps_key = is_same_node && new.len() == 2 && key_file.exists() && !args.new_key;
+    let keeps_key = is_same_node && !brings_key && key_file.exists() && !args.new_key;
+
     let (issuer, authority) = load_certificate_authority(&args.ca)?;
     let hosts: Vec<Host> = args.dns.iter().cloned().chain(args.ip.iter().copied().map(Host::Address)).collect();
-    let leaf =
-        leaf_params(&identity, &hosts, compute_not_after_s(args.days, default_lifetime_s(&identity), &authority)?)?;
+    let until_s = compute_not_after_s(args.days, default_lifetime_s(&identity), &authority)?;
+    let leaf = leaf_params(&identity, &hosts, until_s)?;
+
     let request = args.csr.as_deref().map(SigningRequest::read_and_verify).transpose()?;
     let (certificate, made_key) = match &request {
         Some(request) => (leaf.signed_by(&request.public_key, &issuer), None),
@@ -305,8 +314,8 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         ));
     }
 
-    let mut report =
-        certificate_report(&certificate_file, (made_key.is_some() || keeps_key).then_some(&key_file), &der)?;
+    let shown_key_file = (made_key.is_some() || keeps_key).then_some(&key_file);
+    let mut report = certificate_report(&certificate_file, shown_key_file, &der)?;
     if request.is_some() {
         // The requester chose this text, so JSON's quoting keeps it away from the terminal.
         report.text += &format!("subject      {}\n", report.json["subject"]);
@@ -326,18 +335,18 @@ fn back_up_key_and_certificate(certificate_file: &Path, key_file: &Path) -> Resu
     if !key_file.exists() {
         return Ok(());
     }
+
     let names = |number: u64| [certificate_file, key_file].map(|file| append_extension(file, &format!("old-{number}")));
     let is_free = |copies: &[PathBuf; 2]| copies.iter().all(|copy| copy.symlink_metadata().is_err());
     let [certificate_copy, key_copy] =
         (1..).map(names).find(is_free).expect("a folder has fewer files than there are numbers");
+
     files::write_atomically(&key_copy, &files::read_file_up_to(key_file, PEM_BYTES_MAX)?, ReadableBy::Owner)?;
     if certificate_file.exists() {
-        files::write_atomically(
-            &certificate_copy,
-            &files::read_file_up_to(certificate_file, PEM_BYTES_MAX)?,
-            ReadableBy::Anyone,
-        )?;
+        let certificate = files::read_file_up_to(certificate_file, PEM_BYTES_MAX)?;
+        files::write_atomically(&certificate_copy, &certificate, ReadableBy::Anyone)?;
     }
+
     output::warn(&format!("{} is replaced; the old key is now in {}", key_file.display(), key_copy.display()));
     Ok(())
 }
@@ -354,6 +363,7 @@ fn identity_from_args(args: &IssueArgs) -> Result<SpiffeId, Failure> {
         (None, ..) => return Err(Failure::new("name the certificate's owner: --uri, or --domain, --kind and --name")),
     };
     crate::rights::parse::warn_if_claviger_is_mistyped(&identity.to_string());
+
     let is_number = |name: &str| name.parse::<u64>().is_ok_and(|n| n > 0 && n.to_string() == name);
     match &identity {
         SpiffeId::Claviger(Identity { kind: IdentityKind::Node, name, .. }) if !is_number(name.as_str()) => {
@@ -377,6 +387,7 @@ fn leaf_params(identity: &SpiffeId, hosts: &[Host], until_s: u64) -> Result<Cert
         SpiffeId::Workload(_) => "workload".to_owned(),
     };
     let mut params = base_params(&common_name, until_s);
+
     let text = |t: &str| t.try_into().map_err(|_| Failure::new("a DNS name is plain ASCII"));
     params.subject_alt_names = vec![SanType::URI(text(&identity.to_string())?)];
     for host in hosts {
@@ -385,6 +396,7 @@ fn leaf_params(identity: &SpiffeId, hosts: &[Host], until_s: u64) -> Result<Cert
             Host::Address(address) => SanType::IpAddress(*address),
         });
     }
+
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if kind_of(identity) == Some(IdentityKind::Node) {
@@ -399,9 +411,11 @@ fn base_params(name: &str, until_s: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
+
     let mut serial = random::fresh_random_bytes::<16>().into_bytes();
     serial[0] = serial[0] & 0x7f | 0x40; // positive, and always of 16 bytes
     params.serial_number = Some(SerialNumber::from_slice(&serial));
+
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + Duration::from_secs(now_s().saturating_sub(SKEW_S));
     params.not_after = epoch + Duration::from_secs(until_s);
@@ -412,11 +426,12 @@ fn default_lifetime_s(owner: &SpiffeId) -> u64 {
     DAY_S * if kind_of(owner) == Some(IdentityKind::Custodian) { CUSTODIAN_DAYS } else { ISSUE_DAYS }
 }
 
-/// The end of validity, in seconds since 1970: after `days`, or else after `default_s`; never after that of the
-/// authority.
+/// The end of validity, in seconds since 1970: after `days`, or else after `default_s`. It is never later than the CA's
+/// expiry.
 fn compute_not_after_s(days: Option<u64>, default_s: u64, authority: &CertificateFacts) -> Result<u64, Failure> {
     let ends = authority.not_after.0 / 1_000;
     let left = ends.saturating_sub(now_s());
+
     match days {
         _ if left == 0 => {
             Err(Failure::new("the CA has expired").with_next_step("make a new one with `claviger cert create-ca`"))
@@ -434,25 +449,29 @@ fn compute_not_after_s(days: Option<u64>, default_s: u64, authority: &Certificat
 
 /// Reads the authority in a folder, and checks that its key and its certificate match.
 fn load_certificate_authority(folder: &Path) -> Result<(rcgen::Issuer<'static, KeyPair>, CertificateFacts), Failure> {
-    let (certificate_file, key_file) = (folder.join("ca.crt"), folder.join("ca.key"));
+    let certificate_file = folder.join("ca.crt");
+    let key_file = folder.join("ca.key");
     let text = files::read_text(&certificate_file, PEM_BYTES_MAX)?;
     let facts = x509::read_certificates(&certificate_file)?.swap_remove(0);
     if !facts.authority {
         return Err(files::file_error(&certificate_file, "is not the certificate of a CA"));
     }
+
     let key = read_private_key(&key_file)?;
     if rcgen::PublicKeyData::der_bytes(&key) != facts.public_key {
         return Err(files::file_error(&key_file, "is not the key of ca.crt"));
     }
+
     let issuer =
         Issuer::from_ca_cert_pem(&text, key).map_err(|_| files::file_error(&certificate_file, "cannot issue"))?;
     Ok((issuer, facts))
 }
 
 fn generate_key(algorithm: &'static SignatureAlgorithm) -> Result<KeyPair, Failure> {
-    let generated = match algorithm == &PKCS_RSA_SHA256 {
-        true => KeyPair::generate_rsa_for(algorithm, RsaKeySize::_3072),
-        false => KeyPair::generate_for(algorithm),
+    let generated = if algorithm == &PKCS_RSA_SHA256 {
+        KeyPair::generate_rsa_for(algorithm, RsaKeySize::_3072)
+    } else {
+        KeyPair::generate_for(algorithm)
     };
     generated.map_err(generation_error)
 }
@@ -470,6 +489,7 @@ fn write_private_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
     if key.algorithm() != &PKCS_ED25519 {
         return files::write_atomically(path, Zeroizing::new(key.serialize_pem()).as_bytes(), ReadableBy::Owner);
     }
+
     let der = Zeroizing::new(key.serialize_der());
     let seed = key_encoding::ed25519_seed_from_pkcs8(&der)
         .ok_or_else(|| Failure::new("the key that was made cannot be written"))?;
@@ -497,9 +517,11 @@ fn append_extension(prefix: &Path, extension: &str) -> PathBuf {
 fn certificate_report(certificate: &Path, key: Option<&PathBuf>, der: &[u8]) -> Result<CommandReport, Failure> {
     let facts = x509::parse_certificate(der)
         .ok_or_else(|| Failure::new("the certificate that was made cannot be read back"))?;
+
     let mut json = certificate_json(&facts);
     json["certificate_file"] = json!(certificate);
     json["key_file"] = json!(key);
+
     let mut text = format!("certificate  {}\n", certificate.display());
     if let Some(key) = key {
         text += &format!("private key  {} ({})\n", key.display(), file_modes::describe_mode(key));
@@ -521,6 +543,7 @@ fn show(args: &CertShowArgs) -> Result<CommandReport, Failure> {
 
         all.extend(certificates.into_iter().map(|facts| (file.clone(), facts)));
     }
+
     let json: Vec<Value> =
         all.iter().map(|(file, facts)| with_field(certificate_json(facts), "certificate_file", json!(file))).collect();
     let text: Vec<String> = all
@@ -551,6 +574,7 @@ pub fn certificate_text(facts: &CertificateFacts) -> String {
         Some(0) => "(in less than a day)".to_owned(),
         Some(days) => format!("(in {})", pluralize(days, "day")),
     };
+
     let mut text = format!("identity     {who}\nissuer       {}\nkey hash     {}\n", facts.issuer, facts.key_hash);
     if !facts.hosts.is_empty() {
         text += &format!("hosts        {}\n", facts.hosts.join(", "));

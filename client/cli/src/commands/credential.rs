@@ -171,6 +171,7 @@ impl CredentialCreateArgs {
                 return Err(Failure::new(format!("--claim names {name:?} twice, but a claim must have one value")));
             }
         }
+
         let subject = self.issuer.clone().zip(self.subject.clone());
         Ok(v1::CreateCredentialRequest {
             identity: identity.to_string(),
@@ -193,20 +194,27 @@ pub async fn run(verb: CredentialVerb, settings: &CliSettings) -> Result<Command
 
 async fn create(args: &CredentialCreateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let identity = parse_identity("the identity", &args.identity)?;
-    let (request, client) = (args.to_request(&identity, settings)?, settings.new_client()?);
+    let request = args.to_request(&identity, settings)?;
+    let client = settings.new_client()?;
     let path = args.out.as_deref().filter(|path| *path != Path::new("-"));
     let file = path.map(ReservedTokenFile::reserve).transpose()?;
-    if let (None, Ok(Some(tenant))) = (settings.tenant_option(), settings.configured_tenant()) {
+
+    if settings.tenant_option().is_none()
+        && let Ok(Some(tenant)) = settings.configured_tenant()
+    {
         warn(&format!(
             "CLAVIGER_TENANT and the configuration file do not set a credential's tenant: AWS clients will look for keys in \
              `default`. If they need {tenant}, create the credential with --tenant {tenant}"
         ));
     }
+
     // Before the call, so that the administrator reads this before custodians are asked.
     if let Some(subject) = &request.subject {
         let issuers = client.list_issuers().await.map(|answer| answer.issuers).unwrap_or_default();
         let issuer = issuers.iter().find(|issuer| issuer.name == subject.issuer);
-        risks::check_subject(subject, issuer).iter().for_each(|warning| warn(warning));
+        for warning in risks::check_subject(subject, issuer) {
+            warn(&warning);
+        }
     }
 
     let creator = match args.login_lifetime {
@@ -223,6 +231,7 @@ async fn create(args: &CredentialCreateArgs, settings: &CliSettings) -> Result<C
         let delete = format!("its secret is lost: run `claviger credential delete {id}`, and create another");
         Failure { message: format!("{id} was created, but {}", failure.message), next: Some(delete), ..failure }
     })?;
+
     if new.credential.subject.is_some() {
         warn_if_jwts_may_be_refused(&client, &new.credential).await;
     }
@@ -254,16 +263,22 @@ fn deliver_secret(
     format: OutputFormat,
 ) -> Result<CommandReport, Failure> {
     let mut json = credential_json(&new.credential);
-    (json["secret"], json["token"], json["revision"]) = (Value::Null, Value::Null, json!(new.revision));
+    json["secret"] = Value::Null;
+    json["token"] = Value::Null;
+    json["revision"] = json!(new.revision);
+
     let text = describe_new_credential(&new.credential);
     let Some(token) = new.token() else { return Ok(CommandReport::new(json, text)) };
+
     if let Some(file) = file {
         let path = file.write(&token)?.display().to_string();
         json["file"] = json!(path);
         return Ok(CommandReport::new(json, format!("{text}\nits token is in {path}; it cannot be shown again")));
     }
+
     if format == OutputFormat::Json {
-        (json["secret"], json["token"]) = (json!(new.secret.as_ref().map(SecretText::expose)), json!(token.expose()));
+        json["secret"] = json!(new.secret.as_ref().map(SecretText::expose));
+        json["token"] = json!(token.expose());
         write_all_to_stdout_or_fail(format!("{json}\n").as_bytes())?;
     } else {
         warn(&format!("{text}; its token is shown only this once"));
@@ -295,6 +310,7 @@ async fn warn_if_jwts_may_be_refused(client: &Client, new: &v1::Credential) {
     if !new.has_nested_claims && new.subject.as_ref().is_some_and(|subject| !subject.claims.is_empty()) {
         warn("the cluster is below feature level 8, so this credential will never match a claim that is a list");
     }
+
     // The id follows from the subject, and a denial outlives the credential.
     if fetch_denied_certificates(client).await.is_ok_and(|(denied, _)| is_denied(new, &denied)) {
         let id = &new.id;
@@ -303,8 +319,11 @@ async fn warn_if_jwts_may_be_refused(client: &Client, new: &v1::Credential) {
              `claviger role allow {id}`"
         ));
     }
+
     if let Ok((all, _)) = fetch_all(client).await {
-        risks::check_overlaps(new, &all).iter().for_each(|warning| warn(warning));
+        for warning in risks::check_overlaps(new, &all) {
+            warn(&warning);
+        }
     }
 }
 
@@ -318,9 +337,10 @@ async fn warn_if_identity_has_no_rights(client: &Client, identity: SpiffeId) {
     }
 }
 
-/// Best effort, after an identity has lost its rights: rights that it gets later would apply to these credentials.
+/// Best effort, after an identity has lost its rights. Its credentials would get any rights that it is granted later.
 pub async fn warn_of_remaining_credentials(client: &Client, grantee: &Grantee) {
     let Ok((all, _)) = fetch_all(client).await else { return };
+
     let identity = grantee.to_string();
     let ids: Vec<&str> = all.iter().filter(|one| one.identity == identity).map(|one| one.id.as_str()).collect();
     if !ids.is_empty() {
@@ -342,7 +362,9 @@ pub async fn warn_if_unknown(client: &Client, id: &CredentialId) {
 /// Best effort. Does not ask if that would leave a refusal in the audit log.
 pub async fn fetch_all_if_permitted(client: &Client) -> Option<Vec<v1::Credential>> {
     OwnRights::fetch(client).await.ok().filter(|caller| caller.has_grant_calls() && caller.may_read_cluster())?;
-    Some(fetch_all(client).await.ok()?.0)
+
+    let (all, _) = fetch_all(client).await.ok()?;
+    Some(all)
 }
 
 pub fn find_by_key_hash<'a>(all: Option<&'a [v1::Credential]>, key_hash: &[u8]) -> Option<&'a v1::Credential> {
@@ -360,7 +382,9 @@ pub fn describe_key_hash(all: Option<&[v1::Credential]>, key_hash: &[u8]) -> Str
 
 /// All credentials, by identity and age, and the revision of the last page.
 pub async fn fetch_all(client: &Client) -> Result<(Vec<v1::Credential>, u64), Error> {
-    let (mut all, mut page_token) = (Vec::<v1::Credential>::new(), bytes::Bytes::new());
+    let mut all = Vec::<v1::Credential>::new();
+    let mut page_token = bytes::Bytes::new();
+
     loop {
         let page = client.list_credentials(v1::ListCredentialsRequest { page_size: PAGE_SIZE, page_token }).await?;
         all.extend(page.credentials);
@@ -374,8 +398,10 @@ pub async fn fetch_all(client: &Client) -> Result<(Vec<v1::Credential>, u64), Er
 
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
-    let ((mut all, revision), (denied, _)) = (fetch_all(&client).await?, fetch_denied_certificates(&client).await?);
+    let (mut all, revision) = fetch_all(&client).await?;
+    let (denied, _) = fetch_denied_certificates(&client).await?;
     all.retain(|one| settings.tenant_option().is_none_or(|tenant| tenant.to_string() == one.tenant));
+
     let as_json = |one: &v1::Credential| {
         let mut json = credential_json(one);
         json["denied"] = json!(is_denied(one, &denied));
@@ -397,16 +423,20 @@ pub fn parse_id(typed: &str) -> Result<CredentialId, Failure> {
 async fn delete(typed: &str, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let id = parse_id(typed)?;
     let client = settings.new_client()?;
+
     // The warning below is not worth delaying the deletion of a leaked credential.
     let listed = tokio::time::timeout(LIST_BEFORE_DELETE_MAX, fetch_all(&client)).await;
-    let all = listed.ok().and_then(Result::ok).unwrap_or_default().0;
+    let (all, _) = listed.ok().and_then(Result::ok).unwrap_or_default();
+
     let deleted = client.delete_credential(&id.to_string()).await;
     let revision =
         deleted.map_err(|error| hint_if_not_found(error, "`claviger credential list` shows the ids"))?.revision;
+
     let deleted = all.iter().find(|one| one.id == id.to_string());
     for other in deleted.map(|one| risks::find_siblings(one, &all)).unwrap_or_default() {
         warn(&format!("the subject's JWTs still work if they match {}", describe_credential(other)));
     }
+
     let report = CommandReport::new(
         json!({ "key_hash": id.key_hash().to_string(), "revision": revision }),
         format!(
@@ -453,12 +483,18 @@ fn last_use_date(credential: &v1::Credential) -> Option<String> {
 pub const COLUMNS: [&str; 6] = ["credential", "identity", "expires", "last use", "tenant", "accepts"];
 
 pub fn credential_row(credential: &v1::Credential, denied: &[v1::DeniedCertificate]) -> Vec<String> {
-    let expires = credential.expire_time.map_or("never".into(), |end| format_timestamp_seconds(Some(&end)));
-    let expires = if is_denied(credential, denied) { format!("{expires} (denied)") } else { expires };
+    let mut expires: String = credential.expire_time.map_or("never".into(), |end| format_timestamp_seconds(Some(&end)));
+    if is_denied(credential, denied) {
+        expires += " (denied)";
+    }
+    if has_expired(credential) {
+        expires += " (expired)";
+    }
+
     vec![
         credential.id.clone(),
         credential.identity.clone(),
-        if has_expired(credential) { format!("{expires} (expired)") } else { expires },
+        expires,
         last_use_date(credential).unwrap_or_else(|| "none stored".into()),
         credential.tenant.clone(),
         match &credential.subject {
@@ -485,20 +521,20 @@ fn credential_json(credential: &v1::Credential) -> Value {
 
 /// For custodians: what the fields of the request mean.
 pub fn explain_request(request: &v1::CreateCredentialRequest) -> String {
-    let who = request.subject.as_ref().map_or_else(
-        || "The requester gets a secret, and can pass it on. Its holder".to_owned(),
-        |subject| {
-            format!(
-                "The holder of any JWT of {}",
-                describe_subject(&v1::Subject { issuer: quote_unless_plain(&subject.issuer), ..subject.clone() })
-            )
-        },
-    );
+    let who = match &request.subject {
+        None => "The requester gets a secret, and can pass it on. Its holder".to_owned(),
+        Some(subject) => {
+            let quoted = v1::Subject { issuer: quote_unless_plain(&subject.issuer), ..subject.clone() };
+            format!("The holder of any JWT of {}", describe_subject(&quoted))
+        }
+    };
+
     let how_long = match request.lifetime {
         Some(period) => format!("for {}", period::to_text(period)),
         None if request.never_expires || request.subject.is_some() => "for ever".to_owned(),
         None => "for 90 days".to_owned(),
     };
+
     format!(
         "{who} can act as {} {how_long}, without a certificate, with all rights that this identity has or is granted later.",
         quote_unless_plain(&request.identity)

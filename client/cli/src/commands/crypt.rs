@@ -29,6 +29,9 @@ use zeroize::Zeroizing;
 /// Longest ciphertext of one message, in bytes.
 pub const CIPHERTEXT_BYTES_MAX: usize = PLAINTEXT_BYTES_MAX + CIPHERTEXT_EXTRA_BYTES;
 
+/// The lengths of the RSA moduli of 2,048, 3,072 and 4,096 bits.
+const RSA_CIPHERTEXT_BYTES: [usize; 3] = [256, 384, 512];
+
 pub const ENCRYPT_EXAMPLES: &str = "\
 The key never leaves the cluster. If the input is up to 64 KiB long, the command sends it to a node over TLS, and the \
 node encrypts it. For longer input, a node provides a single-use key, and the command encrypts locally in constant \
@@ -112,9 +115,10 @@ impl CryptArgs {
     /// replaced, unless it is the input and `in_place` is true.
     pub fn check_output_overwrite(&self, in_place: bool) -> Result<(), Failure> {
         let Some(path) = self.output_path() else { return check_stdout_is_not_input(self.file.as_deref()) };
-        if self.force || !path.is_file() || in_place && is_input_file(self.file.as_deref(), FileId::of_path(path)) {
+        if self.force || !path.is_file() || (in_place && is_input_file(self.file.as_deref(), FileId::of_path(path))) {
             return Ok(());
         }
+
         confirm_only_if_interactive(&format!("{} exists already.", path.display()), "replace it")
     }
 
@@ -147,8 +151,8 @@ impl CryptArgs {
         Ok((source, head))
     }
 
-    /// The key that the settings name, or that a CiphertextBlob does. If both do, they must agree: a blob must not choose another key
-    /// than the caller expects.
+    /// The key that the settings or a CiphertextBlob name. If both name one, they must agree: a blob must not choose a key that
+    /// the caller does not expect.
     fn choose_key(&self, settings: &CliSettings, of_blob: Option<KeyName>) -> Result<String, Failure> {
         let Some(of_blob) = of_blob.map(|key| key.to_string()) else { return self.key_name(settings) };
         let named = if self.names_key(settings) { self.key_name(settings)? } else { of_blob.clone() };
@@ -171,7 +175,8 @@ impl CryptArgs {
         version: Option<u32>,
     ) -> Result<(), Failure> {
         let Err(unknown) = check_is_ciphertext(&source.name, head) else { return Ok(()) };
-        // A Transit key's ciphertext has no header and any length. Only --version tells it from a wrong file, which needs no call.
+
+        // A Transit key's ciphertext has no header and any length, so it looks like a wrong file. Ask a node only with --version.
         let may_be_transit = version.is_some() && !head.starts_with(b"vault:v");
         if may_be_transit && matches!(fetch_algorithm(client, key).await?.family(), Family::Transit(..)) {
             return Ok(());
@@ -180,8 +185,9 @@ impl CryptArgs {
         // A ciphertext of RSA has no header, and is as long as the modulus.
         let decoded = text_encoding::to_text_if_ascii(head).and_then(|text| text_encoding::from_base64(&text));
         let length = decoded.as_ref().map_or(head.len(), |decoded| decoded.len());
-        let rsa = if [256, 384, 512].contains(&length) { oaep_parameters(client, key).await } else { None };
+        let rsa = if RSA_CIPHERTEXT_BYTES.contains(&length) { oaep_parameters(client, key).await } else { None };
         let Some((bits, _)) = rsa else { return Err(unknown) };
+
         let failure = |what: &str| Failure::new(format!("{}: {what}", source.name));
         if decoded.is_some() {
             return Err(failure("is an RSA ciphertext as Base64 text").with_next_step("add --base64"));
@@ -211,9 +217,10 @@ impl CryptArgs {
     }
 
     pub fn write_ciphertext(&self, bytes: &[u8]) -> Result<CommandReport, Failure> {
-        match self.base64 {
-            true => self.write_output(&base64::encode_as_lines(bytes), ReadableBy::Anyone),
-            false => self.write_output(bytes, ReadableBy::Anyone),
+        if self.base64 {
+            self.write_output(&base64::encode_as_lines(bytes), ReadableBy::Anyone)
+        } else {
+            self.write_output(bytes, ReadableBy::Anyone)
         }
     }
 
@@ -237,7 +244,9 @@ async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, HashAlgor
 
 /// The node must not say which of these causes applies: that would give callers a decryption oracle.
 fn rsa_decryption_error(version: Option<u32>, hash: HashAlgorithm) -> Failure {
-    let (version, hash) = (version.map_or("the primary version".into(), |n| format!("version {n}")), hash_name(hash));
+    let version = version.map_or("the primary version".into(), |n| format!("version {n}"));
+    let hash = hash_name(hash);
+
     Failure::new(format!("refused: the ciphertext cannot be decrypted with {version} of this RSA key")).with_next_step(format!(
         "name the version that it was encrypted for: --version N. The sender must use OAEP with {hash}, also for MGF1, and no \
          label; many tools take SHA-1. OpenSSL: -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:{hash}"
@@ -249,13 +258,17 @@ pub async fn encrypt(args: EncryptArgs, settings: &CliSettings) -> Result<Comman
     let job = args.job;
     job.refuse_terminal_output()?;
     job.check_output_overwrite(false)?;
-    let (key, client) = (job.key_name(settings)?, settings.new_client()?);
+
+    let key = job.key_name(settings)?;
+    let client = settings.new_client()?;
+
     let mut source = InputSource::open(job.file.as_deref())?;
     let mut head = source.read_up_to(PLAINTEXT_BYTES_MAX + 1).await?;
     if head.len() > PLAINTEXT_BYTES_MAX {
         let transfer = StreamTransfer { key: &key, job: &job, quiet: args.quiet, readers: ReadableBy::Anyone };
         return transfer.encrypt(&client, source.prepend_head(&head)).await;
     }
+
     let answer = client.encrypt(&key, std::mem::take(&mut *head), &job.context).await?;
     warn_if_version_is_not_named(&answer.ciphertext, answer.version);
     job.write_ciphertext(&answer.ciphertext)
@@ -272,14 +285,17 @@ pub fn warn_if_version_is_not_named(ciphertext: &[u8], version: u32) {
 pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let job = args.job;
     job.check_output_overwrite(false)?;
+
     // Do not wait for input that cannot help.
     if job.names_key(settings) || (job.file.is_none() && std::io::stdin().is_terminal()) {
         job.key_name(settings)?;
     }
+
     let client = settings.new_client()?;
     let (source, mut head) = job.read_ciphertext_head().await?;
     let key = job.choose_key(settings, unwrap_aws_blob(&mut head))?;
     CryptArgs::check_ciphertext_for_key(&source, &head, &client, &key, args.version).await?;
+
     if Suite::detect(&head) == Some(Suite::Stream) {
         let transfer = StreamTransfer { key: &key, job: &job, quiet: args.quiet, readers: ReadableBy::Owner };
         return transfer.decrypt(&client, source.prepend_head(&head)).await;
@@ -287,17 +303,17 @@ pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<Comman
     if head.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: is not a ciphertext from `claviger encrypt`", source.name)));
     }
+
     let has_header = check_is_ciphertext(&source.name, &head).is_ok();
-    let (ciphertext, context) = (std::mem::take(&mut *head).into(), crate::pairs::to_context_pairs(&job.context));
-    let answer = client
-        .decrypt_with(v1::DecryptRequest {
-            name: key.clone(),
-            ciphertext,
-            context,
-            version: args.version.unwrap_or(0),
-            read: None,
-        })
-        .await;
+    let request = v1::DecryptRequest {
+        name: key.clone(),
+        ciphertext: std::mem::take(&mut *head).into(),
+        context: crate::pairs::to_context_pairs(&job.context),
+        version: args.version.unwrap_or(0),
+        read: None,
+    };
+    let answer = client.decrypt_with(request).await;
+
     if !has_header
         && let Err(error @ Error::Refused { reason, .. }) = &answer
         && reason == "undecryptable"
@@ -306,5 +322,6 @@ pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<Comman
     {
         return Err(rsa_decryption_error(args.version, hash));
     }
+
     job.write_output(&answer?.plaintext, ReadableBy::Owner)
 }

@@ -61,11 +61,14 @@ pub async fn generate_data_key(args: DataKeyArgs, settings: &CliSettings) -> Res
         read: None,
     };
     let response = settings.new_client()?.generate_data_key_with(request).await?;
-    let (plaintext, ciphertext) = (BASE64.encode(&response.plaintext), BASE64.encode(&response.ciphertext));
+
+    let plaintext = BASE64.encode(&response.plaintext);
+    let ciphertext = BASE64.encode(&response.ciphertext);
     let json = json!({
         "plaintext": (!args.without_plaintext).then_some(&plaintext), "ciphertext": ciphertext, "version": response.version,
         "revision": response.revision,
     });
+
     let mut rows = vec![vec!["ciphertext".to_owned(), ciphertext]];
     if !args.without_plaintext {
         rows.insert(0, vec!["plaintext".to_owned(), plaintext]);

@@ -42,16 +42,20 @@ pub fn check_process_hardening() -> Result<CommandReport, Failure> {
         return Err(Failure::new("no clavigerd runs on this host, or this user may not see it")
             .with_next_step("run this command on the node's host, as root"));
     }
+
     let measured: Vec<(u32, Vec<HardeningMeasure>)> =
         nodes.iter().map(|process| (process.pid, process.hardening_measures())).collect();
     let missing = measured.iter().flat_map(|(_, measures)| measures).any(|measure| measure.good == Some(false));
+
     let json = measured.iter().map(|(pid, measures)| {
         let one = |m: &HardeningMeasure| json!({ "measure": m.name, "is": m.state, "good": m.good });
         json!({ "pid": pid, "measures": measures.iter().map(one).collect::<Vec<_>>() })
     });
+
     let rows = measured.iter().flat_map(|(pid, measures)| measures.iter().map(move |m| measure_row(*pid, m)));
     let text = format_table(&["process", "measure", "as it is", ""], &rows.collect::<Vec<_>>());
     let text = if missing { text + "\n`deploy/clavigerd.service` takes all of these measures" } else { text };
+
     let exit = if missing { EXIT_FAILED } else { 0 };
     Ok(CommandReport { exit, ..CommandReport::new(json!({ "nodes": json.collect::<Vec<_>>() }), text) })
 }
@@ -69,6 +73,7 @@ fn clavigerd_pids() -> Result<Vec<u32>, Failure> {
     let listed = fs::read_dir("/proc").map_err(|error| {
         Failure::new(format!("/proc cannot be read: {error}")).with_next_step("run this command on the node's host")
     })?;
+
     let numbers = listed.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let ours = |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "clavigerd\n");
     let mut pids: Vec<u32> = numbers.filter(ours).collect();
@@ -88,12 +93,15 @@ impl ProcessInfo {
     fn hardening_measures(&self) -> Vec<HardeningMeasure> {
         let measure = |name, is: &str, good| HardeningMeasure { name, state: is.to_owned(), good };
         let either = |what, good: bool, yes, no| measure(what, if good { yes } else { no }, Some(good));
+
         let user = self.status_field("Uid:", 1);
-        let (root, swapped) = (user == "0", self.status_field("VmSwap:", 0));
-        let of_others = match root {
-            true => measure("memory, for others of its user", "its user is root, who can read it", None),
-            false => either("memory, for others of its user", self.owner == 0, "shut", "debuggers can read it"),
+        let root = user == "0";
+        let of_others = if root {
+            measure("memory, for others of its user", "its user is root, who can read it", None)
+        } else {
+            either("memory, for others of its user", self.owner == 0, "shut", "debuggers can read it")
         };
+
         // A library may have locked a few pages only.
         let kib = |name| self.status_field(name, 0).parse::<u64>().unwrap_or_default();
         let locked = kib("VmLck:") > 0 && kib("VmLck:") >= kib("VmRSS:");
@@ -102,19 +110,21 @@ impl ProcessInfo {
             (false, 0) => "this host has none",
             (false, _) => "its memory can be written there",
         };
+
+        let is_unswapped = (locked || self.swaps == 0) && matches!(self.status_field("VmSwap:", 0), "0" | "");
+
+        let has_no_new_privileges = self.status_field("NoNewPrivs:", 0) == "1";
+        let has_no_capabilities = self.status_field("CapEff:", 0).trim_matches('0').is_empty();
+        let has_seccomp_filter = self.status_field("Seccomp:", 0) == "2";
+
         vec![
             either("user", !root, user, "root: an attacker in this process controls the host"),
             either("core dumps", self.has_core_dumps_disabled(), "none", "its memory can be written to a disk"),
             of_others,
-            measure("swap", swap, Some((locked || self.swaps == 0) && matches!(swapped, "0" | ""))),
-            either(
-                "new privileges",
-                self.status_field("NoNewPrivs:", 0) == "1",
-                "none",
-                "a program that it starts can get some",
-            ),
-            either("capabilities", self.status_field("CapEff:", 0).trim_matches('0').is_empty(), "none", "it has some"),
-            either("system calls", self.status_field("Seccomp:", 0) == "2", "filtered", "not filtered"),
+            measure("swap", swap, Some(is_unswapped)),
+            either("new privileges", has_no_new_privileges, "none", "a program that it starts can get some"),
+            either("capabilities", has_no_capabilities, "none", "it has some"),
+            either("system calls", has_seccomp_filter, "filtered", "not filtered"),
         ]
     }
 

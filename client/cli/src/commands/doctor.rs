@@ -57,7 +57,12 @@ pub async fn run(args: &DoctorArgs, settings: &CliSettings) -> Result<CommandRep
 
     let mut known = None;
     let report = examine_cluster(args, settings, &mut known).await;
-    args.notify.deliver(report, settings.output, || known.iter().for_each(KnownProblems::save))
+    let save_known = || {
+        if let Some(known) = &known {
+            known.save();
+        }
+    };
+    args.notify.deliver(report, settings.output, save_known)
 }
 
 /// With `--notify`, sets `known` to the problems in the report.
@@ -73,6 +78,7 @@ async fn examine_cluster(
         return Err(Failure::new("the nodes in --addr belong to different clusters")
             .with_next_step("name the nodes of one cluster"));
     }
+
     let kinds = Vec::from_iter(CheckKind::value_variants().iter().copied().filter(|kind| !args.skip.contains(kind)));
     let results = run_checks(&kinds, (&client, settings), &status, CHECK_TIME_MAX).await;
     let mut findings: Vec<_> =
@@ -85,7 +91,8 @@ async fn examine_cluster(
     let is_new = |(kind, finding): &(CheckKind, &CheckFinding)| {
         finding.severity != Severity::Note && known.as_ref().is_some_and(|known| known.is_new(*kind, finding))
     };
-    let findings_json = Vec::from_iter(findings.iter().map(|finding| finding_json(finding, is_new(finding))));
+    let findings_json =
+        Vec::from_iter(findings.iter().map(|&(kind, finding)| finding_json(kind, finding, is_new(&(kind, finding)))));
     let (new, others): (Vec<_>, Vec<_>) = findings.iter().copied().partition(is_new);
     if let Some(known) = known {
         known.replace(findings.iter().copied().filter(|(_, finding)| finding.severity != Severity::Note));
@@ -99,9 +106,13 @@ async fn examine_cluster(
         _ if new.is_empty() => (EXIT_UNSAFE, pluralize(problems, "problem")),
         _ => (EXIT_UNSAFE, format!("{}, {} new", pluralize(problems, "problem"), new.len())),
     };
+
     let cluster = status.seal_statuses().next().map(|node| node.cluster.as_str()).unwrap_or_default();
     let skipped: Vec<String> = args.skip.iter().map(|kind| kind.name()).collect();
     let skipped_text = if skipped.is_empty() { String::new() } else { format!(" Skipped: {}.", skipped.join(", ")) };
+
+    let checks_json = Vec::from_iter(results.iter().map(|(kind, result)| check_json(*kind, result)));
+
     Ok(CommandReport {
         text: format!(
             "Cluster {cluster}: {verdict}.{skipped_text}\n{}{}",
@@ -111,7 +122,7 @@ async fn examine_cluster(
         json: json!({
             "cluster": cluster, "safe": exit == 0, "complete": is_complete, "skipped": skipped,
             "findings": findings_json,
-            "checks": results.iter().map(check_json).collect::<Vec<_>>(),
+            "checks": checks_json,
         }),
         exit,
     })
@@ -132,14 +143,16 @@ fn format_new_first(new: &[(CheckKind, &CheckFinding)], others: &[(CheckKind, &C
 
 fn format_findings(findings: &[(CheckKind, &CheckFinding)], shown_max: usize) -> String {
     let mut text = String::new();
-    for group in findings.chunk_by(|a, b| (a.0, a.1.severity) == (b.0, b.1.severity)) {
+    for group in findings.chunk_by(|(kind_a, a), (kind_b, b)| kind_a == kind_b && a.severity == b.severity) {
         for (kind, CheckFinding { severity, message, fix, .. }) in group.iter().take(shown_max) {
             text += &format!("\n{:<10}{}: {message}\n{:10}$ {fix}\n", severity.label(), kind.name(), "");
         }
+
         if group.len() > shown_max {
             text += &format!("{:10}--output json lists {} more like these.\n", "", group.len() - shown_max);
         }
     }
+
     text
 }
 
@@ -150,17 +163,18 @@ fn format_unchecked(results: &[(CheckKind, CheckResult)]) -> String {
             by_reason.entry(reason).or_default().push(kind.name());
         }
     }
+
     by_reason.iter().map(|(reason, names)| format!("\nunchecked {}: {reason}\n", names.join(", "))).collect()
 }
 
-fn finding_json((kind, finding): &(CheckKind, &CheckFinding), is_new: bool) -> Value {
+fn finding_json(kind: CheckKind, finding: &CheckFinding, is_new: bool) -> Value {
     json!({
         "check": kind.name(), "severity": finding.severity.label(), "message": finding.message, "fix": finding.fix,
         "due_time": finding.due.map(|time| time.to_string()), "new": is_new,
     })
 }
 
-fn check_json((kind, result): &(CheckKind, CheckResult)) -> Value {
+fn check_json(kind: CheckKind, result: &CheckResult) -> Value {
     let clear = if result.unchecked.is_some() { "unchecked" } else { "ok" };
     let status = result.findings.first().map_or(clear, |worst| worst.severity.label());
     json!({ "check": kind.name(), "status": status, "unchecked_reason": result.unchecked })

@@ -46,7 +46,10 @@ struct CiphertextInfo {
 
 /// Inspects every file, also after one that cannot be read.
 pub async fn run(args: InspectArgs) -> Result<CommandReport, Failure> {
-    let (mut rows, mut all, mut exit) = (Vec::new(), Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut all = Vec::new();
+    let mut exit = 0;
+
     for file in &args.files {
         let name = file.display().to_string();
         match inspect_file(file, args.base64).await {
@@ -62,6 +65,7 @@ pub async fn run(args: InspectArgs) -> Result<CommandReport, Failure> {
             }
         }
     }
+
     let text =
         if rows.is_empty() { String::new() } else { format_table(&["file", "key id", "version", "plaintext"], &rows) };
     Ok(CommandReport { exit, ..CommandReport::new(json!({ "ciphertexts": all }), text) })
@@ -72,9 +76,12 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
     if base64 {
         source = source.decode_base64();
     }
+
     let mut head = source.read_up_to(CIPHERTEXT_BYTES_MAX + 1).await?;
-    let (read_bytes, key_name) = (head.len(), unwrap_aws_blob(&mut head));
+    let read_bytes = head.len();
+    let key_name = unwrap_aws_blob(&mut head);
     check_is_ciphertext(&source.name, &head)?;
+
     let bad = |what: &str| Failure::new(format!("{}: {what}", source.name));
     let unknown = |_| bad("was made by a newer release, or is damaged");
     if key_name.is_some() || Suite::detect(&head) != Some(Suite::Stream) {
@@ -89,6 +96,7 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
             key_name,
         });
     }
+
     let header = *StreamHeader::parse(&head[..STREAM_HEADER_BYTES]).map_err(unknown)?.header();
     let name = source.name.clone();
     let chunks_bytes = source.total_length(head.len()).await? - STREAM_HEADER_BYTES as u64;
@@ -100,9 +108,11 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
 /// Length of the plaintext in this many bytes of encrypted chunks; None if the last chunk is incomplete.
 fn plaintext_len_of_chunks(bytes: u64) -> Option<u64> {
     let tag = TAG_BYTES as u64;
-    let (count, last) = (bytes.div_ceil(SEALED_CHUNK_BYTES as u64), bytes % SEALED_CHUNK_BYTES as u64);
-    let whole = last == 0 || last > tag || bytes == tag;
-    bytes.checked_sub(count * tag).filter(|_| whole && count > 0)
+    let chunks = bytes.div_ceil(SEALED_CHUNK_BYTES as u64);
+    let rest = bytes % SEALED_CHUNK_BYTES as u64;
+
+    let is_whole = rest == 0 || rest > tag || bytes == tag;
+    bytes.checked_sub(chunks * tag).filter(|_| is_whole && chunks > 0)
 }
 
 impl CiphertextInfo {

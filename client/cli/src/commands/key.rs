@@ -239,12 +239,13 @@ pub async fn is_key_missing(client: &Client, name: &str) -> bool {
     matches!(client.get_key(name).await, Err(Error::Refused { reason, .. }) if reason == "not_found")
 }
 
-/// Warns of those `names` that are no keys of the tenant. It looks into the list first, because `GetKey` leaves a refusal in the
+/// Warns about each of `names` that is not a key of the tenant. Lists the keys first, because `GetKey` leaves a refusal in the
 /// audit log for a missing key.
 pub async fn warn_about_missing_keys(client: &Client, tenant: &str, names: BTreeSet<&str>) {
     if names.is_empty() {
         return;
     }
+
     let request =
         v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: PAGE_SIZE, ..Default::default() };
     let Ok(page) = client.list_keys(request).await else { return };
@@ -306,7 +307,9 @@ fn format_aws_arn(name: &str) -> Option<String> {
 }
 
 async fn update_annotations(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (client, name) = (settings.new_client()?, settings.to_full_key_name(&args.name)?.to_string());
+    let client = settings.new_client()?;
+    let name = settings.to_full_key_name(&args.name)?.to_string();
+
     let request = message!(v1::UpdateKeyAnnotationsRequest {
         name: name.clone(),
         set_tags: args.annotations.unique_tags()?,
@@ -331,15 +334,16 @@ fn key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Fail
 
 /// A warning if the key will soon have as many versions as a key can have.
 fn version_limit_warning(key: &v1::Key) -> Option<String> {
-    let (name, count) =
-        (&key.name, key.versions.iter().filter(|version| version.state() != v1::KeyVersionState::Destroyed).count());
-    let warning = || {
-        format!(
-            "{name} has {count} of {VERSIONS_MAX} versions. At the limit it cannot be rotated: re-encrypt your data, and destroy old versions \
-             (`claviger reencrypt --help`)"
-        )
-    };
-    (count >= VERSIONS_MANY).then(warning)
+    let name = &key.name;
+    let count = key.versions.iter().filter(|version| version.state() != v1::KeyVersionState::Destroyed).count();
+    if count < VERSIONS_MANY {
+        return None;
+    }
+
+    Some(format!(
+        "{name} has {count} of {VERSIONS_MAX} versions. At the limit it cannot be rotated: re-encrypt your data, and destroy old versions \
+         (`claviger reencrypt --help`)"
+    ))
 }
 
 async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
@@ -355,30 +359,32 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
         exportable: args.exportable,
         ..Default::default()
     };
+
     let in_hsm = args.protection == hsm::ProtectionLevel::Hsm;
     let takes_seconds = in_hsm || matches!(args.algorithm.family(), Family::Rsa(..));
     let client = if takes_seconds { settings.client_for_slow_calls()? } else { settings.new_client()? };
+
     // Nodes of 0.3.0 have only `CreateKey`.
     let answer = if args.annotations.is_empty() && !in_hsm {
         client.create_key(request).await?
     } else {
-        let (tags, description) = (args.annotations.unique_tags()?, args.annotations.description.unwrap_or_default());
-        client
-            .create_key_with_options(message!(v1::CreateKeyWithOptionsRequest {
-                key: Some(request),
-                description,
-                tags,
-                protection_level: if in_hsm { v1::ProtectionLevel::Hsm } else { v1::ProtectionLevel::Unspecified }
-                    .into(),
-            }))
-            .await?
+        let tags = args.annotations.unique_tags()?;
+        let description = args.annotations.description.unwrap_or_default();
+        let protection_level = if in_hsm { v1::ProtectionLevel::Hsm } else { v1::ProtectionLevel::Unspecified };
+        let request = message!(v1::CreateKeyWithOptionsRequest {
+            key: Some(request),
+            description,
+            tags,
+            protection_level: protection_level.into(),
+        });
+        client.create_key_with_options(request).await?
     };
+
     tenant_typo::warn_if_first_key_of_tenant(&client, &name).await;
     hsm::warn_to_back_up(answer.key.as_ref());
-    check_node_applied_key_policy(
-        &answer.key,
-        args.rotate_every.or(args.destroy_after).is_some() || args.protected || args.exportable,
-    )?;
+
+    let sets_policy = args.rotate_every.is_some() || args.destroy_after.is_some() || args.protected || args.exportable;
+    check_node_applied_key_policy(&answer.key, sets_policy)?;
     key_report(answer.key, answer.revision)
 }
 
@@ -392,7 +398,8 @@ fn check_node_applied_key_policy(key: &Option<v1::Key>, is_requested: bool) -> R
 }
 
 async fn update(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let labels = (args.no_labels || !args.labels.is_empty()).then(|| collect_unique_labels(args.labels)).transpose()?;
+    let replaces_labels = args.no_labels || !args.labels.is_empty();
+    let labels = if replaces_labels { Some(collect_unique_labels(args.labels)?) } else { None };
     let request = v1::UpdateKeyRequest {
         name: settings.to_full_key_name(&args.name)?.to_string(),
         labels: labels.map(|labels| v1::Labels { labels }),
@@ -402,6 +409,7 @@ async fn update(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandRe
         expected_revision: args.expected_revision,
         ..Default::default()
     };
+
     let client = if args.leaked { settings.new_client()?.for_leaked_versions() } else { settings.new_client()? };
     let answer = client.update_key(request).await?;
     check_node_applied_key_policy(&answer.key, args.rotate_every.is_some() || args.protected.is_some())?;

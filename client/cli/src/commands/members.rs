@@ -85,6 +85,8 @@ const NODE_MAX: u64 = u32::MAX as u64;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Log entries that a node may lack and still count as up to date: they may be on their way.
 const LAG_ENTRIES_MAX: u64 = 256;
+/// How long the join ticket of `replace` is valid: one week.
+const REPLACEMENT_TICKET_HOURS: u32 = 168;
 
 /// A join ticket to write.
 #[derive(Args)]
@@ -181,10 +183,10 @@ impl WaitArgs {
             {
                 return Ok(status.clone());
             }
+
             if since.elapsed() > Duration::from_secs(self.seconds) {
-                return Err(Failure::new(format!("timed out after {} s: {what}", self.seconds)).with_next_step(
-                    status.ok().map_or(CONTINUE_HINT.to_owned(), |status| stalled_change_hint(&status)),
-                ));
+                let next = status.map_or(CONTINUE_HINT.to_owned(), |status| stalled_change_hint(&status));
+                return Err(Failure::new(format!("timed out after {} s: {what}", self.seconds)).with_next_step(next));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -209,8 +211,10 @@ fn stalled_change_hint(status: &v1::GetClusterStatusResponse) -> String {
 pub async fn create_join_ticket_file(args: &JoinArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     files::refuse_existing(&[&args.file], false)
         .map_err(|error| error.with_next_step("choose another place, or remove it"))?;
+
     let request = TicketRequest { node: args.node, hours: args.hours, is_for_witness: args.witness };
     let expires_ms = write_join_ticket(&settings.new_client()?, request, &args.file).await?;
+
     let file = args.file.display();
     let json = json!({ "node": args.node, "ticket": args.file, "expires_ms": expires_ms });
     Ok(CommandReport::new(
@@ -248,6 +252,7 @@ fn has_valid_ticket(file: &Path, node: u64, now: UnixMs) -> Result<bool, Failure
     if !file.exists() {
         return Ok(false);
     }
+
     let text = files::read_text_of_owner_only_file(file, TICKET_BYTES_MAX)?;
     let ticket = JoinTicket::from_text(&text)
         .map_err(|_| file_error(file, "exists but is not a join ticket").with_next_step(OTHER_FILE_HINT))?;
@@ -275,11 +280,13 @@ pub async fn promote(args: &PromoteArgs, settings: &CliSettings, out: &Printer) 
             return VoterChange { promoted, demoted }.apply_and_wait(&client, args.yes, &args.patience, out).await;
         }
     };
+
     let before = client.newest_cluster_status().await?;
     let changed = !is_voter(&before, node) || before.moving;
     let status = promote_and_wait(&client, node, in_place_of, &args.patience, out).await?;
-    let text = format!("node {node} votes{}", if changed { String::new() } else { unchanged_note(&args.in_place_of) });
-    let text = text + &describe_fragile_locations(&status);
+
+    let note = if changed { String::new() } else { unchanged_note(&args.in_place_of) };
+    let text = format!("node {node} votes{note}{}", describe_fragile_locations(&status));
     Ok(CommandReport::new(json!({ "node": node, "roster_epoch": status.roster_epoch, "changed": changed }), text))
 }
 
@@ -291,17 +298,18 @@ async fn promote_and_wait(
     out: &Printer,
 ) -> Result<v1::GetClusterStatusResponse, Failure> {
     let status = client.newest_cluster_status().await?;
-    if find_member(&status, node)?.wanted() == v1::MemberRole::Voter {
-        in_place_of.map_or(Ok(()), |other| refuse_replacing_voter_with_voter(&status, node, other))?;
-    } else {
+    if find_member(&status, node)?.wanted() != v1::MemberRole::Voter {
         client.set_member_role(node, v1::MemberRole::Voter, in_place_of.unwrap_or(0)).await?;
         out.print_progress(&format!("node {node} becomes a voter when it has caught up; waiting"))?;
+    } else if let Some(other) = in_place_of {
+        refuse_replacing_voter_with_voter(&status, node, other)?;
     }
+
     wait.poll_until(client, &format!("node {node} is not a voter yet"), |s| is_voter(s, node) && !s.moving).await
 }
 
-/// Refuses to replace one voter with another: the cluster would lose a voter and gain none. If `other` is no voter any
-/// more, this command was given before, and continues.
+/// Refuses to replace one voter with another: the cluster would lose a voter and gain none. If `other` is no longer a
+/// voter, an earlier run of this command has demoted it, and this run continues.
 fn refuse_replacing_voter_with_voter(
     status: &v1::GetClusterStatusResponse,
     node: u64,
@@ -310,6 +318,7 @@ fn refuse_replacing_voter_with_voter(
     if find_member(status, other)?.wanted() != v1::MemberRole::Voter {
         return Ok(());
     }
+
     Err(Failure::new(format!("node {node} is a voter already, and cannot take another voter's place")).with_next_step(
         format!(
             "name a node that does not vote; to remove the other one without a replacement: `claviger operator remove \
@@ -332,6 +341,7 @@ pub async fn confirm_and_retire_node(
             confirm_if_node_answers(&status, args.node, false)?;
         }
     }
+
     demote_and_retire_node(&client, args.node, &args.patience, out).await
 }
 
@@ -352,8 +362,8 @@ async fn demote_and_retire_node(
         }
         v1::MemberRole::Voter => {
             check_not_last_open_node(&status, node)?;
-            if let Some(replaced_voter) = pending_promotion_and_replaced_voter(&status, node) {
-                cancel_promotion(client, node, replaced_voter, wait, out).await?;
+            if let Some(promotion) = find_pending_promotion(&status, node) {
+                cancel_promotion(client, node, promotion.replaced_voter, wait, out).await?;
             } else {
                 client.set_member_role(node, v1::MemberRole::Learner, 0).await?;
                 out.print_progress(&format!("node {node} stops voting"))?;
@@ -361,8 +371,10 @@ async fn demote_and_retire_node(
         }
         v1::MemberRole::Learner | v1::MemberRole::Unspecified => check_not_last_open_node(&status, node)?,
     }
+
     let what = format!("node {node} is still a voter");
     let status = wait.poll_until(client, &what, |s| !is_voter(s, node) && !s.moving).await?;
+
     let answer = client.retire_member(node).await.map_err(|error| {
         let failure = Failure::from(error);
         Failure {
@@ -370,6 +382,7 @@ async fn demote_and_retire_node(
             ..failure
         }
     })?;
+
     let json = json!({ "node": node, "roster_epoch": answer.roster_epoch, "unconfirmed": answer.unconfirmed });
     let left = remaining_voters_warning(&status, node).map(|left| format!("\n{left}")).unwrap_or_default();
     let report = CommandReport::new(json, retirement_text(node, &answer.unconfirmed) + &left);
@@ -378,11 +391,16 @@ async fn demote_and_retire_node(
     Ok(revocation::await_new_root_key(client, report).await)
 }
 
-/// None unless the node waits to become a voter, which may never happen. Else the voter that it replaces, if there is one.
-fn pending_promotion_and_replaced_voter(status: &v1::GetClusterStatusResponse, node: u64) -> Option<Option<u64>> {
-    let all = || status.nodes.iter();
-    all().find(|one| one.node == node && one.wanted() == v1::MemberRole::Voter && !one.votes)?;
-    Some(all().find(|one| one.votes && one.wanted() == v1::MemberRole::Learner).map(|one| one.node))
+/// A node waits to become a voter, which may never happen.
+struct PendingPromotion {
+    replaced_voter: Option<u64>,
+}
+
+fn find_pending_promotion(status: &v1::GetClusterStatusResponse, node: u64) -> Option<PendingPromotion> {
+    status.nodes.iter().find(|one| one.node == node && one.wanted() == v1::MemberRole::Voter && !one.votes)?;
+
+    let replaced = status.nodes.iter().find(|one| one.votes && one.wanted() == v1::MemberRole::Learner);
+    Some(PendingPromotion { replaced_voter: replaced.map(|one| one.node) })
 }
 
 /// Cancels the promotion of a node that is not a voter yet. Until a change of voters is finished, the cluster accepts
@@ -415,24 +433,27 @@ pub async fn replace_node(
     if !args.yes {
         confirm_if_node_answers(&status, args.node, true)?;
     }
+
     if !status.nodes.iter().any(|node| node.node == args.with) {
         if !has_valid_ticket(&args.file, args.with, now())? {
             let is_for_witness = find_member(&status, args.node)?.witness;
-            write_join_ticket(&client, TicketRequest { node: args.with, hours: 168, is_for_witness }, &args.file)
-                .await?;
+            let request = TicketRequest { node: args.with, hours: REPLACEMENT_TICKET_HOURS, is_for_witness };
+            write_join_ticket(&client, request, &args.file).await?;
         }
         let file = args.file.display();
         out.print_progress(&format!(
             "{file}: join ticket; on the new host: clavigerd run --config FILE --join {file}"
         ))?;
     }
+
     let what = format!("node {} has not joined or not caught up yet", args.with);
     args.patience.poll_until(&client, &what, |status| has_caught_up(status, args.with)).await?;
     out.print_progress(&format!("node {} has joined and caught up", args.with))?;
+
     let status = client.newest_cluster_status().await?;
     let is_to_vote = |node| find_member(&status, node).map(|one| one.wanted() == v1::MemberRole::Voter);
     let mut place = Some(args.node).filter(|_| is_to_vote(args.node).unwrap_or(false));
-    if let Some(replaced_voter) = pending_promotion_and_replaced_voter(&status, args.node) {
+    if let Some(PendingPromotion { replaced_voter }) = find_pending_promotion(&status, args.node) {
         cancel_promotion(&client, args.node, replaced_voter, &args.patience, out).await?;
         place = replaced_voter;
     }
@@ -440,15 +461,15 @@ pub async fn replace_node(
         promote_and_wait(&client, args.with, place, &args.patience, out).await?;
         out.print_progress(&format!("node {} votes in place of node {}", args.with, place.unwrap_or(args.node)))?;
     }
-    let CommandReport { json, text, exit } = demote_and_retire_node(&client, args.node, &args.patience, out).await?;
-    let then = match is_voter(&client.newest_cluster_status().await?, args.with) {
-        true => String::new(),
-        false => format!(
+
+    let mut report = demote_and_retire_node(&client, args.node, &args.patience, out).await?;
+    if !is_voter(&client.newest_cluster_status().await?, args.with) {
+        report.text += &format!(
             "\nnode {0} stores the data, but does not vote: `claviger operator promote {0}` makes it a voter",
             args.with
-        ),
-    };
-    Ok(CommandReport { json, text: text + &then, exit })
+        );
+    }
+    Ok(report)
 }
 
 /// Refuses a new node that cannot take the old one's place: the old one is retired for ever.
@@ -458,6 +479,7 @@ fn check_can_replace(status: &v1::GetClusterStatusResponse, old: u64, new: u64) 
         return Err(Failure::new(format!("node {old} cannot replace itself"))
             .with_next_step("after --with, give a node number that was never used"));
     }
+
     match find_member(status, new).map(v1::NodeStatus::wanted) {
         Ok(v1::MemberRole::Retired) => {
             Err(Failure::new(format!("node {new} is retired, and its number cannot be used again"))
@@ -541,14 +563,17 @@ mod tests {
             nodes: vec![one(1, true, voter), one(3, true, third), fourth],
             ..Default::default()
         };
-        assert_eq!(pending_promotion_and_replaced_voter(&status(voter, one(4, false, voter)), 4), Some(None));
+        let replaced_voter = |status: v1::GetClusterStatusResponse| {
+            find_pending_promotion(&status, 4).map(|promotion| promotion.replaced_voter)
+        };
+        assert_eq!(replaced_voter(status(voter, one(4, false, voter))), Some(None));
         assert_eq!(
-            pending_promotion_and_replaced_voter(&status(learner, one(4, false, voter)), 4),
+            replaced_voter(status(learner, one(4, false, voter))),
             Some(Some(3)),
             "node 4 should have replaced node 3"
         );
-        assert_eq!(pending_promotion_and_replaced_voter(&status(voter, one(4, true, voter)), 4), None);
-        assert_eq!(pending_promotion_and_replaced_voter(&status(voter, one(4, false, learner)), 4), None);
+        assert_eq!(replaced_voter(status(voter, one(4, true, voter))), None);
+        assert_eq!(replaced_voter(status(voter, one(4, false, learner))), None);
         let lost = v1::NodeStatus { reachable: false, ..one(4, false, voter) };
         assert!(stalled_change_hint(&status(learner, lost)).contains("`claviger operator remove 4`"));
         assert_eq!(stalled_change_hint(&status(learner, one(4, false, voter))), CONTINUE_HINT, "it catches up");

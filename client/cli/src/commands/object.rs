@@ -30,6 +30,9 @@ Examples:
   claviger object list --destroyed --tenant ceph
   claviger object restore bucket-key --tenant ceph";
 
+/// The bits Encrypt and Decrypt of KMIP's Cryptographic Usage Mask.
+const USAGE_ENCRYPT_DECRYPT: u32 = 0x4 | 0x8;
+
 /// What to do with objects.
 #[derive(Subcommand)]
 pub enum ObjectVerb {
@@ -107,13 +110,15 @@ fn full_tenant_name(settings: &CliSettings) -> Result<String, Failure> {
 impl ObjectNameArgs {
     /// An id is never taken for a name: a client could give one object the id of another as its name.
     async fn resolve_path(&self, client: &Client, settings: &CliSettings) -> Result<String, Failure> {
-        let (parent, named) = (full_tenant_name(settings)?, self.name.clone());
+        let parent = full_tenant_name(settings)?;
+        let named = self.name.clone();
         if named.parse::<claviger_core::object::ObjectPath>().is_ok() {
             return Ok(named);
         }
         if named.parse::<ObjectId>().is_ok() {
             return Ok(format!("{parent}/objects/{named}"));
         }
+
         let missing = Failure::new(format!("there is no object {named:?} in {parent}"))
             .with_reason("not_found")
             .with_next_step("`claviger object list` shows them; --tenant names another tenant");
@@ -141,6 +146,7 @@ impl ConfirmedObjectArgs {
 pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     let takes_away = matches!(verb, ObjectVerb::Revoke(_) | ObjectVerb::Destroy(_));
+
     let object = match verb {
         ObjectVerb::List(args) if args.destroyed => {
             return destroyed_objects_report(&client, full_tenant_name(settings)?).await;
@@ -148,33 +154,14 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
         ObjectVerb::List(_) => return list(&client, settings.default_tenant()?.as_str()).await,
         ObjectVerb::Restore(args) => restore(&client, &args, settings).await?,
         ObjectVerb::Get(args) => {
-            client.get_object(v1::GetObjectRequest { name: args.resolve_path(&client, settings).await? }).await?.object
+            let name = args.resolve_path(&client, settings).await?;
+            client.get_object(v1::GetObjectRequest { name }).await?.object
         }
-        ObjectVerb::Create(args) => {
-            let (kind, state) = (v1::ObjectKind::SymmetricKey.into(), v1::ObjectState::Active.into());
-            let object = Some(v1::Object {
-                kind,
-                state,
-                algorithm: AES,
-                length_bits: 256,
-                usage_mask: 4 | 8,
-                names: vec![args.name],
-                ..Default::default()
-            });
-            client
-                .create_object(v1::CreateObjectRequest {
-                    parent: full_tenant_name(settings)?,
-                    object,
-                    ..Default::default()
-                })
-                .await?
-                .object
-        }
+        ObjectVerb::Create(args) => create(&client, args.name, settings).await?,
         ObjectVerb::Export(args) => {
             files::refuse_existing(&[&args.out], args.force)?;
-            let exported = client
-                .export_object(v1::ExportObjectRequest { name: args.object.resolve_path(&client, settings).await? })
-                .await?;
+            let name = args.object.resolve_path(&client, settings).await?;
+            let exported = client.export_object(v1::ExportObjectRequest { name }).await?;
             files::write_atomically(&args.out, &exported.material, ReadableBy::Owner)?;
             exported.object
         }
@@ -182,10 +169,8 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
             let warning = "Nodes will never encrypt with this object again. Clients that fetch it, as Ceph does, go on using it until it is \
                            destroyed, or they lose the right `export`.";
             let name = args.confirmed.resolve_and_confirm(&client, settings, warning, "revoke").await?;
-            client
-                .revoke_object(v1::RevokeObjectRequest { name, compromised: args.compromised, ..Default::default() })
-                .await?
-                .object
+            let request = v1::RevokeObjectRequest { name, compromised: args.compromised, ..Default::default() };
+            client.revoke_object(request).await?.object
         }
         ObjectVerb::Destroy(args) => {
             let warning = "All data that this object has encrypted becomes unreadable at once. An administrator can restore it during \
@@ -194,10 +179,27 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
             client.destroy_object(v1::DestroyObjectRequest { name, ..Default::default() }).await?.object
         }
     };
+
     let object = object.ok_or_else(|| Failure::new("the answer holds no object"))?;
     let text = format_table(&OBJECT_COLUMNS, &[object_row(&object)]);
     let report = CommandReport::new(json!({ "object": object_json(&object) }), text);
     Ok(if takes_away { crate::revocation::await_all_nodes(&client, report).await } else { report })
+}
+
+async fn create(client: &Client, name: String, settings: &CliSettings) -> Result<Option<v1::Object>, Failure> {
+    let object = v1::Object {
+        kind: v1::ObjectKind::SymmetricKey.into(),
+        state: v1::ObjectState::Active.into(),
+        algorithm: AES,
+        length_bits: 256,
+        usage_mask: USAGE_ENCRYPT_DECRYPT,
+        names: vec![name],
+        ..Default::default()
+    };
+
+    let request =
+        v1::CreateObjectRequest { parent: full_tenant_name(settings)?, object: Some(object), ..Default::default() };
+    Ok(client.create_object(request).await?.object)
 }
 
 #[derive(Default)]
@@ -234,9 +236,10 @@ async fn list(client: &Client, tenant: &str) -> Result<CommandReport, Failure> {
         warn(&format!("{warning}; see the node's log"));
     }
 
-    let text = match objects.is_empty() && unreadable == 0 {
-        true => format!("there are no objects in tenants/{tenant}"),
-        false => format_table(&OBJECT_COLUMNS, &objects.iter().map(object_row).collect::<Vec<_>>()),
+    let text = if objects.is_empty() && unreadable == 0 {
+        format!("there are no objects in tenants/{tenant}")
+    } else {
+        format_table(&OBJECT_COLUMNS, &objects.iter().map(object_row).collect::<Vec<_>>())
     };
     let objects: Vec<Value> = objects.iter().map(object_json).collect();
     Ok(CommandReport::new(json!({ "objects": objects, "unreadable_objects": unreadable }), text))
@@ -244,8 +247,9 @@ async fn list(client: &Client, tenant: &str) -> Result<CommandReport, Failure> {
 
 /// Sorted by the time of deletion, earliest first.
 pub async fn fetch_restorable_objects(client: &Client, parent: &str) -> Result<Vec<(v1::Object, UnixMs)>, Failure> {
-    let (mut request, mut all) =
-        (v1::ListRestorableObjectsRequest { parent: parent.into(), ..Default::default() }, Vec::new());
+    let mut request = v1::ListRestorableObjectsRequest { parent: parent.into(), ..Default::default() };
+    let mut all = Vec::new();
+
     loop {
         let page = client.list_restorable_objects(request.clone()).await?;
         all.extend(
@@ -260,15 +264,19 @@ pub async fn fetch_restorable_objects(client: &Client, parent: &str) -> Result<V
 }
 
 async fn destroyed_objects_report(client: &Client, parent: String) -> Result<CommandReport, Failure> {
-    let (mut rows, mut objects) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut objects = Vec::new();
+
     for (object, until) in fetch_restorable_objects(client, &parent).await? {
         let until = until.to_string();
         objects.push(json!({ "object": object_json(&object), "delete_time": until }));
         rows.push([object_row(&object), vec![until]].concat());
     }
-    let text = match rows.is_empty() {
-        true => format!("no destroyed object of {parent} can be restored"),
-        false => format_table(&["id", "kind", "was", "created", "names", "restorable until"], &rows),
+
+    let text = if rows.is_empty() {
+        format!("no destroyed object of {parent} can be restored")
+    } else {
+        format_table(&["id", "kind", "was", "created", "names", "restorable until"], &rows)
     };
     Ok(CommandReport::new(json!({ "destroyed": objects }), text))
 }
@@ -279,16 +287,16 @@ async fn restore(
     settings: &CliSettings,
 ) -> Result<Option<v1::Object>, Failure> {
     let is_id = args.name.parse::<ObjectId>().is_ok() || args.name.parse::<claviger_core::object::ObjectPath>().is_ok();
-    let (parent, path) = match is_id {
-        true => args
-            .resolve_path(client, settings)
-            .await
-            .map(|path| (path.split("/objects/").next().unwrap_or_default().to_owned(), Some(path)))?,
-        false => (full_tenant_name(settings)?, None),
+    let path = if is_id { Some(args.resolve_path(client, settings).await?) } else { None };
+    let parent = match &path {
+        Some(path) => path.split("/objects/").next().unwrap_or_default().to_owned(),
+        None => full_tenant_name(settings)?,
     };
+
     let mut found = fetch_restorable_objects(client, &parent).await?;
-    found.retain(|(object, _)| {
-        path.as_ref().map_or_else(|| object.names.contains(&args.name), |path| object.name == *path)
+    found.retain(|(object, _)| match &path {
+        Some(path) => object.name == *path,
+        None => object.names.contains(&args.name),
     });
     let [(before, _)] = &found[..] else {
         let how_many = if found.is_empty() { "no destroyed object" } else { "more than one destroyed object" };
@@ -297,13 +305,13 @@ async fn restore(
                 "`claviger object list --destroyed` shows them with their ids; --tenant names another tenant",
             ));
     };
-    let restored = client
-        .restore_object(v1::RestoreObjectRequest { name: before.name.clone(), ..Default::default() })
-        .await?
-        .object;
-    for name in before.names.iter().filter(|name| restored.as_ref().is_some_and(|object| !object.names.contains(name)))
-    {
-        warn(&format!("another object has the name {name:?} now, so clients find this one only by its id"));
+
+    let request = v1::RestoreObjectRequest { name: before.name.clone(), ..Default::default() };
+    let restored = client.restore_object(request).await?.object;
+    if let Some(object) = &restored {
+        for name in before.names.iter().filter(|name| !object.names.contains(name)) {
+            warn(&format!("another object has the name {name:?} now, so clients find this one only by its id"));
+        }
     }
     Ok(restored)
 }
@@ -311,7 +319,8 @@ async fn restore(
 const OBJECT_COLUMNS: [&str; 5] = ["id", "kind", "state", "created", "names"];
 
 pub fn id_kind_and_state(object: &v1::Object) -> [String; 3] {
-    let (kind, state) = (object.kind().as_str_name(), object.state().as_str_name());
+    let kind = object.kind().as_str_name();
+    let state = object.state().as_str_name();
     let id = object.name.rsplit('/').next().unwrap_or_default();
     [id, kind.trim_start_matches("OBJECT_KIND_"), state.trim_start_matches("OBJECT_STATE_")].map(str::to_lowercase)
 }

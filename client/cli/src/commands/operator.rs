@@ -246,19 +246,24 @@ async fn begin_unseal_or_offer_share(
     settings: &CliSettings,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    if let (Some(share), Some(identity)) = (&args.share, &args.identity) {
+    if let Some(share) = &args.share
+        && let Some(identity) = &args.identity
+    {
         let files = CustodianFiles { share: share.clone(), private: identity.clone() };
         let options = offer_share::OfferOptions { trust: args.trust, ..Default::default() };
         return offer_share::offer_share(&files, options, settings, out).await;
     }
+
     let client = settings.new_client()?;
     if let Some(report) = status::report_if_all_open(&client).await {
         return Ok(report);
     }
+
     let found = offer_share::verify_ceremony(offer_share::begin_ceremony(&client).await?, None, clock::now())?;
     // If the list cannot be read, the ceremony goes on, and no missing holder is marked.
     let shares = client.shares().await.map(|response| response.shares).unwrap_or_default();
     let missing = prove_share::missing_holders_text(&found.ceremony.missing, &shares);
+
     let json = json!({
         "ceremony": ceremony_json(&found.ceremony), "lineage": found.key.lineage.to_string(),
         "missing": found.ceremony.missing,
@@ -288,15 +293,17 @@ async fn rotate_root(settings: &CliSettings) -> Result<CommandReport, Failure> {
 
 /// Only the leader can hand over the leadership: try each address until one accepts.
 async fn transfer_leader(successor: Option<u64>, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (mut messages, mut last) = (Vec::new(), Failure::new("no node was asked"));
+    let mut messages = Vec::new();
+    let mut last = Failure::new("no node was asked");
     let client = settings.new_client()?;
     if successor.is_some() {
         require_feature_level(&client, FeatureLevel::WITNESSES, "--to").await?;
     }
 
-    // All at once first: one after another, each silent node would cost its own timeout.
-    for ((endpoint, node), (_, reached)) in client.each().into_iter().zip(status::fetch_each_seal_status(&client).await)
-    {
+    // Probe all nodes concurrently first. Otherwise each node that does not respond would cost its own timeout.
+    let nodes = client.each();
+    let probes = status::fetch_each_seal_status(&client).await;
+    for ((endpoint, node), (_, reached)) in nodes.into_iter().zip(probes) {
         let outcome = match (reached, successor) {
             (Ok(_), Some(successor)) => node.transfer_leader_to(successor).await,
             (Ok(_), None) => node.transfer_leader().await,
@@ -318,6 +325,7 @@ async fn transfer_leader(successor: Option<u64>, settings: &CliSettings) -> Resu
             Err(error) => return Err(with_endpoint(&endpoint, error.into())),
         }
     }
+
     Err(last.with_next_step("name all nodes in --addr, not a load balancer: only the leader can hand over"))
 }
 

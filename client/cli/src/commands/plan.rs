@@ -171,7 +171,9 @@ fn create_directory(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
 /// True if the CAs can renew. Only the first step of a change goes on without that, because it leads to CAs that can.
 fn prepare_authorities(plan: &ClusterPlan, out: &Path, step: Option<CaChangeStep>) -> Result<bool, Failure> {
     if let Some(step) = step {
-        AuthorityFolders::both(out).iter().try_for_each(|authority| authority.apply_step(step, plan.callers_ca))?;
+        for authority in AuthorityFolders::both(out) {
+            authority.apply_step(step, plan.callers_ca)?;
+        }
     }
 
     match renewal::check_can_sign(out) {

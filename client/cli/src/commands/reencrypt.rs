@@ -91,6 +91,7 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
         warn_about_cut_off_learners(&client).await;
         return Ok(report);
     }
+
     args.job.refuse_terminal_output()?;
     args.job.check_output_overwrite(true)?;
     let client = settings.new_client()?;
@@ -98,6 +99,7 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
     if ciphertext.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: {TOO_LONG}", source.name)));
     }
+
     let answer = client.re_encrypt_with(options.to_request(ciphertext.to_vec())).await?;
     super::crypt::warn_if_version_is_not_named(&answer.ciphertext, answer.version);
     let report = args.job.write_ciphertext(&answer.ciphertext)?;
@@ -105,7 +107,7 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
     Ok(report)
 }
 
-/// People re-encrypt in order to retire a version. The first call is cheap, and spares most clusters the second.
+/// People re-encrypt in order to retire a version. The cheap `caller` call lets most clusters skip the status call.
 async fn warn_about_cut_off_learners(client: &Client) {
     if client.identity().is_empty() || !client.caller().await.is_ok_and(|caller| caller.cut_off_time_left.is_some()) {
         return;
@@ -151,7 +153,10 @@ async fn reencrypt_in_place(
     paths: Vec<PathBuf>,
     client: &Client,
 ) -> Result<CommandReport, Failure> {
-    let (all, mut progress, mut batch) = (paths.len(), ReEncryptProgress::default(), FileBatch::default());
+    let all = paths.len();
+    let mut progress = ReEncryptProgress::default();
+    let mut batch = FileBatch::default();
+
     for path in paths {
         match files::read_file_up_to(&path, CIPHERTEXT_BYTES_MAX) {
             Ok(ciphertext) => {
@@ -170,6 +175,7 @@ async fn reencrypt_in_place(
             Err(error) => progress.failures.push(error.message),
         }
     }
+
     reencrypt_batch(options, batch, client, &mut progress).await?;
     progress.into_report(all)
 }
@@ -184,6 +190,7 @@ async fn reencrypt_batch(
     if batch.paths.is_empty() {
         return Ok(());
     }
+
     let requests = batch.ciphertexts.into_iter().map(|ciphertext| options.to_request(ciphertext)).collect();
     let each = client.re_encrypt_batch(requests).await.map_err(|error| {
         let failure = Failure::from(error);
@@ -192,6 +199,7 @@ async fn reencrypt_batch(
             ..failure
         }
     })?;
+
     progress.replace_files_and_count_results(&batch.paths, each);
     Ok(())
 }
@@ -225,6 +233,7 @@ impl ReEncryptProgress {
         if self.failures.is_empty() {
             return Ok(CommandReport::new(json!({ "files": all }), format!("{} re-encrypted", pluralize(all, "file"))));
         }
+
         let left = self.failures.join("\n  ");
         let are = if self.failures.len() == 1 { "is" } else { "are" };
         let message = format!("{} of {} {are} unchanged:\n  {left}", self.failures.len(), pluralize(all, "file"));

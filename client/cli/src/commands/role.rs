@@ -218,16 +218,18 @@ impl KeyHashArgs {
 impl GrantArgs {
     fn parse(&self, settings: &CliSettings) -> Result<(Grantee, RightSet), Failure> {
         let words = [&self.rights[..], &self.objects].concat();
-        let (grantee, rights) = (parse_grantee(&self.grantee.identity)?, parse_rights(&words, settings)?);
-        match (rights.iter().find(|right| right.tenant().is_none()), settings.tenant_option()) {
-            (Some(role), Some(tenant)) => {
-                Err(Failure::new(format!("the role {role} applies to the whole cluster, not to the tenant {tenant}"))
-                    .with_next_step(
-                        "leave out --tenant; or, for an administrator of this tenant, write '*=administer'",
-                    ))
-            }
-            _ => Ok((grantee, rights)),
+        let grantee = parse_grantee(&self.grantee.identity)?;
+        let rights = parse_rights(&words, settings)?;
+
+        if let Some(role) = rights.iter().find(|right| right.tenant().is_none())
+            && let Some(tenant) = settings.tenant_option()
+        {
+            return Err(Failure::new(format!(
+                "the role {role} applies to the whole cluster, not to the tenant {tenant}"
+            ))
+            .with_next_step("leave out --tenant; or, for an administrator of this tenant, write '*=administer'"));
         }
+        Ok((grantee, rights))
     }
 }
 
@@ -258,36 +260,41 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
         RoleVerb::Get(args) => get(&parse_grantee(&args.identity)?, settings).await,
         RoleVerb::List => list(settings).await,
         RoleVerb::Delete(args) => change::delete_rights(&parse_grantee(&args.identity)?, settings).await,
-        RoleVerb::Deny(args) => {
-            let (hash, uris) = read_key_hash_and_uris(&args, "deny")?;
-            let client = settings.new_client()?;
-            let answer = client.deny_certificate(hash.0).await?;
-            if let Some(id) = args.credential_id() {
-                warn_if_unknown(&client, &id).await;
-            }
-            if let Some(Ok(SpiffeId::Workload(workload))) = uris.first().map(|uri| uri.parse()) {
-                warn(&format!(
-                    "a workload soon gets a certificate with a new key, and that one is not denied. To stop it, revoke the rights \
-                     that `claviger role get {workload}` shows"
-                ));
-            }
-            let text = format!("{} are refused", describe_denied(&args, hash));
-            let report = CommandReport::new(json!({ "revision": answer.revision }), text);
-            Ok(revocation::await_all_nodes(&client, report).await)
-        }
-        RoleVerb::Allow(args) => {
-            let (hash, _) = read_key_hash_and_uris(&args, "allow")?;
-            let answer = settings.new_client()?.allow_certificate(hash.0).await?;
-            Ok(CommandReport::new(
-                json!({ "revision": answer.revision }),
-                format!("{} are no longer refused", describe_denied(&args, hash)),
-            ))
-        }
+        RoleVerb::Deny(args) => deny(&args, settings).await,
+        RoleVerb::Allow(args) => allow(&args, settings).await,
         RoleVerb::Denied => list_denied(settings).await,
     }
 }
 
-/// For a usage error of `claviger role` about the name of a file, which is what a shell makes of `*`.
+async fn deny(args: &KeyHashArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (hash, uris) = read_key_hash_and_uris(args, "deny")?;
+    let client = settings.new_client()?;
+    let answer = client.deny_certificate(hash.0).await?;
+
+    if let Some(id) = args.credential_id() {
+        warn_if_unknown(&client, &id).await;
+    }
+    if let Some(Ok(SpiffeId::Workload(workload))) = uris.first().map(|uri| uri.parse()) {
+        warn(&format!(
+            "a workload soon gets a certificate with a new key, and that one is not denied. To stop it, revoke the rights \
+             that `claviger role get {workload}` shows"
+        ));
+    }
+
+    let text = format!("{} are refused", describe_denied(args, hash));
+    let report = CommandReport::new(json!({ "revision": answer.revision }), text);
+    Ok(revocation::await_all_nodes(&client, report).await)
+}
+
+async fn allow(args: &KeyHashArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (hash, _) = read_key_hash_and_uris(args, "allow")?;
+    let answer = settings.new_client()?.allow_certificate(hash.0).await?;
+
+    let text = format!("{} are no longer refused", describe_denied(args, hash));
+    Ok(CommandReport::new(json!({ "revision": answer.revision }), text))
+}
+
+/// A shell expands an unquoted `*` to file names. If a usage error of `claviger role` is about such a name, adds a hint.
 pub fn add_quote_hint(mut usage: clap::Error) -> clap::Error {
     let is_file =
         matches!(usage.get(ContextKind::InvalidArg), Some(ContextValue::String(word)) if Path::new(word).exists());
@@ -306,6 +313,7 @@ fn read_key_hash_and_uris(args: &KeyHashArgs, verb: &str) -> Result<(KeyHash, Ve
     if let Some(id) = args.credential_id() {
         return Ok((id.key_hash(), Vec::new()));
     }
+
     match (&args.key_hash, &args.file) {
         (Some(text), _) if text.starts_with("claviger_") && !Path::new(text).is_file() => {
             Err(Failure::new("give the id of the credential, not a whole token")
@@ -353,6 +361,7 @@ async fn get(grantee: &Grantee, settings: &CliSettings) -> Result<CommandReport,
     let client = settings.new_client()?;
     let caller = OwnRights::fetch(&client).await?;
     change::check_feature_level(&caller, grantee, &RightSet::new())?;
+
     let tenants = caller.tenants_to_read(settings)?;
     let mut found = RightsWithPatterns::fetch(&client, &caller, tenants.as_ref(), grantee).await?;
     keep_tenant_of_option(&mut found.own, settings);
@@ -360,6 +369,7 @@ async fn get(grantee: &Grantee, settings: &CliSettings) -> Result<CommandReport,
     if rows.is_empty() {
         return Err(no_rights_error(grantee, &describe_tenants(tenants.as_ref())));
     }
+
     let patterns: Vec<_> = found.patterns.iter().map(GranteeRights::to_json).collect();
     let json = json!({ "role": found.own.to_json(), "patterns": patterns, "revision": client.revision() });
     Ok(CommandReport::new(json, format_table(&GranteeRights::COLUMNS, &rows)))
@@ -370,8 +380,11 @@ async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let caller = OwnRights::fetch(&client).await?;
     let (mut all, revision) =
         list_grantees_in_stored_order(&client, &caller, caller.tenants_to_read(settings)?.as_ref()).await?;
-    all.iter_mut().for_each(|grantee| keep_tenant_of_option(grantee, settings));
+    for grantee in &mut all {
+        keep_tenant_of_option(grantee, settings);
+    }
     all.retain(|grantee| !grantee.rights.is_empty());
+
     let mut rows: Vec<_> = all.iter().map(GranteeRights::to_row).collect();
     rows.sort_unstable();
     let json = json!({ "roles": all.iter().map(GranteeRights::to_json).collect::<Vec<_>>(), "revision": revision });
@@ -388,6 +401,7 @@ async fn list_denied(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let (all, revision) = fetch_denied_certificates(&client).await?;
     let credentials = if all.is_empty() { None } else { credential::fetch_all_if_permitted(&client).await };
     let credentials = credentials.as_deref();
+
     let hashes: Vec<String> = all.iter().map(|one| format_key_hash(&one.key_hash)).collect();
     let as_json = |one: &v1::DeniedCertificate| {
         json!({
@@ -396,6 +410,7 @@ async fn list_denied(settings: &CliSettings) -> Result<CommandReport, Failure> {
         })
     };
     let certificates: Vec<_> = all.iter().map(as_json).collect();
+
     let rows: Vec<Vec<String>> = all.iter().map(|one| denied_certificate_row(one, credentials).to_vec()).collect();
     let json = json!({ "key_hashes": hashes, "certificates": certificates, "revision": revision });
     Ok(CommandReport::new(json, format_table(&["refused key", "since", "denied by", "stands for"], &rows)))

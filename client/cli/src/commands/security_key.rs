@@ -122,6 +122,7 @@ pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<Comman
         let text = format!("{fingerprint} is {what} of {holder} now");
         CommandReport::new(json!({ "identity": holder, "fingerprint": fingerprint, "revision": revision }), text)
     };
+
     match verb {
         SecurityKeyVerb::List => list(&client).await,
         SecurityKeyVerb::Add(args) => {
@@ -134,6 +135,7 @@ pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<Comman
                 }
                 answer => answer?.revision,
             };
+
             let report = registered(&holder, &key, revision, "a security key");
             // A public key does not say whether its device asks for the PIN.
             Ok(CommandReport {
@@ -165,11 +167,13 @@ fn read_public_key(path: &Path) -> Result<SshPublicKey, Failure> {
             file_error(path, "is in the format of RFC 4716").with_next_step("give it as <(ssh-keygen -i -f FILE)")
         );
     }
+
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (options, key) = split_authorized_keys_options(lines.next().unwrap_or_default());
     if lines.next().is_some() {
         return Err(file_error(path, "has several lines").with_next_step("name a file with one public key on one line"));
     }
+
     let key = key.parse().map_err(|_| match key.split_whitespace().next() {
         None => file_error(path, "holds no public key").with_next_step(MAKE_KEY_HINT),
         Some(kind) if kind.contains("-cert-") => file_error(path, "is an SSH certificate")
@@ -179,6 +183,7 @@ fn read_public_key(path: &Path) -> Result<SshPublicKey, Failure> {
         }
         Some(_) => file_error(path, "is an ordinary SSH key, not a security key").with_next_step(MAKE_KEY_HINT),
     })?;
+
     if !options.is_empty() {
         warn("the options in front of the key are ignored: a security key always needs its PIN and a touch");
     }
@@ -203,10 +208,9 @@ pub fn administrators_without_key<'a>(roles: &'a [GranteeRights], keys: &[v1::Se
 async fn list(client: &Client) -> Result<CommandReport, Failure> {
     let answer = client.security_keys().await?;
     let (roles, _) = list_grantees(client, &OwnRights::fetch(client).await?, None).await?;
-    let (since, without) = (
-        answer.required_time.map(|since| format_timestamp(Some(&since))),
-        administrators_without_key(&roles, &answer.keys),
-    );
+    let since = answer.required_time.map(|since| format_timestamp(Some(&since)));
+    let without = administrators_without_key(&roles, &answer.keys);
+
     let key_json = |key: &v1::SecurityKey| {
         json!({
             "identity": key.identity, "fingerprint": key.fingerprint, "public_key": key.public_key, "added_by": key.added_by,
@@ -217,6 +221,7 @@ async fn list(client: &Client) -> Result<CommandReport, Failure> {
         "required": since.is_some(), "required_time": since, "keys": answer.keys.iter().map(key_json).collect::<Vec<_>>(),
         "administrators_without_key": without, "revision": answer.revision,
     });
+
     let row = |key: &v1::SecurityKey| {
         vec![
             key.identity.clone(),
@@ -238,6 +243,7 @@ async fn remove(client: &Client, fingerprint: &str) -> Result<CommandReport, Fai
     let key = keys.iter().find(|key| key.fingerprint == fingerprint).ok_or_else(|| {
         Failure::new("no security key has this fingerprint").with_next_step("`claviger security-key list` shows them")
     })?;
+
     let revision = client.remove_security_key(&key.identity, fingerprint).await?.revision;
     Ok(CommandReport::new(json!({ "revision": revision }), format!("{fingerprint} of {} is removed", key.identity)))
 }
@@ -245,6 +251,7 @@ async fn remove(client: &Client, fingerprint: &str) -> Result<CommandReport, Fai
 async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<CommandReport, Failure> {
     // No confirmation begins like this.
     const MESSAGE: &str = "claviger/v1/security-key-test\n";
+
     // A tenant administrator may not list the registered keys.
     let unlisted = match settings.security_key_path() {
         Some(path) if OwnRights::fetch(client).await?.reads_only_own_tenants() => {
@@ -256,6 +263,7 @@ async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<Co
     let own = registered.iter().filter(|key| key.identity == client.identity());
     let fingerprint = unlisted.as_ref().map(SshPublicKey::fingerprint);
     let own: Vec<SshPublicKey> = own.filter_map(|key| key.public_key.parse().ok()).chain(unlisted).collect();
+
     let signature = sign_with_ssh_keygen(settings.security_key_path(), MESSAGE).map_err(Failure::new)?;
     SshPublicKey::verify_signed_by_any_with_touch_and_pin(own.iter(), MESSAGE.as_bytes(), &signature).map_err(
         |error| match error {
@@ -268,6 +276,7 @@ async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<Co
             _ => Failure::new(error.message()),
         },
     )?;
+
     let text = match &fingerprint {
         Some(fingerprint) => format!(
             "good: this key signs with PIN and touch. An administrator of the cluster can see whether {fingerprint} is registered for you"
@@ -279,14 +288,15 @@ async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<Co
 
 async fn set_required(client: &Client, required: bool) -> Result<CommandReport, Failure> {
     let before = client.security_keys().await?;
-    let revision = match before.required_time.is_some() == required {
-        true => before.revision,
-        false => client.set_security_key_policy(required).await?.revision,
-    };
+    let is_unchanged = before.required_time.is_some() == required;
+    let revision =
+        if is_unchanged { before.revision } else { client.set_security_key_policy(required).await?.revision };
+
     let json = json!({ "required": required, "revision": revision });
     if !required {
         return Ok(CommandReport::new(json, "security keys are not required"));
     }
+
     // Any holder of an administrator's certificate could add a key before this call.
     let keys = list(client).await?.text;
     let check = "Check each key with its holder. An administrator without one can make no dangerous call.";

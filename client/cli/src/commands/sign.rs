@@ -120,6 +120,9 @@ pub struct DecapsulateArgs {
     version: Option<u32>,
 }
 
+/// Bytes read at a time while a file is hashed.
+const PIECE_BYTES: usize = 1 << 20;
+
 /// With `<`, the output does not hold the file's path, which differs where the signature is verified.
 const HASH_AS_DATA_HINT: &str =
     "sign and verify the output of `sha256sum < FILE` as the data, or use an ECDSA or RSA key";
@@ -135,6 +138,7 @@ async fn read_digest_from_arg_or_file(
         return Err(Failure::new(format!("--digest is only for ECDSA and RSA keys: {name} signs the data itself"))
             .with_next_step(HASH_AS_DATA_HINT));
     };
+
     let wanted = formats::digest_len(hash);
     let mut digest = formats::parse_digest(given);
     // Many paths are also Base64.
@@ -151,6 +155,7 @@ async fn read_digest_from_arg_or_file(
             formats::parse_digest(&text_encoding::keep_only_ascii_chars(&content))
         };
     }
+
     let found = match digest {
         Some(digest) if digest.len() == wanted => return Ok(digest),
         Some(digest) if digest.len() >= 16 => format!("has {} bytes", digest.len()),
@@ -167,15 +172,17 @@ impl SignedDataArgs {
         client: &Client,
         settings: &CliSettings,
     ) -> Result<(v1::SignRequest, Algorithm), Failure> {
-        let (name, mut source) =
-            (settings.full_key_name_or_default(self.key.as_deref())?, InputSource::open(self.file.as_deref())?);
+        let name = settings.full_key_name_or_default(self.key.as_deref())?;
+        let mut source = InputSource::open(self.file.as_deref())?;
         let algorithm = fetch_algorithm(client, &name).await?;
         algorithm.check_purpose(Purpose::Sign).map_err(|error| Failure::new(format!("{name}: {error}")))?;
         let hash = self.scheme.hash_for(algorithm);
+
         if let Some(given) = &self.digest {
             let digest = Some(read_digest_from_arg_or_file(given, algorithm, hash).await?.into());
             return Ok((v1::SignRequest { name, digest, ..Default::default() }, algorithm));
         }
+
         let mut piece = source.read_up_to(DATA_BYTES_MAX + 1).await?;
         let Some(hash) = hash else {
             if piece.len() > DATA_BYTES_MAX {
@@ -188,15 +195,14 @@ impl SignedDataArgs {
             }
             return Ok((v1::SignRequest { name, data: Some(piece.to_vec().into()), ..Default::default() }, algorithm));
         };
+
         let mut digest = hash.start_incremental_hash();
         while !piece.is_empty() {
             digest.update(&piece);
-            piece = source.read_up_to(1 << 20).await?;
+            piece = source.read_up_to(PIECE_BYTES).await?;
         }
-        Ok((
-            v1::SignRequest { name, digest: Some(digest.finish().as_ref().to_vec().into()), ..Default::default() },
-            algorithm,
-        ))
+        let digest = Some(digest.finish().as_ref().to_vec().into());
+        Ok((v1::SignRequest { name, digest, ..Default::default() }, algorithm))
     }
 }
 
@@ -214,28 +220,31 @@ pub async fn sign(args: SignDataArgs, settings: &CliSettings) -> Result<CommandR
         }
         Some(_) => {}
     }
+
     let client = settings.new_client()?;
     let (request, _) = args.data.build_sign_request(&client, settings).await?;
     let (format, encoding) = match args.format {
         SignatureFormatArg::Der => (v1::SignatureFormat::Der, BASE64),
         SignatureFormatArg::Jws => (v1::SignatureFormat::Jws, BASE64URL_NOPAD),
     };
+
     let scheme = args.data.scheme.to_proto();
     // Nodes of 0.2.0 have only `Sign`.
     let signed = if scheme.is_none() && args.version.is_none() && args.format == SignatureFormatArg::Der {
         client.sign_with(request).await?
     } else {
-        let (v1::SignRequest { name, data, digest, read }, version) = (request, args.version.unwrap_or(0));
+        let v1::SignRequest { name, data, digest, read } = request;
+        let version = args.version.unwrap_or(0);
         let request = v1::SignVersionRequest { name, data, digest, version, format: format.into(), read };
         match scheme {
             None => client.sign_version(request).await?,
             Some(_) => {
-                client
-                    .sign_with_options(message!(v1::SignWithOptionsRequest { request: Some(request), scheme }))
-                    .await?
+                let request = message!(v1::SignWithOptionsRequest { request: Some(request), scheme });
+                client.sign_with_options(request).await?
             }
         }
     };
+
     let text = encoding.encode(&signed.signature);
     let json = json!({ "signature": text, "version": signed.version, "revision": signed.revision });
     let Some(out) = out else { return Ok(CommandReport::new(json, text)) };
@@ -245,12 +254,14 @@ pub async fn sign(args: SignDataArgs, settings: &CliSettings) -> Result<CommandR
 }
 
 pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (content, client) = (files::read_file_up_to(&args.signature, formats::FILE_BYTES_MAX)?, settings.new_client()?);
+    let content = files::read_file_up_to(&args.signature, formats::FILE_BYTES_MAX)?;
+    let client = settings.new_client()?;
     let (v1::SignRequest { name, data, digest, read }, algorithm) =
         args.data.build_sign_request(&client, settings).await?;
     let signature = formats::parse_signature(&args.signature, &content, algorithm)?;
     let version = args.version.unwrap_or(0);
     let request = v1::VerifyRequest { name, data, digest, signature: signature.bytes.into(), version, read };
+
     let send = async |request| match args.data.scheme.to_proto() {
         None => client.verify_with(request).await,
         scheme => {
@@ -279,6 +290,7 @@ pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result
             return Err(failure);
         }
     }
+
     let good = answer?;
     Ok(CommandReport::new(
         json!({ "version": good.version, "revision": good.revision }),
@@ -319,13 +331,16 @@ async fn require_single_key_version(client: &Client, name: &str) -> Result<u32, 
 }
 
 pub async fn decapsulate(args: DecapsulateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (name, theirs) = (settings.full_key_name_or_default(args.key.as_deref())?, read_public_key(&args.file)?);
+    let name = settings.full_key_name_or_default(args.key.as_deref())?;
+    let theirs = read_public_key(&args.file)?;
     let client = settings.new_client()?;
+
     let version = match args.version {
         Some(version) => version,
         None => require_single_key_version(&client, &name).await?,
     };
     let shared = client.decapsulate(&name, version, theirs).await?;
+
     let text = BASE64.encode(&shared.shared_secret);
     Ok(CommandReport::new(
         json!({ "shared_secret": text, "version": shared.version, "revision": shared.revision }),

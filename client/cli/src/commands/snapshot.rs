@@ -111,14 +111,17 @@ pub async fn run(verb: SnapshotVerb, settings: &CliSettings) -> Result<CommandRe
 
 async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     args.refuse_existing_unless_forced()?;
+
     let client = settings.new_client()?;
     let mut pieces = client.save_snapshot().await?;
     let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
+
     let mut reader = SnapshotFileReader::accepting_unknown_tables();
     while let Some(piece) = pieces.next().await? {
         reader.feed(&piece).map_err(|broken| files::file_error(&args.out, broken))?;
         file.write_all(&piece).map_err(|e| files::file_error(&args.out, e))?;
     }
+
     let inspected = reader.finish_and_verify().map_err(|broken| files::file_error(&args.out, broken))?;
     temp_file.persist(&file)?;
     if read_and_verify(&args.out)?.progress.digest != inspected.progress.digest {
@@ -143,7 +146,7 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
     Ok(saved)
 }
 
-/// Both results are the rest of a line: what the confirmation releases, or why the cluster has not got it.
+/// Returns the rest of a line of the report. `Ok` says what the confirmation releases, `Err` why the cluster did not get it.
 async fn confirm_saved_file(client: &Client, path: &Path, snapshot: &VerifiedSnapshotFile) -> Result<String, String> {
     if let Some(folder) = find_data_folder_above(path) {
         warn(&format!(
@@ -180,12 +183,11 @@ pub fn can_confirm_snapshots(members: &[v1::NodeStatus]) -> bool {
 
 /// What the report and the console say about a snapshot that was asked for, and not confirmed.
 pub fn why_snapshot_is_unconfirmed(members: &[v1::NodeStatus]) -> &'static str {
-    match can_confirm_snapshots(members) {
-        true => {
-            "It did not confirm that it stored the snapshot: the backup failed or is still running, or the program or a \
-             node was older than 0.4.0."
-        }
-        false => "The cluster cannot record whether it was stored until all nodes run 0.4.0 or later.",
+    if can_confirm_snapshots(members) {
+        "It did not confirm that it stored the snapshot: the backup failed or is still running, or the program or a \
+         node was older than 0.4.0."
+    } else {
+        "The cluster cannot record whether it was stored until all nodes run 0.4.0 or later."
     }
 }
 
@@ -204,18 +206,22 @@ async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<C
         return Err(Failure::new("this command needs the address of one node")
             .with_next_step("name the new node with --addr HOST:PORT"));
     };
+
     let inspected = read_and_verify(&args.file)?;
     let file = std::fs::File::open(&args.file).map_err(|e| files::file_error(&args.file, e))?;
     let answer = node.restore_snapshot(stream_file(file)).await?;
-    let (lineage, image) = (hex::encode(&answer.lineage), hex::encode(&answer.image));
+    let lineage = hex::encode(&answer.lineage);
+    let image = hex::encode(&answer.image);
     if inspected.header.snapshot_id().0[..] != answer.image[..] {
         return Err(Failure::new("the node has stored a snapshot that differs from the file")
             .with_next_step("trust neither the node nor its host"));
     }
+
     let json: Value = json!({
         "node": endpoint.to_string(), "lineage": lineage, "generation": answer.generation, "revision": answer.revision,
         "image": image, "node_id": NonZeroU64::new(answer.node),
     });
+
     let text = format!(
         "{} holds the snapshot (reached at {endpoint})\nlineage     {lineage}\ngeneration  {}\nrevision    {}\nimage       {image}\n\
          next, to rehearse:              claviger operator recover --addr {endpoint} --rehearsal\n\
@@ -232,7 +238,8 @@ fn stream_file(
     file: std::fs::File,
 ) -> impl futures_util::Stream<Item = std::io::Result<bytes::Bytes>> + Send + 'static {
     futures_util::stream::unfold(Some(file), |file| async move {
-        let (mut file, mut piece) = (file?, vec![0; PIECE_BYTES]);
+        let mut file = file?;
+        let mut piece = vec![0; PIECE_BYTES];
         match file.read(&mut piece) {
             Ok(0) => None,
             Ok(count) => {
@@ -255,13 +262,19 @@ pub fn read_and_verify_with_chunk_callback(
     mut take: impl FnMut(SnapshotChunk),
 ) -> Result<VerifiedSnapshotFile, Failure> {
     let mut file = std::fs::File::open(path).map_err(|e| files::file_error(path, e))?;
-    let (mut reader, mut piece) = (SnapshotFileReader::accepting_unknown_tables(), vec![0; PIECE_BYTES]);
+    let mut reader = SnapshotFileReader::accepting_unknown_tables();
+    let mut piece = vec![0; PIECE_BYTES];
+
     loop {
         let count = file.read(&mut piece).map_err(|e| files::file_error(path, e))?;
         if count == 0 {
             return reader.finish_and_verify().map_err(|broken| files::file_error(path, broken));
         }
-        reader.feed(&piece[..count]).map_err(|broken| files::file_error(path, broken))?.into_iter().for_each(&mut take);
+
+        let chunks = reader.feed(&piece[..count]).map_err(|broken| files::file_error(path, broken))?;
+        for chunk in chunks {
+            take(chunk);
+        }
     }
 }
 
@@ -286,15 +299,19 @@ fn snapshot_report(path: &Path, inspected: &VerifiedSnapshotFile) -> CommandRepo
     let name = |pick: fn(&claviger_core::cluster::member_list::Genesis) -> String| {
         chain.signed_genesis().map(|founding| pick(&founding.genesis)).unwrap_or_default()
     };
-    let (cluster, region) = (name(|g| g.cluster.to_string()), name(|g| g.region.to_string()));
+    let cluster = name(|g| g.cluster.to_string());
+    let region = name(|g| g.region.to_string());
+
     let present = chain.member_list().into_iter().flat_map(|member_list| &member_list.members);
     let members: Vec<u64> = present.filter(|m| m.role != MemberRole::Retired).map(|m| m.node.0).collect();
     let highest =
         chain.member_list().and_then(|member_list| member_list.members.iter().map(|member| member.node.0).max());
+
     let counted = records.values().sum::<u64>() + inspected.unknown_records;
     if inspected.unknown_records > 0 {
         warn("this snapshot is intact, but has tables of a newer release; restore it on a node of that release");
     }
+
     let shares = custodians.as_ref().map(|set| (set.epoch, set.threshold, set.holders.len()));
     let json: Value = json!({
         "file": path, "image": header.snapshot_id().to_string(), "lineage": header.lineage.to_string(), "cluster": cluster, "region": region,
@@ -307,6 +324,7 @@ fn snapshot_report(path: &Path, inspected: &VerifiedSnapshotFile) -> CommandRepo
         }),
         "hsms": nodes_with_hsm_slots(slots), "hsm_needed": slots.iter().any(|slot| slot.holds_half),
     });
+
     let opened_by = shares.map_or("its static key".to_owned(), |(epoch, threshold, holders)| {
         format!("{threshold} of {holders} shares of epoch {epoch}{}", describe_hsm_slots(slots))
     });

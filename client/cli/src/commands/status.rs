@@ -55,11 +55,13 @@ impl GatheredStatus {
 
     /// Asks all nodes only about themselves, so that none waits for its peers. Fails only if none answers.
     pub async fn gather_seal_statuses(client: &Client) -> Result<Self, Failure> {
-        let (mut nodes, mut silent) = (Vec::new(), None);
+        let mut nodes = Vec::new();
+        let mut silent = None;
         for (endpoint, answer) in fetch_each_seal_status(client).await {
             nodes.push((endpoint, answer.as_ref().map(Clone::clone).map_err(describe_no_answer)));
             silent = answer.err().or(silent);
         }
+
         match silent {
             Some(error) if nodes.iter().all(|(_, answer)| answer.is_err()) => Err(error.into()),
             _ => Ok(GatheredStatus { nodes, views: Vec::new() }),
@@ -106,7 +108,8 @@ impl GatheredStatus {
     /// Names sealed nodes that were not asked. Only `--wait` counts them, so the text begins with them.
     fn unasked_sealed_nodes_text(&self) -> String {
         let sentence = |node: &v1::NodeStatus| {
-            let (number, state) = (node.node, seal_state_label(node.state));
+            let number = node.node;
+            let state = seal_state_label(node.state);
             format!(
                 "Node {number} is {state}, and was not asked itself: add its address to --addr or CLAVIGER_ADDR.\n\n"
             )
@@ -160,7 +163,31 @@ impl GatheredStatus {
     }
 
     pub fn to_text(&self) -> String {
+        let mut text = self.alerts_text();
+        text += &self.unasked_sealed_nodes_text();
+        if let Some(first) = self.seal_statuses().next() {
+            text += &cluster_heading(first);
+        }
+        text += &format_table(&["endpoint", "node", "state"], &self.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
+
+        let notes = self.list_notes();
+        if !notes.is_empty() {
+            text += &format!("\n\n{}", notes.join("\n"));
+        }
+
+        if let Some(cluster) = self.newest_cluster_status() {
+            text += &cluster_text(cluster);
+        }
+        if let Some(ceremony) = self.running_ceremony() {
+            text += &format!("\n\n{}", ceremony_text(ceremony));
+        }
+        text
+    }
+
+    /// The paragraphs that an operator must read first.
+    fn alerts_text(&self) -> String {
         let mut text = String::new();
+
         let use_of_keys = self.describe_use_of_keys_without_leader();
         if let Some((lost, voters)) = self.voter_counts_if_majority_lost() {
             text += &format!("NO MAJORITY: {lost} of {voters} nodes cannot be reached. {use_of_keys}\n");
@@ -174,11 +201,12 @@ impl GatheredStatus {
             let reason = self.describe_not_serving().unwrap_or_else(|| "only retired nodes were reached".into());
             text += &format!("NO NODE CAN ANSWER ({reason}). Nothing is encrypted or decrypted.\n\n");
         }
+
         if let Some(step) = self.next_takeover_step() {
             text += &format!("{}\n  next: {}\n\n", step.situation, step.command);
         }
-        let diverged = self.diverged_members();
-        for node in &diverged {
+
+        for node in self.diverged_members() {
             text += &format!(
                 "DIVERGED: node {node} has missed changes, and may use keys that are disabled. Stop it, keep its disk, and \
                  replace it (runbook lost-node).\n\n"
@@ -190,51 +218,59 @@ impl GatheredStatus {
                 status.node
             );
         }
-        text += &self.unasked_sealed_nodes_text();
-        if let Some(first) = self.seal_statuses().next() {
-            let opens = if first.shares == 0 {
-                first.slot_kind.clone()
-            } else {
-                format!("any {} of {} shares open it", first.threshold, first.shares)
-            };
-            text += &format!("cluster {}, {opens}\n", first.cluster);
-            text += &format!(
-                "lineage {}\n\n",
-                Lineage::from_bytes(&first.lineage).map_or("none: not initialized".to_owned(), |lineage| {
-                    format!("{lineage}\n        read aloud {}", spoken_fingerprint(&lineage))
-                })
-            );
-        }
-        text += &format_table(&["endpoint", "node", "state"], &self.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
+        text
+    }
+
+    /// The sentences below the table of endpoints.
+    fn list_notes(&self) -> Vec<String> {
         let serving: BTreeSet<u64> =
             self.seal_statuses().filter(|status| status.serving == Some(true)).map(|status| status.node).collect();
-        let serving = &serving - &diverged;
-        let serving = (!serving.is_empty()).then(|| format!("Serving: {}.", format_nodes(serving.iter())));
-        let mut notes: Vec<String> = serving.into_iter().chain(self.describe_broken_links()).collect();
+        let serving = &serving - &self.diverged_members();
+
+        let mut notes = Vec::new();
+        if !serving.is_empty() {
+            notes.push(format!("Serving: {}.", format_nodes(serving.iter())));
+        }
+        notes.extend(self.describe_broken_links());
         notes.extend(self.describe_unreachable_causes());
         notes.extend(self.describe_empty_disks());
         notes.extend(describe_auto_unseal(&self.members().collect::<Vec<_>>()));
         notes.extend(self.members().filter_map(describe_missing_hsm_keys));
-        if !notes.is_empty() {
-            text += &format!("\n\n{}", notes.join("\n"));
-        }
-        if let Some(cluster) = self.newest_cluster_status() {
-            // Nodes of 0.1.0 do not send their level.
-            let level = cluster.feature_level.max(1);
-            text +=
-                &format!("\n\nas node {} sees it: {}, feature level {level}\n", cluster.node, describe_leader(cluster));
-            text += &table_with_locations(&NODE_COLUMNS, cluster.nodes.iter().map(node_row).collect(), &cluster.nodes);
-            text += &describe_feature_level_wait(cluster).map(|waits| format!("\n{waits}")).unwrap_or_default();
-            for node in cluster.nodes.iter().filter(|node| node.reload_failed) {
-                let advice = "Do not stop it; `clavigerd check` on its host says what is wrong";
-                text += &format!(
-                    "\nnode {} cannot use its new certificate files, and would not start again. {advice}",
-                    node.node
-                );
-            }
-        }
-        text + &self.running_ceremony().map(|c| format!("\n\n{}", ceremony_text(c))).unwrap_or_default()
+        notes
     }
+}
+
+fn cluster_heading(status: &v1::GetSealStatusResponse) -> String {
+    let opens = if status.shares == 0 {
+        status.slot_kind.clone()
+    } else {
+        format!("any {} of {} shares open it", status.threshold, status.shares)
+    };
+    let lineage = match Lineage::from_bytes(&status.lineage) {
+        Ok(lineage) => format!("{lineage}\n        read aloud {}", spoken_fingerprint(&lineage)),
+        Err(_) => "none: not initialized".to_owned(),
+    };
+
+    format!("cluster {}, {opens}\nlineage {lineage}\n\n", status.cluster)
+}
+
+/// The members, as one node sees them.
+fn cluster_text(cluster: &v1::GetClusterStatusResponse) -> String {
+    // Nodes of 0.1.0 do not send their level.
+    let level = cluster.feature_level.max(1);
+    let mut text =
+        format!("\n\nas node {} sees it: {}, feature level {level}\n", cluster.node, describe_leader(cluster));
+    text += &table_with_locations(&NODE_COLUMNS, cluster.nodes.iter().map(node_row).collect(), &cluster.nodes);
+
+    if let Some(waits) = describe_feature_level_wait(cluster) {
+        text += &format!("\n{waits}");
+    }
+    for node in cluster.nodes.iter().filter(|node| node.reload_failed) {
+        let advice = "Do not stop it; `clavigerd check` on its host says what is wrong";
+        text +=
+            &format!("\nnode {} cannot use its new certificate files, and would not start again. {advice}", node.node);
+    }
+    text
 }
 
 /// What a node says about the caller's share.
@@ -248,13 +284,15 @@ pub struct CallerShareStatus {
 
 /// The caller's share, as the node with the newest share epoch reports it.
 pub async fn fetch_caller_share_status(client: &Client) -> Result<CallerShareStatus, Failure> {
-    let (mut newest, mut silent) = (None, None);
+    let mut newest = None;
+    let mut silent = None;
     for (_, answer) in fetch_each_seal_status(client).await {
         match answer {
             Ok(status) => newest = newest.into_iter().chain([status]).max_by_key(|one| one.share_epoch),
             Err(error) => silent = Some(error),
         }
     }
+
     match (newest, silent) {
         (Some(status), _) => Ok(CallerShareStatus {
             lineage: Lineage::from_bytes(&status.lineage).ok(),
@@ -266,8 +304,8 @@ pub async fn fetch_caller_share_status(client: &Client) -> Result<CallerShareSta
     }
 }
 
-/// A report if every member is open, so that no share is needed. Members whose address was not given count as other
-/// nodes report them.
+/// A report if every member is open, so that no share is needed. For members that were not asked, it uses the reports of
+/// other nodes.
 pub async fn report_if_all_open(client: &Client) -> Option<CommandReport> {
     let answers: Vec<_> =
         fetch_each_seal_status(client).await.into_iter().filter_map(|(_, answer)| answer.ok()).collect();
@@ -278,6 +316,7 @@ pub async fn report_if_all_open(client: &Client) -> Option<CommandReport> {
     {
         return None;
     }
+
     let all = client.newest_cluster_status().await.ok()?.nodes;
     let counted = all.iter().filter(|node| node.wanted() != v1::MemberRole::Retired && !node.witness);
     let is_open = |node: &&v1::NodeStatus| {
@@ -285,9 +324,12 @@ pub async fn report_if_all_open(client: &Client) -> Option<CommandReport> {
     };
     let (open, sealed): (Vec<_>, Vec<_>) = counted.partition(is_open);
     let open: Vec<u64> = open.into_iter().map(|node| node.node).collect();
-    let whole = !open.is_empty() && sealed.is_empty();
+    if open.is_empty() || !sealed.is_empty() {
+        return None;
+    }
+
     let json = json!({ "ceremony": null, "opened": true, "opened_nodes": open });
-    whole.then(|| CommandReport::new(json, "every node is open: no share is needed"))
+    Some(CommandReport::new(json, "every node is open: no share is needed"))
 }
 
 /// Why a node has not answered. Leaves out the list of addresses that were tried: the table shows them.
@@ -312,10 +354,11 @@ pub async fn check_ready(client: &Client) -> Result<CommandReport, Failure> {
         Err(error) => Some(format!("not ready: {endpoint}: {}", describe_no_answer(error))),
     };
     let problems: Vec<String> = answers.iter().filter_map(problem).collect();
-    Ok(match problems.is_empty() {
-        true => CommandReport::new(json!({ "ready": true }), "ready"),
-        false => CommandReport { json: json!({ "ready": false }), text: problems.join("\n"), exit: EXIT_FAILED },
-    })
+
+    if problems.is_empty() {
+        return Ok(CommandReport::new(json!({ "ready": true }), "ready"));
+    }
+    Ok(CommandReport { json: json!({ "ready": false }), text: problems.join("\n"), exit: EXIT_FAILED })
 }
 
 /// Waits until every asked node that answers is serving and no member is sealed, or for `limit`. Returns the last status.
@@ -391,16 +434,19 @@ pub fn endpoint_row((endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResp
 
 /// The state, and what keeps the node in it.
 fn describe_seal_state(status: &v1::GetSealStatusResponse) -> String {
-    let mut state = seal_state_label(status.state).to_owned();
     if is_working_witness(status) {
         return "witness: it never opens".into();
-    } else if status.not_serving_reason == "cut_off" {
+    }
+
+    let mut state = seal_state_label(status.state).to_owned();
+    if status.not_serving_reason == "cut_off" {
         state += ", cut off: it uses keys without a leader";
     } else if let Some(reason) =
         self_reported_not_serving_reason(status).filter(|_| status.state() == v1::SealState::Open)
     {
         state += &format!(", but cannot answer: {}", not_serving_reason_in_words(reason));
     }
+
     if status.hsm == "away" {
         state += "; its HSM cannot be used, the node's log says why";
     }
@@ -410,6 +456,7 @@ fn describe_seal_state(status: &v1::GetSealStatusResponse) -> String {
     if !status.stays_sealed.is_empty() {
         state += &format!("; {}", status.stays_sealed);
     }
+
     match status.waits_for.as_str() {
         "" => state,
         "peers" => format!("{state}; asks the other nodes whether its disk is an old copy"),
@@ -419,7 +466,8 @@ fn describe_seal_state(status: &v1::GetSealStatusResponse) -> String {
 }
 
 fn describe_leader(cluster: &v1::GetClusterStatusResponse) -> String {
-    let (term, revision) = (cluster.term, cluster.revision);
+    let term = cluster.term;
+    let revision = cluster.revision;
     match cluster.leader {
         0 => format!("no leader, term {term}, revision {revision}"),
         lost if cluster.nodes.iter().any(|node| node.node == lost && !node.reachable) => {
@@ -473,6 +521,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "witness": n.witness, "cut_off_seconds_left": crate::period::to_seconds(n.cut_off_time_left),
         })
     };
+
     json!({
         "lineage": hex::encode(&c.lineage), "node": c.node, "leader": c.leader, "term": c.term, "revision": c.revision,
         "nodes": c.nodes.iter().map(node).collect::<Vec<_>>(), "feature_level": c.feature_level,

@@ -85,6 +85,7 @@ async fn list_visible_tenants(client: &Client) -> Result<BTreeSet<String>, Failu
     if caller.reads_only_own_tenants() {
         return Ok(caller.administered_tenants());
     }
+
     let mut names = BTreeSet::from_iter(list_all_tenants(client).await?);
     let (grantees, _) = list_grantees(client, &caller, None).await?;
     names.extend(grantees.iter().flat_map(|grantee| tenants_of(&grantee.rights)));
@@ -104,6 +105,7 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
         }
         TenantVerb::Set(args) => update_policy(&client, args.named.full_name(settings)?, &args).await?,
     };
+
     let tenant = tenant.unwrap_or_default();
     let transit_move = tenant.transit_move();
     let v1::Tenant {
@@ -117,6 +119,7 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
         ..
     } = tenant;
     crate::tenant_typo::warn_if_tenant_is_empty(&client, &name).await;
+
     let has_quota = keys_max > 0;
     let json = json!({
         "name": name, "rotation_period_seconds": period::to_seconds(rotation_period), "destroy_scheduled_seconds": period::to_seconds(wait),
@@ -124,6 +127,7 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
         "objects_max": (objects_max > 0).then_some(objects_max), "objects": (objects_max > 0).then_some(objects),
         "transit_move": crate::key_rules::transit_move_name(transit_move),
     });
+
     let row = [
         Some(name),
         rotation_period.map(period::to_text),
@@ -146,7 +150,8 @@ async fn update_policy(
     name: String,
     args: &TenantSetArgs,
 ) -> Result<(Option<v1::Tenant>, u64), Failure> {
-    let mut answer = (None, 0);
+    let mut updated = None;
+    let mut revision = 0;
     if args.rotate_every.is_some() || args.destroy_after.is_some() || args.keys.is_some() {
         let request = v1::UpdateTenantRequest {
             name: name.clone(),
@@ -155,12 +160,15 @@ async fn update_policy(
             keys_max: args.keys,
             ..Default::default()
         };
-        answer = client.update_tenant(request).await.map(|set| (set.tenant, set.revision))?;
+        let set = client.update_tenant(request).await?;
+        updated = set.tenant;
+        revision = set.revision;
     }
-    let Some(objects_max) = args.objects else { return Ok(answer) };
-    let set =
-        client.set_object_quota(v1::SetObjectQuotaRequest { parent: name, objects_max, ..Default::default() }).await;
-    if set.is_err() && answer.0.is_some() {
+
+    let Some(objects_max) = args.objects else { return Ok((updated, revision)) };
+    let request = v1::SetObjectQuotaRequest { parent: name, objects_max, ..Default::default() };
+    let set = client.set_object_quota(request).await;
+    if set.is_err() && updated.is_some() {
         crate::output::warn("the other settings were changed, but not --objects");
     }
     Ok(set.map(|set| (set.tenant, set.revision))?)

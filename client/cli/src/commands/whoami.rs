@@ -25,20 +25,22 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
     if let Some(file) = settings.token_path()? {
         return describe_token_holder(&settings.new_client()?, file).await;
     }
+
     let file = settings.certificate_path()?;
     let facts = x509::read_certificates(&file)?.swap_remove(0);
-    let (mut json, mut text) = (
-        cert::certificate_json(&facts),
-        format!("certificate  {}\n{}", file.display(), cert::certificate_text(&facts)),
-    );
+    let mut json = cert::certificate_json(&facts);
+    let mut text = format!("certificate  {}\n{}", file.display(), cert::certificate_text(&facts));
     json["certificate_file"] = file.display().to_string().into();
-    (json["role"], json["patterns"]) = (Value::Null, Value::Null);
+    json["role"] = Value::Null;
+    json["patterns"] = Value::Null;
+
     if !settings.has_addresses() {
         return Ok(CommandReport::new(
             json,
             text + "roles        unknown: no node address is set; use --addr or CLAVIGER_ADDR",
         ));
     }
+
     let client = settings.new_client()?;
     // Every accepted certificate may make this call.
     if let Err(error) = client.seal_status().await {
@@ -46,6 +48,7 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
         failure.print(settings.output);
         return Ok(CommandReport { exit: failure.exit, ..CommandReport::new(json, text) });
     }
+
     text += &match fetch_own_rights(&client).await {
         Ok(found) => {
             json["role"] = json!((!found.own.rights.is_empty()).then(|| found.own.to_json()));
@@ -63,7 +66,9 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
 
 async fn describe_token_holder(client: &Client, file: &Path) -> Result<CommandReport, Failure> {
     let found = RightsWithPatterns::of_caller(&client.caller().await?);
-    let (file, identity) = (file.display().to_string(), &found.own.grantee);
+    let file = file.display().to_string();
+    let identity = &found.own.grantee;
+
     let json = json!({
         "token_file": file, "identity": identity, "role": (!found.own.rights.is_empty()).then(|| found.own.to_json()),
         "patterns": found.patterns.iter().map(GranteeRights::to_json).collect::<Vec<_>>(),

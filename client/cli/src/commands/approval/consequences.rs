@@ -58,6 +58,7 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
         }
         _ => "",
     };
+
     note.to_owned()
 }
 

@@ -81,13 +81,15 @@ pub async fn run(args: &SignArgs, settings: &CliSettings, out: &Printer) -> Resu
     let mut only_shown = Vec::new();
     for (request, text) in requests.iter().zip(texts) {
         let asks = !is_single && !args.yes;
-        let answer = asks.then(|| prompt_yes_or_no(&format!("review this request:\n{text}\n\nSign it?"))).flatten();
+        let answer = if asks { prompt_yes_or_no(&format!("review this request:\n{text}\n\nSign it?")) } else { None };
         if answer.is_none() {
             out.print_progress(&format!("{text}\n"))?;
         }
         if !answer.unwrap_or(args.yes) {
             results.push(json!({ "request": request.to_json(), "signed": false }));
-            only_shown.extend(answer.is_none().then(|| request.pending.approval_id().to_string()));
+            if answer.is_none() {
+                only_shown.push(request.pending.approval_id().to_string());
+            }
             continue;
         }
 

@@ -127,6 +127,7 @@ pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
             file_error(&args.out, "was made for Kubernetes").with_next_step("give --kubernetes as in the first run")
         );
     }
+
     // Existing nodes come first: options that do not fit them are refused before anything is written.
     let mut nodes = list_nodes(&args.out)?;
     let shared = read_shared_hosts(args, &nodes)?;
@@ -203,24 +204,30 @@ fn list_folder_names<T: FromStr + Ord>(out: &Path, kind: IdentityKind) -> Result
     Ok(names)
 }
 
-/// The hosts that two or more of the existing `nodes` show to callers; of a single node, all but those of its own pod.
+/// The hosts that two or more of the existing `nodes` show to callers. With a single node, these are all its hosts except
+/// the names of its own pod.
 fn read_shared_hosts(args: &BootstrapArgs, nodes: &[u32]) -> Result<Vec<Host>, Failure> {
-    let (mut nodes_by_host, mut certificates) = (BTreeMap::<String, usize>::new(), 0);
+    let mut nodes_by_host = BTreeMap::<String, usize>::new();
+    let mut certificates = 0;
+
     for number in nodes {
         let file = args.out.join(format!("node-{number}")).join(SERVER_FILES[0]);
         if !file.exists() {
             continue;
         }
         certificates += 1;
+
         let of_pod = args.kubernetes.as_ref().map(|release| release.dns_names(*number)).unwrap_or_default();
         let mut hosts = x509::read_certificates(&file)?.swap_remove(0).hosts;
         hosts.retain(|host| !of_pod.contains(host));
         hosts.sort_unstable();
         hosts.dedup();
+
         for host in hosts {
             *nodes_by_host.entry(host).or_default() += 1;
         }
     }
+
     nodes_by_host.retain(|_, count| *count >= usize::min(certificates, 2));
     Ok(nodes_by_host.keys().map(|host| Host::from_certificate(host)).collect())
 }
@@ -276,6 +283,7 @@ fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure>
             release.name
         );
     };
+
     // A node's volume is useless without this key, so the files of another folder must not replace it.
     let (identity, others): (Vec<&str>, _) =
         SERVER_FILES.into_iter().chain(PEER_FILES).partition(|file| *file == "peer.key");

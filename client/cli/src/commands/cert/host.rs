@@ -37,6 +37,7 @@ impl FromStr for Host {
         if let Ok(address) = text.parse() {
             return Ok(Host::Address(address));
         }
+
         // Clients drop the last dot of a name before they compare it.
         let name = text.strip_suffix('.').unwrap_or(text);
         let labels = name.strip_prefix("*.").filter(|rest| rest.contains('.')).unwrap_or(name);
@@ -46,6 +47,7 @@ impl FromStr for Host {
                 && !label.ends_with('-')
                 && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
         };
+
         if name.is_empty() {
             Err("a name is empty; separate names with one comma, as in a.example.org,b.example.org")
         } else if name.contains('/') {

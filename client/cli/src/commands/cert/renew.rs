@@ -58,7 +58,9 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
 
     // Without this check the authority would sign whatever names a stranger has put into the file.
     let mut signer_ends = old.find_signer_expiry_s(&args.ca)?;
-    if let (None, Some(old_ca)) = (signer_ends, &args.old_ca) {
+    if signer_ends.is_none()
+        && let Some(old_ca) = &args.old_ca
+    {
         signer_ends = old.find_signer_expiry_s(old_ca)?;
     }
     let Some(signer_ends) = signer_ends else {

@@ -29,6 +29,7 @@ impl SigningRequest {
                 .ok_or_else(not_a_request)?
                 .into_contents();
         }
+
         let (_, request) = X509CertificationRequest::from_der(&der).map_err(|_| not_a_request())?;
         let unusable =
             || file_error(file, "is damaged, or its key is not RSA of 2,048 bits or more, P-256, P-384 or Ed25519");

@@ -172,6 +172,7 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
     let IssuerSetArgs { name, iss, audiences, keys, subject_claim, max_age, refresher, replace, yes } = args;
     let refresher = refresher.map(|uri| parse_identity("--refresher", &uri)).transpose()?;
     let client = settings.new_client()?;
+
     let keys = match keys {
         Some(file) => key_set::read(&file).await?,
         None => String::new(),
@@ -185,26 +186,32 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
         refresher: refresher.map(|identity| identity.to_string()).unwrap_or_default(),
         key_ids: Vec::new(),
     };
+
     let listed = client.list_issuers().await;
     let all = listed.map_err(|error| Failure::from(error).reword_denial_for_operation(Operation::SetIssuer))?.issuers;
-    risks::check_issuer(&sent, &all).iter().for_each(|warning| warn(warning));
+    for warning in risks::check_issuer(&sent, &all) {
+        warn(&warning);
+    }
     if let Some(stored) = all.iter().find(|one| one.name == sent.name) {
         if !replace {
             refuse_lost_settings(stored, &sent)?;
         }
         confirm_handover(&client, stored, &sent, yes).await?;
     }
+
     let request = v1::SetIssuerRequest { issuer: Some(sent.clone()), keys, request_id: Default::default() };
     let v1::SetIssuerResponse { skipped_keys, skipped, revision } = client.set_issuer(request).await?;
     if skipped_keys > 0 {
         warn(&describe_skipped_keys(skipped_keys, &skipped));
     }
+
     // Only the stored issuer has the defaults and the ids of the keys.
     let stored = client.list_issuers().await.map_err(|error| {
         let failure = Failure::from(error);
         Failure { message: format!("the issuer is set, but cannot be shown: {}", failure.message), ..failure }
     })?;
     let issuer = stored.issuers.into_iter().find(|one| one.name == sent.name).unwrap_or(sent);
+
     let lines: Vec<String> =
         COLUMNS.iter().zip(issuer_row(&issuer)).map(|(name, cell)| format!("{name:<14} {cell}")).collect();
     let json = json!({
@@ -214,17 +221,19 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
     Ok(crate::revocation::await_all_nodes(&client, report).await)
 }
 
-/// Names the subjects that another service or refresher takes over, and asks before the former.
+/// Names the subjects that another service or refresher takes over. Asks for confirmation if it is another service.
 async fn confirm_handover(client: &Client, stored: &v1::Issuer, sent: &v1::Issuer, yes: bool) -> Result<(), Failure> {
     let has_new_refresher = !sent.refresher.is_empty() && sent.refresher != stored.refresher;
     if stored.iss == sent.iss && !has_new_refresher {
         return Ok(());
     }
+
     let (mut credentials, _) = fetch_all(client).await?;
     credentials.retain(|one| one.subject.as_ref().is_some_and(|subject| subject.issuer == stored.name));
     if credentials.is_empty() {
         return Ok(());
     }
+
     let credential_count = credentials.len() as u32;
     warn(&describe_handover(&v1::ReplacedIssuer { issuer: Some(stored.clone()), credentials, credential_count }, sent));
     if stored.iss == sent.iss || yes {
@@ -237,6 +246,7 @@ async fn confirm_handover(client: &Client, stored: &v1::Issuer, sent: &v1::Issue
 pub fn describe_handover(replaced: &v1::ReplacedIssuer, sent: &v1::Issuer) -> String {
     let stored = replaced.issuer.clone().unwrap_or_default();
     let show = |iss: &str| if iss.is_empty() { "any".to_owned() } else { quote_unless_plain(iss) };
+
     let mut text =
         format!("the issuer {} exists, and has {}", stored.name, pluralize(replaced.credential_count, "subject"));
     if stored.iss != sent.iss {
@@ -250,6 +260,7 @@ pub fn describe_handover(replaced: &v1::ReplacedIssuer, sent: &v1::Issuer) -> St
     if !sent.refresher.is_empty() && sent.refresher != stored.refresher {
         text += &format!(". Its new refresher {} can act as each subject", quote_unless_plain(&sent.refresher));
     }
+
     text.extend(replaced.credentials.iter().map(|one| format!("\n    {}", describe_credential(one))));
     match (replaced.credential_count as usize).saturating_sub(replaced.credentials.len()) {
         0 => text,
@@ -261,19 +272,27 @@ pub fn describe_handover(replaced: &v1::ReplacedIssuer, sent: &v1::Issuer) -> St
 
 /// Fails if `sent` leaves out a setting that is not at its default.
 fn refuse_lost_settings(stored: &v1::Issuer, sent: &v1::Issuer) -> Result<(), Failure> {
-    let texts = [
-        ("--iss", &stored.iss, &sent.iss, ""),
-        ("--subject-claim", &stored.subject_claim, &sent.subject_claim, SUBJECT_CLAIM_DEFAULT),
-        ("--refresher", &stored.refresher, &sent.refresher, ""),
-    ];
-    let texts = texts.into_iter().filter(|(_, old, new, default)| new.is_empty() && old != default);
-    let mut lost: Vec<String> =
-        texts.map(|(option, old, ..)| format!("{option} {}", quote_unless_plain(old))).collect();
-    let max_age = stored.max_age.filter(|old| sent.max_age.is_none() && *old != MAX_AGE_DEFAULT);
-    lost.extend(max_age.map(|old| format!("--max-age {}s", old.seconds)));
+    let mut lost = Vec::new();
+    let mut check_text = |option: &str, old: &str, new: &str, default: &str| {
+        if new.is_empty() && old != default {
+            lost.push(format!("{option} {}", quote_unless_plain(old)));
+        }
+    };
+    check_text("--iss", &stored.iss, &sent.iss, "");
+    check_text("--subject-claim", &stored.subject_claim, &sent.subject_claim, SUBJECT_CLAIM_DEFAULT);
+    check_text("--refresher", &stored.refresher, &sent.refresher, "");
+
+    if let Some(old) = stored.max_age
+        && sent.max_age.is_none()
+        && old != MAX_AGE_DEFAULT
+    {
+        lost.push(format!("--max-age {}s", old.seconds));
+    }
+
     if lost.is_empty() {
         return Ok(());
     }
+
     Err(Failure::new(format!("the issuer {} exists, and would lose these settings: {}", stored.name, lost.join(" ")))
         .with_next_step("give these options too; or add --replace to reset them"))
 }
@@ -289,6 +308,7 @@ async fn refresh(name: &str, file: &Path, settings: &CliSettings) -> Result<Comm
         _ => failure,
     })?;
     let v1::SetIssuerKeysResponse { changed, skipped_keys, skipped, key_ids, former_key_ids, revision } = answer;
+
     let mut text = format!("the keys of {name} {}", if changed { "are replaced" } else { "have not changed" });
     for (verb, ids, others) in [("added", &key_ids, &former_key_ids), ("removed", &former_key_ids, &key_ids)] {
         let ids: Vec<String> = ids.iter().filter(|id| !others.contains(id)).map(|id| quote_unless_plain(id)).collect();
@@ -299,12 +319,14 @@ async fn refresh(name: &str, file: &Path, settings: &CliSettings) -> Result<Comm
     if skipped_keys > 0 {
         text += &format!("; {}", describe_skipped_keys(skipped_keys, &skipped));
     }
+
     if !former_key_ids.is_empty() && former_key_ids.iter().all(|id| !key_ids.contains(id)) {
         text += &format!(
             "\nwarning: none of the former keys stays. If these are the keys of another cluster or service, its JWTs now count as \
              JWTs of {name}"
         );
     }
+
     let json = json!({
         "changed": changed, "skipped_keys": skipped_keys, "skipped": skipped_json(&skipped), "key_ids": key_ids,
         "former_key_ids": former_key_ids, "revision": revision,
@@ -337,15 +359,18 @@ fn describe_refresher(issuer: &v1::Issuer) -> String {
 
 /// For custodians: what the fields of the request mean.
 pub fn explain_request(request: &v1::SetIssuerRequest) -> String {
-    let keys = match request.keys.is_empty() {
-        true => "Stored keys stay.",
-        false => "Compare the keys with those that the issuer publishes: a requester could add a key of their own.",
+    let keys = if request.keys.is_empty() {
+        "Stored keys stay."
+    } else {
+        "Compare the keys with those that the issuer publishes: a requester could add a key of their own."
     };
+
     let mut issuer = request.issuer.clone().unwrap_or_default();
     issuer.max_age.get_or_insert(MAX_AGE_DEFAULT);
     if issuer.subject_claim.is_empty() {
         issuer.subject_claim = SUBJECT_CLAIM_DEFAULT.into();
     }
+
     let warnings: String =
         risks::check_issuer(&issuer, &[]).iter().flat_map(|one| [" Warning: ", one.as_str(), "."]).collect();
     let cells = COLUMNS.into_iter().zip(issuer_row(&issuer)).filter(|(name, _)| !["issuer", "keys"].contains(name));

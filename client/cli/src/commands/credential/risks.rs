@@ -31,7 +31,8 @@ fn describe_shared_subject_claim(name: &str) -> String {
 
 /// `stored`: all issuers of the cluster, if they are known.
 pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
-    let (mut warnings, claim) = (Vec::new(), issuer.subject_claim.as_str());
+    let mut warnings = Vec::new();
+
     for audience in issuer.audiences.iter().filter(|audience| audience.contains(',')) {
         warnings.push(format!("{audience:?} is one audience with a comma in it. For several, repeat --audience"));
     }
@@ -40,6 +41,8 @@ pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
             "{audience:?} is the audience of every pod's default token, which other services see too. Use --audience claviger"
         ));
     }
+
+    let claim = issuer.subject_claim.as_str();
     if is_shared_claim(claim) {
         warnings.push(describe_shared_subject_claim(claim));
     }
@@ -51,6 +54,7 @@ pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
     if claim.starts_with('/') {
         warnings.push("--subject-claim is the name of a top-level claim. Only --claim takes a JSON pointer".into());
     }
+
     let shares_refresher = |other: &&v1::Issuer| other.name != issuer.name && other.refresher == issuer.refresher;
     let others: Vec<&str> = stored.iter().filter(shares_refresher).map(|other| other.name.as_str()).collect();
     if !issuer.refresher.is_empty() && !others.is_empty() {
@@ -61,36 +65,45 @@ pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
             others.join(", ")
         ));
     }
+
     warnings
 }
 
 /// `issuer` is the subject's, if it is known.
 pub fn check_subject(subject: &v1::Subject, issuer: Option<&v1::Issuer>) -> Vec<String> {
-    let (mut warnings, has) = (Vec::new(), |name: &str| subject.claims.contains_key(name));
-    let (iss, claim) = issuer.map_or(("", ""), |issuer| (issuer.iss.as_str(), issuer.subject_claim.as_str()));
+    let mut warnings = Vec::new();
+    let has = |name: &str| subject.claims.contains_key(name);
+    let iss = issuer.map_or("", |issuer| issuer.iss.as_str());
+    let claim = issuer.map_or("", |issuer| issuer.subject_claim.as_str());
+
     if is_shared_claim(claim) && subject.claims.keys().all(|name| is_shared_claim(name)) {
         warnings.push(describe_shared_subject_claim(claim));
     }
+
     let is_github = iss.starts_with(GITHUB_ISS) || claim.starts_with("repository");
     let is_gitlab = ["project_id", "project_path", "namespace_id", "namespace_path"].contains(&claim);
     let limits = ["sub", "ref", "ref_path", "ref_protected", "environment_protected", "workflow_ref"];
     let limits_branch = limits.into_iter().any(has) || subject.value.contains(":ref:");
     if (is_github || is_gitlab) && !limits_branch {
         let option = if is_github { "--claim ref=refs/heads/main" } else { "--claim ref_protected=true" };
-        warnings.push(match has("environment") || subject.value.contains(":environment:") {
-            true => format!(
+        let names_environment = has("environment") || subject.value.contains(":environment:");
+        warnings.push(if names_environment {
+            format!(
                 "a job of any branch can name this environment, unless the environment has a branch rule or is protected. \
                  Check that, or add {option}"
-            ),
-            false => format!("the jobs of every branch can use this credential. To limit it, add {option}"),
+            )
+        } else {
+            format!("the jobs of every branch can use this credential. To limit it, add {option}")
         });
     }
+
     if subject.value.starts_with("system:serviceaccount:") && !has(SERVICE_ACCOUNT_UID) {
         warnings.push(format!(
             "if the namespace or the service account is deleted and created again, the new one inherits this credential. To \
              prevent that, add --claim {SERVICE_ACCOUNT_UID}=UID"
         ));
     }
+
     let looks_nested = |name: &&String| !name.starts_with('/') && name.contains(['.', '/']) && !name.contains("://");
     for name in subject.claims.keys().filter(looks_nested) {
         warnings.push(format!(
@@ -99,12 +112,14 @@ pub fn check_subject(subject: &v1::Subject, issuer: Option<&v1::Issuer>) -> Vec<
             quote_unless_plain(name)
         ));
     }
+
     for value in subject.claims.values().chain([&subject.value]).filter(|value| looks_like_list(value)) {
         warnings.push(format!(
             "{value:?} is one value, not a list: it matches only exactly this text. To accept several values, create one \
              credential for each"
         ));
     }
+
     warnings
 }
 
@@ -119,13 +134,14 @@ pub fn find_siblings<'a>(new: &v1::Credential, all: &'a [v1::Credential]) -> Vec
     all.iter().filter(|other| other.id != new.id && new.subject.is_some() && name(other) == name(new)).collect()
 }
 
-/// Names the credentials that can match the same JWTs as `new`. Different values in one claim count as telling them apart.
+/// Names the credentials that can match the same JWTs as `new`. Credentials with different values in one claim do not overlap.
 pub fn check_overlaps(new: &v1::Credential, all: &[v1::Credential]) -> Vec<String> {
     let describe = |other: &v1::Credential| {
         let (ours, theirs) = new.subject.as_ref().zip(other.subject.as_ref())?;
         if ours.claims.iter().any(|(name, value)| theirs.claims.get(name).is_some_and(|other| other != value)) {
             return None;
         }
+
         let includes = |a: &v1::Subject, b: &v1::Subject| b.claims.keys().all(|name| a.claims.contains_key(name));
         let outcome = if includes(ours, theirs) {
             format!("acts as {}", new.identity)
@@ -140,6 +156,7 @@ pub fn check_overlaps(new: &v1::Credential, all: &[v1::Credential]) -> Vec<Strin
             describe_subject(theirs)
         ))
     };
+
     find_siblings(new, all).into_iter().filter_map(describe).collect()
 }
 

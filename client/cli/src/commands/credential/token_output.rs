@@ -29,8 +29,10 @@ impl ReservedTokenFile {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(file_error(path, error)),
             Err(_) => {}
         }
+
         let is_folder = path.to_string_lossy().ends_with(is_separator) || path.file_name().is_none();
         let folder = path.parent().filter(|_| !is_folder).ok_or_else(|| file_error(path, "is not a file name"))?;
+
         let unwritable = |error: std::io::Error| {
             file_error(path, format!("cannot be written: {}", error.kind()))
                 .with_next_step("name another file; nothing was created")
@@ -40,6 +42,7 @@ impl ReservedTokenFile {
             .make_in(Path::new(".").join(folder), create_private_file)
             .map_err(unwritable)?;
         hidden.write_all(&[b'\n'; RESERVED_BYTES]).and_then(|()| sync_file(hidden.as_file())).map_err(unwritable)?;
+
         Ok(ReservedTokenFile { path: path.into(), hidden })
     }
 
@@ -54,13 +57,16 @@ impl ReservedTokenFile {
         let written = file.rewind().and_then(|()| file.write_all(line.as_bytes()));
         let written = written.and_then(|()| file.set_len(line.len() as u64));
         written.and_then(|()| sync_file(file)).map_err(|error| file_error(&path, error))?;
+
         let path = match hidden.persist_noclobber(&path) {
             Ok(_) => path,
             Err(refused) => {
                 warn(&file_error(&path, refused.error).message);
-                refused.file.keep().map_err(|lost| file_error(&path, lost.error))?.1
+                let (_, hidden_path) = refused.file.keep().map_err(|lost| file_error(&path, lost.error))?;
+                hidden_path
             }
         };
+
         if let Err(error) = sync_parent_folder(&path) {
             warn(&format!("{} may not survive a power cut: {error}", path.display()));
         }

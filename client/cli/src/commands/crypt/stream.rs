@@ -30,23 +30,29 @@ pub struct StreamTransfer<'a> {
 
 impl StreamTransfer<'_> {
     pub async fn encrypt(&self, client: &Client, from: RejoinedInput<'_>) -> Result<CommandReport, Failure> {
-        let (name, bar) = (from.name.clone(), self.progress_bar(from.bytes));
+        let name = from.name.clone();
+        let bar = self.progress_bar(from.bytes);
         let input = bar.wrap_async_read(from.input);
+
         let pass = async |to: Output| {
             if !self.job.base64 {
                 return client.encrypt_stream(self.key, &self.job.context, input, to).await;
             }
+
             let mut to = Encoder::new(to);
             let done = client.encrypt_stream(self.key, &self.job.context, input, &mut to).await?;
             to.shutdown().await.map_err(StreamError::Write)?;
             Ok(done)
         };
+
         self.run_transfer_to_file_or_stdout(&name, &bar, pass).await
     }
 
     pub async fn decrypt(&self, client: &Client, from: RejoinedInput<'_>) -> Result<CommandReport, Failure> {
-        let (name, bar) = (from.name.clone(), self.progress_bar(from.bytes));
+        let name = from.name.clone();
+        let bar = self.progress_bar(from.bytes);
         let input = bar.wrap_async_read(from.input);
+
         let pass = async |to: Output| client.decrypt_stream(self.key, &self.job.context, input, to).await;
         self.run_transfer_to_file_or_stdout(&name, &bar, pass).await
     }
@@ -67,11 +73,13 @@ impl StreamTransfer<'_> {
             })?;
             return Ok(CommandReport::silent());
         };
+
         let (file, temp_file) = TempFile::create(path, self.readers)?;
         let out = file.try_clone().map_err(|e| files::file_error(path, e))?;
         let result = run_until_interrupted(pass(Box::new(tokio::fs::File::from_std(out)))).await;
         bar.finish_and_clear();
         result.map_err(|failure| add_input_name_and_next_step(name, failure, "nothing was written; start again"))?;
+
         temp_file.persist(&file)?;
         Ok(CommandReport::silent())
     }

@@ -24,6 +24,7 @@ fn describe_answering_node(status: &GetClusterStatusResponse, node: u64) -> Opti
     let one = status.nodes.iter().find(|one| one.node == node && has_its_data(one))?;
     let lost = status.nodes.iter().filter(|one| one.wanted() != MemberRole::Retired && !has_its_data(one));
     let lost: Vec<u64> = lost.map(|one| one.node).collect();
+
     let meant = match &lost[..] {
         [] => String::new(),
         [lost] => format!("; node {lost} does not: did you mean {lost}?"),

@@ -10,10 +10,12 @@ use serde_json::{Value, json};
 pub async fn show_members(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let status = settings.new_client()?.newest_cluster_status().await?;
     let rows: Vec<Vec<String>> = status.nodes.iter().map(|node| member_row(node, status.leader)).collect();
+
     let json = json!({
         "roster_epoch": status.roster_epoch, "moving": status.moving, "leader": status.leader,
         "nodes": status.nodes.iter().map(member_json).collect::<Vec<_>>(),
     });
+
     let moving = if status.moving { "\nthe votes are moving from one set of nodes to another" } else { "" };
     let head = ["node", "wanted", "is", "state", "log", "applied", "address", "identity"];
     let members = table_with_locations(&head, rows, &status.nodes);
@@ -52,7 +54,10 @@ pub fn table_with_locations(head: &[&str], mut rows: Vec<Vec<String>>, nodes: &[
     if nodes.iter().all(|node| node.location.is_empty()) {
         return format_table(head, &rows);
     }
-    rows.iter_mut().zip(nodes).for_each(|(row, node)| row.push(node.location.clone()));
+
+    for (row, node) in rows.iter_mut().zip(nodes) {
+        row.push(node.location.clone());
+    }
     format_table(&[head, &["location"]].concat(), &rows)
 }
 

@@ -89,22 +89,14 @@ impl VoterChange<'_> {
                 result => break (status, result?),
             }
         };
+
         if !done {
-            let voters = Vec::from_iter(self.voters_after(&status));
-            let after = voters.len();
-            match voter_count_warning(after).filter(|_| after < FAULT_TOLERANT_VOTERS_MIN && !yes) {
-                Some(_) if after == 1 => confirm_or_require_yes_flag(
-                    &format!(
-                        "only {} would vote: if its disk fails, the cluster stops and keys may be lost",
-                        format_nodes(&voters)
-                    ),
-                    "move the votes",
-                )?,
-                Some(few) => confirm_only_if_interactive(&few, "move the votes")?,
-                None => {}
+            if !yes {
+                confirm_if_few_voters(&Vec::from_iter(self.voters_after(&status)))?;
             }
             self.send(client, wait, out).await?;
         }
+
         let moved = |status: &GetClusterStatusResponse| {
             let voted = self.promoted.iter().all(|node| is_voter(status, *node))
                 && !self.demoted.iter().any(|node| is_voter(status, *node));
@@ -116,25 +108,37 @@ impl VoterChange<'_> {
             promoted => format!("still waiting for the vote of {}", format_nodes(promoted)),
         };
         let status = wait.poll_until(client, &what, moved).await?;
-        let voters: Vec<u64> = self.voters_after(&status).into_iter().collect();
-        let json = json!({ "nodes": self.promoted, "voters": voters, "leader": status.leader, "roster_epoch": status.roster_epoch, "changed": changed });
-        let replaced = if self.promoted.is_empty() { &[] } else { self.demoted };
-        let note =
-            if changed { String::new() } else { unchanged_note(replaced) } + &describe_fragile_locations(&status);
-        let few = voter_count_warning(voters.len()).map(|few| format!("\n{few}")).unwrap_or_default();
+
+        Ok(self.to_report(&status, changed))
+    }
+
+    fn to_report(&self, status: &GetClusterStatusResponse, changed: bool) -> CommandReport {
+        let voters = Vec::from_iter(self.voters_after(status));
+        let mut text = format!("{} vote, and node {} leads", format_nodes(&voters), status.leader);
+
+        if !changed {
+            let replaced: &[u64] = if self.promoted.is_empty() { &[] } else { self.demoted };
+            text += &unchanged_note(replaced);
+        }
+        text += &describe_fragile_locations(status);
+        if let Some(few) = voter_count_warning(voters.len()) {
+            text += &format!("\n{few}");
+        }
+
         let sealed = status
             .nodes
             .iter()
             .filter(|one| voters.contains(&one.node) && !one.witness && one.state() != SealState::Open);
         let sealed: Vec<u64> = sealed.map(|one| one.node).collect();
-        let sealed = match sealed.is_empty() {
-            true => String::new(),
-            false => format!("\nnot open: {}; open them before you switch others off", format_nodes(&sealed)),
-        };
-        Ok(CommandReport::new(
-            json,
-            format!("{} vote, and node {} leads{note}{few}{sealed}", format_nodes(&voters), status.leader),
-        ))
+        if !sealed.is_empty() {
+            text += &format!("\nnot open: {}; open them before you switch others off", format_nodes(&sealed));
+        }
+
+        let json = json!({
+            "nodes": self.promoted, "voters": voters, "leader": status.leader, "roster_epoch": status.roster_epoch,
+            "changed": changed,
+        });
+        CommandReport::new(json, text)
     }
 
     async fn send(&self, client: &Client, wait: &WaitArgs, out: &Printer) -> Result<(), Failure> {
@@ -168,24 +172,28 @@ impl VoterChange<'_> {
         voters
     }
 
-    /// True if the command was given before and the roles are set. Fails if a named node has the wrong role or does not answer.
+    /// True if an earlier run of the command has set the roles. Fails if a named node has the wrong role or does not answer.
     fn validate_and_check_if_applied(&self, status: &GetClusterStatusResponse) -> Result<bool, Failure> {
         if may_run_old_release(status) {
             let old = Failure::new("some nodes run a release that cannot move several votes: nothing was changed");
             return Err(old
                 .with_next_step("install this release on every node; `claviger operator status` shows who is behind"));
         }
+
         let mut named = BTreeSet::new();
         if let Some(twice) = self.promoted.iter().chain(self.demoted).find(|node| !named.insert(**node)) {
             return Err(Failure::new(format!("node {twice} is named twice")).with_next_step("name each node once"));
         }
+
         let wanted = |node: &u64| find_member(status, *node).map(|one| one.wanted());
         let roles = |nodes: &[u64]| nodes.iter().map(wanted).collect::<Result<Vec<_>, _>>();
-        let (promoted, demoted) = (roles(self.promoted)?, roles(self.demoted)?);
+        let promoted = roles(self.promoted)?;
+        let demoted = roles(self.demoted)?;
         let is = |role: MemberRole| move |one: &MemberRole| *one == role;
         if promoted.iter().all(is(MemberRole::Voter)) && demoted.iter().all(is(MemberRole::Learner)) {
             return Ok(true);
         }
+
         for (node, role) in self.promoted.iter().zip(&promoted) {
             let reason = match role {
                 MemberRole::Voter => "votes already",
@@ -197,11 +205,26 @@ impl VoterChange<'_> {
                 Failure::new(format!("node {node} {reason}: nothing was changed")).with_next_step(NAME_OTHERS_HINT)
             );
         }
+
         match self.demoted.iter().zip(&demoted).find(|(_, role)| **role != MemberRole::Voter) {
             Some((node, _)) => Err(Failure::new(format!("node {node} does not vote: nothing was changed"))
                 .with_next_step(NAME_OTHERS_HINT)),
             None => Ok(false),
         }
+    }
+}
+
+fn confirm_if_few_voters(voters: &[u64]) -> Result<(), Failure> {
+    match voter_count_warning(voters.len()) {
+        Some(_) if voters.len() == 1 => {
+            let warning = format!(
+                "only {} would vote: if its disk fails, the cluster stops and keys may be lost",
+                format_nodes(voters)
+            );
+            confirm_or_require_yes_flag(&warning, "move the votes")
+        }
+        Some(few) if voters.len() < FAULT_TOLERANT_VOTERS_MIN => confirm_only_if_interactive(&few, "move the votes"),
+        _ => Ok(()),
     }
 }
 

@@ -99,15 +99,18 @@ pub(super) async fn init_cluster_and_write_shares(
         None => Vec::new(),
     };
     let administrators = parse_administrators(args)?;
+
     let client = settings.new_client()?;
     if !args.without_me && !administrators.iter().any(|name| name == client.identity()) {
         return Err(caller_not_administrator_error(client.identity()));
     }
+
     let ours = administrators.clone();
     let holders: Vec<&Identity> = custodians.iter().map(|keys| &keys.identity).collect();
     if let Some(folder) = &args.out {
         dealt_shares::prepare_output_folder(folder, &holders)?;
     }
+
     let request = v1::InitializeRequest {
         threshold: args.threshold.unwrap_or_default(),
         custodians: custodians.iter().map(custodian_files::keys_to_proto).collect(),
@@ -119,6 +122,7 @@ pub(super) async fn init_cluster_and_write_shares(
     let answer = initialize_with_retry(&client, request).await.map_err(init_failure)?;
     let lineage = Lineage::from_bytes(&answer.lineage)
         .map_err(|_| Failure::new("the cluster is initialized, but the node did not send its lineage"))?;
+
     let written = match &args.out {
         Some(folder) => dealt_shares::write_share_files(folder, &answer.shares, &holders, &answer.lineage)?,
         None => Vec::new(),
@@ -131,13 +135,15 @@ pub(super) async fn init_cluster_and_write_shares(
         ));
     }
 
-    let then = if args.unproven_shares { "" } else { UNPROVEN_SHARES_NOTE };
-    let files = match written.is_empty() {
-        true => String::new(),
-        false => {
-            format!("\nshare files, one for each custodian to take away:{}{then}", dealt_shares::format_paths(&written))
-        }
-    };
+    let mut files = String::new();
+    if !written.is_empty() {
+        let then = if args.unproven_shares { "" } else { UNPROVEN_SHARES_NOTE };
+        files = format!(
+            "\nshare files, one for each custodian to take away:{}{then}",
+            dealt_shares::format_paths(&written)
+        );
+    }
+
     let json = json!({
         "lineage": lineage.to_string(), "administrators": ours, "shares": written, "revision": answer.revision,
     });
@@ -158,6 +164,7 @@ async fn initialize_with_retry(
     if !matches!(&first, Err(error) if is_already_initialized(error)) {
         return first;
     }
+
     for ((_, node), (_, result)) in client.each().into_iter().zip(status::fetch_each_seal_status(client).await) {
         // Skip nodes without a cluster: they would initialize another one.
         let waits = result.is_ok_and(|status| status.state() == v1::SealState::Sealed);
@@ -195,6 +202,7 @@ fn init_failure(error: Error) -> Failure {
              custodian offer`); `claviger operator status` shows its state",
         );
     }
+
     let failure = Failure::from(error);
     let next = failure.next.clone().unwrap_or_default();
     let advice = "if an initialization did not finish, `claviger operator init --abandon` clears it; `claviger \

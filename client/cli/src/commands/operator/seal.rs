@@ -22,7 +22,7 @@ Examples:
   claviger operator seal --addr 10.0.0.1:7001";
 
 pub(super) async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let sealed = |failure: Failure| {
+    let add_next_step = |failure: Failure| {
         match failure.exit {
         EXIT_SEALED if &*failure.reason == "not_founded" => failure,
         EXIT_SEALED => failure.with_next_step(
@@ -31,6 +31,7 @@ pub(super) async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Fa
         _ => failure,
     }
     };
+
     let client = settings.new_client()?;
     let answer = match client.seal_all().await {
         Err(Error::Unavailable { why: Why::NoQuorum | Why::Sealed | Why::NotFounded, .. })
@@ -38,8 +39,9 @@ pub(super) async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Fa
         {
             return Ok(seal_each_node_without_majority(&client).await);
         }
-        answer => answer.map_err(|error| sealed(error.into()))?,
+        answer => answer.map_err(|error| add_next_step(error.into()))?,
     };
+
     let left = status::wait_for_nodes_to_seal(&client).await;
     let json =
         json!({ "seal_epoch": answer.seal_epoch, "revision": answer.revision, "not_sealed": left.as_ref().ok() });
@@ -58,6 +60,7 @@ pub(super) async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Fa
             format!("every node was told to seal itself, but it is unknown whether all have: {}", error.message)
         }
     };
+
     let report = CommandReport { json, text: format!("seal epoch {}\n{text}", answer.seal_epoch), exit };
     Ok(revocation::await_all_nodes(&client, report).await)
 }

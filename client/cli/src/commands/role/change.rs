@@ -65,6 +65,7 @@ pub async fn revoke_rights(
     let caller = OwnRights::fetch(&client).await?;
     let change =
         RightsChange::begin_for_single_rights(client, &caller, grantee, taken, Operation::RemoveGrants).await?;
+
     let has = &change.before.own.rights;
     if let Some(right) = taken.difference(has).next() {
         change.refuse_aliases(&(taken - has)).await?;
@@ -97,6 +98,7 @@ pub async fn replace_rights(
                  without --tenant",
             ));
     }
+
     let choice = if tenants.is_some() { CallChoice::OnlyGrants } else { CallChoice::PreferRole };
     let change = RightsChange::begin(client, &caller, grantee, tenants, choice, Operation::AddGrants).await?;
     change.check_share_holder_stays_custodian(&(&change.before.own.rights - wanted), drop_custodian).await?;
@@ -111,18 +113,18 @@ pub async fn delete_rights(grantee: &Grantee, settings: &CliSettings) -> Result<
         if caller.has_grant_calls() {
             warn_of_remaining_credentials(&client, grantee).await;
         }
+
         let json = json!({ "revision": revision, "still_granted": [] });
         let report = CommandReport::new(json, format!("{grantee} has no rights now"));
         return Ok(revocation::await_all_nodes(&client, report).await);
     }
+
     let change =
         RightsChange::begin(client, &caller, grantee, tenants, CallChoice::OnlyGrants, Operation::RemoveGrants).await?;
     let RightsWithPatterns { own, patterns, .. } = &change.before;
-    let place = format!(
-        "{}{}",
-        if patterns.is_empty() { "" } else { " of its own" },
-        describe_tenants(change.tenants.as_ref())
-    );
+    let of_its_own = if patterns.is_empty() { "" } else { " of its own" };
+    let place = format!("{of_its_own}{}", describe_tenants(change.tenants.as_ref()));
+
     let revision = match change.tenants {
         _ if own.rights.is_empty() => None,
         None => Some(change.client.delete_role(&own.grantee).await?.revision),
@@ -131,11 +133,14 @@ pub async fn delete_rights(grantee: &Grantee, settings: &CliSettings) -> Result<
     if revision.is_some() && change.tenants.is_none() {
         warn_of_remaining_credentials(&change.client, grantee).await;
     }
+
     // The user expects that no right is left, so all rights of the patterns are named.
     let of_patterns = patterns.iter().flat_map(|pattern| pattern.rights.iter().cloned()).collect();
     let still_granted =
         warn_about_remaining_rights(&GranteeRights::without_rights(&own.grantee), patterns, &of_patterns);
-    let json = json!({ "revision": revision.ok_or_else(|| no_rights_error(grantee, &place))?, "still_granted": still_granted });
+
+    let revision = revision.ok_or_else(|| no_rights_error(grantee, &place))?;
+    let json = json!({ "revision": revision, "still_granted": still_granted });
     let report = CommandReport::new(json, format!("{grantee} has no rights{place} now"));
     Ok(revocation::await_all_nodes(&change.client, report).await)
 }
@@ -151,6 +156,7 @@ async fn connect_to_replace(
     if settings.tenant_option().is_some() && !caller.has_grant_calls() {
         return Err(needs_upgrade_error("replacing the rights in one tenant (--tenant)"));
     }
+
     let tenants = caller.tenants_to_replace(settings)?;
     Ok((client, caller, tenants))
 }
@@ -164,10 +170,12 @@ fn check_grantee_can_hold(grantee: &Grantee, rights: &RightSet) -> Result<(), Fa
             .with_reason("bad_request")
             .with_next_step("give it to a name of the form spiffe://DOMAIN/claviger/KIND/NAME"));
     }
+
     if rights.contains(&ADMINISTRATOR) && !rights.iter().all(Right::fits_in_role_message) {
         return Err(Failure::new("an administrator of the cluster cannot also have `administer` or `reencrypt`")
             .with_reason("roles_exclude"));
     }
+
     let administered = tenants_of(&filter_rights(rights, Right::is_administer));
     let is_excluded = |right: &&Right| {
         !matches!(right, Right::Key(GrantUse::Administer | GrantUse::Manage, _))
@@ -221,10 +229,15 @@ impl RightsChange {
         grant_call: Operation,
     ) -> Result<RightsChange, Failure> {
         check_feature_level(caller, grantee, rights)?;
-        let (tenants, choice) = match caller.may_change_roles() || rights.iter().any(|right| right.tenant().is_none()) {
-            true if caller.has_grant_calls() => (None, CallChoice::Fewest),
-            true => (None, CallChoice::PreferRole),
-            false => (Some(tenants_of(rights)), CallChoice::OnlyGrants),
+
+        let reads_all = caller.may_change_roles() || rights.iter().any(|right| right.tenant().is_none());
+        let tenants = if reads_all { None } else { Some(tenants_of(rights)) };
+        let choice = if !reads_all {
+            CallChoice::OnlyGrants
+        } else if caller.has_grant_calls() {
+            CallChoice::Fewest
+        } else {
+            CallChoice::PreferRole
         };
         RightsChange::begin(client, caller, grantee, tenants, choice, grant_call).await
     }
@@ -239,18 +252,20 @@ impl RightsChange {
         grant_call: Operation,
     ) -> Result<RightsChange, Failure> {
         let purpose = if tenants.is_some() { grant_call } else { Operation::SetRole };
-        let before =
-            RightsWithPatterns::fetch(&client, caller, tenants.as_ref(), grantee).await.map_err(|failure| {
-                let failure = failure.reword_denial_for_operation(purpose);
-                match (&tenants, caller.administered_tenants()) {
-                (Some(named), own) if &*failure.reason == "denied" && !own.is_empty() => failure.with_next_step(format!(
-                    "these rights are{}, but you administer those{}; --tenant or CLAVIGER_TENANT names the tenant",
-                    describe_tenants(Some(named)),
-                    describe_tenants(Some(&own))
-                )),
-                _ => failure,
+        let explain = |failure: Failure| {
+            let failure = failure.reword_denial_for_operation(purpose);
+            let own = caller.administered_tenants();
+            if tenants.is_none() || &*failure.reason != "denied" || own.is_empty() {
+                return failure;
             }
-            })?;
+            failure.with_next_step(format!(
+                "these rights are{}, but you administer those{}; --tenant or CLAVIGER_TENANT names the tenant",
+                describe_tenants(tenants.as_ref()),
+                describe_tenants(Some(&own))
+            ))
+        };
+        let before = RightsWithPatterns::fetch(&client, caller, tenants.as_ref(), grantee).await.map_err(explain)?;
+
         Ok(RightsChange {
             client,
             before,
@@ -262,7 +277,8 @@ impl RightsChange {
     }
 
     fn missing_right_error(&self, right: &Right) -> Failure {
-        let (own, place) = (&self.before.own, describe_tenants(self.tenants.as_ref()));
+        let own = &self.before.own;
+        let place = describe_tenants(self.tenants.as_ref());
         let next = match find_overlapping(self.before.iter(), &[right.clone()].into()).first() {
             Some((holder, Right::Key(usage, resource))) => format!(
                 "{holder} has {} with {resource}, which can be revoked only as a whole: `claviger role revoke {} {}`",
@@ -273,6 +289,7 @@ impl RightsChange {
             _ if own.rights.is_empty() => format!("it has no rights{place}"),
             _ => format!("it has these rights{place}: {}", format_rights(&own.rights)),
         };
+
         Failure::new(format!("{} does not have this right: {right}; nothing was changed", own.grantee))
             .with_next_step(next)
     }
@@ -282,12 +299,14 @@ impl RightsChange {
         if drop_custodian || !taken.contains(&Right::Role(v1::RoleKind::Custodian)) {
             return Ok(());
         }
+
         let shares = match self.client.shares().await {
             Ok(answer) => answer.shares,
             // This cluster is opened without custodians.
             Err(Error::Refused { .. }) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
+
         let who = &self.before.own.grantee;
         let Some(share) = shares.iter().find(|share| share.holder == *who) else { return Ok(()) };
         let message = format!("{who} holds share {}, and could not offer it without the custodian's role", share.index);
@@ -313,22 +332,26 @@ impl RightsChange {
 
     async fn commit(&self, wanted: &RightSet) -> Result<CommandReport, Failure> {
         let own = &self.before.own;
-        let (added, removed) = (wanted - &own.rights, &own.rights - wanted);
+        let added = wanted - &own.rights;
+        let removed = &own.rights - wanted;
         self.refuse_aliases(&added).await?;
 
         let revision =
             if self.replaces_all || *wanted != own.rights { self.make_calls(wanted).await? } else { own.revision };
         let after = GranteeRights { rights: wanted.clone(), revision, ..own.clone() };
+
         warn_about_dangerous_rights(&own.rights, wanted);
         self.warn_about_possible_typos(&added).await;
         // `role set` may replace a right by a wider or a narrower one: that needs no warning.
         let kept = GranteeRights { rights: wanted - &added, ..after.clone() };
         let still_granted = warn_about_remaining_rights(&kept, &self.before.patterns, &removed);
+
         let words = |rights: &RightSet| rights.iter().map(Right::to_string).collect::<Vec<_>>();
         let json = json!({
             "role": (!wanted.is_empty()).then(|| after.to_json()), "revision": if revision == 0 { self.before.revision } else { revision },
             "added": words(&added), "removed": words(&removed), "still_granted": still_granted,
         });
+
         let mut text = match (wanted.is_empty(), self.before.patterns.is_empty()) {
             (true, true) => format!("no rights are left{}", describe_tenants(self.tenants.as_ref())),
             (true, false) => format!("no rights of its own are left{}", describe_tenants(self.tenants.as_ref())),
@@ -345,7 +368,9 @@ impl RightsChange {
     /// Returns the revision of the last call.
     async fn make_calls(&self, wanted: &RightSet) -> Result<u64, Failure> {
         let own = &self.before.own;
-        let (mut has, mut revision) = (own.rights.clone(), own.revision);
+        let mut has = own.rights.clone();
+        let mut revision = own.revision;
+
         for call in plan_calls(&own.rights, wanted, self.choice) {
             revision = self.make_call(&call).await.inspect_err(|_| {
                 for line in describe_difference(&own.rights, &has) {
@@ -358,8 +383,10 @@ impl RightsChange {
     }
 
     async fn make_call(&self, call: &RightsCall) -> Result<u64, Failure> {
-        let (client, own) = (&self.client, &self.before.own);
+        let client = &self.client;
+        let own = &self.before.own;
         let grantee = own.grantee.clone();
+
         let done = match call {
             RightsCall::SetRole(rights) if rights.is_empty() => {
                 client.delete_role_if_unchanged(&grantee, own.revision).await.map(|done| done.revision)
@@ -367,23 +394,27 @@ impl RightsChange {
             RightsCall::SetRole(rights) => {
                 let role =
                     GranteeRights { rights: rights.clone(), ..GranteeRights::without_rights(&grantee) }.to_role();
-                let answer = match self.replaces_all {
-                    true => client.set_role(role).await,
-                    false => client.set_role_if_unchanged(role, own.revision).await,
+                let answer = if self.replaces_all {
+                    client.set_role(role).await
+                } else {
+                    client.set_role_if_unchanged(role, own.revision).await
                 };
                 return check_role_was_saved_whole(rights, answer.map_err(|error| explain_refusal(call, error))?);
             }
             RightsCall::AddGrants(tenant, rights) => {
-                let (tenant, grants) = (tenant.clone(), to_proto_grants(rights));
+                let tenant = tenant.clone();
+                let grants = to_proto_grants(rights);
                 let request = v1::AddGrantsRequest { tenant, grantee, grants, ..Default::default() };
                 client.add_grants(request).await.map(|done| done.revision)
             }
             RightsCall::RemoveGrants(tenant, rights) => {
-                let (tenant, grants) = (tenant.clone(), to_proto_grants(rights));
+                let tenant = tenant.clone();
+                let grants = to_proto_grants(rights);
                 let request = v1::RemoveGrantsRequest { tenant, grantee, grants, ..Default::default() };
                 client.remove_grants(request).await.map(|done| done.revision)
             }
         };
+
         done.map_err(|error| explain_refusal(call, error))
     }
 
@@ -488,6 +519,7 @@ fn warn_about_dangerous_rights(before: &RightSet, after: &RightSet) {
             Right::Key(..) | Right::Role(_) => {}
         }
     }
+
     let is_for_objects = |right: &Right| matches!(right, Right::Key(usage, _) if usage.is_for_objects());
     let tenants = |rights| tenants_of(&filter_rights(rights, is_for_objects)).len();
     if tenants(after) > tenants(before).max(1) {

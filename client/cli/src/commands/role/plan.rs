@@ -34,10 +34,11 @@ impl RightsCall {
     }
 }
 
-/// The calls that lead from `has` to `wanted`, in order. Planned again after any of them, it yields the rest: a command that
-/// waits for approvals is given again.
+/// The calls that lead from `has` to `wanted`, in order. Planning again after any of them yields the remaining calls, so a
+/// command that waits for approvals can be run again.
 pub fn plan_calls(has: &RightSet, wanted: &RightSet, choice: CallChoice) -> Vec<RightsCall> {
-    let (changed, role) = (has ^ wanted, filter_rights(wanted, Right::fits_in_role_message));
+    let changed = has ^ wanted;
+    let role = filter_rights(wanted, Right::fits_in_role_message);
     let changes_role = changed.iter().any(Right::fits_in_role_message);
     let is_in_one_tenant = changed.iter().all(|right| right.tenant().is_some()) && tenants_of(&changed).len() == 1;
     let needs_role_call = match choice {
@@ -45,26 +46,34 @@ pub fn plan_calls(has: &RightSet, wanted: &RightSet, choice: CallChoice) -> Vec<
         CallChoice::Fewest => changes_role && !is_in_one_tenant,
         CallChoice::PreferRole => changes_role || (changed.is_empty() && !role.is_empty()),
     };
+
     // A `DeleteRole` adds nothing that needs room, and an earlier call would outdate its revision.
     let front = usize::from(needs_role_call && role.is_empty());
     let role_call = RightsCall::SetRole(role);
     let then = if needs_role_call { role_call.apply_to(has) } else { has.clone() };
     let mut calls = Vec::from_iter(needs_role_call.then_some(role_call));
+
     let mut last = Vec::new();
     for tenant in tenants_of(&(&then ^ wanted)) {
         let in_tenant = |rights: &RightSet| filter_rights(rights, |right| right.tenant() == Some(&tenant));
-        let (added, removed) = (in_tenant(&(wanted - &then)), in_tenant(&(&then - wanted)));
+        let added = in_tenant(&(wanted - &then));
+        let removed = in_tenant(&(&then - wanted));
+
         // Removals come last, so that a refused addition takes nothing away. But `administer` excludes most other rights.
         let makes_room = in_tenant(&changed).iter().any(Right::is_administer) && !in_tenant(&(wanted - has)).is_empty();
         if !added.is_empty() {
             calls.push(RightsCall::AddGrants(tenant.clone(), added));
         }
-        match (removed.is_empty(), makes_room) {
-            (true, _) => {}
-            (false, true) => calls.insert(front, RightsCall::RemoveGrants(tenant, removed)),
-            (false, false) => last.push(RightsCall::RemoveGrants(tenant, removed)),
+        if removed.is_empty() {
+            continue;
+        }
+        if makes_room {
+            calls.insert(front, RightsCall::RemoveGrants(tenant, removed));
+        } else {
+            last.push(RightsCall::RemoveGrants(tenant, removed));
         }
     }
+
     calls.extend(last);
     calls
 }

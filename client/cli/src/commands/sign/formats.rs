@@ -25,8 +25,8 @@ pub struct ParsedSignature {
 
 /// Finds a signature of `algorithm` in the content of the file `path`.
 pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Result<ParsedSignature, Failure> {
-    let (whole, is_text) =
-        (text_encoding::keep_only_ascii_chars(content), text_encoding::to_text_if_ascii(content).is_some());
+    let whole = text_encoding::keep_only_ascii_chars(content);
+    let is_text = text_encoding::to_text_if_ascii(content).is_some();
     if !is_text {
         // A script may have added a line end.
         let raw = [Some(content), content.strip_suffix(b"\n"), content.strip_suffix(b"\r\n")];
@@ -34,6 +34,7 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
             return Ok(ParsedSignature { bytes, version: None });
         }
     }
+
     let json: Value = serde_json::from_str(&whole).unwrap_or_default();
     let text = JSON_POINTERS.iter().find_map(|at| json.pointer(at)?.as_str()).unwrap_or(&whole).trim();
     // The value may have a label (`sha256=`, `vault:v1:`, `SHA2-256(FILE)= `), or the name of a file behind it.
@@ -45,6 +46,7 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
             version: json["version"].as_u64().and_then(|number| number.try_into().ok()),
         });
     }
+
     if text.starts_with("eyJ") && text.split('.').count() == 3 {
         return Err(files::file_error(path, "is a whole JWT, not only its signature in Base64url").with_next_step(
             "give --signature <(cut -d. -f3 FILE), and as the data <(cut -d. -f1,2 FILE | tr -d '\\n')",
@@ -58,7 +60,8 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
         None => "is text in an unknown form".into(),
     };
     let der = if matches!(algorithm.family(), Family::Ecdsa(_)) { " as r and s, or is in DER" } else { "" };
-    let (name, length) = (display::algorithm_label(algorithm as i32), signature_len(algorithm));
+    let name = display::algorithm_label(algorithm as i32);
+    let length = signature_len(algorithm);
     Err(files::file_error(path, format!("{found}, but a signature of {name} has {length} bytes{der}")).with_next_step(
         "check --key, and give the whole signature in one of these forms: bytes, hexadecimal, Base64, or the JSON of `claviger sign`",
     ))
@@ -103,6 +106,7 @@ pub fn hash_name(hash: HashAlgorithm) -> String {
 /// A digest in hexadecimal or Base64: alone, after `sha256:`, or in one line of `sha256sum` or `openssl dgst`.
 pub fn parse_digest(line: &str) -> Option<Vec<u8>> {
     let line = Some(line.trim()).filter(|line| line.lines().count() == 1)?;
+
     // A file's name may hold anything, so the beginning of the line decides where the digest stands.
     let is_labelled = line.split_once('(').is_some_and(|(label, _)| label.starts_with("SHA") && label.len() <= 16);
     let word = if is_labelled { line.rsplit_once("= ")?.1 } else { line.trim_start_matches('\\').split(' ').next()? };

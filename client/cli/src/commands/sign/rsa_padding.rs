@@ -21,7 +21,8 @@ pub fn explain_padding_mismatch(
     let number = signed.modpow(&exponent, &modulus).to_bytes_be();
     let encoded = [vec![0; signature.len().checked_sub(number.len())?], number].concat();
 
-    let (wanted, name) = (digest_len(hash), hash_name(hash));
+    let wanted = digest_len(hash);
+    let name = hash_name(hash);
     let is_pkcs1 = encoded.starts_with(b"\0\x01\xff\xff\xff\xff") && encoded.ends_with(digest);
     let pss_options = "-sigopt rsa_padding_mode:pss ";
     let (found, options) = match pss_salt_len(hash, digest, &encoded) {
@@ -31,6 +32,7 @@ pub fn explain_padding_mismatch(
         None if scheme == RsaScheme::Pss && is_pkcs1 => ("PKCS #1 v1.5 padding".into(), ""),
         _ => return None,
     };
+
     let (taken, how) = match scheme {
         RsaScheme::Pss => (
             format!("PSS with a salt of {wanted} bytes"),
@@ -38,6 +40,7 @@ pub fn explain_padding_mismatch(
         ),
         _ => ("PKCS #1 v1.5".into(), "OpenSSL: no -sigopt; Vault: signature_algorithm=pkcs1v15".into()),
     };
+
     Some(Failure::new(format!("the signature has {found}, and this key verifies only {taken}")).with_next_step(
         format!(
             "sign in that form ({how}), or check this signature, as bytes, with the key from `claviger key public`: \
@@ -53,11 +56,13 @@ fn pss_salt_len(hash: HashAlgorithm, digest: &[u8], encoded: &[u8]) -> Option<us
         context.update(&parts.concat());
         context.finish().as_ref().to_vec()
     };
+
     let encoded = encoded.strip_suffix(&[0xbc])?;
     let (masked, seed) = encoded.split_at(encoded.len().checked_sub(digest.len())?);
     let mask = (0u32..).flat_map(|counter| hash_of(&[seed, &counter.to_be_bytes()]));
     let mut block: Vec<u8> = masked.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect();
     *block.first_mut()? &= 0x7f;
+
     let salt = block[block.iter().position(|byte| *byte != 0)?..].strip_prefix(&[1])?;
     (hash_of(&[&[0; 8], digest, salt]) == seed).then_some(salt.len())
 }

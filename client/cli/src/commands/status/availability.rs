@@ -78,8 +78,9 @@ impl GatheredStatus {
             .nodes_reached_by_peers()
             .map(|node| (node.node, not_serving_reason(node.state(), node.serving, &node.not_serving_reason)));
         let own = self.seal_statuses().map(|status| (status.node, self_reported_not_serving_reason(status)));
-        let mut reasons = BTreeMap::new();
         let diverged = self.diverged_members().into_iter().map(|node| (node, Some(DIVERGED)));
+
+        let mut reasons = BTreeMap::new();
         reasons.extend(others.chain(own).chain(diverged).filter(|(node, _)| !self.is_retired(*node)));
         reasons
     }
@@ -92,6 +93,7 @@ impl GatheredStatus {
                 by_reason.entry(reason).or_default().push(node);
             }
         }
+
         let parts = by_reason
             .iter()
             .map(|(reason, nodes)| format!("{}: {}", format_nodes(nodes.iter()), not_serving_reason_in_words(reason)));
@@ -113,6 +115,7 @@ impl GatheredStatus {
         {
             return None;
         }
+
         let voters: Vec<_> = self.newest_cluster_status()?.nodes.iter().filter(|node| node.votes).collect();
         let is_lost = |voter: &&&v1::NodeStatus| {
             let silent =
@@ -120,6 +123,7 @@ impl GatheredStatus {
             // A node with an empty disk answers, but does not vote.
             silent || voter.state() == SealState::Uninitialized
         };
+
         let lost = voters.iter().filter(is_lost).count();
         (lost > 0 && lost * 2 >= voters.len()).then_some((lost, voters.len()))
     }
@@ -152,13 +156,15 @@ impl GatheredStatus {
     pub(super) fn describe_empty_disks(&self) -> Option<String> {
         let empty = self.members().filter(|node| member_state_label(node) == NO_DATA_LABEL);
         let empty: Vec<u64> = empty.map(|node| node.node).collect();
-        (!empty.is_empty()).then(|| {
-            format!(
-                "No data on {}: check that the disk is mounted at `node.data_dir`, and restart the node. Replace it only if its \
-                 data is lost (deploy/runbooks/lost-node.md).",
-                format_nodes(empty.iter())
-            )
-        })
+        if empty.is_empty() {
+            return None;
+        }
+
+        Some(format!(
+            "No data on {}: check that the disk is mounted at `node.data_dir`, and restart the node. Replace it only if its \
+             data is lost (deploy/runbooks/lost-node.md).",
+            format_nodes(empty.iter())
+        ))
     }
 
     /// True if every member has answered itself. Any other address then belongs to no member: to a retired node, for example.
