@@ -132,9 +132,13 @@ impl Canonical for ApprovalPolicy {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("an approval policy has an unknown format"));
         }
-        let (approvals, operations) = (r.u8()?, r.list(Operation::all_approvable().count())?);
-        let read = ApprovalPolicy::new(approvals, operations.clone()).filter(|policy| policy.operations == operations);
-        read.ok_or(Malformed::Invalid("an approval policy is not valid"))
+
+        let approvals = r.u8()?;
+        let operations = r.list(Operation::all_approvable().count())?;
+
+        let policy =
+            ApprovalPolicy::new(approvals, operations.clone()).filter(|policy| policy.operations == operations);
+        policy.ok_or(Malformed::Invalid("an approval policy is not valid"))
     }
 }
 
@@ -189,9 +193,16 @@ impl Canonical for PendingApproval {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a request for approval has an unknown format"));
         }
-        let (lineage, generation, custodians) = (Lineage::read(r)?, r.u64()?, Digest::read(r)?);
-        let (nonce, requester, operation) = (r.array()?, SpiffeId::read(r)?, Operation::read(r)?);
-        let (expires, body) = (UnixMs(r.u64()?), r.len_prefixed(APPROVAL_BYTES_MAX)?.to_vec());
+
+        let lineage = Lineage::read(r)?;
+        let generation = r.u64()?;
+        let custodians = Digest::read(r)?;
+        let nonce = r.array()?;
+        let requester = SpiffeId::read(r)?;
+        let operation = Operation::read(r)?;
+        let expires = UnixMs(r.u64()?);
+        let body = r.len_prefixed(APPROVAL_BYTES_MAX)?.to_vec();
+
         Ok(PendingApproval { lineage, generation, custodians, nonce, requester, operation, body, expires })
     }
 }
@@ -224,8 +235,12 @@ impl Canonical for Approval {
         w.raw(&self.signature.0).u64(self.time.0).raw(&self.key.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (custodian, signature, time) = (Identity::read(r)?, Signature::read(r)?, UnixMs(r.u64()?));
-        Ok(Approval { custodian, signature, time, key: KeyHash::read(r)? })
+        Ok(Approval {
+            custodian: Identity::read(r)?,
+            signature: Signature::read(r)?,
+            time: UnixMs(r.u64()?),
+            key: KeyHash::read(r)?,
+        })
     }
 }
 
@@ -263,15 +278,15 @@ impl Canonical for ApprovalRecord {
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (pending, approvals, executed_at): (_, Vec<Approval>, _) =
-            (PendingApproval::read(r)?, r.list(HOLDERS_MAX)?, r.option()?);
+        let pending = PendingApproval::read(r)?;
+        let approvals: Vec<Approval> = r.list(HOLDERS_MAX)?;
+        let executed_at = r.option()?;
         let effect = if r.expect_end().is_ok() { None } else { Some(Digest::read(r)?) };
-        let is_sorted_and_unique = approvals.is_sorted_by(|a, b| a.custodian < b.custodian);
-        if is_sorted_and_unique {
-            Ok(ApprovalRecord { pending, approvals, executed_at, effect })
-        } else {
-            Err(Malformed::Invalid("the approvals of a request are not sorted"))
+
+        if !approvals.is_sorted_by(|a, b| a.custodian < b.custodian) {
+            return Err(Malformed::Invalid("the approvals of a request are not sorted"));
         }
+        Ok(ApprovalRecord { pending, approvals, executed_at, effect })
     }
 }
 

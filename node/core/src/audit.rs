@@ -128,6 +128,7 @@ impl Canonical for AuditRecord {
         w.option(self.resource.as_ref());
         self.outcome.write(w);
         w.u64(self.revision).u64(self.count).option(self.txn.as_ref()).option(self.intent.as_ref());
+
         if format >= FORMAT_WITH_DETAILS {
             self.details.write(w.option(self.destination.as_ref()));
         } else if let Some(destination) = &self.destination {
@@ -139,6 +140,7 @@ impl Canonical for AuditRecord {
         if !(FORMAT..=FORMAT_CUT_OFF).contains(&format) {
             return Err(Malformed::Unknown("an audit record has an unknown format"));
         }
+
         let record = AuditRecord {
             number: r.u64()?,
             time: UnixMs(r.u64()?),
@@ -162,11 +164,11 @@ impl Canonical for AuditRecord {
                 _ => CallDetails { is_cut_off: format == FORMAT_CUT_OFF, ..CallDetails::read(r)? },
             },
         };
-        if record.lowest_format_that_fits() == format {
-            Ok(record)
-        } else {
-            Err(Malformed::Invalid("an audit record's format does not match its fields"))
+
+        if record.lowest_format_that_fits() != format {
+            return Err(Malformed::Invalid("an audit record's format does not match its fields"));
         }
+        Ok(record)
     }
 }
 

@@ -66,7 +66,8 @@ impl FromStr for CredentialId {
     type Err = BadName;
     fn from_str(text: &str) -> Result<Self, BadName> {
         const BAD: BadName = BadName("a credential id, which is CLAV and 16 capital letters or digits");
-        let (encoded, mut id) = (text.strip_prefix(ID_PREFIX).filter(|rest| rest.len() == 16).ok_or(BAD)?, [0; 10]);
+        let encoded = text.strip_prefix(ID_PREFIX).filter(|rest| rest.len() == 16).ok_or(BAD)?;
+        let mut id = [0; 10];
         BASE32_NOPAD.decode_mut(encoded.as_bytes(), &mut id).map_err(|_| BAD)?;
         Ok(CredentialId(id))
     }
@@ -98,6 +99,7 @@ impl Subject {
                 "there are too many claims; a credential can require up to 8",
             ));
         }
+
         check_claim_text("subject", &self.value)?;
         if self.claims.values().chain([&self.value]).any(|value| value.contains('*')) {
             return Err(InvalidRequest::BadField(
@@ -105,6 +107,7 @@ impl Subject {
                 "has a *, but values match exactly: there are no patterns",
             ));
         }
+
         let has_bad_escape = |pointer: &String| pointer.split('~').skip(1).any(|rest| !rest.starts_with(['0', '1']));
         if self.pointers().any(has_bad_escape) {
             return Err(InvalidRequest::BadField("claims", "has a bad JSON pointer: write ~0 for a ~, and ~1 for a /"));
@@ -143,16 +146,20 @@ impl Canonical for Subject {
     fn write(&self, w: &mut Writer) {
         self.issuer.write(w);
         w.len_prefixed(self.value.as_bytes()).u8(self.claims.len() as u8);
-        self.claims.iter().for_each(|(name, value)| _ = w.len_prefixed(name.as_bytes()).len_prefixed(value.as_bytes()));
+        for (name, value) in &self.claims {
+            w.len_prefixed(name.as_bytes()).len_prefixed(value.as_bytes());
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (issuer, value) = (Segment::read(r)?, read_claim_text(r)?);
+        let issuer = Segment::read(r)?;
+        let value = read_claim_text(r)?;
         let claims: Vec<(String, String)> =
             (0..r.u8()?).map(|_| Ok((read_claim_text(r)?, read_claim_text(r)?))).collect::<Result<_, Malformed>>()?;
-        let is_canonical = claims.len() <= CLAIMS_MAX && claims.is_sorted_by(|a, b| a.0 < b.0);
-        is_canonical
-            .then(|| Subject { issuer, value, claims: claims.into_iter().collect() })
-            .ok_or(Malformed::Invalid("a credential has too many claims, or they are not sorted"))
+
+        if claims.len() > CLAIMS_MAX || !claims.is_sorted_by(|(a, _), (b, _)| a < b) {
+            return Err(Malformed::Invalid("a credential has too many claims, or they are not sorted"));
+        }
+        Ok(Subject { issuer, value, claims: claims.into_iter().collect() })
     }
 }
 

@@ -106,7 +106,9 @@ impl Keyring {
         let mut next = self.deep_copy();
         next.audit.extend(NumberedKey::generate_series_of_one(newest_key(&self.audit).0 + 1, drbg));
         next.audit.drain(..next.audit.len().saturating_sub(KEYS_MAX));
-        (next.txn_number, next.txn) = (self.txn_number + 1, SigningKey::from_seed(Secret32::from_fresh(drbg.fresh())));
+
+        next.txn_number = self.txn_number + 1;
+        next.txn = SigningKey::from_seed(Secret32::from_fresh(drbg.fresh()));
         next
     }
 
@@ -440,6 +442,7 @@ impl Keyring {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("the keyring has an unknown format"));
         }
+
         let keyring = Keyring {
             txn_number: r.u32()?,
             txn: SigningKey::from_seed(Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?),
@@ -451,11 +454,11 @@ impl Keyring {
             term_started_at: UnixMs(r.u64()?),
         };
         r.expect_end()?;
-        if keyring.slots.is_sorted_by(|a, b| a.number < b.number) {
-            Ok(keyring)
-        } else {
-            Err(Malformed::Invalid("the keyring's slots are not sorted"))
+
+        if !keyring.slots.is_sorted_by(|a, b| a.number < b.number) {
+            return Err(Malformed::Invalid("the keyring's slots are not sorted"));
         }
+        Ok(keyring)
     }
 }
 

@@ -132,6 +132,7 @@ impl ObjectMetadata {
         if names.len() > NAMES_MAX || !names.iter().all(is_name) || BTreeSet::from_iter(names).len() < names.len() {
             return Err(InvalidRequest::BadField("names", "must be up to 8 different strings of 1 to 255 bytes"));
         }
+
         let bytes: usize = attributes.iter().map(|one| one.name.len() + one.value.len()).sum();
         let each_fits = attributes.iter().all(|one| is_name(&one.name) && one.value.len() <= ATTRIBUTE_BYTES_MAX);
         if attributes.len() > ATTRIBUTES_MAX || bytes > ATTRIBUTES_BYTES_MAX || !each_fits {
@@ -267,10 +268,15 @@ impl Canonical for ObjectRecord {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("an object has an unknown format"));
         }
-        let (path, spec) = (ObjectPath { tenant: Segment::read(r)?, id: ObjectId::read(r)? }, ObjectSpec::read(r)?);
+
+        let path = ObjectPath { tenant: Segment::read(r)?, id: ObjectId::read(r)? };
+        let spec = ObjectSpec::read(r)?;
         let names = (0..r.u8()?).map(|_| r.text(NAME_BYTES_MAX).map(String::from)).collect::<Result<_, _>>()?;
         let metadata = ObjectMetadata { names, attributes: r.list(ATTRIBUTES_MAX)? };
-        let (created, updated) = (UnixMs(r.u64()?), UnixMs(r.u64()?));
-        Ok(ObjectRecord { path, spec, metadata, created, updated, history: r.list(ObjectState::ALL.len())? })
+        let created = UnixMs(r.u64()?);
+        let updated = UnixMs(r.u64()?);
+        let history = r.list(ObjectState::ALL.len())?;
+
+        Ok(ObjectRecord { path, spec, metadata, created, updated, history })
     }
 }

@@ -69,8 +69,12 @@ impl Canonical for SecurityKey {
         self.added.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (holder, public) = (Identity::read(r)?, SshPublicKey::read(r)?);
-        Ok(SecurityKey { holder, public, added_by: Identity::read(r)?, added: UnixMs::read(r)? })
+        Ok(SecurityKey {
+            holder: Identity::read(r)?,
+            public: SshPublicKey::read(r)?,
+            added_by: Identity::read(r)?,
+            added: UnixMs::read(r)?,
+        })
     }
 }
 
@@ -94,7 +98,9 @@ impl Confirmation {
         caller: &Identity,
         operation: Operation,
     ) -> String {
-        let (rpc, request, time) = (operation.rpc_path(), self.request, self.time.0);
+        let rpc = operation.rpc_path();
+        let request = self.request;
+        let time = self.time.0;
         format!(
             "claviger/v1/confirmation\nlineage {lineage}\ngeneration {generation}\ncaller {caller}\ncall {rpc}\nrequest {request}\n\
              time {time}\n"

@@ -57,6 +57,7 @@ fn test_hashes(algorithms: &Algorithms) -> Result<(), InternalError> {
     // FIPS 180-4, "abc".
     let abc = decode_hex("ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
     ensure_known_answer((algorithms.sha256)(&[b"a", b"bc"]) == abc, "SHA-256 does not give its known answer")?;
+
     // RFC 4231 §4.2. HMAC pads its key of 20 bytes with zeroes.
     let mut key = [0; 32];
     key[..20].fill(0x0b);
@@ -65,6 +66,7 @@ fn test_hashes(algorithms: &Algorithms) -> Result<(), InternalError> {
         (algorithms.hmac_sha256)(&key, &[b"Hi ", b"There"]) == tag,
         "HMAC-SHA256 does not give its known answer",
     )?;
+
     // RFC 5869 §A.1.
     let key = decode_hex("077709362c2e32df0ddc3f0dc47bba6390b6c73bb50f9c3122ec844ad7c2b3e5");
     let expected: [u8; 42] =
@@ -77,8 +79,8 @@ fn test_hashes(algorithms: &Algorithms) -> Result<(), InternalError> {
 /// McGrew and Viega, "The Galois/Counter Mode of Operation", test case 16; also with one bit of the tag flipped.
 fn test_aead(algorithms: &Algorithms) -> Result<(), InternalError> {
     let key = decode_hex("feffe9928665731c6d6a8f9467308308feffe9928665731c6d6a8f9467308308");
-    let (nonce, aad) =
-        (decode_hex("cafebabefacedbaddecaf888"), decode_hex::<20>("feedfacedeadbeeffeedfacedeadbeefabaddad2"));
+    let nonce = decode_hex("cafebabefacedbaddecaf888");
+    let aad = decode_hex::<20>("feedfacedeadbeeffeedfacedeadbeefabaddad2");
     let plaintext: [u8; 60] = decode_hex(
         "d9313225f88406e5a55909c5aff5269a86a7a9531534f7da2e4c303d8a318a721c3c0c95956809532fcf0e2449a6b525b16aedf5aa0de657\
          ba637b39",
@@ -87,13 +89,16 @@ fn test_aead(algorithms: &Algorithms) -> Result<(), InternalError> {
         "522dc1f099567d07f47f37a32a84427d643a8cdcbfe5c0c97598a2bd2555d1aa8cb08e48590dbb3da7b08b1056828838c5f61e6393ba7a0a\
          bcc9f66276fc6ece0f4e1768cddf8853bb2d551b",
     );
+
     let mut sealed = plaintext.to_vec();
     let tag = (algorithms.aead_seal)(&key, &nonce, &aad, &mut sealed);
     sealed.extend_from_slice(&tag);
     let opened = (algorithms.aead_open)(&key, &nonce, &aad, &expected).is_some_and(|p| p.expose() == plaintext);
+
     expected[75] ^= 1;
     let refused = (algorithms.aead_open)(&key, &nonce, &aad, &expected).is_none();
     expected[75] ^= 1;
+
     ensure_known_answer(sealed == expected && opened && refused, "AES-256-GCM does not give its known answer")
 }
 
@@ -105,6 +110,7 @@ fn test_ed25519(algorithms: &Algorithms) -> Result<(), InternalError> {
         "92a009a9f0d4cab8720e820b5f642540a2b27b5416503f8fb3762223ebdb69da085ac1e43e15996e458f3613d0f11d8c387b2eaeb4302aee\
          b00d291612bb0c00",
     );
+
     let signs = (algorithms.ed25519_public)(&seed) == public && (algorithms.ed25519_sign)(&seed, &[0x72]) == signature;
     let verifies = |message| (algorithms.ed25519_verify)(&public, message, &signature);
     ensure_known_answer(signs && verifies(&[0x72]) && !verifies(&[0x73]), "Ed25519 does not give its known answer")
@@ -113,9 +119,11 @@ fn test_ed25519(algorithms: &Algorithms) -> Result<(), InternalError> {
 /// The sealed box in `docs/vectors`. Its X-Wing part matches the draft's own vector.
 fn test_x_wing() -> Result<(), InternalError> {
     let pair = KemSecret::from_seed(secret_from_bytes([0xaa; 32]));
-    let (context, plaintext) = (KdfContext::new().u32(7), b"a root key");
+    let context = KdfContext::new().u32(7);
+    let plaintext = b"a root key";
     let randomness = Fresh::from_entropy(std::array::from_fn(|at| at as u8));
     let salt = Fresh::from_entropy([0xbb; 32]);
+
     let sealed = kem::seal_to_public_key(&pair.public_key(), label::SLOT_ROOT, &context, plaintext, randomness, salt);
     let expected = Digest(decode_hex("c6eb5d96f87c187d87c292ef722dd13ec9b17bfa1182d79e19b0292c660ad8d2"));
     let good = sealed.is_some_and(|sealed| {
@@ -130,9 +138,11 @@ fn test_shamir() -> Result<(), InternalError> {
     const WRONG: &str = "Shamir's sharing does not give its known answer";
     let region = "eu-west".parse().map_err(|_| InternalError(WRONG))?;
     let context = ShareContext::new(Lineage([0x11; 32]), region, 1, 3, 5).map_err(|_| InternalError(WRONG))?;
+
     let whole = std::array::from_fn(|at| at as u8);
     let shares =
         share::deal(&secret_from_bytes(whole), &context, &mut Drbg::from_seed(Fresh::from_entropy([0x33; 32])));
+
     let third = Digest(decode_hex("b75528f4496a6db60b4de0b8cbca99041a433440a9e9417c9beebf4a5097c376"));
     let dealt = shares.get(2).is_some_and(|share| share.digest() == third);
     let together = shares.get(2..).map(share::interpolate);

@@ -41,13 +41,16 @@ pub struct SortedNodeIds(pub Vec<u64>);
 impl Canonical for SortedNodeIds {
     fn write(&self, w: &mut Writer) {
         w.u32(u32::try_from(self.0.len()).unwrap_or(u32::MAX));
-        self.0.iter().for_each(|id| _ = w.u64(*id));
+        for id in &self.0 {
+            w.u64(*id);
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let count = r.u32()? as usize;
         if count > MEMBERS_MAX {
             return Err(Malformed::Oversize);
         }
+
         let ids = (0..count).map(|_| r.u64()).collect::<Result<Vec<_>, _>>()?;
         if ids.windows(2).all(|two| two[0] < two[1]) {
             Ok(SortedNodeIds(ids))
@@ -207,14 +210,16 @@ impl Canonical for SnapshotPart {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         match r.u8()? {
             CHUNK => {
-                let (number, pairs) = (r.u64()?, r.list::<SnapshotPair>(PAIRS_MAX)?);
-                let rising = pairs.windows(2).all(|two| two[0].sort_key() < two[1].sort_key());
-                let sound = rising && !pairs.is_empty() && number < CHUNKS_MAX;
-                if sound {
-                    Ok(SnapshotPart::Chunk(SnapshotChunk { number, pairs }))
-                } else {
-                    Err(Malformed::Invalid("a snapshot chunk is empty, is not sorted, or has too high a number"))
+                let number = r.u64()?;
+                let pairs = r.list::<SnapshotPair>(PAIRS_MAX)?;
+
+                let is_sorted = pairs.is_sorted_by(|a, b| a.sort_key() < b.sort_key());
+                if !is_sorted || pairs.is_empty() || number >= CHUNKS_MAX {
+                    return Err(Malformed::Invalid(
+                        "a snapshot chunk is empty, is not sorted, or has too high a number",
+                    ));
                 }
+                Ok(SnapshotPart::Chunk(SnapshotChunk { number, pairs }))
             }
             END => Ok(SnapshotPart::End(SnapshotEnd { chunks: r.u64()?, pairs: r.u64()?, bytes: r.u64()? })),
             _ => Err(Malformed::Unknown("a snapshot part has an unknown kind")),
@@ -274,10 +279,12 @@ impl SnapshotProgress {
         if part.len() > CHUNK_BYTES_MAX {
             return Err(SnapshotPartError::TooLong);
         }
+
         let read = SnapshotPart::from_bytes(part)?;
         if self.digest_after_part(part) != *digest {
             return Err(SnapshotPartError::OtherDigest);
         }
+
         match &read {
             SnapshotPart::Chunk(chunk) => self.check_order_and_count_chunk(chunk)?,
             SnapshotPart::End(end) if *end == self.totals() => (),
@@ -311,19 +318,22 @@ impl SnapshotProgress {
     }
 
     fn check_order_and_count_chunk(&mut self, chunk: &SnapshotChunk) -> Result<(), SnapshotPartError> {
-        let (Some(first), Some(last)) = (chunk.pairs.first(), chunk.pairs.last()) else {
-            return Err(SnapshotPartError::Malformed);
-        };
+        let first = chunk.pairs.first().ok_or(SnapshotPartError::Malformed)?;
+        let last = chunk.pairs.last().ok_or(SnapshotPartError::Malformed)?;
         let follows = self.last.as_ref().is_none_or(|(table, key)| (*table, &key[..]) < first.sort_key());
         if chunk.number != self.chunks || !follows {
             return Err(SnapshotPartError::OutOfOrder);
         }
+
         let bytes = self.bytes + chunk.pairs.iter().map(|p| (p.key.len() + p.value.len()) as u64).sum::<u64>();
         if bytes > SNAPSHOT_BYTES_MAX || self.chunks + 1 > CHUNKS_MAX {
             return Err(SnapshotPartError::TooLong);
         }
+
         self.last = Some((last.table, last.key.clone()));
-        (self.chunks, self.pairs, self.bytes) = (self.chunks + 1, self.pairs + chunk.pairs.len() as u64, bytes);
+        self.chunks += 1;
+        self.pairs += chunk.pairs.len() as u64;
+        self.bytes = bytes;
         Ok(())
     }
 }
@@ -337,22 +347,21 @@ impl Canonical for SnapshotProgress {
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (chunks, pairs, bytes, digest) = (r.u64()?, r.u64()?, r.u64()?, Digest::read(r)?);
+        let chunks = r.u64()?;
+        let pairs = r.u64()?;
+        let bytes = r.u64()?;
+        let digest = Digest::read(r)?;
         if !r.bool()? {
             return Ok(SnapshotProgress { chunks, pairs, bytes, digest, last: None });
         }
+
         let table = match r.u8()? {
             1 => SnapshotTable::Records,
             2 => SnapshotTable::Machine,
             _ => return Err(Malformed::Unknown("a snapshot entry belongs to an unknown table")),
         };
-        Ok(SnapshotProgress {
-            chunks,
-            pairs,
-            bytes,
-            digest,
-            last: Some((table, r.len_prefixed(KEY_BYTES_MAX)?.to_vec())),
-        })
+        let key = r.len_prefixed(KEY_BYTES_MAX)?.to_vec();
+        Ok(SnapshotProgress { chunks, pairs, bytes, digest, last: Some((table, key)) })
     }
 }
 

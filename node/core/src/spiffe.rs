@@ -55,9 +55,11 @@ impl FromStr for WorkloadId {
         if uri.len() > IDENTITY_BYTES_MAX {
             return Err(BadName("a SPIFFE ID of up to 255 bytes"));
         }
+
         let (domain, path) = split_domain_and_path(uri)
             .ok_or(BadName("spiffe://{domain}/claviger/{kind}/{name}, or a workload's spiffe://{domain}/{path}"))?;
         check_trust_domain(domain)?;
+
         if has_own_path(uri) {
             return Err(BadName("a workload's path that is not under /claviger/"));
         }

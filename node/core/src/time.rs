@@ -31,18 +31,30 @@ impl Canonical for UnixMs {
 impl fmt::Display for UnixMs {
     /// RFC 3339 in UTC, with milliseconds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, ms) = (self.0 / 86_400_000, self.0 % 86_400_000);
-        let (year, month, day) = date_from_days_since_1970(days);
-        let (h, m, s) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60);
+        let (year, month, day) = date_from_days_since_1970(self.0 / 86_400_000);
+        let ms = self.0 % 86_400_000;
+        let hour = ms / 3_600_000;
+        let minute = ms / 60_000 % 60;
+        let second = ms / 1_000 % 60;
+
         // An export of the audit log prints two times per record, and padded numbers took a quarter of its formatting.
         let mut text = *b"0000-00-00T00:00:00.000Z";
-        for (mut value, digits) in
-            [(year, 0..4), (month, 5..7), (day, 8..10), (h, 11..13), (m, 14..16), (s, 17..19), (ms, 20..23)]
-        {
+        let fields = [
+            (year, 0..4),
+            (month, 5..7),
+            (day, 8..10),
+            (hour, 11..13),
+            (minute, 14..16),
+            (second, 17..19),
+            (ms, 20..23),
+        ];
+        for (mut value, digits) in fields {
             for digit in text[digits].iter_mut().rev() {
-                (*digit, value) = (b'0' + (value % 10) as u8, value / 10);
+                *digit = b'0' + (value % 10) as u8;
+                value /= 10;
             }
         }
+
         if year >= 10_000 {
             write!(f, "{}", year / 10_000)?;
         }
@@ -52,13 +64,21 @@ impl fmt::Display for UnixMs {
 
 /// Year, month and day from the number of days since 1970-01-01 (proleptic Gregorian calendar, years counted from March).
 fn date_from_days_since_1970(days: u64) -> (u64, u64, u64) {
-    let z = days + 719_468;
-    let (era, doe) = (z / 146_097, z % 146_097);
-    let yoe = (doe - doe / 1_460 + doe / 36_524 - doe / 146_096) / 365;
-    let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-    let mp = (5 * doy + 2) / 153;
-    let month = if mp < 10 { mp + 3 } else { mp - 9 };
-    (yoe + era * 400 + u64::from(month <= 2), month, doy - (153 * mp + 2) / 5 + 1)
+    // An era has 400 years. Years begin on 1 March here, so that a leap day is the last day of its year.
+    const DAYS_PER_ERA: u64 = 146_097;
+    const DAYS_BEFORE_1970: u64 = 719_468;
+
+    let days = days + DAYS_BEFORE_1970;
+    let era = days / DAYS_PER_ERA;
+    let day_of_era = days % DAYS_PER_ERA;
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let months_since_march = (5 * day_of_year + 2) / 153;
+
+    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+    let month = if months_since_march < 10 { months_since_march + 3 } else { months_since_march - 9 };
+    let year = year_of_era + era * 400 + u64::from(month <= 2);
+    (year, month, day)
 }
 
 pub const DAY_MS: u64 = 86_400_000;

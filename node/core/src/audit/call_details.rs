@@ -16,6 +16,9 @@ const CONTEXT_BYTES_MAX: usize = 256;
 /// Ends a value that was cut.
 const CUT_MARK: &str = "…";
 const REQUEST_ID_BYTES_MAX: usize = 64;
+/// The tags in front of an IP address.
+const ADDRESS_V4: u8 = 4;
+const ADDRESS_V6: u8 = 6;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallDetails {
@@ -48,24 +51,37 @@ impl Canonical for CallDetails {
             context.is_some(),
         ];
         w.u8(present.iter().rev().fold(0, |bits, is_set| bits << 1 | u8::from(*is_set)));
+
         match address {
-            Some(IpAddr::V4(address)) => _ = w.u8(4).raw(&address.octets()),
-            Some(IpAddr::V6(address)) => _ = w.u8(6).raw(&address.octets()),
+            Some(IpAddr::V4(address)) => _ = w.u8(ADDRESS_V4).raw(&address.octets()),
+            Some(IpAddr::V6(address)) => _ = w.u8(ADDRESS_V6).raw(&address.octets()),
             None => {}
         }
-        certificate_end.iter().for_each(|end| end.write(w));
-        key_versions.iter().filter(|version| **version != 0).for_each(|version| _ = w.u32(*version));
-        tenants.iter().flatten().for_each(|tenant| _ = w.raw(&tenant.0));
-        request_id.iter().for_each(|id| _ = w.len_prefixed(id.0.as_bytes()));
-        context.iter().for_each(|context| context.write(w));
+        if let Some(end) = certificate_end {
+            end.write(w);
+        }
+        for version in key_versions.iter().filter(|version| **version != 0) {
+            w.u32(*version);
+        }
+        for tenant in tenants.iter().flatten() {
+            w.raw(&tenant.0);
+        }
+        if let Some(id) = request_id {
+            w.len_prefixed(id.0.as_bytes());
+        }
+        if let Some(context) = context {
+            context.write(w);
+        }
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        // One bit for each field, in the order of the fields, from the lowest bit up.
         let present = r.u8()?;
         let has = |bit: u8| present & 1 << bit != 0;
+
         let address = |r: &mut Reader<'_>| match r.u8()? {
-            4 => r.array::<4>().map(IpAddr::from),
-            6 => r.array::<16>().map(IpAddr::from),
+            ADDRESS_V4 => r.array::<4>().map(IpAddr::from),
+            ADDRESS_V6 => r.array::<16>().map(IpAddr::from),
             _ => Err(Malformed::Unknown("an audit record has an unknown kind of address")),
         };
         let version = |r: &mut Reader<'_>, bit| match has(bit).then(|| r.u32()).transpose()? {
@@ -77,6 +93,7 @@ impl Canonical for CallDetails {
             AuditedRequestId::new(r.len_prefixed(REQUEST_ID_BYTES_MAX)?)
                 .ok_or(Malformed::Invalid("an audit record has an invalid request id"))
         };
+
         Ok(CallDetails {
             address: has(0).then(|| address(r)).transpose()?,
             certificate_end: has(1).then(|| UnixMs::read(r)).transpose()?,
@@ -122,16 +139,19 @@ impl AuditedContext {
         if names.is_empty() {
             return None;
         }
+
         let is_named = |(name, _): &(&str, &str)| names.iter().any(|wanted| wanted == name);
         let pairs: Vec<(&str, &str)> = context.pairs().filter(is_named).take(AUDITED_NAMES_MAX).collect();
+
         let room = CONTEXT_BYTES_MAX.checked_sub(pairs.iter().map(|(name, _)| name.len()).sum())?;
-        let fits = pairs.iter().map(|(_, value)| value.len()).sum::<usize>() <= room;
-        let part = room.checked_div(pairs.len())?;
+        let all_values_fit = pairs.iter().map(|(_, value)| value.len()).sum::<usize>() <= room;
+        let room_per_value = room.checked_div(pairs.len())?;
+
         let cut = |&(name, value): &(&str, &str)| {
-            if fits || value.len() <= part {
+            if all_values_fit || value.len() <= room_per_value {
                 return Some((name.to_owned(), value.to_owned()));
             }
-            let kept = &value[..value.floor_char_boundary(part.checked_sub(CUT_MARK.len())?)];
+            let kept = &value[..value.floor_char_boundary(room_per_value.checked_sub(CUT_MARK.len())?)];
             Some((name.to_owned(), format!("{kept}{CUT_MARK}")))
         };
         pairs.iter().map(cut).collect::<Option<_>>().map(AuditedContext)
@@ -145,13 +165,16 @@ impl AuditedContext {
 impl Canonical for AuditedContext {
     fn write(&self, w: &mut Writer) {
         w.u8(self.0.len() as u8);
-        self.0.iter().for_each(|(name, value)| _ = w.len_prefixed(name.as_bytes()).len_prefixed(value.as_bytes()));
+        for (name, value) in self.0.iter() {
+            w.len_prefixed(name.as_bytes()).len_prefixed(value.as_bytes());
+        }
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let count = usize::from(r.u8()?);
         let pair = |_| Ok((r.text(CONTEXT_BYTES_MAX)?.to_owned(), r.text(CONTEXT_BYTES_MAX)?.to_owned()));
         let pairs: Arc<[(String, String)]> = (0..count).map(pair).collect::<Result<_, Malformed>>()?;
+
         let bytes: usize = pairs.iter().map(|(name, value)| name.len() + value.len()).sum();
         let is_bounded = (1..=AUDITED_NAMES_MAX).contains(&count) && bytes <= CONTEXT_BYTES_MAX;
         if is_bounded { Ok(AuditedContext(pairs)) } else { Err(Malformed::Oversize) }

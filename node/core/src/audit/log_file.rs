@@ -183,6 +183,7 @@ fn append_frame(kind: AuditFrameKind, previous_hash: &Digest, body: &[u8], out: 
     assert!(body.len() <= BODY_BYTES_MAX, "records and heads are bounded by their fields");
     let length = u32::try_from(body.len()).expect("a body is bounded");
     let hash = frame_hash(kind, previous_hash, body);
+
     out.push(kind as u8);
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(&(!length).to_be_bytes());

@@ -133,7 +133,8 @@ impl AuditLogReader {
     }
 
     /// Continues inside a file, from where another reader stopped ([`AuditLogReader::resume_point`]).
-    pub fn resume(key: VerifyingKey, (position, byte): (AuditLogPosition, u64)) -> Self {
+    pub fn resume(key: VerifyingKey, resume_point: (AuditLogPosition, u64)) -> Self {
+        let (position, byte) = resume_point;
         let file = FileState { begun: true, whole_bytes: byte, ..FileState::default() };
         AuditLogReader { position: Some(position), first: position.next, file, ..AuditLogReader::new(key, None) }
     }
@@ -155,6 +156,7 @@ impl AuditLogReader {
     pub fn feed(&mut self, chunk: &[u8], each: &mut dyn FnMut(AuditRecord)) -> Result<(), AuditLogError> {
         let mut bytes = std::mem::take(&mut self.file.rest);
         bytes.extend_from_slice(chunk);
+
         let mut left = &bytes[..];
         loop {
             match self.read_next_frame(left, each) {
@@ -170,6 +172,7 @@ impl AuditLogReader {
                 Err(error) => return Err(error),
             }
         }
+
         self.file.rest = if self.file.zeroes { Vec::new() } else { left.to_vec() };
         Ok(())
     }
@@ -228,18 +231,18 @@ impl AuditLogReader {
     /// Splits the next frame into its fields, if it is complete. Zeroes up to the end of the file are what a crash may
     /// leave.
     fn parse_frame<'b>(&mut self, bytes: &'b [u8]) -> Result<Option<AuditFrame<'b>>, AuditLogError> {
-        if self.file.zeroes
-            || (bytes.len() >= FRAME_HEADER_BYTES && bytes[..FRAME_HEADER_BYTES] == [0; FRAME_HEADER_BYTES])
-        {
+        if self.file.zeroes || bytes.starts_with(&[0; FRAME_HEADER_BYTES]) {
             self.file.zeroes = true;
             let zeroes = bytes.iter().all(|b| *b == 0);
             return if zeroes { Ok(None) } else { Err(self.error_at_position(AuditLogErrorKind::NotAFrame)) };
         }
+
         let Some((head, rest)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
         let (kind, length) =
             parse_frame_header(head).ok_or_else(|| self.error_at_position(AuditLogErrorKind::NotAFrame))?;
         let Some((body, rest)) = rest.split_at_checked(length) else { return Ok(None) };
         let Some(hash) = rest.first_chunk::<FRAME_HASH_BYTES>() else { return Ok(None) };
+
         let bytes = FRAME_HEADER_BYTES + length + FRAME_HASH_BYTES;
         Ok(Some(AuditFrame { kind, body, hash: Digest(*hash), bytes }))
     }
@@ -262,6 +265,7 @@ impl AuditLogReader {
     fn process_start_frame(&mut self, frame: &AuditFrame<'_>) -> Result<(), AuditLogErrorKind> {
         let start: AuditLogPosition = decode_body(frame.body)?;
         check_frame_hash(frame, &start.hash)?;
+
         match self.position {
             None => (self.first, self.start_position) = (start.next, Some(start)),
             Some(position) if (position.next, position.hash) != (start.next, start.hash) => {
@@ -275,6 +279,7 @@ impl AuditLogReader {
             }
             Some(_) => {}
         }
+
         if self.lineage.is_some() && start.lineage.is_some() && self.lineage != start.lineage {
             return Err(AuditLogErrorKind::Foreign);
         }
@@ -282,6 +287,7 @@ impl AuditLogReader {
         if start.next == 0 || (start.next == 1) != nothing_before {
             return Err(AuditLogErrorKind::NotAnAuditLog);
         }
+
         self.position = Some(start);
         self.file.begun = true;
         Ok(())
@@ -301,6 +307,7 @@ impl AuditLogReader {
         if record.node != position.node {
             return Err(AuditLogErrorKind::Foreign);
         }
+
         let next = position.next.checked_add(1).ok_or(AuditLogErrorKind::Gap)?;
         self.position = Some(AuditLogPosition { next, hash: frame.hash, ..position });
         self.records += 1;
@@ -321,6 +328,7 @@ impl AuditLogReader {
         if !signed.is_signed_by(&self.key) {
             return Err(AuditLogErrorKind::Forged);
         }
+
         let head = &signed.head;
         if head.node != position.node || head.lineage != position.lineage {
             return Err(AuditLogErrorKind::Foreign);
@@ -328,6 +336,7 @@ impl AuditLogReader {
         if head.number != position.next - 1 || head.hash != position.hash {
             return Err(AuditLogErrorKind::Contradicted);
         }
+
         self.head = Some(signed);
         self.heads += 1;
         Ok(())
@@ -350,9 +359,13 @@ pub fn verify_audit_log<C: AsRef<[u8]>>(
 
 fn parse_frame_header(head: &[u8; FRAME_HEADER_BYTES]) -> Option<(AuditFrameKind, usize)> {
     let [kind, l0, l1, l2, l3, c0, c1, c2, c3] = *head;
-    let (length, complement) = (u32::from_be_bytes([l0, l1, l2, l3]), u32::from_be_bytes([c0, c1, c2, c3]));
-    let good = complement == !length && length as usize <= BODY_BYTES_MAX;
-    Some((AuditFrameKind::from_u8(kind)?, length as usize)).filter(|_| good)
+    let length = u32::from_be_bytes([l0, l1, l2, l3]);
+    let complement = u32::from_be_bytes([c0, c1, c2, c3]);
+
+    if complement != !length || length as usize > BODY_BYTES_MAX {
+        return None;
+    }
+    Some((AuditFrameKind::from_u8(kind)?, length as usize))
 }
 
 fn decode_body<T: Canonical>(body: &[u8]) -> Result<T, AuditLogErrorKind> {

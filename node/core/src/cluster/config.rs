@@ -64,11 +64,13 @@ impl Canonical for ClusterConfig {
             (None, Some(_)) => FORMAT_RESHARED,
             (None, None) => FORMAT,
         };
+
         w.u16(format).raw(&self.lineage.0).u64(self.generation).u64(self.number).raw(&self.previous.0);
         w.u32(self.root).u64(self.seal_epoch).u32(self.txn_key.number).raw(&self.txn_key.public.0);
         for digest in [&self.root_commitment, &self.slots, &self.member_list, &self.custodians, &self.keyring] {
             w.raw(&digest.0);
         }
+
         match (&self.mandate, &self.resharing) {
             (Some(mandate), _) => _ = w.len_prefixed(&mandate.to_bytes()),
             (None, Some(resharing)) => _ = w.len_prefixed(&resharing.to_bytes()),
@@ -80,6 +82,7 @@ impl Canonical for ClusterConfig {
         if !(FORMAT..=FORMAT_RESHARED).contains(&format) {
             return Err(Malformed::Unknown("a cluster config has an unknown format"));
         }
+
         Ok(ClusterConfig {
             lineage: Lineage::read(r)?,
             generation: r.u64()?,
@@ -93,13 +96,13 @@ impl Canonical for ClusterConfig {
             member_list: Digest::read(r)?,
             custodians: Digest::read(r)?,
             keyring: Digest::read(r)?,
-            mandate: match format == FORMAT_MANDATED {
-                true => Some(Box::new(SignedMandate::from_bytes(r.len_prefixed(MANDATE_BYTES_MAX)?)?)),
-                false => None,
+            mandate: match format {
+                FORMAT_MANDATED => Some(Box::new(SignedMandate::from_bytes(r.len_prefixed(MANDATE_BYTES_MAX)?)?)),
+                _ => None,
             },
-            resharing: match format == FORMAT_RESHARED {
-                true => Some(Box::new(SignedResharing::from_bytes(r.len_prefixed(RESHARING_BYTES_MAX)?)?)),
-                false => None,
+            resharing: match format {
+                FORMAT_RESHARED => Some(Box::new(SignedResharing::from_bytes(r.len_prefixed(RESHARING_BYTES_MAX)?)?)),
+                _ => None,
             },
         })
     }
@@ -125,8 +128,9 @@ impl Canonical for SignedConfig {
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (config, signature) = (ClusterConfig::read(r)?, Signature::read(r)?);
-        let survivor = config.mandate.is_some().then(|| Signature::read(r)).transpose()?;
+        let config = ClusterConfig::read(r)?;
+        let signature = Signature::read(r)?;
+        let survivor = if config.mandate.is_some() { Some(Signature::read(r)?) } else { None };
         Ok(SignedConfig { config, signature, survivor })
     }
 }

@@ -54,14 +54,21 @@ impl ConfigChain {
     pub fn from_genesis(signed_genesis: SignedGenesis, signed_config: SignedConfig) -> Option<ConfigChain> {
         let genesis = &signed_genesis.genesis;
         let config = &signed_config.config;
-        let first =
+
+        let is_first =
             config.number == 0 && config.previous == Digest([0; 32]) && config.lineage == compute_lineage(genesis);
-        let named = config.member_list == crypto::sha256(&[&genesis.member_list.to_bytes()]);
-        let keyed = config.txn_key.public == genesis.txn_public && config.generation == FIRST_GENERATION;
-        let signed = crypto::verify(&genesis.txn_public, &config.signed_bytes(), &signed_config.signature);
-        if !(first && named && keyed && signed && is_countersigned_by_all_members(&signed_genesis)) {
+        let names_member_list = config.member_list == crypto::sha256(&[&genesis.member_list.to_bytes()]);
+        let has_genesis_key = config.txn_key.public == genesis.txn_public && config.generation == FIRST_GENERATION;
+        let is_signed = crypto::verify(&genesis.txn_public, &config.signed_bytes(), &signed_config.signature);
+        if !(is_first
+            && names_member_list
+            && has_genesis_key
+            && is_signed
+            && is_countersigned_by_all_members(&signed_genesis))
+        {
             return None;
         }
+
         Some(ConfigChain {
             txn_keys: BTreeMap::from([(config.txn_key.number, config.txn_key.public)]),
             member_list: Some(genesis.member_list.clone()),
@@ -158,16 +165,21 @@ impl ConfigChain {
         if txn.puts.iter().any(|put| put.key.table == Table::Genesis) {
             return None;
         }
+
         let mut config_puts = txn.puts.iter().filter(|put| put.key.table == Table::ClusterConfig);
         let mut member_list_puts = txn.puts.iter().filter(|put| put.key.table == Table::MemberList);
         let Some(put) = config_puts.next() else {
             return member_list_puts.next().is_none().then(|| self.clone());
         };
+
         let signed_config = SignedConfig::from_bytes(&put.value).ok()?;
-        let placed = put.key == RecordKey::from_number(Table::ClusterConfig, signed_config.config.number)
+        let is_only_config_and_in_place = put.key
+            == RecordKey::from_number(Table::ClusterConfig, signed_config.config.number)
             && config_puts.next().is_none();
-        let (member_list_digest, mandate) = (signed_config.config.member_list, signed_config.config.mandate.clone());
-        let mut chain = self.with_next_config(signed_config).filter(|_| placed)?;
+        let member_list_digest = signed_config.config.member_list;
+        let mandate = signed_config.config.mandate.clone();
+        let mut chain = self.with_next_config(signed_config).filter(|_| is_only_config_and_in_place)?;
+
         match member_list_puts.next() {
             Some(put) => {
                 chain.member_list = Some(self.verify_next_member_list(&put.key, &put.value, member_list_digest)?)
@@ -178,11 +190,12 @@ impl ConfigChain {
             None if self.head.as_ref()?.config.member_list != member_list_digest => return None,
             None => (),
         }
-        let left = |Mandate { survivor, stay, .. }: &Mandate| {
+
+        let has_only_survivors = |Mandate { survivor, stay, .. }: &Mandate| {
             chain.member_list.as_ref().is_some_and(|member_list| member_list.is_reduced_to_survivor(survivor, stay))
         };
-        let alone = mandate.is_none_or(|signed| left(&signed.mandate));
-        (alone && member_list_puts.next().is_none()).then_some(chain)
+        let obeys_mandate = mandate.is_none_or(|signed| has_only_survivors(&signed.mandate));
+        (obeys_mandate && member_list_puts.next().is_none()).then_some(chain)
     }
 
     fn verify_next_member_list(&self, key: &RecordKey, value: &[u8], digest: Digest) -> Option<MemberList> {
@@ -192,19 +205,28 @@ impl ConfigChain {
     }
 
     fn with_next_config(&self, signed_config: SignedConfig) -> Option<ConfigChain> {
-        let (head, next) = (self.head.as_ref()?, &signed_config.config);
+        let head = self.head.as_ref()?;
+        let next = &signed_config.config;
         let before = &head.config;
-        let placed = next.number == before.number + 1 && next.previous == crypto::sha256(&[&head.to_bytes()]);
-        let same = next.lineage == before.lineage
+
+        let follows_head = next.number == before.number + 1 && next.previous == crypto::sha256(&[&head.to_bytes()]);
+        let continues_cluster = next.lineage == before.lineage
             && self.generation_required_of_next_config(next) == Some(next.generation)
             && self.has_authorized_custodians(next);
-        let renewed = next.txn_key.number == before.txn_key.number.wrapping_add(1);
-        let keyed = next.txn_key == before.txn_key || renewed;
-        let later = next.seal_epoch >= before.seal_epoch && next.root >= before.root;
-        let signed = crypto::verify(&before.txn_key.public, &next.signed_bytes(), &signed_config.signature);
-        if !(placed && same && keyed && later && signed && has_valid_survivor_signature(&signed_config)) {
+        let has_same_or_next_key =
+            next.txn_key == before.txn_key || next.txn_key.number == before.txn_key.number.wrapping_add(1);
+        let never_goes_back = next.seal_epoch >= before.seal_epoch && next.root >= before.root;
+        let is_signed = crypto::verify(&before.txn_key.public, &next.signed_bytes(), &signed_config.signature);
+        if !(follows_head
+            && continues_cluster
+            && has_same_or_next_key
+            && never_goes_back
+            && is_signed
+            && has_valid_survivor_signature(&signed_config))
+        {
             return None;
         }
+
         let mut chain = self.clone();
         chain.txn_keys.insert(next.txn_key.number, next.txn_key.public);
         if let Some(signed) = &next.mandate {
@@ -214,6 +236,7 @@ impl ConfigChain {
         if let Some(signed) = &next.resharing {
             chain.share_epoch = signed.resharing.next.epoch;
         }
+
         if chain.recent_digests.len() >= RECENT_CONFIGS_MAX {
             chain.recent_digests.pop_front();
         }
@@ -288,10 +311,14 @@ const ALOUD_DOMAIN: &[u8] = b"claviger/v1/aloud\0";
 
 /// True if exactly the members of the first member list have signed, in its order.
 fn is_countersigned_by_all_members(signed_genesis: &SignedGenesis) -> bool {
-    let (members, bytes) = (&signed_genesis.genesis.member_list.members, signed_genesis.genesis.signed_bytes());
-    let pairs = members.iter().zip(&signed_genesis.countersignatures);
-    members.len() == signed_genesis.countersignatures.len()
-        && pairs.into_iter().all(|(m, c)| m.node == c.node && crypto::verify(&m.key, &bytes, &c.signature))
+    let members = &signed_genesis.genesis.member_list.members;
+    let countersignatures = &signed_genesis.countersignatures;
+    let bytes = signed_genesis.genesis.signed_bytes();
+
+    members.len() == countersignatures.len()
+        && members.iter().zip(countersignatures).all(|(member, signed)| {
+            member.node == signed.node && crypto::verify(&member.key, &bytes, &signed.signature)
+        })
 }
 
 /// A config that begins a generation must have the survivor's signature. Any other must have none.

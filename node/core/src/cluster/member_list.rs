@@ -120,23 +120,25 @@ impl MemberList {
     /// disk occurs twice, and at least one node votes that is no witness. A witness stays one, because its disk does.
     pub fn is_valid_successor(&self, next: &MemberList) -> bool {
         let stays = |old: &Member| {
-            let same = |new: &&Member| new.key == old.key && new.disk == old.disk;
-            let back = |new: &&Member| old.role == MemberRole::Retired && new.role != MemberRole::Retired;
-            next.member(old.node).filter(same).is_some_and(|new| !back(&new))
+            next.member(old.node).is_some_and(|new| {
+                let leaves_retirement = old.role == MemberRole::Retired && new.role != MemberRole::Retired;
+                new.key == old.key && new.disk == old.disk && !leaves_retirement
+            })
         };
-        let once = |take: fn(&Member) -> &[u8]| {
+        let are_distinct = |take: fn(&Member) -> &[u8]| {
             next.members.iter().map(take).collect::<BTreeSet<_>>().len() == next.members.len()
         };
-        let comes = |new: &Member| self.member(new.node).is_some() || new.role != MemberRole::Retired;
+        let is_known_or_active = |new: &Member| self.member(new.node).is_some() || new.role != MemberRole::Retired;
+
         next.epoch == self.epoch + 1
             && (next.previous_voters == self.voters()
                 || (next.previous_voters == self.previous_voters && next.can_keep_previous_voters_of(self)))
             && next.has_voter_besides_witnesses()
             && next.voters_and_learners().len() <= ACTIVE_MEMBERS_MAX
             && self.members.iter().all(stays)
-            && next.members.iter().all(comes)
-            && once(|m| &m.key.0)
-            && once(|m| &m.disk.0)
+            && next.members.iter().all(is_known_or_active)
+            && are_distinct(|member| &member.key.0)
+            && are_distinct(|member| &member.disk.0)
     }
 
     /// Prepares this list to follow `old`. If no node gains or loses a vote, Raft may still be replacing the voters before those
@@ -194,17 +196,19 @@ impl Canonical for MemberList {
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let following = match r.u16()? {
+        let has_previous_voters = match r.u16()? {
             FORMAT => false,
             FORMAT_WITH_PREVIOUS_VOTERS => true,
             _ => return Err(Malformed::Unknown("a member list has an unknown format")),
         };
-        let (epoch, members) = (r.u64()?, r.list(MEMBERS_MAX)?);
-        let before: Vec<NodeId> = if following { r.list(MEMBERS_MAX)? } else { Vec::new() };
+
+        let epoch = r.u64()?;
+        let members = r.list(MEMBERS_MAX)?;
+        let before: Vec<NodeId> = if has_previous_voters { r.list(MEMBERS_MAX)? } else { Vec::new() };
         let member_list = MemberList { epoch, members, previous_voters: before.iter().copied().collect() };
 
         // The first epoch has no previous voters. Every later one has some, and only those use the second format.
-        let matches_epoch = (epoch > 1) == following && following != before.is_empty();
+        let matches_epoch = (epoch > 1) == has_previous_voters && has_previous_voters != before.is_empty();
         if matches_epoch && member_list.is_sorted() && before.is_sorted_by(|a, b| a < b) {
             Ok(member_list)
         } else {
@@ -291,12 +295,14 @@ impl Canonical for Custodians {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a list of custodians has an unknown format"));
         }
+
         let set = Custodians {
             region: Segment::read(r)?,
             epoch: r.u32()?,
             threshold: r.u8()?,
             holders: r.list(HOLDERS_MAX)?,
         };
+
         let in_order = set.holders.iter().enumerate().all(|(i, h)| usize::from(h.index) == i + 1);
         if in_order { Ok(set) } else { Err(Malformed::Invalid("the custodians' shares are not numbered in order")) }
     }

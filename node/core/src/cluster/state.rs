@@ -74,16 +74,19 @@ impl MachineEntry {
         if key == STATE_KEY {
             return Ok(MachineEntry::State(StateSummary::from_bytes(value)?));
         }
-        let (mut k, mut v) = (Reader::new(key), Reader::new(value));
-        let read = match k.u8()? {
-            COLLECTION => MachineEntry::Collection(Collection::read(&mut k)?, v.u64()?),
-            OUTCOME => MachineEntry::Outcome(k.u64()?, TxnId::read(&mut k)?, TxnOutcome::read(&mut v)?),
-            TOMBSTONE => MachineEntry::Tombstone(RecordKey::read(&mut k)?, v.u64()?, v.u64()?),
+
+        let mut key = Reader::new(key);
+        let mut value = Reader::new(value);
+        let entry = match key.u8()? {
+            COLLECTION => MachineEntry::Collection(Collection::read(&mut key)?, value.u64()?),
+            OUTCOME => MachineEntry::Outcome(key.u64()?, TxnId::read(&mut key)?, TxnOutcome::read(&mut value)?),
+            TOMBSTONE => MachineEntry::Tombstone(RecordKey::read(&mut key)?, value.u64()?, value.u64()?),
             _ => return Ok(MachineEntry::NotInState),
         };
-        k.expect_end()?;
-        v.expect_end()?;
-        Ok(read)
+
+        key.expect_end()?;
+        value.expect_end()?;
+        Ok(entry)
     }
 
     /// What the pair adds to the hashes, if anything.
@@ -169,19 +172,24 @@ impl HashElement<'_> {
     }
 
     fn to_bytes(&self) -> Vec<u8> {
+        const RECORD_TAG: u8 = 1;
+        const TOMBSTONE_TAG: u8 = 2;
+        const COLLECTION_TAG: u8 = 3;
+        const OUTCOME_TAG: u8 = 4;
+
         let mut w = Writer::default();
         match self {
             HashElement::Record { key, version, digest } => {
-                w.u8(1).raw(&key.to_array()).u64(*version).raw(&digest.0);
+                w.u8(RECORD_TAG).raw(&key.to_array()).u64(*version).raw(&digest.0);
             }
             HashElement::Tombstone { key, version, txn_count } => {
-                w.u8(2).raw(&key.to_array()).u64(*version).u64(*txn_count);
+                w.u8(TOMBSTONE_TAG).raw(&key.to_array()).u64(*version).u64(*txn_count);
             }
             HashElement::Collection { collection, version } => {
-                w.u8(3).raw(&collection.key_prefix_bytes()).u64(*version);
+                w.u8(COLLECTION_TAG).raw(&collection.key_prefix_bytes()).u64(*version);
             }
             HashElement::Outcome { txn_count, id, outcome } => {
-                w.u8(4).u64(*txn_count).raw(&id.0);
+                w.u8(OUTCOME_TAG).u64(*txn_count).raw(&id.0);
                 outcome.write(&mut w);
             }
         }
@@ -236,7 +244,8 @@ impl StateHashes {
 
     /// The checkpoint at log index `index`. Its `local` includes `txn_count` and `time`.
     pub fn checkpoint(&self, index: u64, applied: &AppliedState) -> Checkpoint {
-        let (txn_count, time) = (applied.txn_count.to_be_bytes(), applied.time.0.to_be_bytes());
+        let txn_count = applied.txn_count.to_be_bytes();
+        let time = applied.time.0.to_be_bytes();
         let local = crypto::sha256(&[&self.local.digest().0, &txn_count, &time]);
         Checkpoint { index, revision: applied.revision, shared: self.shared.digest(), local }
     }

@@ -35,8 +35,11 @@ impl Canonical for SeedNode {
         w.u64(self.node.0).raw(&self.key.0).len_prefixed(self.address.as_bytes());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (node, key) = (NodeId::read(r)?, VerifyingKey::read(r)?);
-        Ok(SeedNode { node, key, address: r.text(ADDRESS_BYTES_MAX)?.to_owned() })
+        Ok(SeedNode {
+            node: NodeId::read(r)?,
+            key: VerifyingKey::read(r)?,
+            address: r.text(ADDRESS_BYTES_MAX)?.to_owned(),
+        })
     }
 }
 
@@ -84,13 +87,14 @@ impl JoinTicket {
         if text.len() > TICKET_BYTES_MAX {
             return Err(Malformed::Oversize);
         }
+
         let digits = text.strip_prefix(PREFIX).filter(|digits| !digits.contains(char::is_uppercase));
-        let all =
-            hex::decode(digits.ok_or(Malformed::Invalid("a join ticket has the wrong prefix, or capital letters"))?)
-                .map_err(|error| match error {
-                    hex::FromHexError::OddLength => Malformed::Short,
-                    _ => Malformed::Invalid("a join ticket is not hexadecimal"),
-                })?;
+        let digits = digits.ok_or(Malformed::Invalid("a join ticket has the wrong prefix, or capital letters"))?;
+        let all = hex::decode(digits).map_err(|error| match error {
+            hex::FromHexError::OddLength => Malformed::Short,
+            _ => Malformed::Invalid("a join ticket is not hexadecimal"),
+        })?;
+
         let (bytes, sum) = all.split_at(all.len().checked_sub(SUM_BYTES).ok_or(Malformed::Short)?);
         if sha256_of_secret(&[bytes]).0[..SUM_BYTES] != *sum {
             return Err(Malformed::Invalid("a join ticket does not match its checksum"));
@@ -110,6 +114,7 @@ impl JoinTicket {
     fn from_bytes(bytes: &[u8]) -> Result<JoinTicket, Malformed> {
         let mut r = Reader::new(bytes);
         let is_for_witness = read_format(&mut r, "a join ticket has an unknown format")?;
+
         let ticket = JoinTicket {
             cluster: Segment::read(&mut r)?,
             region: Segment::read(&mut r)?,
@@ -121,11 +126,11 @@ impl JoinTicket {
             is_for_witness,
         };
         r.expect_end()?;
-        if ticket.seeds.is_sorted_by(|a, b| a.node < b.node) {
-            Ok(ticket)
-        } else {
-            Err(Malformed::Invalid("the nodes in a join ticket are not sorted"))
+
+        if !ticket.seeds.is_sorted_by(|a, b| a.node < b.node) {
+            return Err(Malformed::Invalid("the nodes in a join ticket are not sorted"));
         }
+        Ok(ticket)
     }
 }
 
@@ -170,8 +175,13 @@ impl Canonical for TicketRecord {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let is_for_witness = read_format(r, "a ticket record has an unknown format")?;
-        let (node, expires, issued_by) = (NodeId::read(r)?, UnixMs(r.u64()?), Identity::read(r)?);
-        Ok(TicketRecord { node, expires, issued_by, key_hash: KeyHash(r.array()?), is_for_witness })
+        Ok(TicketRecord {
+            node: NodeId::read(r)?,
+            expires: UnixMs(r.u64()?),
+            issued_by: Identity::read(r)?,
+            key_hash: KeyHash(r.array()?),
+            is_for_witness,
+        })
     }
 }
 

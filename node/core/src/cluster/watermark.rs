@@ -53,7 +53,9 @@ impl DurableWatermark {
     }
 
     fn encode_body(&self) -> Vec<u8> {
-        let (vote, last) = (self.vote.unwrap_or_default(), self.last.unwrap_or_default());
+        let vote = self.vote.unwrap_or_default();
+        let last = self.last.unwrap_or_default();
+
         let mut w = Writer::default();
         w.u16(FORMAT).raw(&self.disk.0).u64(self.incarnation).u64(self.number);
         w.bool(self.vote.is_some()).u64(vote.term).u64(vote.node.0);
@@ -73,17 +75,20 @@ impl Canonical for DurableWatermark {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a watermark has an unknown format"));
         }
-        let (disk, incarnation, number) = (DiskId::read(r)?, r.u64()?, r.u64()?);
+
+        let disk = DiskId::read(r)?;
+        let incarnation = r.u64()?;
+        let number = r.u64()?;
         let vote = decode_optional(r.bool()?, read_ballot(r)?)?;
         let is_present = r.bool()?;
         let last = decode_optional(is_present, WatermarkPosition { leader: read_ballot(r)?, index: r.u64()? })?;
         let watermark = DurableWatermark { disk, incarnation, number, vote, last };
+
         let sum = r.array::<32>()?;
-        if sum == crypto::sha256(&[DOMAIN, &watermark.encode_body()]).0 {
-            Ok(watermark)
-        } else {
-            Err(Malformed::Invalid("a watermark does not match its checksum"))
+        if sum != crypto::sha256(&[DOMAIN, &watermark.encode_body()]).0 {
+            return Err(Malformed::Invalid("a watermark does not match its checksum"));
         }
+        Ok(watermark)
     }
 }
 
@@ -92,10 +97,12 @@ fn read_ballot(r: &mut Reader<'_>) -> Result<Ballot, Malformed> {
 }
 
 fn decode_optional<T: Default + PartialEq>(is_present: bool, value: T) -> Result<Option<T>, Malformed> {
-    match is_present {
-        true => Ok(Some(value)),
-        false if value == T::default() => Ok(None),
-        false => Err(Malformed::Invalid("an absent field of a watermark is not zero")),
+    if is_present {
+        Ok(Some(value))
+    } else if value == T::default() {
+        Ok(None)
+    } else {
+        Err(Malformed::Invalid("an absent field of a watermark is not zero"))
     }
 }
 

@@ -102,17 +102,21 @@ impl Issuer {
 
     pub fn validate(&self) -> Result<(), InvalidRequest> {
         let bad = |field, reason| Err(InvalidRequest::BadField(field, reason));
+
         if !self.iss.is_empty() {
             check_claim_text("iss", &self.iss)?;
         }
         if !(1..=AUDIENCES_MAX).contains(&self.audiences.len()) {
             return bad("audiences", "must have 1 to 8 entries");
         }
-        self.audiences.iter().try_for_each(|audience| check_claim_text("audiences", audience))?;
+        for audience in &self.audiences {
+            check_claim_text("audiences", audience)?;
+        }
         check_claim_text("subject_claim", &self.subject_claim)?;
         if !(1..=LIFETIME_MS_MAX).contains(&self.age_ms_max) {
             return bad("max_age", "must be more than 0 and up to 100 years");
         }
+
         if self.keys.is_empty() && self.refresher.is_none() {
             return bad("keys", "must be given for an issuer without a refresher");
         }
@@ -136,7 +140,9 @@ impl Canonical for Issuer {
     fn write(&self, w: &mut Writer) {
         self.name.write(w);
         w.len_prefixed(self.iss.as_bytes()).u8(self.audiences.len() as u8);
-        self.audiences.iter().for_each(|audience| _ = w.len_prefixed(audience.as_bytes()));
+        for audience in &self.audiences {
+            w.len_prefixed(audience.as_bytes());
+        }
         w.len_prefixed(self.subject_claim.as_bytes()).u64(self.age_ms_max);
         w.option(self.refresher.as_ref()).list(&self.keys);
     }
@@ -183,6 +189,7 @@ impl Issuers {
     /// Adds an issuer, or replaces the one with its name.
     pub fn upsert(&mut self, new: Issuer) -> Result<(), InvalidRequest> {
         new.validate()?;
+
         self.0.retain(|issuer| issuer.name != new.name);
         if self.0.len() >= ISSUERS_MAX {
             return Err(InvalidRequest::TooMany(
@@ -194,6 +201,7 @@ impl Issuers {
                 "another issuer has the same `iss` and a key with the same `kid`: add the subjects to that issuer",
             ));
         }
+
         self.0.insert(self.0.partition_point(|issuer| issuer.name < new.name), new);
         if self.to_bytes().len() > ISSUERS_BYTES_MAX {
             return Err(InvalidRequest::TooMany(

@@ -79,7 +79,8 @@ impl CredentialSecret {
 
     /// A login token that ends at `end`, in seconds since 1970.
     pub fn make_login_token(&self, id: CredentialId, end: u64) -> SecretBytes {
-        let (head, mac) = (format!("{TOKEN_PREFIX}{id}_{end}_"), self.derive(LOGIN_DOMAIN, end));
+        let head = format!("{TOKEN_PREFIX}{id}_{end}_");
+        let mac = self.derive(LOGIN_DOMAIN, end);
         SecretBytes::from_vec([head.as_bytes(), mac.0.expose()].concat())
     }
 

@@ -4,7 +4,7 @@ use super::kdf::{self, KdfContext, label};
 use super::key_encoding::{check_exponent_and_count_modulus_bits, encode_subject_public_key_info, to_der};
 use super::private::{SignInput, verify_with_public_key};
 use super::scheme::{SignaturePadding, SignatureScheme};
-use super::{jose, low_s};
+use super::{UNCOMPRESSED_POINT_TAG, jose, low_s};
 use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, RsaScheme};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::error::{Error, InternalError, InvalidRequest};
@@ -17,6 +17,8 @@ use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, SubjectPublicKeyInfoRef};
 /// The longest `CKA_ID`.
 pub const HSM_ID_BYTES_MAX: usize = 255;
 const PUBLIC_KEY_BYTES_MAX: usize = 1_024;
+const CHECK_VALUE_BYTES: usize = 32;
+const ED25519_POINT_BYTES: usize = 32;
 
 const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
 const RSA_ENCRYPTION: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
@@ -54,7 +56,8 @@ impl Canonical for HsmKey {
         };
 
         let id = r.len_prefixed(HSM_ID_BYTES_MAX)?.to_vec();
-        Ok(HsmKey { id, public_key: r.len_prefixed(PUBLIC_KEY_BYTES_MAX)?.to_vec(), export })
+        let public_key = r.len_prefixed(PUBLIC_KEY_BYTES_MAX)?.to_vec();
+        Ok(HsmKey { id, public_key, export })
     }
 }
 
@@ -65,7 +68,8 @@ impl HsmKey {
         (input, scheme): (&SignInput, SignatureScheme),
         signature: &[u8],
     ) -> Result<(), Error> {
-        verify_with_public_key(algorithm, &self.public_key, (input, scheme.complete_for(algorithm)?), signature)
+        let scheme = scheme.complete_for(algorithm)?;
+        verify_with_public_key(algorithm, &self.public_key, input, scheme, signature)
     }
 }
 
@@ -76,7 +80,7 @@ pub fn hsm_label(material: &MaterialId) -> String {
 
 /// Identifies the secret of an encryption key, and reveals nothing about it. `hmac` computes HMAC-SHA256 with that secret.
 pub fn compute_check_value<E>(hmac: &impl Fn(&[u8]) -> Result<Secret32, E>) -> Result<Vec<u8>, E> {
-    let mut check_value = vec![0; 32];
+    let mut check_value = vec![0; CHECK_VALUE_BYTES];
     kdf::derive_with_hmac(hmac, label::HSM_CHECK, KdfContext::new().as_slice(), &mut check_value)?;
     Ok(check_value)
 }
@@ -131,17 +135,21 @@ impl HsmKeyType {
             let algorithm = AlgorithmIdentifierRef { oid, parameters: Some(parameters) };
             to_der(&SubjectPublicKeyInfoRef { algorithm, subject_public_key: BitStringRef::from_bytes(key).ok()? })
         };
+
         match (self, attributes) {
             (HsmKeyType::Ec(curve), PublicKeyAttributes::Point(point)) => {
-                let point = unwrap_point(point, 1 + 2 * curve.scalar_bytes()).filter(|point| point[0] == 4)?;
+                let point_bytes = 1 + 2 * curve.scalar_bytes();
+                let point = unwrap_point(point, point_bytes).filter(|point| point[0] == UNCOMPRESSED_POINT_TAG)?;
                 encode(EC_PUBLIC_KEY, AnyRef::from(&curve_identifier(curve)), point)
             }
             (HsmKeyType::Ed25519, PublicKeyAttributes::Point(point)) => {
-                encode_subject_public_key_info(Algorithm::EcSignEd25519, unwrap_point(point, 32)?)
+                encode_subject_public_key_info(Algorithm::EcSignEd25519, unwrap_point(point, ED25519_POINT_BYTES)?)
             }
             (HsmKeyType::Rsa(bits), PublicKeyAttributes::Rsa { modulus, exponent }) => {
                 let key = to_der(&[UintRef::new(modulus).ok()?, UintRef::new(exponent).ok()?])?;
-                (check_exponent_and_count_modulus_bits(&key) == Ok(bits)).then_some(())?;
+                if check_exponent_and_count_modulus_bits(&key) != Ok(bits) {
+                    return None;
+                }
                 encode(RSA_ENCRYPTION, AnyRef::NULL, &key)
             }
             _ => None,
@@ -159,6 +167,7 @@ impl HsmKeyType {
                 exponent: exponent.as_bytes(),
             })
         };
+
         encode_again().is_some_and(|encoded| encoded == der)
     }
 }
@@ -177,7 +186,9 @@ fn unwrap_point(attribute: &[u8], point_bytes: usize) -> Option<&[u8]> {
     if attribute.len() == point_bytes {
         return Some(attribute);
     }
-    <&OctetStringRef>::from_der(attribute).ok().map(OctetStringRef::as_bytes).filter(|point| point.len() == point_bytes)
+
+    let point = <&OctetStringRef>::from_der(attribute).ok()?.as_bytes();
+    (point.len() == point_bytes).then_some(point)
 }
 
 /// The PKCS #11 mechanisms that we use. None of them hashes, except for EdDSA.
@@ -219,6 +230,7 @@ impl HsmSignRequest {
         let scheme = scheme.complete_for(algorithm)?;
         let digest = || input.digest(algorithm, scheme).map(|digest| digest.as_ref().to_vec());
         let key_type = HsmKeyType::for_algorithm(algorithm).map_err(|_| NOT_FOR_HSM)?;
+
         let (mechanism, mechanism_input) = match (key_type, scheme.hash.zip(scheme.padding)) {
             (HsmKeyType::Ed25519, _) => (HsmMechanism::Eddsa, input.require_unhashed_data()?.to_vec()),
             (HsmKeyType::Ec(_), _) => (HsmMechanism::Ecdsa, digest()?),
@@ -233,6 +245,7 @@ impl HsmSignRequest {
             }
             (HsmKeyType::Rsa(_), None) | (HsmKeyType::Hmac, _) => return Err(NOT_FOR_HSM.into()),
         };
+
         Ok(HsmSignRequest { key, algorithm, input: input.clone(), scheme, mechanism, mechanism_input })
     }
 
@@ -249,6 +262,7 @@ impl HsmSignRequest {
             HsmMechanism::Ecdsa => low_s::normalize(self.algorithm, jose::signature_from_jws(self.algorithm, output)?)?,
             _ => output.to_vec(),
         };
+
         self.key.verify(self.algorithm, (&self.input, self.scheme), &signature).ok()?;
         Some(VerifiedSignature(signature))
     }
@@ -261,8 +275,10 @@ fn encode_digest_info(hash: HashAlgorithm, digest: &[u8]) -> Vec<u8> {
         HashAlgorithm::Sha384 => (2, 48),
         HashAlgorithm::Sha512 => (3, 64),
     };
-    [&[0x30, 17 + length, 0x30, 13, 6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, oid_suffix, 5, 0, 4, length], digest]
-        .concat()
+
+    // SEQUENCE { SEQUENCE { the hash's object identifier, NULL }, OCTET STRING }, up to the digest itself.
+    let prefix = [0x30, 17 + length, 0x30, 13, 6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, oid_suffix, 5, 0, 4, length];
+    [prefix.as_slice(), digest].concat()
 }
 
 #[cfg(test)]

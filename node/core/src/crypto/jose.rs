@@ -1,5 +1,6 @@
 //! Public keys and signatures in the forms of JSON Web Tokens (RFC 7517, RFC 7518).
 
+use super::UNCOMPRESSED_POINT_TAG;
 use super::key_encoding::decode_der_pair;
 use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, RsaScheme};
 use crate::name::KeyName;
@@ -12,11 +13,13 @@ use pkcs8::der::asn1::UintRef;
 pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) -> Option<String> {
     let raw = SubjectPublicKeyInfoRef::from_der(der).ok()?.subject_public_key.raw_bytes();
     let text = |bytes: &[u8]| BASE64URL_NOPAD.encode(bytes);
+
     let mut members: Vec<(&str, String)> = match algorithm.family() {
         Family::Ed25519 => vec![("kty", "OKP".into()), ("crv", "Ed25519".into()), ("x", text(raw))],
         Family::X25519 => vec![("kty", "OKP".into()), ("crv", "X25519".into()), ("x", text(raw))],
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
-            let (x, y) = raw.strip_prefix(&[4])?.split_at_checked(raw.len() / 2)?;
+            let coordinates = raw.strip_prefix(&[UNCOMPRESSED_POINT_TAG])?;
+            let (x, y) = coordinates.split_at_checked(raw.len() / 2)?;
             vec![("kty", "EC".into()), ("crv", curve.name().into()), ("x", text(x)), ("y", text(y))]
         }
         Family::Rsa(..) => {
@@ -28,11 +31,15 @@ pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) ->
         }
         Family::Transit(..) | Family::TransitHmac => return None,
     };
+
     members.push(("kid", format!("{name}/versions/{version}")));
     if let Some(alg) = jws_algorithm_name(algorithm.family()) {
-        members.extend((!algorithm.has_several_schemes()).then(|| ("alg", alg.into())));
+        if !algorithm.has_several_schemes() {
+            members.push(("alg", alg.into()));
+        }
         members.push(("use", "sig".into()));
     }
+
     // Neither names of keys nor Base64 hold a character that JSON must escape.
     let members: Vec<String> = members.iter().map(|(name, value)| format!("\"{name}\":\"{value}\"")).collect();
     Some(format!("{{{}}}", members.join(",")))
@@ -65,6 +72,7 @@ fn ecdsa_scalar_length(algorithm: Algorithm) -> Option<usize> {
 /// not in DER.
 pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
     let Some(width) = ecdsa_scalar_length(algorithm) else { return Some(signature.to_vec()) };
+
     let mut fixed = Vec::with_capacity(2 * width);
     for number in decode_der_pair::<UintRef<'_>>(signature).ok()? {
         fixed.extend(std::iter::repeat_n(0, width.checked_sub(number.as_bytes().len())?));
@@ -79,6 +87,7 @@ pub fn signature_from_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<
     if decode_der_pair::<UintRef<'_>>(signature).is_ok() {
         return None;
     }
+
     let (r, s) = signature.split_at(width);
     super::key_encoding::to_der(&[UintRef::new(r).ok()?, UintRef::new(s).ok()?])
 }

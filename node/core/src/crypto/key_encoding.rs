@@ -12,6 +12,13 @@ use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, Subject
 
 const INVALID_KEY_MESSAGE: &str = "does not hold a valid private key of this algorithm in PKCS #8";
 
+/// The seed rho, with which the public and the expanded key of ML-DSA both begin (FIPS 204 §7.2).
+const ML_DSA_RHO_BYTES: usize = 32;
+/// The seed of ML-KEM has two halves, d and z (FIPS 203 §6.1).
+const ML_KEM_HALF_SEED_BYTES: usize = 32;
+/// An expanded ML-KEM key ends with the public key, and then these bytes: the public key's hash, and z.
+const ML_KEM_TRAILER_BYTES: usize = 32 + ML_KEM_HALF_SEED_BYTES;
+
 /// The secret to store for an imported key. The error completes a sentence whose subject is the file or field.
 pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes, &'static str> {
     with_wiped_stack(StackUse::Medium, || decode_by_family(algorithm, encoded.expose()))
@@ -28,7 +35,7 @@ fn decode_by_family(algorithm: Algorithm, bytes: &[u8]) -> Result<SecretBytes, &
             None => Err("must hold the raw key of the cipher, followed by an HMAC key of 32 bytes"),
         },
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
-            let key = EcdsaKeyPair::from_private_key_der(curve.ecdsa_algorithms().0, bytes)
+            let key = EcdsaKeyPair::from_private_key_der(curve.ecdsa_signing_algorithm(), bytes)
                 .map_err(|_| INVALID_KEY_MESSAGE)?;
             let scalar: EcPrivateKeyBin = key.private_key().as_be_bytes().map_err(|_| INVALID_KEY_MESSAGE)?;
             Ok(copy_secret(scalar.as_ref()))
@@ -39,12 +46,11 @@ fn decode_by_family(algorithm: Algorithm, bytes: &[u8]) -> Result<SecretBytes, &
                 .and_then(|form| form.extract_seed(bytes))
                 .map(copy_secret)
                 .ok_or(INVALID_KEY_MESSAGE)?;
-            let disagree = "is damaged: its seed does not belong to the rest of the key";
-            if seed_matches_rest_of_key(algorithm, bytes, &seed).ok_or(INVALID_KEY_MESSAGE)? {
-                Ok(seed)
-            } else {
-                Err(disagree)
+
+            if !seed_matches_rest_of_key(algorithm, bytes, &seed).ok_or(INVALID_KEY_MESSAGE)? {
+                return Err("is damaged: its seed does not belong to the rest of the key");
             }
+            Ok(seed)
         }
     }
 }
@@ -58,19 +64,21 @@ fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes
     if info.public_key.is_none() && expanded.is_none() {
         return Some(true);
     }
+
     let key = super::private::PrivateKey::parse(algorithm, seed)?;
     let public = SubjectPublicKeyInfoRef::from_der(key.public_key()).ok()?.subject_public_key.raw_bytes();
     let matches_seed = |expanded: &[u8]| match algorithm.family() {
-        // Both keys begin with the same rho (FIPS 204 §7.2).
-        Family::MlDsa(_) => expanded.get(..32) == public.get(..32),
-        // It ends with the public key, its hash, and the second half of the seed (FIPS 203 §6.1).
+        Family::MlDsa(_) => expanded.get(..ML_DSA_RHO_BYTES) == public.get(..ML_DSA_RHO_BYTES),
         Family::MlKem768 | Family::MlKem1024 => {
-            expanded.len().checked_sub(64).is_some_and(|end| expanded[..end].ends_with(public))
-                && expanded.ends_with(&seed.expose()[32..])
+            let public_key_end = expanded.len().checked_sub(ML_KEM_TRAILER_BYTES);
+            public_key_end.is_some_and(|end| expanded[..end].ends_with(public))
+                && expanded.ends_with(&seed.expose()[ML_KEM_HALF_SEED_BYTES..])
         }
         _ => false,
     };
-    Some(info.public_key.is_none_or(|given| given.raw_bytes() == public) && expanded.is_none_or(matches_seed))
+
+    let public_key_matches = info.public_key.is_none_or(|given| given.raw_bytes() == public);
+    Some(public_key_matches && expanded.is_none_or(matches_seed))
 }
 
 /// The reverse of [`decode`]. None if `secret` is not of that algorithm.
@@ -85,7 +93,8 @@ fn encode_by_family(algorithm: Algorithm, secret: &SecretBytes) -> Option<Secret
         }
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
             // A key that was read without its public key would be written without it, which some tools refuse.
-            let (bare, signing) = (curve.parse_scalar(secret.expose())?, curve.ecdsa_algorithms().0);
+            let bare = curve.parse_scalar(secret.expose())?;
+            let signing = curve.ecdsa_signing_algorithm();
             let key =
                 EcdsaKeyPair::from_private_key_and_public_key(signing, secret.expose(), bare.public_key().as_ref());
             Some(copy_secret(key.ok()?.to_pkcs8v1().ok()?.as_ref()))
@@ -116,6 +125,7 @@ fn rsa_key_to_checked_pkcs8(bits: usize, bytes: &[u8]) -> Result<SecretBytes, &'
     if check_exponent_and_count_modulus_bits(key.public_key().as_ref())? != bits {
         return Err("holds an RSA key whose length does not match the algorithm");
     }
+
     let der: Pkcs8V1Der = key.as_der().map_err(|_| INVALID_KEY_MESSAGE)?;
     Ok(copy_secret(der.as_ref()))
 }
@@ -126,6 +136,7 @@ pub(super) fn check_exponent_and_count_modulus_bits(public: &[u8]) -> Result<usi
     if exponent.as_bytes().len() < 3 {
         return Err("holds an RSA key with a public exponent below 65,537");
     }
+
     let modulus = modulus.as_bytes();
     Ok(modulus.len() * 8 - modulus.first().map_or(0, |byte| byte.leading_zeros() as usize))
 }
@@ -158,6 +169,7 @@ impl SeedForm {
             Family::Aes | Family::Hmac(_) | Family::Ecdsa(_) | Family::Ecdh(_) | Family::Rsa(..) => return None,
             Family::Transit(..) | Family::TransitHmac => return None,
         };
+
         let identifier = AlgorithmIdentifierRef { oid: ObjectIdentifier::new(oid).ok()?, parameters: None };
         Some(SeedForm { identifier, prefix, seed_bytes })
     }
@@ -165,6 +177,7 @@ impl SeedForm {
     fn extract_seed<'a>(&self, der: &'a [u8]) -> Option<&'a [u8]> {
         let info = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm == self.identifier)?;
         let inner = info.private_key.as_bytes();
+
         // OpenSSL writes ML-DSA and ML-KEM keys as a sequence of the seed and the expanded key.
         let seed_from_pair = || decode_der_pair::<&OctetStringRef>(inner).ok().map(|[seed, _]| seed.as_bytes());
         inner.strip_prefix(self.prefix).or_else(seed_from_pair).filter(|seed| seed.len() == self.seed_bytes)

@@ -27,6 +27,7 @@ impl WrapRecipient {
         const WANTED: &str = "must hold an RSA public key of 3072 to 8192 bits";
         let key = PublicEncryptingKey::from_der(der).map_err(|_| WANTED)?;
         let info = SubjectPublicKeyInfoRef::try_from(der).map_err(|_| WANTED)?;
+
         let bits = check_exponent_and_count_modulus_bits(info.subject_public_key.raw_bytes())?;
         if bits >= RECIPIENT_BITS_MIN { Ok(WrapRecipient(key)) } else { Err(WANTED) }
     }
@@ -34,13 +35,16 @@ impl WrapRecipient {
     pub fn wrap(&self, key: &SecretBytes, one_time: Fresh<32>) -> Result<Vec<u8>, InternalError> {
         with_wiped_stack(StackUse::Medium, || {
             let failed = |_| InternalError("a key could not be wrapped");
-            let (one_time, public) =
-                (Secret32::from_fresh(one_time), OaepPublicEncryptingKey::new(self.0.clone()).map_err(failed)?);
+            let one_time = Secret32::from_fresh(one_time);
+            let public = OaepPublicEncryptingKey::new(self.0.clone()).map_err(failed)?;
+
             let mut wrapped = vec![0; public.ciphertext_size() + key.size_bytes() + KWP_EXTRA_BYTES_MAX];
             let (front, rest) = wrapped.split_at_mut(public.ciphertext_size());
             public.encrypt(&OAEP_SHA256_MGF1SHA256, one_time.expose(), front, None).map_err(failed)?;
+
             let kek = AesKek::new(&AES_256, one_time.expose()).map_err(failed)?;
-            let length = front.len() + kek.wrap_with_padding(key.expose(), rest).map_err(failed)?.len();
+            let wrapped_key_bytes = kek.wrap_with_padding(key.expose(), rest).map_err(failed)?.len();
+            let length = front.len() + wrapped_key_bytes;
             wrapped.truncate(length);
             Ok(wrapped)
         })

@@ -60,12 +60,16 @@ impl LtHash {
     pub fn flush(&mut self) {
         let pending = std::mem::take(&mut self.pending).into_iter().filter(|(_, count)| *count != 0);
         let (short, long): (Vec<_>, Vec<_>) = pending.partition(|(input, _)| input.len() < RATE_BYTES);
+
         let mut expansions = [[0; LTHASH_BYTES]; MESSAGES];
         for group in short.chunks(MESSAGES) {
             let inputs = std::array::from_fn(|at| group.get(at).map_or(&[][..], |(input, _)| input));
             shake_x4::shake128(inputs, &mut expansions);
-            group.iter().zip(&expansions).for_each(|((_, count), expansion)| self.add_expansion(expansion, *count));
+            for ((_, count), expansion) in group.iter().zip(&expansions) {
+                self.add_expansion(expansion, *count);
+            }
         }
+
         for (input, count) in long {
             Shake128::default().chain(input).finalize_xof().read(&mut expansions[0]);
             self.add_expansion(&expansions[0], count);

@@ -34,6 +34,8 @@ use subtle::ConstantTimeEq;
 
 pub const NONCE_BYTES: usize = 12;
 pub const TAG_BYTES: usize = 16;
+/// The first byte of an elliptic curve point that has both coordinates (SEC 1 §2.3.3).
+const UNCOMPRESSED_POINT_TAG: u8 = 4;
 
 /// One implementation of every algorithm. Tests compare the two.
 pub struct Algorithms {

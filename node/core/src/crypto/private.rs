@@ -60,6 +60,7 @@ pub fn generate_non_rsa_secret(algorithm: Algorithm, drbg: &mut Drbg) -> Option<
     fn random_secret<const N: usize>(drbg: &mut Drbg) -> SecretBytes {
         SecretBytes::from_vec(Secret::<N>::from_fresh(drbg.fresh()).expose().to_vec())
     }
+
     Some(match algorithm.family() {
         Family::Aes
         | Family::Hmac(HashAlgorithm::Sha256)
@@ -100,6 +101,7 @@ pub fn generate_rsa(algorithm: Algorithm) -> Result<SecretBytes, InternalError> 
         Family::Rsa(_, 4096, _) => rsa::KeySize::Rsa4096,
         _ => return Err(ALGORITHM_UNCHECKED),
     };
+
     let der = with_wiped_stack(StackUse::Medium, || rsa::KeyPair::generate(size).and_then(|key| key.as_der()));
     let der: Pkcs8V1Der = der.map_err(|_| LIBRARY_FAILED)?;
     Ok(SecretBytes::from_vec(der.as_ref().to_vec()))
@@ -134,6 +136,7 @@ impl PrivateKey {
                 encode_subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?
             }
         };
+
         Some(PrivateKey { algorithm, parsed, public })
     }
 
@@ -154,6 +157,7 @@ impl PrivateKey {
 
     fn sign_unwiped(&self, input: &SignInput, scheme: SignatureScheme) -> Result<Vec<u8>, Error> {
         let scheme = scheme.complete_for(self.algorithm)?;
+
         let signed = match &*self.parsed {
             ParsedPrivateKey::Hmac(key) => Ok(hmac::sign(key, input.require_unhashed_data()?).as_ref().to_vec()),
             ParsedPrivateKey::Transit(key) => {
@@ -184,8 +188,8 @@ impl PrivateKey {
     pub fn verify(&self, input: &SignInput, scheme: SignatureScheme, signature: &[u8]) -> Result<(), Error> {
         let scheme = scheme.complete_for(self.algorithm)?;
         let verify_hmac = |key: &hmac::Key| {
-            Ok(hmac::verify(key, input.require_unhashed_data()?, signature)
-                .map_err(|_| InvalidRequest::BadSignature)?)
+            let verified = hmac::verify(key, input.require_unhashed_data()?, signature);
+            Ok(verified.map_err(|_| InvalidRequest::BadSignature)?)
         };
 
         match &*self.parsed {
@@ -193,7 +197,7 @@ impl PrivateKey {
             ParsedPrivateKey::Transit(key) => {
                 with_wiped_stack(StackUse::Small, || verify_hmac(&key.hmac_key(scheme.hash)))
             }
-            _ => verify_with_public_key(self.algorithm, &self.public, (input, scheme), signature),
+            _ => verify_with_public_key(self.algorithm, &self.public, input, scheme, signature),
         }
     }
 
@@ -205,6 +209,7 @@ impl PrivateKey {
         if plaintext.size_bytes() > plaintext_bytes_max {
             return Err(InvalidRequest::FieldTooLong("plaintext", plaintext_bytes_max).into());
         }
+
         let mut ciphertext = vec![0; key.ciphertext_size()];
         let encrypted =
             with_wiped_stack(StackUse::Medium, || key.encrypt(padding, plaintext.expose(), &mut ciphertext, None));
@@ -217,6 +222,7 @@ impl PrivateKey {
     pub fn decrypt(&self, ciphertext: &[u8], hash: OaepHash) -> Result<SecretBytes, Error> {
         let ParsedPrivateKey::RsaOaep(key, _, default) = &*self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
         let padding = self.choose_oaep(default, hash)?;
+
         let mut buffer = zeroize::Zeroizing::new(vec![0; key.min_output_size()]);
         let plaintext = with_wiped_stack(StackUse::Medium, || key.decrypt(padding, ciphertext, &mut buffer, None));
         Ok(SecretBytes::from_vec(plaintext.map_err(|_| InvalidRequest::Undecryptable)?.to_vec()))
@@ -255,6 +261,7 @@ impl PrivateKey {
             }
             _ => return Err(ALGORITHM_UNCHECKED.into()),
         };
+
         let shared =
             shared.ok_or(InvalidRequest::BadField("ciphertext", "is not an encapsulation of this algorithm"))?;
         Ok(SecretBytes::from_vec(shared.to_vec()))
@@ -272,6 +279,7 @@ fn stack_use(algorithm: Algorithm) -> StackUse {
 impl ParsedPrivateKey {
     fn new(family: Family, secret: &[u8]) -> Option<ParsedPrivateKey> {
         let ecdh = |group| agreement::PrivateKey::from_private_key(group, secret).ok();
+
         Some(match family {
             Family::Aes => return None,
             Family::Hmac(hash) => ParsedPrivateKey::Hmac(Box::new(hmac::Key::new(hash.hmac_algorithm(), secret))),
@@ -281,7 +289,7 @@ impl ParsedPrivateKey {
             Family::Ed25519 => ParsedPrivateKey::Ed25519(sig::Ed25519KeyPair::from_seed_unchecked(secret).ok()?),
             Family::Ecdsa(curve) => ParsedPrivateKey::Ecdsa(curve.parse_scalar(secret)?),
             Family::MlDsa(set) => {
-                ParsedPrivateKey::MlDsa(sig::PqdsaKeyPair::from_seed(ml_dsa_algorithms(set).0, secret).ok()?)
+                ParsedPrivateKey::MlDsa(sig::PqdsaKeyPair::from_seed(ml_dsa_signing_algorithm(set), secret).ok()?)
             }
             Family::Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, ..) => {
                 ParsedPrivateKey::RsaSign(rsa::KeyPair::from_pkcs8(secret).ok()?)
@@ -308,16 +316,21 @@ impl ParsedPrivateKey {
 pub(super) fn verify_with_public_key(
     algorithm: Algorithm,
     public: &[u8],
-    (input, scheme): (&SignInput, SignatureScheme),
+    input: &SignInput,
+    scheme: SignatureScheme,
     signature: &[u8],
 ) -> Result<(), Error> {
     let verifier: Verifier = match algorithm.family() {
         Family::Ed25519 => &sig::ED25519,
-        Family::Ecdsa(curve) => curve.ecdsa_algorithms().1,
-        Family::MlDsa(set) => ml_dsa_algorithms(set).1,
-        Family::Rsa(..) => scheme.rsa_parameters().ok_or(ALGORITHM_UNCHECKED)?.1,
+        Family::Ecdsa(curve) => curve.ecdsa_verifier(),
+        Family::MlDsa(set) => ml_dsa_verifier(set),
+        Family::Rsa(..) => {
+            let (_, verifier) = scheme.rsa_parameters().ok_or(ALGORITHM_UNCHECKED)?;
+            verifier
+        }
         _ => return Err(ALGORITHM_UNCHECKED.into()),
     };
+
     let key = UnparsedPublicKey::new(verifier, public);
     let verified = match algorithm.prehash_algorithm() {
         Some(_) => key.verify_digest(&input.digest(algorithm, scheme)?, signature),
@@ -349,12 +362,16 @@ impl SignInput {
                 })?
             }
         };
+
         if hash == own || !matches!(algorithm.family(), Family::Ecdsa(_)) {
             return Ok(digest);
         }
+
         // ECDSA reads a digest as a number, and ignores bits beyond the length of the curve's order (FIPS 186-5 §6.4.1).
-        let (bytes, length) = (digest.as_ref(), own.digest_algorithm().output_len());
-        let fitted = [&vec![0; length.saturating_sub(bytes.len())], &bytes[..length.min(bytes.len())]].concat();
+        let bytes = digest.as_ref();
+        let length = own.digest_algorithm().output_len();
+        let leading_zeros = vec![0; length.saturating_sub(bytes.len())];
+        let fitted = [leading_zeros.as_slice(), &bytes[..length.min(bytes.len())]].concat();
         Ok(digest::Digest::import_less_safe(&fitted, own.digest_algorithm()).map_err(|_| LIBRARY_FAILED)?)
     }
 }
@@ -365,11 +382,19 @@ fn to_x509_der(key: &impl AsDer<PublicKeyX509Der<'static>>) -> Option<Vec<u8>> {
 
 type Verifier = &'static dyn VerificationAlgorithm;
 
-fn ml_dsa_algorithms(set: MlDsaSet) -> (&'static sig::PqdsaSigningAlgorithm, Verifier) {
+fn ml_dsa_signing_algorithm(set: MlDsaSet) -> &'static sig::PqdsaSigningAlgorithm {
     match set {
-        MlDsaSet::Set44 => (&sig::ML_DSA_44_SIGNING, &sig::ML_DSA_44),
-        MlDsaSet::Set65 => (&sig::ML_DSA_65_SIGNING, &sig::ML_DSA_65),
-        MlDsaSet::Set87 => (&sig::ML_DSA_87_SIGNING, &sig::ML_DSA_87),
+        MlDsaSet::Set44 => &sig::ML_DSA_44_SIGNING,
+        MlDsaSet::Set65 => &sig::ML_DSA_65_SIGNING,
+        MlDsaSet::Set87 => &sig::ML_DSA_87_SIGNING,
+    }
+}
+
+fn ml_dsa_verifier(set: MlDsaSet) -> Verifier {
+    match set {
+        MlDsaSet::Set44 => &sig::ML_DSA_44,
+        MlDsaSet::Set65 => &sig::ML_DSA_65,
+        MlDsaSet::Set87 => &sig::ML_DSA_87,
     }
 }
 
@@ -387,15 +412,24 @@ impl Curve {
         let length = u8::try_from(scalar.len()).ok().filter(|_| scalar.len() == self.scalar_bytes())?;
         // An ECPrivateKey of version 1, without its optional fields (RFC 5915 §3). aws-lc-rs reads no bare scalar for secp256k1.
         let der = SecretBytes::from_vec([&[0x30, length + 5, 2, 1, 1, 4, length], scalar].concat());
-        sig::EcdsaKeyPair::from_private_key_der(self.ecdsa_algorithms().0, der.expose()).ok()
+        sig::EcdsaKeyPair::from_private_key_der(self.ecdsa_signing_algorithm(), der.expose()).ok()
     }
 
-    pub(super) fn ecdsa_algorithms(self) -> (&'static sig::EcdsaSigningAlgorithm, Verifier) {
+    pub(super) fn ecdsa_signing_algorithm(self) -> &'static sig::EcdsaSigningAlgorithm {
         match self {
-            Curve::P256 => (&sig::ECDSA_P256_SHA256_ASN1_SIGNING, &sig::ECDSA_P256_SHA256_ASN1),
-            Curve::P384 => (&sig::ECDSA_P384_SHA384_ASN1_SIGNING, &sig::ECDSA_P384_SHA384_ASN1),
-            Curve::P521 => (&sig::ECDSA_P521_SHA512_ASN1_SIGNING, &sig::ECDSA_P521_SHA512_ASN1),
-            Curve::Secp256k1 => (&sig::ECDSA_P256K1_SHA256_ASN1_SIGNING, &sig::ECDSA_P256K1_SHA256_ASN1),
+            Curve::P256 => &sig::ECDSA_P256_SHA256_ASN1_SIGNING,
+            Curve::P384 => &sig::ECDSA_P384_SHA384_ASN1_SIGNING,
+            Curve::P521 => &sig::ECDSA_P521_SHA512_ASN1_SIGNING,
+            Curve::Secp256k1 => &sig::ECDSA_P256K1_SHA256_ASN1_SIGNING,
+        }
+    }
+
+    fn ecdsa_verifier(self) -> Verifier {
+        match self {
+            Curve::P256 => &sig::ECDSA_P256_SHA256_ASN1,
+            Curve::P384 => &sig::ECDSA_P384_SHA384_ASN1,
+            Curve::P521 => &sig::ECDSA_P521_SHA512_ASN1,
+            Curve::Secp256k1 => &sig::ECDSA_P256K1_SHA256_ASN1,
         }
     }
 }

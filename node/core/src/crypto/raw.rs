@@ -12,6 +12,12 @@ use aws_lc_rs::cipher::{self, DecryptionContext, EncryptionContext, UnboundCiphe
 use aws_lc_rs::{aead, digest, hmac};
 
 const BLOCK_BYTES: usize = 16;
+
+// KMIP's numbers for these algorithms.
+const KMIP_HMAC_SHA256: u32 = 9;
+const KMIP_HMAC_SHA384: u32 = 10;
+const KMIP_HMAC_SHA512: u32 = 11;
+
 const NOT_AES: InvalidRequest =
     InvalidRequest::FailedPrecondition("the object is not an AES key of 128, 192 or 256 bits");
 
@@ -70,20 +76,21 @@ impl RawCipher {
         if input.associated_data.len() > PLAINTEXT_BYTES_MAX {
             return Err(FieldTooLong("associated_data", PLAINTEXT_BYTES_MAX));
         }
+
         let (gcm, block) = match (object.spec.algorithm, key.size_bytes()) {
             (AES, 16) => (&aead::AES_128_GCM, &cipher::AES_128),
             (AES, 24) => (&aead::AES_192_GCM, &cipher::AES_192),
             (AES, 32) => (&aead::AES_256_GCM, &cipher::AES_256),
             _ => return Err(NOT_AES),
         };
+
         if input.mode == CipherMode::Gcm {
             let nonce =
                 aead::Nonce::try_assume_unique_for_key(iv).map_err(|_| BadField("iv", "must have 12 bytes for GCM"))?;
-            return Ok(RawCipher::Gcm(
-                aead::LessSafeKey::new(aead::UnboundKey::new(gcm, key.expose()).map_err(|_| NOT_AES)?),
-                nonce,
-            ));
+            let key = aead::UnboundKey::new(gcm, key.expose()).map_err(|_| NOT_AES)?;
+            return Ok(RawCipher::Gcm(aead::LessSafeKey::new(key), nonce));
         }
+
         if !input.associated_data.is_empty() {
             return Err(BadField("associated_data", "is only for GCM"));
         }
@@ -112,6 +119,7 @@ fn encrypt_with_cipher(cipher: RawCipher, input: &CipherInput) -> Result<Vec<u8>
     // With room for the padding: a buffer that grows leaves a copy of the plaintext behind.
     let mut data = Vec::with_capacity(input.data.size_bytes() + BLOCK_BYTES);
     data.extend_from_slice(input.data.expose());
+
     let done = match cipher {
         RawCipher::Gcm(key, nonce) => {
             key.seal_in_place_append_tag(nonce, aead::Aad::from(&input.associated_data), &mut data)
@@ -121,6 +129,7 @@ fn encrypt_with_cipher(cipher: RawCipher, input: &CipherInput) -> Result<Vec<u8>
         RawCipher::Cbc(key, iv) => cipher::PaddedBlockEncryptingKey::cbc_pkcs7(key)
             .and_then(|key| key.less_safe_encrypt(&mut data, EncryptionContext::Iv128(iv.into())).map(drop)),
     };
+
     let data = SecretBytes::from_vec(data);
     done.map_err(|_| BadField("data", "must be a multiple of 16 bytes without padding"))?;
     Ok(data.expose_owned())
@@ -145,21 +154,17 @@ fn decrypt_with_cipher(cipher: RawCipher, input: &CipherInput) -> Result<SecretB
         RawCipher::Cbc(key, iv) => cipher::PaddedBlockDecryptingKey::cbc_pkcs7(key)
             .and_then(|key| key.decrypt(&mut data, DecryptionContext::Iv128(iv.into()))),
     };
+
     plaintext.map(|plaintext| SecretBytes::from_vec(plaintext.to_vec())).map_err(|_| Undecryptable)
 }
 
 /// The hash of an HMAC algorithm, by KMIP's number.
 pub fn hash_of_kmip_hmac_algorithm(algorithm: u32) -> Option<HashAlgorithm> {
-    [HashAlgorithm::Sha256, HashAlgorithm::Sha384, HashAlgorithm::Sha512]
-        .get(algorithm.checked_sub(9)? as usize)
-        .copied()
-}
-
-fn hmac_algorithm(hash: HashAlgorithm) -> hmac::Algorithm {
-    match hash {
-        HashAlgorithm::Sha256 => hmac::HMAC_SHA256,
-        HashAlgorithm::Sha384 => hmac::HMAC_SHA384,
-        HashAlgorithm::Sha512 => hmac::HMAC_SHA512,
+    match algorithm {
+        KMIP_HMAC_SHA256 => Some(HashAlgorithm::Sha256),
+        KMIP_HMAC_SHA384 => Some(HashAlgorithm::Sha384),
+        KMIP_HMAC_SHA512 => Some(HashAlgorithm::Sha512),
+        _ => None,
     }
 }
 
@@ -170,18 +175,15 @@ pub fn compute_or_verify_mac(
     key: &SecretBytes,
     input: &MacInput,
 ) -> Result<Vec<u8>, InvalidRequest> {
-    object.check_use_is_allowed(if input.expected.is_some() {
-        ObjectUse::MacVerify
-    } else {
-        ObjectUse::MacGenerate
-    })?;
+    let object_use = if input.expected.is_some() { ObjectUse::MacVerify } else { ObjectUse::MacGenerate };
+    object.check_use_is_allowed(object_use)?;
     if input.data.len() > PLAINTEXT_BYTES_MAX {
         return Err(FieldTooLong("data", PLAINTEXT_BYTES_MAX));
     }
     let hash = input.hash.or(hash_of_kmip_hmac_algorithm(object.spec.algorithm)).ok_or(NOT_HMAC)?;
 
     with_wiped_stack(StackUse::Small, || {
-        let key = hmac::Key::new(hmac_algorithm(hash), key.expose());
+        let key = hmac::Key::new(hash.hmac_algorithm(), key.expose());
         match &input.expected {
             Some(mac) => {
                 hmac::verify(&key, &input.data, mac).map(|()| mac.clone()).map_err(|_| InvalidRequest::BadSignature)
@@ -195,6 +197,6 @@ pub const NOT_HMAC: InvalidRequest = BadField("algorithm", "must be HMAC with SH
 
 pub fn hash(hash: HashAlgorithm, data: &[u8]) -> Vec<u8> {
     with_wiped_stack(StackUse::Small, || {
-        digest::digest(hmac_algorithm(hash).digest_algorithm(), data).as_ref().to_vec()
+        digest::digest(hash.hmac_algorithm().digest_algorithm(), data).as_ref().to_vec()
     })
 }

@@ -45,6 +45,7 @@ impl SignatureScheme {
     pub fn complete_for(self, algorithm: Algorithm) -> Result<SignatureScheme, InvalidRequest> {
         let default = SignatureScheme::default_for(algorithm);
         let chosen = SignatureScheme { hash: self.hash.or(default.hash), padding: self.padding.or(default.padding) };
+
         match algorithm.family() {
             _ if chosen == default || algorithm.has_several_schemes() => Ok(chosen),
             Family::Ecdsa(_) | Family::Transit(..) | Family::TransitHmac => match chosen.padding {
@@ -59,11 +60,12 @@ impl SignatureScheme {
         }
     }
 
-    /// None unless both fields are set.
+    /// The parameters for signing, and for verifying. None unless both fields are set.
     pub(super) fn rsa_parameters(self) -> Option<(&'static dyn sig::RsaEncoding, &'static sig::RsaParameters)> {
         use HashAlgorithm::{Sha256, Sha384, Sha512};
         use SignaturePadding::{Pkcs1, Pss, PssMaxSalt};
         const MAX: RsaPssSaltLength = RsaPssSaltLength::Max;
+
         Some(match (self.padding?, self.hash?) {
             (Pkcs1, Sha256) => (&sig::RSA_PKCS1_SHA256, &sig::RSA_PKCS1_2048_8192_SHA256),
             (Pkcs1, Sha384) => (&sig::RSA_PKCS1_SHA384, &sig::RSA_PKCS1_2048_8192_SHA384),

@@ -43,7 +43,8 @@ fn signature_verification_matches_vectors() {
             verify_with_public_key(
                 algorithm,
                 der,
-                (&SignInput::Data(data.to_vec()), SignatureScheme::default_for(algorithm)),
+                &SignInput::Data(data.to_vec()),
+                SignatureScheme::default_for(algorithm),
                 signature,
             )
             .is_ok(),
@@ -67,7 +68,7 @@ fn signature_verification_matches_vectors() {
 fn chosen_schemes_match_vectors() {
     let good = |(algorithm, hash, padding), der: &[u8], data: &[u8], signature: &[u8]| {
         let scheme = SignatureScheme { hash: Some(hash), padding }.complete_for(algorithm).unwrap();
-        Some(verify_with_public_key(algorithm, der, (&SignInput::Data(data.to_vec()), scheme), signature).is_ok())
+        Some(verify_with_public_key(algorithm, der, &SignInput::Data(data.to_vec()), scheme, signature).is_ok())
     };
     each_vector!(ecdsa: EcdsaSecp256r1Sha512 => (EcSignP256Sha256, Sha512, None), EcdsaSecp384r1Sha256 => (EcSignP384Sha384, Sha256, None),
         EcdsaSecp384r1Sha512 => (EcSignP384Sha384, Sha512, None); |a, group, test| good(a, &group.der, &test.msg, &test.sig));

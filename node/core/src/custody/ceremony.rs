@@ -57,7 +57,9 @@ impl CeremonyProgress {
         threshold: u8,
         accepted: Vec<AcceptedShare>,
     ) -> CeremonyProgress {
-        let is_missing = |h: &&ShareHolder| !accepted.iter().any(|a| a.index == h.index);
+        let is_missing = |holder: &&ShareHolder| !accepted.iter().any(|share| share.index == holder.index);
+        let missing = holders.iter().filter(is_missing).map(|holder| holder.keys.identity.clone()).collect();
+
         CeremonyProgress {
             id: key.ceremony_id(),
             host: key.host,
@@ -65,7 +67,7 @@ impl CeremonyProgress {
             opener: key.opener.clone(),
             opened: key.opened,
             expires: key.expires,
-            missing: holders.iter().filter(is_missing).map(|h| h.keys.identity.clone()).collect(),
+            missing,
             complete: accepted.len() >= usize::from(threshold),
             accepted,
         }
@@ -81,23 +83,28 @@ impl CeremonyProgress {
         if presented.len() > custodians.holders.len() {
             return None;
         }
-        let accepted = |one: &PresentedShare| {
-            let holder = custodians.holders.iter().find(|holder| holder.index == one.index)?;
-            let identity = &holder.keys.identity;
-            let (holder, bearer) =
-                (identity.clone(), one.possession.is_signed_by(key, holder).then(|| identity.clone())?);
-            Some(AcceptedShare {
-                index: one.index,
-                holder,
-                bearer,
-                time: one.time,
-                no_forwarding: one.possession.presence.no_forwarding,
-            })
-        };
-        let accepted = presented.iter().map(accepted).collect::<Option<Vec<_>>>()?;
-        let indices: BTreeSet<u8> = accepted.iter().map(|one| one.index).collect();
-        let is_valid = indices.len() == accepted.len() && key.custodians == sha256(&[&custodians.to_bytes()]);
-        is_valid.then(|| CeremonyProgress::new(key, &custodians.holders, custodians.threshold, accepted))
+
+        let mut accepted = Vec::new();
+        for share in presented {
+            let holder = custodians.holders.iter().find(|holder| holder.index == share.index)?;
+            if !share.possession.is_signed_by(key, holder) {
+                return None;
+            }
+            accepted.push(AcceptedShare {
+                index: share.index,
+                holder: holder.keys.identity.clone(),
+                bearer: holder.keys.identity.clone(),
+                time: share.time,
+                no_forwarding: share.possession.presence.no_forwarding,
+            });
+        }
+
+        let indices: BTreeSet<u8> = accepted.iter().map(|share| share.index).collect();
+        let has_duplicates = indices.len() != accepted.len();
+        if has_duplicates || key.custodians != sha256(&[&custodians.to_bytes()]) {
+            return None;
+        }
+        Some(CeremonyProgress::new(key, &custodians.holders, custodians.threshold, accepted))
     }
 }
 
@@ -144,8 +151,10 @@ pub struct Ceremony {
 impl Ceremony {
     /// Fails if the custodians record is not a valid result of dealing shares.
     pub fn for_custodians(key: CeremonyKey, custodians: &Custodians) -> Result<Ceremony, ShareError> {
-        let (context, id) = (ShareContext::from_custodians(key.lineage, custodians)?, key.ceremony_id());
+        let context = ShareContext::from_custodians(key.lineage, custodians)?;
+        let id = key.ceremony_id();
         let holders = custodians.holders.clone();
+
         Ok(Ceremony {
             key,
             context,
@@ -181,9 +190,14 @@ impl Ceremony {
         let holder = self.precheck_offer(now, ceremony, bearer, index)?;
         self.verify_offered_share(holder, index, &share, possession)
             .map_err(|reason| self.build_refusal(index, bearer, reason))?;
-        let (holder, bearer, no_forwarding) =
-            (holder.keys.identity.clone(), bearer.clone(), possession.presence.no_forwarding);
-        let accepted = AcceptedShare { index, holder, bearer, time: now, no_forwarding };
+
+        let accepted = AcceptedShare {
+            index,
+            holder: holder.keys.identity.clone(),
+            bearer: bearer.clone(),
+            time: now,
+            no_forwarding: possession.presence.no_forwarding,
+        };
         self.accepted.push(accepted);
         self.possession_proofs.push(possession.clone());
         self.shares.push(share);
@@ -241,6 +255,7 @@ impl Ceremony {
         if !self.is_complete() || self.shares.is_empty() {
             return None;
         }
+
         let shares = std::mem::take(&mut self.shares);
         Some(share::combine(&shares, &self.context, &self.holders))
     }
@@ -266,6 +281,7 @@ impl Ceremony {
         if *id != self.id {
             return Err(ShareRefusalReason::WrongCeremony);
         }
+
         if !self.holders.iter().any(|h| h.keys.identity == *bearer) {
             return Err(ShareRefusalReason::NotACustodian);
         }
@@ -273,6 +289,7 @@ impl Ceremony {
         if holder.keys.identity != *bearer {
             return Err(ShareRefusalReason::NotTheHolder);
         }
+
         if self.accepted.iter().any(|a| a.index == index) {
             return Err(ShareRefusalReason::Duplicate);
         }
@@ -289,14 +306,18 @@ impl Ceremony {
         if share.index() != index {
             return Err(ShareRefusalReason::WrongIndex);
         }
+
         share.verify_digest(&self.context, &self.holders).map_err(|error| match error {
             ShareError::Foreign(_) => ShareRefusalReason::Foreign,
             ShareError::Unheld(_) => ShareRefusalReason::WrongIndex,
             ShareError::Duplicate(_) => ShareRefusalReason::Duplicate,
             ShareError::Forged(_) | ShareError::Bounds | ShareError::TooFew { .. } => ShareRefusalReason::Forged,
         })?;
-        let proven = possession.is_signed_by(&self.key, holder);
-        if proven { Ok(()) } else { Err(ShareRefusalReason::WrongProof) }
+
+        if !possession.is_signed_by(&self.key, holder) {
+            return Err(ShareRefusalReason::WrongProof);
+        }
+        Ok(())
     }
 }
 

@@ -29,7 +29,9 @@ impl Consent {
         holder: &Identity,
         sign_with_own_key: impl FnOnce(&[u8]) -> Signature,
     ) -> Consent {
-        let (index, challenge) = (share.index(), consent_challenge_bytes(subject, share.index(), holder));
+        let index = share.index();
+        let challenge = consent_challenge_bytes(subject, index, holder);
+
         Consent {
             index,
             signature: share.sign_challenge(&challenge),
@@ -77,11 +79,11 @@ impl<'a> ConsentTally<'a> {
         let name = |holder: &'a ShareHolder| &holder.keys.identity;
         let signed =
             arrivals.iter().filter_map(|one| Some((name(find_holder(custodians, one.index)?), one.time))).collect();
+
         let has_signed = |holder: &&ShareHolder| arrivals.iter().any(|one| one.index == holder.index);
-        ConsentTally {
-            signed,
-            missing: custodians.holders.iter().filter(|holder| !has_signed(holder)).map(name).collect(),
-        }
+        let missing = custodians.holders.iter().filter(|holder| !has_signed(holder)).map(name).collect();
+
+        ConsentTally { signed, missing }
     }
 }
 
@@ -106,11 +108,12 @@ pub fn has_enough_valid_consents(
     consents: &[Consent],
     required: usize,
 ) -> bool {
-    let signed = |consent: &Consent| {
+    let is_valid = |consent: &Consent| {
         find_holder(custodians, consent.index).is_some_and(|holder| is_signed_by(subject, holder, consent))
     };
-    let once = consents.is_sorted_by(|a, b| a.index < b.index);
-    required > 0 && consents.len() >= required && once && consents.iter().all(signed)
+    let is_sorted_and_distinct = consents.is_sorted_by(|a, b| a.index < b.index);
+
+    required > 0 && consents.len() >= required && is_sorted_and_distinct && consents.iter().all(is_valid)
 }
 
 /// Like [`verify_and_add`], but a signature that is already there is no error. Returns true if the signature is new.
@@ -141,17 +144,19 @@ pub fn verify_and_add(
     bearer: &Identity,
     consent: Consent,
 ) -> Result<(), ShareRefused> {
-    let known = custodians.holders.iter().any(|holder| holder.keys.identity == *bearer);
+    let is_custodian = custodians.holders.iter().any(|holder| holder.keys.identity == *bearer);
     let reason = match find_holder(custodians, consent.index) {
-        _ if !known => Some(ShareRefusalReason::NotACustodian),
+        _ if !is_custodian => Some(ShareRefusalReason::NotACustodian),
         None => Some(ShareRefusalReason::WrongIndex),
         Some(holder) if holder.keys.identity != *bearer => Some(ShareRefusalReason::NotTheHolder),
         Some(_) if consents.iter().any(|known| known.index == consent.index) => Some(ShareRefusalReason::Duplicate),
-        Some(holder) => (!is_signed_by(subject, holder, &consent)).then_some(ShareRefusalReason::WrongProof),
+        Some(holder) if !is_signed_by(subject, holder, &consent) => Some(ShareRefusalReason::WrongProof),
+        Some(_) => None,
     };
     if let Some(reason) = reason {
         return Err(build_share_refusal(&custodians.holders, consent.index, bearer, reason));
     }
+
     let at = consents.partition_point(|known| known.index < consent.index);
     consents.insert(at, consent);
     Ok(())

@@ -20,6 +20,9 @@ pub const SLOTS_MAX: usize = 16;
 const FORMAT: u16 = 1;
 /// Format of a slot that holds a half of R.
 const FORMAT_HALF: u16 = 2;
+const KIND_CUSTODIANS: u8 = 1;
+const KIND_STATIC: u8 = 2;
+const KIND_HSM: u8 = 3;
 const LOCKED_BYTES: usize = 32 + SU_BYTES;
 /// Longest secret half that an HSM has encrypted, in bytes. HSMs add a nonce and a tag, or a digest and padding.
 pub const HSM_LOCKED_BYTES_MAX: usize = 512;
@@ -81,9 +84,9 @@ impl SlotKind {
     /// Tag and share epoch; 0 if there are no shares.
     fn tag_and_epoch(self) -> (u8, u32) {
         match self {
-            SlotKind::Custodians { epoch } => (1, epoch),
-            SlotKind::Static => (2, 0),
-            SlotKind::Hsm { .. } => (3, 0),
+            SlotKind::Custodians { epoch } => (KIND_CUSTODIANS, epoch),
+            SlotKind::Static => (KIND_STATIC, 0),
+            SlotKind::Hsm { .. } => (KIND_HSM, 0),
         }
     }
 
@@ -105,9 +108,9 @@ impl Canonical for SlotKind {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         match (r.u8()?, r.u32()?) {
-            (1, epoch) => Ok(SlotKind::Custodians { epoch }),
-            (2, 0) => Ok(SlotKind::Static),
-            (3, 0) => Ok(SlotKind::Hsm { node: NodeId(r.u64()?), seal_epoch: r.u64()? }),
+            (KIND_CUSTODIANS, epoch) => Ok(SlotKind::Custodians { epoch }),
+            (KIND_STATIC, 0) => Ok(SlotKind::Static),
+            (KIND_HSM, 0) => Ok(SlotKind::Hsm { node: NodeId(r.u64()?), seal_epoch: r.u64()? }),
             _ => Err(Malformed::Unknown("a slot has an unknown kind")),
         }
     }
@@ -172,7 +175,9 @@ impl UnfinishedSlot {
 
     /// The finished slot, with this locked secret half, and with R inside.
     pub fn into_key_slot(self, locked_seed: Vec<u8>, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> KeySlot {
-        let (number, kind, public) = (self.number, self.kind, self.pair.public_key());
+        let number = self.number;
+        let kind = self.kind;
+        let public = self.pair.public_key();
         let sealed = seal_root_to_slot(&public, number, root, lineage, drbg).expect("our own public key");
         KeySlot { number, kind, public, locked_seed, root: root.number, holds_half: false, sealed }
     }
@@ -183,7 +188,7 @@ impl UnfinishedSlot {
 }
 
 impl KeySlot {
-    /// Makes a slot with a new KEM pair, locked with `slot_kek_from_three_shares`, and with R inside.
+    /// Makes a slot with a new KEM pair, locked with `slot_kek`, and with R inside.
     pub fn generate(
         number: u32,
         kind: SlotKind,
@@ -199,7 +204,7 @@ impl KeySlot {
         new.into_key_slot(locked, root, lineage, drbg)
     }
 
-    /// Returns a copy of the slot that opens in seal epoch `current_wrapping_epoch_and_key`. None if nothing changes: only an HSM's slot
+    /// Returns a copy of the slot that opens in seal epoch `current_epoch`. None if nothing changes: only an HSM's slot
     /// that holds all of R has a seal epoch to update.
     pub fn rearmed_for_seal_epoch(&self, current_epoch: u64) -> Option<Self> {
         match self.kind {
@@ -221,6 +226,7 @@ impl KeySlot {
         if *public != self.public {
             return None;
         }
+
         let sealed = seal_root_to_slot(public, self.number, root, lineage, drbg)?;
         Some(KeySlot { root: root.number, holds_half: false, sealed, ..self.clone() })
     }
@@ -276,12 +282,8 @@ impl KeySlot {
 
     fn decrypt_unverified_root_or_half(&self, seed: &[u8], lineage: &Lineage) -> Option<RootKey> {
         let pair = KemSecret::from_seed(Secret32::copy_from(seed)?);
-        let key = kem::open_sealed_box(
-            &pair,
-            label::SLOT_ROOT,
-            &sealed_root_kdf_context(lineage, self.number, self.root),
-            &self.sealed,
-        )?;
+        let ctx = sealed_root_kdf_context(lineage, self.number, self.root);
+        let key = kem::open_sealed_box(&pair, label::SLOT_ROOT, &ctx, &self.sealed)?;
         Some(RootKey { number: self.root, key: Secret32::copy_from(key.expose())? })
     }
 
@@ -322,10 +324,12 @@ impl Canonical for KeySlot {
         w.u16(if self.holds_half { FORMAT_HALF } else { FORMAT }).u32(self.number);
         self.kind.write(w);
         self.public.write(w);
+
         match self.kind {
             SlotKind::Custodians { .. } | SlotKind::Static => w.raw(&self.locked_seed),
             SlotKind::Hsm { .. } => w.len_prefixed(&self.locked_seed),
         };
+
         w.u32(self.root);
         self.sealed.write(w);
     }
@@ -335,9 +339,15 @@ impl Canonical for KeySlot {
             FORMAT_HALF => true,
             _ => return Err(Malformed::Unknown("a slot has an unknown format")),
         };
-        let (number, kind, public) = (r.u32()?, SlotKind::read(r)?, KemPublic::read(r)?);
+
+        let number = r.u32()?;
+        let kind = SlotKind::read(r)?;
+        let public = KemPublic::read(r)?;
         let locked_seed = kind.read_locked_seed(r)?;
-        Ok(KeySlot { number, kind, public, locked_seed, root: r.u32()?, holds_half, sealed: SealedBox::read(r)? })
+        let root = r.u32()?;
+        let sealed = SealedBox::read(r)?;
+
+        Ok(KeySlot { number, kind, public, locked_seed, root, holds_half, sealed })
     }
 }
 

@@ -22,7 +22,9 @@ pub fn seal_share_to_ceremony_key(
     share: &Share,
     drbg: &mut Drbg,
 ) -> Option<Vec<u8>> {
-    let (payload, ctx) = (share.to_payload(), share_transit_kdf_context(key, bearer, share.index()));
+    let payload = share.to_payload();
+    let ctx = share_transit_kdf_context(key, bearer, share.index());
+
     let sealed =
         kem::seal_to_public_key(&key.public, label::SHARE_TRANSIT, &ctx, payload.expose(), drbg.fresh(), drbg.fresh())?;
     Some(sealed.to_bytes())
@@ -31,8 +33,8 @@ pub fn seal_share_to_ceremony_key(
 /// Opens what [`seal_share_to_ceremony_key`] made for this key, bearer and number. None otherwise.
 pub fn open_share(key: &CeremonyKey, secret: &KemSecret, bearer: &Identity, index: u8, sealed: &[u8]) -> Option<Share> {
     let sealed = SealedBox::from_bytes(sealed).ok()?;
-    let payload =
-        kem::open_sealed_box(secret, label::SHARE_TRANSIT, &share_transit_kdf_context(key, bearer, index), &sealed)?;
+    let ctx = share_transit_kdf_context(key, bearer, index);
+    let payload = kem::open_sealed_box(secret, label::SHARE_TRANSIT, &ctx, &sealed)?;
     Share::from_payload(payload.expose()).ok()
 }
 
@@ -121,6 +123,7 @@ pub fn seal_root_to_one_time_key(root: &RootKey, key: &OneTimeKey, drbg: &mut Dr
         drbg.fresh(),
         drbg.fresh(),
     )?;
+
     let mut w = Writer::default();
     w.u32(root.number());
     sealed.write(&mut w);
@@ -132,6 +135,7 @@ pub fn open_root(sealed: &[u8], key: &OneTimeKey, secret: &KemSecret) -> Option<
     let (number, rest) = sealed.split_first_chunk::<4>()?;
     let number = u32::from_be_bytes(*number);
     let sealed = SealedBox::from_bytes(rest).ok()?;
+
     let root = kem::open_sealed_box(secret, label::ROOT_TRANSIT, &key.kdf_context(number), &sealed)?;
     Some(RootKey::new(number, Secret32::copy_from(root.expose())?))
 }

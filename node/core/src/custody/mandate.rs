@@ -25,6 +25,9 @@ const FORMAT: u16 = 1;
 /// Format of a mandate that names members that stay. Written from feature level 3 on: a node that cannot read it would
 /// not learn that it is retired.
 const FORMAT_WITH_OTHERS: u16 = 2;
+const SOURCE_SURVIVOR: u8 = 1;
+const SOURCE_RESTORED: u8 = 2;
+const SOURCE_REHEARSED: u8 = 3;
 const DOMAIN: &[u8] = b"claviger/v1/mandate\0";
 /// Longest mandate with its signatures, in bytes, for the maximum number of custodians.
 pub const MANDATE_BYTES_MAX: usize = 64 << 10;
@@ -43,16 +46,16 @@ pub enum RecoverySource {
 impl Canonical for RecoverySource {
     fn write(&self, w: &mut Writer) {
         match self {
-            RecoverySource::Survivor(end) => end.write(w.u8(1)),
-            RecoverySource::Restored(image) => _ = w.u8(2).raw(&image.0),
-            RecoverySource::Rehearsed(image) => _ = w.u8(3).raw(&image.0),
+            RecoverySource::Survivor(end) => end.write(w.u8(SOURCE_SURVIVOR)),
+            RecoverySource::Restored(image) => _ = w.u8(SOURCE_RESTORED).raw(&image.0),
+            RecoverySource::Rehearsed(image) => _ = w.u8(SOURCE_REHEARSED).raw(&image.0),
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         match r.u8()? {
-            1 => Ok(RecoverySource::Survivor(SnapshotLogId::read(r)?)),
-            2 => Ok(RecoverySource::Restored(Digest::read(r)?)),
-            3 => Ok(RecoverySource::Rehearsed(Digest::read(r)?)),
+            SOURCE_SURVIVOR => Ok(RecoverySource::Survivor(SnapshotLogId::read(r)?)),
+            SOURCE_RESTORED => Ok(RecoverySource::Restored(Digest::read(r)?)),
+            SOURCE_REHEARSED => Ok(RecoverySource::Rehearsed(Digest::read(r)?)),
             _ => Err(Malformed::Unknown("a mandate has an unknown source")),
         }
     }
@@ -100,6 +103,7 @@ impl Canonical for Mandate {
         self.source.write(w);
         w.raw(&self.head.0).raw(&self.nonce).u64(self.expires.0);
         self.opener.write(w);
+
         if !self.stay.is_empty() {
             w.list(&self.stay.iter().copied().collect::<Vec<_>>());
         }
@@ -109,6 +113,7 @@ impl Canonical for Mandate {
         if format != FORMAT && format != FORMAT_WITH_OTHERS {
             return Err(Malformed::Unknown("a mandate has an unknown format"));
         }
+
         let mandate = Mandate {
             lineage: Lineage::read(r)?,
             generation: r.u64()?,
@@ -123,13 +128,13 @@ impl Canonical for Mandate {
         if format == FORMAT {
             return Ok(mandate);
         }
+
         let stay: Vec<NodeId> = r.list(ACTIVE_MEMBERS_MAX)?;
         let is_canonical = !stay.is_empty() && stay.is_sorted_by(|a, b| a < b);
-        if is_canonical {
-            Ok(Mandate { stay: stay.into_iter().collect(), ..mandate })
-        } else {
-            Err(Malformed::Invalid("a mandate's list of remaining nodes is empty or not sorted"))
+        if !is_canonical {
+            return Err(Malformed::Invalid("a mandate's list of remaining nodes is empty or not sorted"));
         }
+        Ok(Mandate { stay: stay.into_iter().collect(), ..mandate })
     }
 }
 
@@ -150,10 +155,12 @@ impl SignedMandate {
     /// snapshot.
     pub fn is_valid_for_chain(&self, chain: &ConfigChain) -> bool {
         let Some(before) = chain.newest_config().map(|signed_config| &signed_config.config) else { return false };
-        let (mandate, custodians) = (&self.mandate, crypto::sha256(&[&self.custodians.to_bytes()]));
+        let mandate = &self.mandate;
+        let custodians_digest = crypto::sha256(&[&self.custodians.to_bytes()]);
+
         mandate.lineage == before.lineage
             && Some(mandate.generation) == before.generation.checked_add(1)
-            && custodians == before.custodians
+            && custodians_digest == before.custodians
             && chain.has_recent_config(&mandate.head)
             && !chain.is_rehearsal()
             && mandate.survivor.role == MemberRole::Voter
@@ -162,7 +169,6 @@ impl SignedMandate {
             && self.has_enough_consents()
     }
 
-    /// True if enough custodians have signed.
     fn has_enough_consents(&self) -> bool {
         let required = usize::from(self.custodians.threshold).saturating_sub(usize::from(mutation!(MandateOfTooFew)));
         consent::has_enough_valid_consents(&self.mandate.digest(), &self.custodians, &self.consents, required)
@@ -223,6 +229,7 @@ impl PendingMandate {
         if mandate.expires <= now {
             return Err(consent::build_share_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired));
         }
+
         consent::verify_and_add(&mandate.digest(), custodians, consents, bearer, consent)?;
         self.arrivals.push(ConsentArrival { index, time: now });
         Ok(self.signed.has_enough_consents().then_some(&self.signed))

@@ -58,6 +58,7 @@ impl Canonical for Resharing {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a resharing has an unknown format"));
         }
+
         Ok(Resharing {
             lineage: Lineage::read(r)?,
             generation: r.u64()?,
@@ -86,6 +87,7 @@ impl SignedResharing {
         let Some(before) = chain.newest_config().map(|signed_config| &signed_config.config) else { return false };
         let Resharing { lineage, generation, next: after, .. } = &self.resharing;
         let hash = |custodians: &Custodians| crypto::sha256(&[&custodians.to_bytes()]);
+
         (*lineage, *generation) == (before.lineage, before.generation)
             && hash(&self.custodians) == before.custodians
             && hash(after) == next.custodians
@@ -168,6 +170,7 @@ impl Canonical for PendingResharing {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a pending resharing has an unknown format"));
         }
+
         Ok(PendingResharing {
             signed: SignedResharing::read(r)?,
             proven: r.list(HOLDERS_MAX)?,

@@ -24,6 +24,10 @@ use zeroize::Zeroizing;
 pub const THRESHOLD_MIN: u8 = 2;
 
 const PAYLOAD_FORMAT: u16 = 1;
+/// A share has one y for each byte of the secret.
+const Y_BYTES: usize = 32;
+/// A payload without its region's name: format, lineage, the name's length, epoch, k, n, i, y.
+const PAYLOAD_FIXED_BYTES: usize = 2 + 32 + 4 + 4 + 3 + Y_BYTES;
 
 /// Why shares were not dealt, accepted or combined. Contains the share's index, so that its bearer can be named.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +166,7 @@ impl Share {
         if self.context != *context {
             return Err(ShareError::Foreign(self.index));
         }
+
         let holder = holders.iter().find(|h| h.index == self.index).ok_or(ShareError::Unheld(self.index))?;
         let matches = constant_time_eq(&self.digest().0, &holder.digest.0);
         if matches { Ok(()) } else { Err(ShareError::Forged(self.index)) }
@@ -169,7 +174,7 @@ impl Share {
 
     /// The plaintext of an encrypted share: format u16, lineage, LP(region), epoch u32, k, n, i, 32 y-bytes.
     pub fn to_payload(&self) -> SecretBytes {
-        let mut w = Writer::with_capacity(2 + 32 + 4 + self.context.region.as_str().len() + 7 + 32);
+        let mut w = Writer::with_capacity(PAYLOAD_FIXED_BYTES + self.context.region.as_str().len());
         w.u16(PAYLOAD_FORMAT).raw(&self.context.lineage.0);
         self.context.region.write(&mut w);
         w.u32(self.context.epoch).u8(self.context.threshold).u8(self.context.count).u8(self.index);
@@ -183,11 +188,17 @@ impl Share {
         if r.u16()? != PAYLOAD_FORMAT {
             return Err(Malformed::Unknown("a share has an unknown format"));
         }
-        let (lineage, region, epoch) = (Lineage::read(&mut r)?, Segment::read(&mut r)?, r.u32()?);
-        let context = ShareContext::new(lineage, region, epoch, r.u8()?, r.u8()?)
+
+        let lineage = Lineage::read(&mut r)?;
+        let region = Segment::read(&mut r)?;
+        let epoch = r.u32()?;
+        let threshold = r.u8()?;
+        let count = r.u8()?;
+        let context = ShareContext::new(lineage, region, epoch, threshold, count)
             .map_err(|_| Malformed::Invalid("a share has an invalid threshold or number of shares"))?;
+
         let index = r.u8()?;
-        let y = Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?;
+        let y = Secret32::copy_from(r.raw(Y_BYTES)?).ok_or(Malformed::Short)?;
         r.expect_end()?;
         Share::new(context, index, y).map_err(|_| Malformed::Invalid("a share has an invalid index"))
     }
@@ -213,7 +224,8 @@ fn proof_signed_bytes(challenge: &[u8]) -> Vec<u8> {
 pub fn deal(secret: &Secret32, context: &ShareContext, drbg: &mut Drbg) -> Vec<Share> {
     // The library leaves the last byte's polynomial behind in freed memory. So the last byte is an extra zero.
     let padded = SecretBytes::from_vec([secret.expose().as_slice(), &[0]].concat());
-    let (mut k, n) = (usize::from(context.threshold), usize::from(context.count));
+    let mut k = usize::from(context.threshold);
+    let n = usize::from(context.count);
     if k > 2 && mutation!(LowDegree) {
         k -= 1;
     }
@@ -226,7 +238,7 @@ pub fn deal(secret: &Secret32, context: &ShareContext, drbg: &mut Drbg) -> Vec<S
 /// A share as the library returns it: x, the y-bytes, and the y of the extra byte.
 fn share_from_library_bytes(context: &ShareContext, bytes: &[u8]) -> Share {
     let (x, y) = bytes.split_first().expect("a share starts with its x");
-    let y = Secret32::copy_from(&y[..32]).expect("a share has a y for every byte");
+    let y = Secret32::copy_from(&y[..Y_BYTES]).expect("a share has a y for every byte");
     Share::new(context.clone(), *x, y).expect("the library numbers shares from 1 to n")
 }
 
@@ -239,6 +251,7 @@ pub fn combine(shares: &[Share], context: &ShareContext, holders: &[ShareHolder]
             return Err(ShareError::Duplicate(share.index));
         }
     }
+
     let need = usize::from(context.threshold);
     if shares.len() < need {
         return Err(ShareError::TooFew { have: shares.len(), need });

@@ -55,14 +55,18 @@ impl Canonical for ShareVerification {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("the record of proven shares has an unknown format"));
         }
+
         let epoch = r.u32()?;
         let allow_unverified_shares = match r.u8()? {
             0 => false,
             1 => true,
             _ => return Err(Malformed::Invalid("a boolean is neither 0 nor 1")),
         };
-        let proven = ShareVerification { epoch, allow_unverified_shares, shares: r.list(HOLDERS_MAX)? };
-        let once = proven.shares.is_sorted_by(|a, b| a.index < b.index);
-        if once { Ok(proven) } else { Err(Malformed::Invalid("the proven shares are not sorted")) }
+
+        let shares: Vec<ConsentArrival> = r.list(HOLDERS_MAX)?;
+        if !shares.is_sorted_by(|a, b| a.index < b.index) {
+            return Err(Malformed::Invalid("the proven shares are not sorted"));
+        }
+        Ok(ShareVerification { epoch, allow_unverified_shares, shares })
     }
 }

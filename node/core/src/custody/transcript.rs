@@ -12,7 +12,7 @@ use crate::crypto::{self, SigningKey, sha256};
 use crate::custody::ceremony::{PossessionProof, SignedCeremonyKey};
 use crate::custody::duties::DUTIES_BYTES_MAX;
 use crate::custody::mandate::{MANDATE_MS, Mandate};
-use crate::custody::resharing::RESHARING_MS;
+use crate::custody::resharing::{RESHARING_MS, SignedResharing};
 use crate::name::{CeremonyId, Identity, Lineage, NodeId, Signature};
 use crate::record::{RecordKey, Table};
 use crate::time::UnixMs;
@@ -97,22 +97,40 @@ impl Transcript {
     /// True if the transcript is valid: the chain had these custodians in that seal epoch, the host is in the member list and has
     /// signed, and as many custodians as open the cluster have proven their shares to this ceremony.
     pub fn is_valid(&self, chain: &ConfigChain, configs: &[SignedConfig]) -> bool {
-        let (key, custodians) = (&self.ceremony.key, sha256(&[&self.custodians.to_bytes()]));
+        let key = &self.ceremony.key;
+        let custodians = sha256(&[&self.custodians.to_bytes()]);
         let matches_ceremony = |config: &ClusterConfig| {
             let then = (config.lineage, config.generation, config.seal_epoch, config.custodians);
             then == (key.lineage, key.generation, key.seal_epoch, custodians)
         };
+
         let host = chain.member_list().and_then(|member_list| member_list.member(key.host));
-        let signed = host.is_some_and(|host| {
+        let is_signed_by_host = host.is_some_and(|host| {
             self.ceremony.is_signed_by(&host.key) && crypto::verify(&host.key, &self.signed_bytes(), &self.signature)
         });
+
         let indices: BTreeSet<u8> = self.shares.iter().map(|one| one.index).collect();
-        let enough = indices.len() == self.shares.len() && indices.len() >= usize::from(self.custodians.threshold);
+        let has_enough_shares =
+            indices.len() == self.shares.len() && indices.len() >= usize::from(self.custodians.threshold);
+
         key.custodians == custodians
             && configs.iter().any(|signed_config| matches_ceremony(&signed_config.config))
-            && signed
-            && enough
+            && is_signed_by_host
+            && has_enough_shares
             && self.shares.iter().all(|one| self.is_signed_by_holder(one))
+    }
+
+    fn to_proven_action(&self) -> ProvenAction {
+        let key = &self.ceremony.key;
+        ProvenAction {
+            time: self.shares.last().map_or(key.opened, |last| last.time),
+            action: CustodianAction::Opened {
+                ceremony: self.ceremony_id(),
+                host: key.host,
+                opener: key.opener.clone(),
+            },
+            by: self.custodians_who_offered_shares().into_iter().cloned().collect(),
+        }
     }
 
     fn is_signed_by_holder(&self, one: &PresentedShare) -> bool {
@@ -148,6 +166,7 @@ impl Canonical for Transcript {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a transcript has an unknown format"));
         }
+
         Ok(Transcript {
             ceremony: SignedCeremonyKey { key: Canonical::read(r)?, signature: Signature::read(r)? },
             custodians: Custodians::read(r)?,
@@ -202,8 +221,8 @@ pub enum CustodianAction {
     },
 }
 
-/// An action, with its custodians and its time: that of the last share, the start of the resharing, or the request for
-/// the mandate.
+/// An action, with its custodians and its time: when the last share arrived, the resharing started, or the mandate was
+/// requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvenAction {
     /// By the clock of the node that was involved.
@@ -243,13 +262,8 @@ impl TranscriptFile {
         &self,
         lineage: &Lineage,
     ) -> Result<VerifiedTranscripts, InvalidConfigChain> {
-        let chain = ConfigChain::verify_from_genesis(
-            self.signed_genesis.clone(),
-            self.configs.clone(),
-            self.member_list.clone(),
-        );
-        let chain = chain.ok().filter(|chain| chain.lineage() == Some(*lineage)).ok_or(InvalidConfigChain)?;
-        let mut unproven = Vec::new();
+        let chain = self.verify_chain(lineage).ok_or(InvalidConfigChain)?;
+
         let duties_action = |epoch_custodians: EpochCustodians<'_>| {
             let signers = epoch_custodians.custodians.into_iter().filter(|keys| keys.has_signed_duties(&self.duties));
             let by = signers.map(|keys| keys.identity.clone()).collect();
@@ -263,54 +277,57 @@ impl TranscriptFile {
         actions.extend(
             self.configs.iter().filter_map(|signed_config| resharing_or_recovery_in_config(&signed_config.config)),
         );
-        for one in &self.transcripts {
-            if !one.is_valid(&chain, &self.configs) {
-                unproven.push(one.ceremony_id());
-                continue;
+
+        let mut unproven = Vec::new();
+        for transcript in &self.transcripts {
+            if transcript.is_valid(&chain, &self.configs) {
+                actions.push(transcript.to_proven_action());
+            } else {
+                unproven.push(transcript.ceremony_id());
             }
-            let key = &one.ceremony.key;
-            let time = one.shares.last().map_or(key.opened, |last| last.time);
-            let action =
-                CustodianAction::Opened { ceremony: one.ceremony_id(), host: key.host, opener: key.opener.clone() };
-            actions.push(ProvenAction {
-                time,
-                action,
-                by: one.custodians_who_offered_shares().into_iter().cloned().collect(),
-            });
         }
+
         actions.sort_by_key(|done| done.time);
         Ok(VerifiedTranscripts { actions, unproven })
     }
 
     /// The newest share epoch in the config chain.
     pub fn newest_share_epoch(&self) -> u32 {
-        let dealt = self.configs.iter().filter_map(|signed_config| signed_config.config.resharing.as_ref());
-        dealt.map(|signed| signed.resharing.next.epoch).max().unwrap_or(FIRST_EPOCH)
+        self.resharings().map(|signed| signed.resharing.next.epoch).max().unwrap_or(FIRST_EPOCH)
     }
 
     /// The custodians of this share epoch in cluster `lineage`, with the digest and the proof key of each share, as the config
     /// chain names them. None if the file does not contain them, or proves nothing.
     pub fn verified_custodians_of_epoch(&self, lineage: &Lineage, epoch: u32) -> Option<&Custodians> {
-        let chain = ConfigChain::verify_from_genesis(
-            self.signed_genesis.clone(),
-            self.configs.clone(),
-            self.member_list.clone(),
-        )
-        .ok()?;
-        let dealt = self.configs.iter().filter_map(|signed_config| signed_config.config.resharing.as_ref());
-        let from_resharings = dealt.flat_map(|signed| [&signed.custodians, &signed.resharing.next]);
+        self.verify_chain(lineage)?;
+
         let is_in_chain = |custodians: &Custodians| {
             let digest = sha256(&[&custodians.to_bytes()]);
             self.configs.iter().any(|signed_config| signed_config.config.custodians == digest)
         };
-        let mut all = from_resharings.chain(self.transcripts.iter().map(|opening| &opening.custodians));
-        all.find(|all| chain.lineage() == Some(*lineage) && all.epoch == epoch && is_in_chain(all))
+        let from_resharings = self.resharings().flat_map(|signed| [&signed.custodians, &signed.resharing.next]);
+        let from_transcripts = self.transcripts.iter().map(|transcript| &transcript.custodians);
+        from_resharings.chain(from_transcripts).find(|custodians| custodians.epoch == epoch && is_in_chain(custodians))
     }
 
     /// All custodians, past and present, who have not signed this text.
     pub fn custodians_without_signed_duties(&self) -> Vec<Identity> {
         let all = self.custodians_by_epoch().into_iter().flat_map(|epoch_custodians| epoch_custodians.custodians);
         all.filter(|keys| !keys.has_signed_duties(&self.duties)).map(|keys| keys.identity.clone()).collect()
+    }
+
+    /// None if the config chain is broken, or belongs to another cluster.
+    fn verify_chain(&self, lineage: &Lineage) -> Option<ConfigChain> {
+        let chain = ConfigChain::verify_from_genesis(
+            self.signed_genesis.clone(),
+            self.configs.clone(),
+            self.member_list.clone(),
+        );
+        chain.ok().filter(|chain| chain.lineage() == Some(*lineage))
+    }
+
+    fn resharings(&self) -> impl Iterator<Item = &SignedResharing> {
+        self.configs.iter().filter_map(|signed_config| signed_config.config.resharing.as_deref())
     }
 
     /// The custodians of every share epoch, in the order of the chain.
@@ -321,16 +338,16 @@ impl TranscriptFile {
             epoch: FIRST_EPOCH,
             custodians: genesis.custodians.iter().collect(),
         };
-        let later =
-            self.configs.iter().filter_map(|signed_config| signed_config.config.resharing.as_ref()).map(|signed| {
-                let next = &signed.resharing.next;
-                let custodians = next.holders.iter().map(|holder| &holder.keys).collect();
-                EpochCustodians {
-                    since: period_start(signed.resharing.expires, RESHARING_MS),
-                    epoch: next.epoch,
-                    custodians,
-                }
-            });
+
+        let later = self.resharings().map(|signed| {
+            let next = &signed.resharing.next;
+            let custodians = next.holders.iter().map(|holder| &holder.keys).collect();
+            EpochCustodians {
+                since: period_start(signed.resharing.expires, RESHARING_MS),
+                epoch: next.epoch,
+                custodians,
+            }
+        });
         std::iter::once(first).chain(later).collect()
     }
 }
@@ -351,7 +368,8 @@ fn period_start(expires: UnixMs, lasts_ms: u64) -> UnixMs {
 fn resharing_or_recovery_in_config(config: &ClusterConfig) -> Option<ProvenAction> {
     let (time, action, custodians, consents) = match (&config.resharing, &config.mandate) {
         (Some(signed), _) => {
-            let (epoch, time) = (signed.resharing.next.epoch, period_start(signed.resharing.expires, RESHARING_MS));
+            let epoch = signed.resharing.next.epoch;
+            let time = period_start(signed.resharing.expires, RESHARING_MS);
             let action = CustodianAction::Reshared { epoch, opener: signed.resharing.opener.clone() };
             (time, action, &signed.custodians, &signed.consents)
         }
@@ -363,6 +381,7 @@ fn resharing_or_recovery_in_config(config: &ClusterConfig) -> Option<ProvenActio
         }
         (None, None) => return None,
     };
+
     let signed = |holder: &&ShareHolder| consents.iter().any(|consent| consent.index == holder.index);
     let by = custodians.holders.iter().filter(signed).map(|holder| holder.keys.identity.clone()).collect();
     Some(ProvenAction { time, action, by })
@@ -380,6 +399,7 @@ impl Canonical for TranscriptFile {
         if r.raw(FILE_MAGIC.len())? != FILE_MAGIC || r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a file of transcripts has an unknown format"));
         }
+
         Ok(TranscriptFile {
             signed_genesis: SignedGenesis::read(r)?,
             configs: r.list(CONFIGS_MAX)?,

@@ -148,6 +148,7 @@ fn find_free_slot(txn_ctx: &TxnContext<'_>, subject: &Subject) -> Result<Credent
             Some(_) => {}
         }
     }
+
     Ok(free.ok_or(InvalidRequest::TooMany(
         "this subject has too many credentials; it can have up to 32, so delete one first",
     ))?)

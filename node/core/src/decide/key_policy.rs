@@ -87,6 +87,7 @@ impl Canonical for ClusterKeyPolicy {
     fn write(&self, w: &mut Writer) {
         let format = self.lowest_format_that_fits();
         w.u16(format).bool(self.rotate_after_backup);
+
         if format >= FORMAT_WITH_RULES {
             self.rules.write(w);
         }

@@ -253,6 +253,7 @@ fn check_can_import_version(
     if !key.is_imported() {
         return Err(InvalidRequest::BadField("name", "belongs to a key that was generated here; choose a new name"));
     }
+
     if key.algorithm != req.algorithm {
         return Err(InvalidRequest::BadField("algorithm", "does not match the existing key"));
     }

@@ -31,6 +31,7 @@ impl VersionChange {
     /// The state of a version afterwards.
     pub fn next_version_state(self, state: VersionState, wait_ms: u64) -> Result<VersionState, InvalidRequest> {
         use VersionState::{DestroyScheduled, Destroyed, Disabled, Enabled};
+
         match (self, state) {
             (_, Destroyed(at)) => Err(InvalidRequest::Destroyed(at)),
             (VersionChange::Restore, DestroyScheduled(_)) => Ok(Disabled),

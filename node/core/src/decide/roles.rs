@@ -44,23 +44,25 @@ pub struct CallerRoles {
 
 impl CallerRoles {
     fn validate(&self) -> Result<(), InvalidRequest> {
-        let user = self.kinds.contains(RoleKind::KeyUser);
         if self.kinds.is_empty() {
             return Err(InvalidRequest::BadRequest(
                 "the request has no role; give at least one, or remove all roles with `claviger role delete`",
             ));
         }
-        if user && self.grants.is_empty() {
+
+        let is_key_user = self.kinds.contains(RoleKind::KeyUser);
+        if is_key_user && self.grants.is_empty() {
             return Err(InvalidRequest::BadRequest("a key user needs at least one key; add a grant"));
         }
-        if !user && !self.grants.is_empty() {
+        if !is_key_user && !self.grants.is_empty() {
             return Err(InvalidRequest::BadRequest(
                 "only a key user can have keys; add the role key_user, or remove the keys",
             ));
         }
-        if user && self.kinds.contains(RoleKind::Administrator) {
+        if is_key_user && self.kinds.contains(RoleKind::Administrator) {
             return Err(InvalidRequest::RolesExclude);
         }
+
         if self.grantee.as_identity().is_none() && !self.roles_except_key_user().is_empty() {
             return Err(grants::ROLE_FOR_WORKLOAD);
         }
@@ -384,6 +386,7 @@ fn list_holders_of_cluster_roles(
     limit: usize,
 ) -> Result<RoleList, InternalError> {
     let found = txn_ctx.view.scan_collection(&ROLE_BINDINGS, after, limit);
+
     let mut roles = Vec::with_capacity(found.len());
     for (n, (record_key, record)) in found.iter().enumerate() {
         let role_binding = parse_role_binding(&record.value)?;
@@ -392,6 +395,7 @@ fn list_holders_of_cluster_roles(
             return Ok(RoleList { roles, next: Some(RoleCursor::ClusterRoles(record_key.tag)) });
         }
     }
+
     Ok(RoleList { roles, next: Some(RoleCursor::Users(None)) })
 }
 
@@ -401,6 +405,7 @@ fn list_key_users_without_cluster_role(
     limit: usize,
 ) -> Result<RoleList, InternalError> {
     let found = txn_ctx.view.scan_collection(&GRANT_RECORDS, after, limit);
+
     let mut roles = Vec::with_capacity(found.len());
     for (n, (record_key, record)) in found.iter().enumerate() {
         if let Some(user) = txn_ctx.decrypt_or_skip::<GrantRecord>(record_key, record)?
@@ -412,6 +417,7 @@ fn list_key_users_without_cluster_role(
             return Ok(RoleList { roles, next: Some(RoleCursor::Users(Some(record_key.tag))) });
         }
     }
+
     Ok(RoleList { roles, next: None })
 }
 
@@ -435,11 +441,13 @@ fn check_and_clean_up_lost_roles<A: Action>(
     after: RoleSet,
 ) -> Result<(), Error> {
     let loses = |kind| before.contains(kind) && !after.contains(kind);
+
     // An administrator who removes another's role remains one, because the permit has that precondition. So another
     // administrator must exist only if the caller removes their own role.
     if loses(RoleKind::Administrator) && permit.caller().id() == identity {
         draft.add_precondition(other_administrator_precondition(txn_ctx, identity)?);
     }
+
     if loses(RoleKind::Custodian) {
         check_enough_custodians_remain(txn_ctx, draft, identity)?;
         void_resharing_naming_holder(txn_ctx, draft, identity)?;

@@ -179,6 +179,7 @@ pub fn all_texts_about_key(key: &KeyName) -> Vec<String> {
     let tenant = &key.tenant;
     let prefixes = (0..=name.len()).map(|bytes| format!("tenants/{tenant}/keys/{}*", &name[..bytes]));
     let scopes: Vec<String> = prefixes.chain([key.to_string()]).collect();
+
     scopes
         .iter()
         .flat_map(|scope| all_key_right_texts(scope))

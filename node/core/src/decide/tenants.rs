@@ -202,10 +202,12 @@ pub fn update_tenant_policy(
 
 /// Stops counting soon after `most` is exceeded.
 fn count_records_until_over_limit(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
+    const PAGE_RECORDS: usize = 256;
+
     let mut count = 0;
     let mut after = None;
     while count <= most {
-        let page = txn_ctx.view.scan_collection(keys, after, 256);
+        let page = txn_ctx.view.scan_collection(keys, after, PAGE_RECORDS);
         let Some((last, _)) = page.last() else { break };
         count += page.len() as u32;
         after = Some(last.tag);

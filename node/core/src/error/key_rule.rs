@@ -32,6 +32,7 @@ impl BrokenRule {
 impl fmt::Display for BrokenRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the key policy's rule {} ", self.name())?;
+
         match *self {
             BrokenRule::RotationPeriod { max_ms } => {
                 write!(f, "requires rotation; set a rotation period of up to {}", describe_period(max_ms))

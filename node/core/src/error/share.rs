@@ -48,6 +48,7 @@ impl fmt::Display for ShareRefused {
             Some(holder) if *holder != self.bearer => write!(f, ", held by {holder}: ")?,
             Some(_) | None => f.write_str(": ")?,
         }
+
         f.write_str(match self.reason {
             ShareRefusalReason::Expired => "the ceremony has expired; start another one",
             ShareRefusalReason::WrongCeremony => "it was offered to another ceremony",

@@ -71,9 +71,11 @@ impl Keyring {
         assert!(plaintext.len() <= RECORD_PLAINTEXT_BYTES_MAX, "records are bounded where they are made");
         let (term, barrier) = self.current_barrier_term_and_key();
         let padded = pad(plaintext);
+
         let mut w = Writer::with_capacity(CLEAR_BYTES + padded.expose().len() + SU_BYTES);
         w.u16(FORMAT).u32(term).u64(replaces);
         let mut value = w.into_bytes();
+
         let ctx = record_kdf_context(lineage, key, replaces, term);
         kdf::seal_and_append_to(&mut value, barrier, label::RECORD, &ctx, padded.expose(), salt);
         if has_room_for_plaintext(key) && mutation!(RecordInClear) {
@@ -143,13 +145,14 @@ fn pad(plaintext: &[u8]) -> SecretBytes {
 fn unpad(padded: &[u8]) -> Result<SecretBytes, Malformed> {
     let mut r = Reader::new(padded);
     let plaintext = r.len_prefixed(RECORD_PLAINTEXT_BYTES_MAX)?;
-    let rest = r.raw(padded.len() - 4 - plaintext.len())?;
-    let exact = padded.len() == (4 + plaintext.len()).next_multiple_of(PAD_BYTES) && rest.iter().all(|b| *b == 0);
-    if exact {
-        Ok(SecretBytes::from_vec(plaintext.to_vec()))
-    } else {
-        Err(Malformed::Invalid("an encrypted record has invalid padding"))
+    let unpadded_bytes = size_of::<u32>() + plaintext.len();
+    let padding = r.raw(padded.len() - unpadded_bytes)?;
+
+    let is_exact = padded.len() == unpadded_bytes.next_multiple_of(PAD_BYTES) && padding.iter().all(|b| *b == 0);
+    if !is_exact {
+        return Err(Malformed::Invalid("an encrypted record has invalid padding"));
     }
+    Ok(SecretBytes::from_vec(plaintext.to_vec()))
 }
 
 /// For the `RecordInClear` mutation: true if the plaintext fits after the sealed value. The plaintext of a

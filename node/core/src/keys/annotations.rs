@@ -63,6 +63,7 @@ impl KeyAnnotations {
         let fits = |(name, value): (&String, &String)| {
             (1..=TAG_NAME_CHARS_MAX).contains(&name.chars().count()) && value.chars().count() <= TAG_VALUE_CHARS_MAX
         };
+
         if self.description.chars().count() > DESCRIPTION_CHARS_MAX {
             Err(BadField("description", "can have up to 8,192 characters"))
         } else if self.aws_policy.len() > AWS_POLICY_BYTES_MAX {
@@ -88,6 +89,7 @@ impl Canonical for KeyAnnotations {
         for (name, value) in &self.tags {
             w.len_prefixed(name.as_bytes()).len_prefixed(value.as_bytes());
         }
+
         w.list(&Vec::from_iter(self.aliases.iter().cloned()));
         if self.format() == FORMAT_WITH_AWS_POLICY {
             w.len_prefixed(self.aws_policy.as_bytes());

@@ -103,12 +103,12 @@ impl CiphertextHeader {
         if Suite::detect(&magic) != Some(suite) {
             return Err(Malformed::Unknown("a ciphertext has an unknown format"));
         }
-        let (key, version, material) = (KeyId(r.array()?), r.u32()?, MaterialId(r.array()?));
+
         Ok(CiphertextHeader {
             format: magic[4],
-            key,
-            version,
-            material,
+            key: KeyId(r.array()?),
+            version: r.u32()?,
+            material: MaterialId(r.array()?),
             salt: r.array()?,
             nonce: r.array()?,
             commitment: r.array()?,
@@ -128,6 +128,7 @@ impl<'a> Ciphertext<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let (head, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(Malformed::Short)?;
         let header = CiphertextHeader::read(head, Suite::Message)?;
+
         if body.len() < TAG_BYTES {
             return Err(Malformed::Short);
         }
@@ -181,12 +182,14 @@ impl MessageKey {
         if plaintext.len() > PLAINTEXT_BYTES_MAX {
             return Err(Malformed::Oversize);
         }
+
         let nonce = nonce.into_bytes();
         let mut out = Vec::with_capacity(plaintext.len() + OVERHEAD_BYTES);
         out.extend_from_slice(&self.prefix);
         out.extend_from_slice(&nonce);
         out.extend_from_slice(&self.commitment);
         out.extend_from_slice(plaintext);
+
         let (head, body) = out.split_at_mut(HEADER_BYTES);
         let tag = with_aad(head, &self.tenant, context, |aad| self.key.seal_in_place(&nonce, aad, body));
         out.extend_from_slice(&tag);
@@ -242,9 +245,11 @@ fn with_aad<T>(
     if tenant.is_none() {
         return consume(&sha256(&parts).0);
     }
+
     let length = parts.iter().map(|part| part.len()).sum();
     let mut short = [0; AAD_SHORT_BYTES];
     let Some(aad) = short.get_mut(..length) else { return consume(&parts.concat()) };
+
     let mut rest = &mut *aad;
     for part in parts {
         let (target, behind) = rest.split_at_mut(part.len());

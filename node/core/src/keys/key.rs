@@ -270,6 +270,7 @@ impl Canonical for KeyRecord {
         w.u32(self.primary).u32(self.min_decrypt).u64(self.created.0).u64(self.updated.0);
         w.list(&self.versions);
         write_labels(&self.labels, w);
+
         if format >= FORMAT_WITH_POLICY {
             self.policy.write(w);
             for version in &self.versions {
@@ -291,16 +292,24 @@ impl Canonical for KeyRecord {
         if !(FORMAT..=FORMAT_WITH_EXEMPTION).contains(&format) {
             return Err(Malformed::Unknown("a key record has an unknown format"));
         }
-        let (id, name) = (KeyId::read(r)?, KeyName::read(r)?);
-        let (algorithm, state) = (Algorithm::read(r)?, KeyState::read(r)?);
-        let (primary, min_decrypt) = (r.u32()?, r.u32()?);
-        let (created, updated) = (UnixMs(r.u64()?), UnixMs(r.u64()?));
-        let (mut versions, labels) = (r.list::<KeyVersion>(VERSIONS_MAX)?, read_labels(r)?);
+
+        let id = KeyId::read(r)?;
+        let name = KeyName::read(r)?;
+        let algorithm = Algorithm::read(r)?;
+        let state = KeyState::read(r)?;
+        let primary = r.u32()?;
+        let min_decrypt = r.u32()?;
+        let created = UnixMs(r.u64()?);
+        let updated = UnixMs(r.u64()?);
+        let mut versions = r.list::<KeyVersion>(VERSIONS_MAX)?;
+        let labels = read_labels(r)?;
+
         let mut policy = KeyPolicy::default();
         if format >= FORMAT_WITH_POLICY {
             policy = KeyPolicy::read(r)?;
             for version in &mut versions {
-                (version.origin, version.state) = (Origin::read(r)?, VersionState::read(r)?);
+                version.origin = Origin::read(r)?;
+                version.state = VersionState::read(r)?;
             }
         }
         if format >= FORMAT_WITH_HSM_BACKUPS {
@@ -311,13 +320,13 @@ impl Canonical for KeyRecord {
         if format >= FORMAT_WITH_EXEMPTION {
             policy.exempt_since = Some(UnixMs::read(r)?);
         }
+
         let record =
             KeyRecord { id, name, algorithm, state, primary, min_decrypt, versions, labels, created, updated, policy };
-        if record.is_valid() && record.lowest_format_that_fits() == format {
-            Ok(record)
-        } else {
-            Err(Malformed::Invalid("a key record contradicts itself"))
+        if !record.is_valid() || record.lowest_format_that_fits() != format {
+            return Err(Malformed::Invalid("a key record contradicts itself"));
         }
+        Ok(record)
     }
 }
 
@@ -335,9 +344,11 @@ fn read_labels(r: &mut Reader<'_>) -> Result<Labels, Malformed> {
     if count > LABELS_MAX {
         return Err(Malformed::Oversize);
     }
+
     let mut labels = Labels::new();
     for _ in 0..count {
-        let (name, value) = (Segment::read(r)?, Segment::read(r)?);
+        let name = Segment::read(r)?;
+        let value = Segment::read(r)?;
         if labels.last_key_value().is_some_and(|(last, _)| *last >= name) {
             return Err(Malformed::Invalid("a key's labels are not sorted"));
         }

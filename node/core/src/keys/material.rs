@@ -163,7 +163,9 @@ pub struct WrappingKeys(SecretBytes);
 impl WrappingKeys {
     pub fn generate(drbg: &mut Drbg) -> Self {
         let mut keys = Vec::with_capacity(BUCKETS * 32);
-        (0..BUCKETS).for_each(|_| keys.extend_from_slice(Secret32::from_fresh(drbg.fresh()).expose()));
+        for _ in 0..BUCKETS {
+            keys.extend_from_slice(Secret32::from_fresh(drbg.fresh()).expose());
+        }
         WrappingKeys(SecretBytes::from_vec(keys))
     }
 
@@ -173,8 +175,9 @@ impl WrappingKeys {
         let mut w = Writer::with_capacity(6 + BUCKETS * WRAPPED_BYTES);
         w.u16(FORMAT).u32(epoch);
         let mut out = w.into_bytes();
-        for (b, key) in self.0.expose().as_chunks::<32>().0.iter().enumerate() {
-            let ctx = bucket_kdf_context(lineage, epoch, b);
+
+        for (bucket, key) in self.0.expose().as_chunks::<32>().0.iter().enumerate() {
+            let ctx = bucket_kdf_context(lineage, epoch, bucket);
             kdf::seal_and_append_to(&mut out, wrapping, label::BUCKET, &ctx, key, drbg.fresh());
         }
         out
@@ -184,14 +187,11 @@ impl WrappingKeys {
     pub fn open(bytes: &[u8], keyring: &Keyring, lineage: &Lineage) -> Option<Self> {
         let (epoch, wrapped) = parse_wrapped_bucket_keys(bytes).ok()?;
         let wrapping = keyring.key_of_wrapping_epoch(epoch)?;
+
         let mut keys = Vec::with_capacity(BUCKETS * 32);
-        for (b, wrapped) in wrapped.iter().enumerate() {
-            let key = kdf::open_with_single_use_key(
-                wrapping,
-                label::BUCKET,
-                &bucket_kdf_context(lineage, epoch, b),
-                wrapped,
-            )?;
+        for (bucket, wrapped) in wrapped.iter().enumerate() {
+            let ctx = bucket_kdf_context(lineage, epoch, bucket);
+            let key = kdf::open_with_single_use_key(wrapping, label::BUCKET, &ctx, wrapped)?;
             keys.extend_from_slice(key.expose());
         }
         Some(WrappingKeys(SecretBytes::from_vec(keys)))
@@ -203,6 +203,7 @@ impl WrappingKeys {
         let mut w = Writer::with_capacity(2 + material.secret.size_bytes() + SU_BYTES);
         w.u16(FORMAT);
         let mut out = w.into_bytes();
+
         let context = &material.context;
         kdf::seal_and_append_to(
             &mut out,
@@ -221,6 +222,7 @@ impl WrappingKeys {
         if *format != FORMAT.to_be_bytes() {
             return None;
         }
+
         let opened = kdf::open_with_single_use_key(
             &self.bucket_key(&context.material),
             label::MATERIAL,
@@ -237,8 +239,8 @@ impl WrappingKeys {
         material: &SecretBytes,
         salt: Fresh<SALT_BYTES>,
     ) -> Vec<u8> {
-        let ((key, ctx), mut out) =
-            (self.object_bucket_key_and_context(object), Vec::with_capacity(material.size_bytes() + SU_BYTES));
+        let (key, ctx) = self.object_bucket_key_and_context(object);
+        let mut out = Vec::with_capacity(material.size_bytes() + SU_BYTES);
         kdf::seal_and_append_to(&mut out, &key, label::MATERIAL, &ctx, material.expose(), salt);
         out
     }

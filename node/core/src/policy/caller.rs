@@ -49,7 +49,9 @@ impl Caller {
         record: (RecordKey, Version),
         issuers: Option<(RecordKey, Version)>,
     ) -> Caller {
-        let (id, key_hash) = (credential.identity.clone(), credential.id.key_hash());
+        let id = credential.identity.clone();
+        let key_hash = credential.id.key_hash();
+
         Caller(Arc::new(VerifiedCaller {
             id_hash: id.limit_hash(),
             id,

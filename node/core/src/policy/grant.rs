@@ -176,6 +176,7 @@ impl KeyGrant {
         if uses.is_empty() {
             return Err(InvalidRequest::BadRequest("a grant has no rights; give at least one right for every key"));
         }
+
         let (tenant, keys) = parse_resource(resource).map_err(InvalidRequest::BadName)?;
         if uses.iter().any(|usage| usage.is_for_objects() != keys.is_none()) {
             return Err(InvalidRequest::BadRequest(
@@ -183,6 +184,7 @@ impl KeyGrant {
                  tenants/{tenant}/objects/*, and the other rights are for keys",
             ));
         }
+
         let keys = keys.unwrap_or(KeySelector::All);
         if uses.contains(GrantUse::Administer) && keys != KeySelector::All {
             return Err(InvalidRequest::BadRequest(
@@ -230,6 +232,7 @@ fn parse_resource(resource: &str) -> Result<(Segment, Option<KeySelector>), BadN
     if rest == "objects/*" {
         return Ok((tenant.parse()?, None));
     }
+
     let key = rest.strip_prefix("keys/").ok_or(BAD_RESOURCE)?;
     let keys = match key.split_once('*') {
         None => KeySelector::Key(key.parse()?),
@@ -269,6 +272,7 @@ impl Canonical for GrantRecord {
         let format = self.lowest_format_that_fits();
         w.u16(format);
         self.grantee.write(w);
+
         w.u32(u32::try_from(self.grants.len()).expect("grants are bounded"));
         for grant in &self.grants {
             grant.tenant.write(w);
@@ -290,8 +294,10 @@ impl Canonical for GrantRecord {
         if count > GRANTS_MAX {
             return Err(Malformed::Oversize);
         }
+
         let grant = |_| {
-            let (tenant, keys) = (Segment::read(r)?, KeySelector::read(r)?);
+            let tenant = Segment::read(r)?;
+            let keys = KeySelector::read(r)?;
             let uses =
                 if format == FORMAT { UseSet::from_encrypt_decrypt(r.bool()?, r.bool()?) } else { UseSet(r.u16()?) };
             if uses == uses.iter().collect() {
@@ -301,6 +307,7 @@ impl Canonical for GrantRecord {
             }
         };
         let record = GrantRecord { grantee, grants: (0..count).map(grant).collect::<Result<_, _>>()? };
+
         if record.lowest_format_that_fits() == format {
             Ok(record)
         } else {

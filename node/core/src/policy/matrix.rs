@@ -264,7 +264,8 @@ pub const MATRIX: &[AccessRule] = &[
 
 /// The rules by the number of their operation. Each call looks its rule up three times.
 static RULES_BY_NUMBER: [Option<&AccessRule>; 256] = {
-    let (mut rules, mut index) = ([None; 256], 0);
+    let mut rules = [None; 256];
+    let mut index = 0;
     while index < MATRIX.len() {
         rules[MATRIX[index].operation as usize] = Some(&MATRIX[index]);
         index += 1;

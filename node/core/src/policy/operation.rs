@@ -344,9 +344,10 @@ impl Operation {
     /// The operation that an audit record names while the cluster is at `level`. An older release does not start on an audit log
     /// with numbers that it does not know, and going back to it must be possible until the level has risen.
     pub fn operation_to_audit_at_level(self, level: FeatureLevel) -> Operation {
-        match self.feature_level() > level.max(FeatureLevel::FIRST) {
-            true => self.older_audit_name().operation_to_audit_at_level(level),
-            false => self,
+        if self.feature_level() > level.max(FeatureLevel::FIRST) {
+            self.older_audit_name().operation_to_audit_at_level(level)
+        } else {
+            self
         }
     }
 

@@ -131,7 +131,8 @@ impl Permit<GetCaller> {
 impl<A: Action<On = KeyName>> Permit<A> {
     /// True if the caller could point an alias to this key.
     pub fn may_redirect_here(&self) -> bool {
-        let (rights, tenant) = (&self.rights, &self.on.tenant);
+        let rights = &self.rights;
+        let tenant = &self.on.tenant;
         let manages_all = rights.administers(Some(tenant)) || rights.has_grant_for_all_keys(tenant, GrantUse::Manage);
         manages_all && !self.gains_by_redirecting_to(&self.on)
     }
@@ -182,11 +183,11 @@ pub fn authorize<A: Action>(rights: &Rights, on: A::On, seal: NodeSealState) -> 
         return Err(reason);
     }
     rule.check_allowed_in_seal_state(seal)?;
-    if is_among_allowed_callers(rule.callers, rights, &on) {
-        Ok(Permit { rights: rights.clone(), on, action: PhantomData })
-    } else {
-        Err(DenialReason::Role)
+
+    if !is_among_allowed_callers(rule.callers, rights, &on) {
+        return Err(DenialReason::Role);
     }
+    Ok(Permit { rights: rights.clone(), on, action: PhantomData })
 }
 
 fn is_among_allowed_callers(callers: AllowedCallers, rights: &Rights, on: &impl Scope) -> bool {
@@ -194,6 +195,7 @@ fn is_among_allowed_callers(callers: AllowedCallers, rights: &Rights, on: &impl 
     let has_one_of = |kinds: &[RoleKind]| kinds.iter().any(|kind| rights.has_role(*kind));
     let can_use = |usage| key.is_some_and(|key| rights.can_use_key(key, usage));
     let is_for_these_objects = |grant: &KeyGrant| grant.is_for_objects() && tenant == Some(&grant.tenant);
+
     match callers {
         AllowedCallers::Anyone => !rights.caller().has_token(),
         AllowedCallers::AnyToken => rights.caller().has_token(),

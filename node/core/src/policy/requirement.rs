@@ -9,6 +9,7 @@ const FOUNDER: &str = "an identity that `[founders]` names in the node's configu
 /// The right or role that a call needs. Completes "that needs".
 pub fn describe_required_right(operation: Operation) -> String {
     let Some(rule) = AccessRule::for_operation(operation) else { return "a rule that this release lacks".to_owned() };
+
     match (operation, rule.callers) {
         (_, AllowedCallers::ReEncrypters) => {
             "the right `decrypt` to the old key and `encrypt` to the new one, or `reencrypt` if key and context stay the same"

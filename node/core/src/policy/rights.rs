@@ -45,11 +45,13 @@ impl Rights {
             preconditions.push(Precondition::Exact(key, view.version(&key)));
             key
         };
+
         let denied = rely(DeniedRecord::record_key(caller.key_hash()));
         let roles = match caller.id().as_identity() {
             Some(identity) => read_cluster_roles(view, &rely(RoleBinding::record_key(identity)), identity)?,
             None => RoleSet::default(),
         };
+
         let mut records = Vec::new();
         if let Some(encrypted_records) = encrypted_records {
             for grantee in Grantee::One(caller.id().clone()).with_patterns_above() {
@@ -58,11 +60,19 @@ impl Rights {
                     rely(key);
                 }
                 let grants = read_grants(encrypted_records, view, &key, &grantee)?;
-                records.extend((!grants.is_empty()).then_some(GrantRecord { grantee, grants }));
+                if !grants.is_empty() {
+                    records.push(GrantRecord { grantee, grants });
+                }
             }
         }
+
         let is_watched = !mutation!(CredentialNotWatched);
-        caller.credential_records().iter().filter(|_| is_watched).for_each(|(key, _)| _ = rely(*key));
+        if is_watched {
+            for (key, _) in caller.credential_records().iter() {
+                rely(*key);
+            }
+        }
+
         let administers_tenant =
             || records.iter().flat_map(|record| &record.grants).any(|grant| grant.allows(GrantUse::Administer));
         let barred = if view.record(&denied).is_some() {
@@ -71,11 +81,13 @@ impl Rights {
             Some(DenialReason::CredentialDeleted)
         } else if is_watched && !caller.is_authentication_current(view) {
             Some(DenialReason::IssuersChanged)
-        } else {
+        } else if caller.has_token() && (!roles.is_empty() || administers_tenant()) {
             // The roles are not just ignored: an administrator with grants could then use keys.
-            (caller.has_token() && (!roles.is_empty() || administers_tenant()))
-                .then_some(DenialReason::NeedsCertificate)
+            Some(DenialReason::NeedsCertificate)
+        } else {
+            None
         };
+
         Ok(Rights(Arc::new(RightsInner {
             caller: caller.clone(),
             barred,

@@ -83,18 +83,18 @@ impl Canonical for RoleBinding {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a role binding has an unknown format"));
         }
-        let (identity, bits) = (Identity::read(r)?, r.u8()?);
+
+        let identity = Identity::read(r)?;
+        let bits = r.u8()?;
         let roles: RoleSet = RoleKind::ALL.iter().copied().filter(|k| RoleSet(bits).contains(*k)).collect();
         if roles.0 != bits {
             return Err(Malformed::Unknown("a role binding has an unknown role"));
         }
 
-        let good = !roles.is_empty() && !roles.contains(RoleKind::KeyUser);
-        if good {
-            Ok(RoleBinding { identity, roles })
-        } else {
-            Err(Malformed::Invalid("a role binding has an invalid set of roles"))
+        if roles.is_empty() || roles.contains(RoleKind::KeyUser) {
+            return Err(Malformed::Invalid("a role binding has an invalid set of roles"));
         }
+        Ok(RoleBinding { identity, roles })
     }
 }
 

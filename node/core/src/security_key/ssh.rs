@@ -86,6 +86,7 @@ impl SshPublicKey {
         if blob.len() > KEY_BYTES_MAX {
             return Err(Malformed::Oversize);
         }
+
         let mut r = Reader::new(blob);
         let point = match r.text(KEY_BYTES_MAX)? {
             ED25519 => Point::Ed25519(VerifyingKey(read_fixed_string(&mut r)?)),
@@ -93,7 +94,9 @@ impl SshPublicKey {
             _ => return Err(Malformed::Unknown("an SSH key has an unknown type")),
         };
         let application = r.len_prefixed(KEY_BYTES_MAX)?.to_vec();
-        r.expect_end().map(|()| SshPublicKey { point, application })
+        r.expect_end()?;
+
+        Ok(SshPublicKey { point, application })
     }
 }
 
@@ -107,7 +110,9 @@ impl FromStr for SshPublicKey {
     /// Reads the line of a `.pub` file. Its comment is ignored.
     fn from_str(line: &str) -> Result<Self, BadName> {
         let mut words = line.split_whitespace();
-        let (kind, blob) = (words.next(), words.next().and_then(|text| BASE64.decode(text.as_bytes()).ok()));
+        let kind = words.next();
+        let blob = words.next().and_then(|text| BASE64.decode(text.as_bytes()).ok());
+
         let key = blob.and_then(|blob| SshPublicKey::from_blob(&blob).ok()).filter(|key| Some(key.key_type()) == kind);
         key.ok_or(BadName("an OpenSSH public key of the type ed25519-sk or ecdsa-sk"))
     }
@@ -145,8 +150,10 @@ impl<'a> SshSignature<'a> {
         if r.array()? != *MAGIC || r.u32()? != 1 {
             return Err(Malformed::Unknown("an SSH signature has an unknown format"));
         }
+
         let key = SshPublicKey::read(&mut r)?;
-        let (namespace, _reserved) = (r.len_prefixed(SIGNATURE_BYTES_MAX)?, r.len_prefixed(SIGNATURE_BYTES_MAX)?);
+        let namespace = r.len_prefixed(SIGNATURE_BYTES_MAX)?;
+        let _reserved = r.len_prefixed(SIGNATURE_BYTES_MAX)?;
         let hash_name = r.text(SIGNATURE_BYTES_MAX)?;
         let hash = match hash_name {
             "sha256" => HashAlgorithm::Sha256,
@@ -155,20 +162,26 @@ impl<'a> SshSignature<'a> {
         };
         let mut inner = Reader::new(r.len_prefixed(SIGNATURE_BYTES_MAX)?);
         r.expect_end()?;
+
         if namespace != NAMESPACE || inner.text(SIGNATURE_BYTES_MAX)? != key.key_type() {
             return Err(Malformed::Invalid("an SSH signature has the wrong namespace or key type"));
         }
+
         let value = match key.point {
             Point::Ed25519(_) => read_fixed_string(&mut inner)?,
             Point::P256(_) => parse_ecdsa_signature(inner.len_prefixed(SIGNATURE_BYTES_MAX)?)?,
         };
-        let (flags, counter) = (inner.u8()?, inner.u32()?);
-        inner.expect_end().map(|()| SshSignature { key, hash, hash_name, value, flags, counter })
+        let flags = inner.u8()?;
+        let counter = inner.u32()?;
+        inner.expect_end()?;
+
+        Ok(SshSignature { key, hash, hash_name, value, flags, counter })
     }
 
     fn is_valid_for_message(&self, message: &[u8]) -> bool {
         let mut digest = self.hash.start_incremental_hash();
         digest.update(message);
+
         let mut wrapped = Writer::default();
         wrapped
             .raw(MAGIC)
@@ -176,9 +189,11 @@ impl<'a> SshSignature<'a> {
             .len_prefixed(b"")
             .len_prefixed(self.hash_name.as_bytes())
             .len_prefixed(digest.finish().as_ref());
+
         let mut signed = Writer::default();
         signed.raw(&sha256(&[&self.key.application]).0).u8(self.flags).u32(self.counter);
         signed.raw(&sha256(&[wrapped.as_slice()]).0);
+
         match &self.key.point {
             Point::Ed25519(point) => crypto::verify(point, signed.as_slice(), &Signature(self.value)),
             Point::P256(point) => crypto::verify_p256(point, signed.as_slice(), &self.value),
@@ -188,14 +203,17 @@ impl<'a> SshSignature<'a> {
 
 /// Converts two `mpint` (RFC 4251 §5) to 32 bytes each.
 fn parse_ecdsa_signature(bytes: &[u8]) -> Result<[u8; 64], Malformed> {
-    let (mut r, mut value) = (Reader::new(bytes), [0; 64]);
+    let mut r = Reader::new(bytes);
+    let mut value = [0; 64];
     for half in value.chunks_mut(32) {
         let number = r.len_prefixed(33)?;
         let digits = number.strip_prefix(&[0]).unwrap_or(number);
         let padding = half.len().checked_sub(digits.len()).ok_or(Malformed::Oversize)?;
         half[padding..].copy_from_slice(digits);
     }
-    r.expect_end().map(|()| value)
+
+    r.expect_end()?;
+    Ok(value)
 }
 
 #[cfg(test)]

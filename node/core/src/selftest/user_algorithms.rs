@@ -47,6 +47,7 @@ fn all_cases() -> Vec<KnownAnswerCase> {
     };
     let is_first = |one: &Algorithm| Algorithm::ALL.iter().find(|other| family(other) == family(one)) == Some(one);
     let keys = Algorithm::ALL.iter().copied().filter(|one| one.family() != Family::Aes && is_first(one));
+
     let modes =
         |bits| [CipherMode::Gcm, CipherMode::CbcPkcs7, CipherMode::Cbc].map(|mode| KnownAnswerCase::RawAes(bits, mode));
     keys.map(KnownAnswerCase::Key).chain([128, 192, 256].into_iter().flat_map(modes)).collect()
@@ -116,12 +117,15 @@ impl KnownAnswer {
                 key.decapsulate(&self.input).ok()?.expose() == self.output
             }
         };
+
         Some(good && sha256(&[key.public_key()]).0[..] == self.parameter)
     }
 
     /// Returns a new signature, if both it and the known one verify, and the known one does not fit another message.
     fn verify_known_and_make_new_signature(&self, key: &PrivateKey) -> Option<Vec<u8>> {
-        let (message, scheme) = (SignInput::Data(self.input.clone()), SignatureScheme::default());
+        let message = SignInput::Data(self.input.clone());
+        let scheme = SignatureScheme::default();
+
         let produced = key.sign(&message, scheme).ok()?;
         key.verify(&message, scheme, &self.output).ok()?;
         key.verify(&message, scheme, &produced).ok()?;
@@ -168,6 +172,7 @@ impl KnownAnswer {
             data: SecretBytes::from_vec(data.to_vec()),
         };
         let object = active_aes_object(bits)?;
+
         let produced = raw::encrypt(&object, &self.secret, &input(&self.input), Fresh::from_entropy([0; 16])).ok()?;
         let opened = raw::decrypt(&object, &self.secret, &input(&self.output)).ok()?;
         Some(produced.ciphertext == self.output && opened.expose() == self.input)

@@ -181,13 +181,18 @@ pub struct SnapshotFileReader {
     contents: SnapshotContents,
 }
 
+struct SnapshotSoFar {
+    header: SnapshotHeader,
+    progress: SnapshotProgress,
+}
+
 #[derive(Default)]
 enum ReadStage {
     #[default]
     Header,
-    Parts(Box<(SnapshotHeader, SnapshotProgress)>),
-    Trailer(Box<(SnapshotHeader, SnapshotProgress)>),
-    Done(Box<(SnapshotHeader, SnapshotProgress)>, NodeId, Signature),
+    Parts(Box<SnapshotSoFar>),
+    Trailer(Box<SnapshotSoFar>),
+    Done(Box<SnapshotSoFar>, NodeId, Signature),
 }
 
 impl SnapshotFileReader {
@@ -204,10 +209,13 @@ impl SnapshotFileReader {
     /// The file is not valid. Do not call `feed` again then.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<SnapshotChunk>, SnapshotFileError> {
         self.unread.extend_from_slice(bytes);
-        let (mut read, mut chunks) = (0, Vec::new());
+
+        let mut read = 0;
+        let mut chunks = Vec::new();
         while let Some(length) = self.read_next_header_part_or_trailer(read, &mut chunks)? {
             read += length;
         }
+
         self.unread.drain(..read);
         self.unread_offset += read as u64;
         Ok(chunks)
@@ -221,7 +229,7 @@ impl SnapshotFileReader {
     ) -> Result<Option<usize>, SnapshotFileError> {
         let rest = &self.unread[from..];
         let offset = self.unread_offset + from as u64;
-        let over = |next: ReadStage, length: usize| (next, Some(length));
+
         let (stage, length) = match std::mem::take(&mut self.stage) {
             ReadStage::Header => match peek_len_prefixed(rest, HEADER_BYTES_MAX)
                 .map_err(|_| SnapshotFileError::NotASnapshot)?
@@ -232,14 +240,14 @@ impl SnapshotFileReader {
                         if is_newer_format(head) { SnapshotFileError::Newer } else { SnapshotFileError::NotASnapshot };
                     let header = SnapshotHeader::from_bytes(head).map_err(|_| unknown)?;
                     let progress = SnapshotProgress::new(header.snapshot_id());
-                    over(ReadStage::Parts(Box::new((header, progress))), LENGTH_BYTES + head.len())
+                    (ReadStage::Parts(Box::new(SnapshotSoFar { header, progress })), Some(LENGTH_BYTES + head.len()))
                 }
             },
             ReadStage::Parts(mut image) => match peek_part_and_digest(rest)? {
                 None => (ReadStage::Parts(image), None),
                 Some((part, digest)) => {
                     let length = LENGTH_BYTES + part.len() + PART_HASH_BYTES;
-                    let verified = image.1.verify_and_count_part(part, &digest);
+                    let verified = image.progress.verify_and_count_part(part, &digest);
                     match verified.map_err(|error| SnapshotFileError::from_part_error(error, offset))? {
                         SnapshotPart::Chunk(chunk) => {
                             for pair in &chunk.pairs {
@@ -248,9 +256,9 @@ impl SnapshotFileReader {
                                     .map_err(|cause| SnapshotFileError::Unreadable { offset, cause })?;
                             }
                             chunks.push(chunk);
-                            over(ReadStage::Parts(image), length)
+                            (ReadStage::Parts(image), Some(length))
                         }
-                        SnapshotPart::End(_) => over(ReadStage::Trailer(image), length),
+                        SnapshotPart::End(_) => (ReadStage::Trailer(image), Some(length)),
                     }
                 }
             },
@@ -258,7 +266,8 @@ impl SnapshotFileReader {
                 match rest.first_chunk::<TRAILER_BYTES>().map(|seal| seal.split_first_chunk::<8>()) {
                     Some(Some((node, signature))) => {
                         let signature = signature.try_into().map(Signature).map_err(|_| SnapshotFileError::Forged)?;
-                        over(ReadStage::Done(image, NodeId(u64::from_be_bytes(*node)), signature), TRAILER_BYTES)
+                        let node = NodeId(u64::from_be_bytes(*node));
+                        (ReadStage::Done(image, node, signature), Some(TRAILER_BYTES))
                     }
                     Some(None) | None => (ReadStage::Trailer(image), None),
                 }
@@ -266,6 +275,7 @@ impl SnapshotFileReader {
             ReadStage::Done(..) if !rest.is_empty() => return Err(SnapshotFileError::Trailing),
             whole @ ReadStage::Done(..) => (whole, None),
         };
+
         self.stage = stage;
         Ok(length)
     }
@@ -275,7 +285,7 @@ impl SnapshotFileReader {
         let ReadStage::Done(image, node, signature) = self.stage else {
             return Err(SnapshotFileError::Torn { length: self.unread_offset + self.unread.len() as u64 });
         };
-        let (header, progress) = *image;
+        let SnapshotSoFar { header, progress } = *image;
         let SnapshotContents {
             hashes,
             sum,
@@ -289,34 +299,39 @@ impl SnapshotFileReader {
             unknown_records,
             accepts_unknown_tables: _,
         } = self.contents;
+
         let sum = sum.filter(|sum| hashes.summarize(sum.applied) == *sum).ok_or(SnapshotFileError::OtherState)?;
         let claimed = (header.revision, header.txn_count, header.time, header.shared, header.local);
         if claimed != (sum.applied.revision, sum.applied.txn_count, sum.applied.time, sum.shared, sum.local) {
             return Err(SnapshotFileError::OtherState);
         }
-        let (Some(signed_genesis), Some(member_list)) = (signed_genesis, member_list) else {
-            return Err(SnapshotFileError::BrokenChain);
-        };
+
+        let signed_genesis = signed_genesis.ok_or(SnapshotFileError::BrokenChain)?;
+        let member_list = member_list.ok_or(SnapshotFileError::BrokenChain)?;
         let lineage = compute_lineage(&signed_genesis.genesis);
         let chain = ConfigChain::verify_from_genesis(signed_genesis, configs.clone(), member_list)
             .map_err(|_| SnapshotFileError::BrokenChain)?;
-        let head = chain.newest_config().map(|signed_config| {
-            (signed_config.config.generation, signed_config.config.custodians, signed_config.config.slots)
+
+        let custodians_digest = crypto::sha256(&[&custodians.as_ref().map(Canonical::to_bytes).unwrap_or_default()]);
+        let matches_newest_config = chain.newest_config().is_some_and(|newest| {
+            newest.config.generation == header.generation
+                && newest.config.custodians == custodians_digest
+                && newest.config.slots == slots_digest(&slots)
         });
-        let holders = crypto::sha256(&[&custodians.as_ref().map(Canonical::to_bytes).unwrap_or_default()]);
-        let named = head == Some((header.generation, holders, slots_digest(&slots)));
-        if lineage != header.lineage || !named {
+        if lineage != header.lineage || !matches_newest_config {
             return Err(SnapshotFileError::BrokenChain);
         }
+
         let member = chain
             .member_list()
             .and_then(|member_list| member_list.member(node))
-            .filter(|m| m.role != MemberRole::Retired);
-        let key = member.map(|member| member.key);
-        let signed = |key| crypto::verify(&key, &signed_bytes(node, &progress.digest), &signature);
-        if !key.is_some_and(signed) {
+            .filter(|member| member.role != MemberRole::Retired);
+        let is_signed =
+            member.is_some_and(|member| crypto::verify(&member.key, &signed_bytes(node, &progress.digest), &signature));
+        if !is_signed {
             return Err(SnapshotFileError::Forged);
         }
+
         Ok(VerifiedSnapshotFile {
             header,
             chain,

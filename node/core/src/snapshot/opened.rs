@@ -26,11 +26,8 @@ impl EncryptedKeys {
     /// Keeps the records of a chunk that are needed. Skips unknown tables, and leaves damaged records to the check of the file.
     pub fn keep_key_records_of_chunk(&mut self, chunk: SnapshotChunk) {
         for pair in chunk.pairs.into_iter().filter(|pair| pair.table == SnapshotTable::Records) {
-            let (Ok(key), Ok((version, value))) =
-                (RecordKey::from_bytes(&pair.key), split_version_and_value(&pair.value))
-            else {
-                continue;
-            };
+            let Ok(key) = RecordKey::from_bytes(&pair.key) else { continue };
+            let Ok((version, value)) = split_version_and_value(&pair.value) else { continue };
             if matches!(key.table, Table::Keyring | Table::Key | Table::Material | Table::WrappingKeys) {
                 self.0.insert(key, Record { version, value: value.to_vec() });
             }
@@ -91,6 +88,7 @@ impl OpenedSnapshot {
         let custodians = snapshot.custodians.as_ref().ok_or(OpenSnapshotError::NoCustodians)?;
         let sharing = ShareContext::from_custodians(lineage, custodians).map_err(OpenSnapshotError::Shares)?;
         let secret = combine(shares, &sharing, &custodians.holders).map_err(OpenSnapshotError::Shares)?;
+
         let kind = SlotKind::Custodians { epoch: custodians.epoch };
         let slot = snapshot
             .slots
@@ -100,21 +98,25 @@ impl OpenedSnapshot {
         if slot.holds_half {
             return Err(OpenSnapshotError::WantsHsm);
         }
+
         let head = &snapshot.chain.newest_config().ok_or(InternalError("its config chain is empty"))?.config;
         let slot_kek = SlotKek::from_unsealing_secret(&secret, &sharing, slot.number);
         let root = slot.unlock_root_key(&slot_kek, &lineage, &head.root_commitment);
         let root = root.ok_or(InternalError("the shares are valid, but its slot cannot be decrypted"))?;
-        let only = |key: &RecordKey| sealed.0.get(key).ok_or(InternalError("a required record is missing"));
-        let keyring = Keyring::open(&root, &lineage, &only(&RecordKey::singleton(Table::Keyring))?.value);
+
+        let require_record = |key: &RecordKey| sealed.0.get(key).ok_or(InternalError("a required record is missing"));
+        let keyring = Keyring::open(&root, &lineage, &require_record(&RecordKey::singleton(Table::Keyring))?.value);
         let keyring = keyring.ok_or(InternalError("its keyring cannot be decrypted"))?;
-        let (encrypted_records, record_key) =
-            (EncryptedRecords { keyring: &keyring, lineage }, keyring.wrapping_keys_record_key());
+
+        let encrypted_records = EncryptedRecords { keyring: &keyring, lineage };
+        let record_key = keyring.wrapping_keys_record_key();
         let wrapping_keys = WrappingKeys::open(
-            encrypted_records.decrypt(&record_key, only(&record_key)?)?.expose(),
+            encrypted_records.decrypt(&record_key, require_record(&record_key)?)?.expose(),
             &keyring,
             &lineage,
         );
         let wrapping_keys = wrapping_keys.ok_or(InternalError("its bucket keys cannot be decrypted"))?;
+
         let mut keys = BTreeMap::<_, Vec<_>>::new();
         for (record_key, record) in sealed.0.iter().filter(|(record_key, _)| record_key.table == Table::Key) {
             let key: KeyRecord = encrypted_records.decrypt_and_parse(record_key, record)?;

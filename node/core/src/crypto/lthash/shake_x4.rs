@@ -6,6 +6,9 @@ use multiversion::multiversion;
 pub const MESSAGES: usize = 4;
 /// Bytes that one permutation absorbs or yields.
 pub const RATE_BYTES: usize = 168;
+/// The bits that mark a message as SHAKE's, and the first bit of the padding (§B.2).
+const PADDING_FIRST_BYTE: u8 = 0x1f;
+const PADDING_LAST_BYTE: u8 = 0x80;
 
 /// The 25 words of each message's state, word by word.
 type States = [[u64; MESSAGES]; 25];
@@ -15,7 +18,9 @@ const ROTATIONS: [u32; 25] =
     [0, 1, 62, 28, 27, 36, 44, 6, 55, 20, 3, 10, 43, 25, 39, 41, 45, 15, 21, 8, 18, 2, 61, 56, 14];
 /// The constants of step ι, from the shift register of §3.2.5.
 const ROUND_CONSTANTS: [u64; 24] = {
-    let (mut constants, mut register, mut step) = ([0; 24], 1_u16, 0);
+    let mut constants = [0; 24];
+    let mut register = 1_u16;
+    let mut step = 0;
     while step < 24 * 7 {
         constants[step / 7] |= (register as u64 & 1) << ((1 << (step % 7)) - 1);
         register = if register & 0x80 == 0 { register << 1 } else { (register << 1) ^ 0x171 };
@@ -33,12 +38,13 @@ pub fn shake128<const BYTES: usize>(messages: [&[u8]; MESSAGES], outputs: &mut [
     for (at, message) in messages.into_iter().enumerate() {
         let mut block = [0; RATE_BYTES];
         block[..message.len()].copy_from_slice(message);
-        block[message.len()] = 0x1f;
-        block[RATE_BYTES - 1] |= 0x80;
+        block[message.len()] = PADDING_FIRST_BYTE;
+        block[RATE_BYTES - 1] |= PADDING_LAST_BYTE;
         for (words, bytes) in states.iter_mut().zip(block.as_chunks().0) {
             words[at] = u64::from_le_bytes(*bytes);
         }
     }
+
     const { assert!(BYTES.is_multiple_of(8)) };
     for start in (0..BYTES).step_by(RATE_BYTES) {
         permute(&mut states);
@@ -76,17 +82,22 @@ macro_rules! five_times {
 #[inline(always)]
 fn run_round(from: &States, to: &mut States, constant: u64) {
     for at in 0..MESSAGES {
-        let (mut parities, mut theta, mut row) = ([0; 5], [0; 5], [0; 5]);
+        let mut parities = [0; 5];
+        let mut theta = [0; 5];
+        let mut row = [0; 5];
         five_times!(x, five_times!(y, parities[x] ^= from[x + 5 * y][at]));
         five_times!(x, theta[x] = parities[(x + 4) % 5] ^ parities[(x + 1) % 5].rotate_left(1));
+
         five_times!(y, {
             // Step π takes the word for (x, y) from (x + 3y, x).
             five_times!(x, {
-                let (column, source) = ((x + 3 * y) % 5, (x + 3 * y) % 5 + 5 * x);
+                let column = (x + 3 * y) % 5;
+                let source = column + 5 * x;
                 row[x] = (from[source][at] ^ theta[column]).rotate_left(ROTATIONS[source]);
             });
             five_times!(x, to[x + 5 * y][at] = row[x] ^ (!row[(x + 1) % 5] & row[(x + 2) % 5]));
         });
+
         to[0][at] ^= constant;
     }
 }

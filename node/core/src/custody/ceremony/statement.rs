@@ -91,6 +91,7 @@ impl Canonical for CeremonyKey {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("a ceremony statement has an unknown format"));
         }
+
         Ok(CeremonyKey {
             lineage: Lineage::read(r)?,
             generation: r.u64()?,
@@ -138,14 +139,13 @@ impl PresenceProof {
     /// True if the holder signed for the ceremony of `key`, or for one from which the share may be forwarded to it.
     pub fn is_signed_by(&self, key: &CeremonyKey, holder: &ShareHolder) -> bool {
         let original = self.original_ceremony.as_deref();
+        if original.is_some_and(|original| self.no_forwarding || !key.accepts_shares_from(original)) {
+            return false;
+        }
+
         let offered_to = original.unwrap_or(key);
-        let holder_keys = &holder.keys;
-        original.is_none_or(|original| !self.no_forwarding && key.accepts_shares_from(original))
-            && crypto::verify(
-                &holder_keys.signing,
-                &offered_to.presence_signed_bytes(holder.index, &holder_keys.identity, self.no_forwarding),
-                &self.signature,
-            )
+        let signed_bytes = offered_to.presence_signed_bytes(holder.index, &holder.keys.identity, self.no_forwarding);
+        crypto::verify(&holder.keys.signing, &signed_bytes, &self.signature)
     }
 
     /// True if the share may be forwarded from ceremony `from` to ceremony `to`.
@@ -204,12 +204,16 @@ impl SignedCeremonyKey {
         if chain.lineage() != Some(*lineage) || self.key.lineage != *lineage {
             return Err(UntrustedCeremony::OtherCluster);
         }
-        let valid_mandate =
-            mandate.filter(|signed| signed.mandate.survivor.node == self.key.host && signed.is_valid_for_chain(chain));
-        let valid_mandate = valid_mandate.map(|signed| &signed.mandate);
-        let member =
-            chain.member_list().and_then(|r| r.member(self.key.host)).filter(|m| m.role != MemberRole::Retired);
+
+        let valid_mandate = mandate
+            .filter(|signed| signed.mandate.survivor.node == self.key.host && signed.is_valid_for_chain(chain))
+            .map(|signed| &signed.mandate);
+        let member = chain
+            .member_list()
+            .and_then(|member_list| member_list.member(self.key.host))
+            .filter(|member| member.role != MemberRole::Retired);
         let host = valid_mandate.map(|mandate| &mandate.survivor).or(member).ok_or(UntrustedCeremony::UnknownHost)?;
+
         if host.disk.is_witness() {
             return Err(UntrustedCeremony::Witness);
         }
@@ -217,10 +221,9 @@ impl SignedCeremonyKey {
             return Err(UntrustedCeremony::NotSigned);
         }
         if self.key.expires <= now {
-            Err(UntrustedCeremony::Expired)
-        } else {
-            Ok(valid_mandate.map(|mandate| mandate.generation))
+            return Err(UntrustedCeremony::Expired);
         }
+        Ok(valid_mandate.map(|mandate| mandate.generation))
     }
 }
 

@@ -38,27 +38,28 @@ impl ShareFile {
         if *share.context() != self.context || share.index() != self.index {
             return Err(ShareError::Foreign(self.index));
         }
-        if constant_time_eq(&share.digest().0, &self.checksum.0) {
-            Ok(share)
-        } else {
-            Err(ShareError::Forged(self.index))
+        if !constant_time_eq(&share.digest().0, &self.checksum.0) {
+            return Err(ShareError::Forged(self.index));
         }
+        Ok(share)
     }
 }
 
 impl fmt::Display for ShareFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let c = &self.context;
-        writeln!(f, "{TITLE}\ncluster: {}\nregion: {}\nlineage: {}", self.cluster, c.region(), c.lineage())?;
-        writeln!(
-            f,
-            "epoch: {}\nslot: {}\nthreshold: {}\nshares: {}",
-            c.epoch(),
-            self.slot,
-            c.threshold(),
-            c.share_count()
-        )?;
-        writeln!(f, "index: {}\nholder: {}\nchecksum: {}\n", self.index, self.holder, self.checksum)?;
+        writeln!(f, "{TITLE}")?;
+        writeln!(f, "cluster: {}", self.cluster)?;
+        writeln!(f, "region: {}", self.context.region())?;
+        writeln!(f, "lineage: {}", self.context.lineage())?;
+        writeln!(f, "epoch: {}", self.context.epoch())?;
+        writeln!(f, "slot: {}", self.slot)?;
+        writeln!(f, "threshold: {}", self.context.threshold())?;
+        writeln!(f, "shares: {}", self.context.share_count())?;
+        writeln!(f, "index: {}", self.index)?;
+        writeln!(f, "holder: {}", self.holder)?;
+        writeln!(f, "checksum: {}", self.checksum)?;
+
+        writeln!(f)?;
         f.write_str(&self.armor)
     }
 }
@@ -69,20 +70,26 @@ impl FromStr for ShareFile {
         if text.len() > SHARE_FILE_BYTES_MAX {
             return Err(BAD_FILE);
         }
-        let mut lines = ShareFileLines(text);
+
+        let mut lines = ShareFileLines { rest: text };
         lines.expect_line(TITLE)?;
         let cluster = lines.parse_field("cluster")?;
         let region: Segment = lines.parse_field("region")?;
         let lineage: Lineage = lines.parse_field("lineage")?;
-        let (epoch, slot) = (lines.parse_number("epoch")?, lines.parse_number("slot")?);
-        let (threshold, count, index) =
-            (lines.parse_number("threshold")?, lines.parse_number("shares")?, lines.parse_number("index")?);
-        let (holder, checksum) = (lines.parse_field("holder")?, lines.parse_field("checksum")?);
+        let epoch = lines.parse_number("epoch")?;
+        let slot = lines.parse_number("slot")?;
+        let threshold = lines.parse_number("threshold")?;
+        let count = lines.parse_number("shares")?;
+        let index = lines.parse_number("index")?;
+        let holder = lines.parse_field("holder")?;
+        let checksum = lines.parse_field("checksum")?;
         lines.expect_line("")?;
+
         let context = ShareContext::new(lineage, region, epoch, threshold, count).map_err(|_| BAD_FILE)?;
-        let good = is_armored(lines.0) && (1..=count).contains(&index);
-        let file = ShareFile { cluster, context, slot, index, holder, checksum, armor: lines.0.to_owned() };
-        if good { Ok(file) } else { Err(BAD_FILE) }
+        if !is_armored(lines.rest) || !(1..=count).contains(&index) {
+            return Err(BAD_FILE);
+        }
+        Ok(ShareFile { cluster, context, slot, index, holder, checksum, armor: lines.rest.to_owned() })
     }
 }
 
@@ -93,13 +100,14 @@ fn is_armored(text: &str) -> bool {
     body.is_some_and(|b| b.ends_with('\n') && b.bytes().all(base64))
 }
 
-/// The remaining lines.
-struct ShareFileLines<'a>(&'a str);
+struct ShareFileLines<'a> {
+    rest: &'a str,
+}
 
 impl<'a> ShareFileLines<'a> {
     fn next_line(&mut self) -> Result<&'a str, BadName> {
-        let (line, rest) = self.0.split_once('\n').ok_or(BAD_FILE)?;
-        self.0 = rest;
+        let (line, rest) = self.rest.split_once('\n').ok_or(BAD_FILE)?;
+        self.rest = rest;
         Ok(line)
     }
 

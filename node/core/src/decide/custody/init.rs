@@ -164,6 +164,7 @@ impl Puts {
             deletes: Vec::new(),
             effect: Effect::Init,
         };
+
         assert!(txn.has_precondition_for_every_write(), "a founding writes every record once");
         txn
     }
@@ -240,6 +241,7 @@ fn create_first_slot_and_deal_shares(
         custodians: &genesis.custodians,
         slot: FIRST_SLOT,
     };
+
     let DealtSharing { slot, custodians, shares } = sharing.create_slot_and_deal_shares(root, lineage, drbg)?;
     Ok(InitialSlot { slot, custodians: Some(custodians), shares })
 }
@@ -325,6 +327,7 @@ fn sign_first_config(
 ) -> SignedConfig {
     // Without custodians there is no such record, and the cluster config holds the hash of empty input.
     let custodians = locked.custodians.as_ref().map(Canonical::to_bytes).unwrap_or_default();
+
     keyring.sign_config(ClusterConfig {
         lineage,
         generation: FIRST_GENERATION,

@@ -49,14 +49,17 @@ impl EncryptionContext {
         if pairs.len() > CONTEXT_PAIRS_MAX {
             return Err(ContextError::TooMany);
         }
+
         let mut sorted: Vec<(&str, &str)> = pairs.iter().map(|(n, v)| (n.as_ref(), v.as_ref())).collect();
         if sorted.iter().map(|(n, v)| n.len() + v.len()).sum::<usize>() > CONTEXT_BYTES_MAX {
             return Err(ContextError::TooLong);
         }
+
         sorted.sort_unstable();
         if sorted.windows(2).any(|w| w[0].0 == w[1].0) {
             return Err(ContextError::Duplicate);
         }
+
         Ok(if sorted.is_empty() { EncryptionContext::empty() } else { EncryptionContext(encode_pairs(&sorted).into()) })
     }
 

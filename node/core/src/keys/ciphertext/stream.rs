@@ -90,6 +90,7 @@ impl StreamHeader {
         if bytes.len() > HEADER_BYTES {
             return Err(Malformed::Trailing);
         }
+
         let header = CiphertextHeader::read(&head, Suite::Stream)?;
         let binding = match header.nonce[NONCE_PREFIX_BYTES..] {
             [0, 0, 0, 0, 0] => StreamKeyBinding::None,
@@ -261,6 +262,7 @@ impl StreamSealer {
         if !self.0.is_valid_chunk_length(chunk.size_bytes(), position) {
             return Err(ChunkSealError::WrongLength);
         }
+
         let derived = self.0.derive_key(material).map_err(|_| ChunkSealError::OtherMaterial)?;
         let mut out = Vec::with_capacity(chunk.size_bytes() + TAG_BYTES);
         out.extend_from_slice(chunk.expose());

@@ -76,6 +76,7 @@ impl Canonical for TenantPolicy {
     fn write(&self, w: &mut Writer) {
         let format = self.lowest_format_that_fits();
         w.u16(format).u64(self.rotation_period_ms).u64(self.destroy_wait_ms).u32(self.keys_max).u32(self.keys);
+
         if format >= FORMAT_WITH_OBJECTS {
             w.u32(self.objects_max).u32(self.objects);
         }
@@ -102,11 +103,18 @@ impl Canonical for TenantPolicy {
         if !(FORMAT..=FORMAT_WITH_MOVE).contains(&format) {
             return Err(Malformed::Unknown("a tenant record has an unknown format"));
         }
-        let (rotation_period_ms, destroy_wait_ms, keys_max, keys) = (r.u64()?, r.u64()?, r.u32()?, r.u32()?);
-        let mut policy =
-            TenantPolicy { rotation_period_ms, destroy_wait_ms, keys_max, keys, ..TenantPolicy::default() };
+
+        let mut policy = TenantPolicy {
+            rotation_period_ms: r.u64()?,
+            destroy_wait_ms: r.u64()?,
+            keys_max: r.u32()?,
+            keys: r.u32()?,
+            ..TenantPolicy::default()
+        };
+
         if format >= FORMAT_WITH_OBJECTS {
-            (policy.objects_max, policy.objects) = (r.u32()?, r.u32()?);
+            policy.objects_max = r.u32()?;
+            policy.objects = r.u32()?;
         }
         if format >= FORMAT_WITH_COUNTS {
             policy.restorable_objects = if r.bool()? { Some(r.u32()?) } else { None };
@@ -122,10 +130,10 @@ impl Canonical for TenantPolicy {
         if format >= FORMAT_WITH_MOVE {
             policy.transit_move = if r.bool()? { TransitMove::Shared } else { TransitMove::Finished };
         }
-        if policy.lowest_format_that_fits() == format {
-            Ok(policy)
-        } else {
-            Err(Malformed::Invalid("a tenant record's format does not match its fields"))
+
+        if policy.lowest_format_that_fits() != format {
+            return Err(Malformed::Invalid("a tenant record's format does not match its fields"));
         }
+        Ok(policy)
     }
 }
