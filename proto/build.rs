@@ -15,13 +15,16 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     files.sort();
+
     let mut compiler = protox::Compiler::new(["proto"])?;
     compiler.include_source_info(true).include_imports(true).open_files(&files)?;
     let descriptors = compiler.file_descriptor_set();
+
     let out = PathBuf::from(env::var("OUT_DIR")?);
     // Encoding `descriptors` would drop our method options.
     fs::write(out.join("descriptor.bin"), compiler.encode_file_descriptor_set())?;
     fs::write(out.join("rpc.rs"), generate_rpc_types(&compiler.descriptor_pool())?)?;
+
     let mut builder = tonic_prost_build::configure().bytes(".").btree_map(".").emit_rerun_if_changed(false);
     for (name, message) in extensible::request_messages(&descriptors, extensible::MESSAGES_OF_0_3_0) {
         // Without a leading dot, a path matches this type alone, and not the types inside it.
@@ -36,15 +39,20 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// The generated part of `src/rpc.rs`.
 fn generate_rpc_types(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
-    let (mut code, mut policies) = (String::new(), String::new());
+    let mut code = String::new();
+    let mut policies = String::new();
     for service in pool.services().filter(|service| service.package_name() == "claviger.v1") {
         for method in service.methods() {
-            let (name, request, response) = (method.name(), method.input(), method.output());
+            let name = method.name();
+            let request = method.input();
+            let response = method.output();
+
             writeln!(policies, "({name}::PATH, {name}::RETRY),")?;
             writeln!(code, "pub struct {name};\nimpl Rpc for {name} {{")?;
             writeln!(code, "type Request = v1::{};\ntype Response = v1::{};", request.name(), response.name())?;
             writeln!(code, "const PATH: &str = \"/{}/{name}\";", service.full_name())?;
             writeln!(code, "const RETRY: RetryPolicy = RetryPolicy::{};", read_retry_policy(&method)?)?;
+
             if request.get_field_by_name("request_id").is_some() {
                 code += "fn request_id(r: &mut Self::Request) -> Option<&mut Bytes> { Some(&mut r.request_id) }\n";
             }
@@ -57,6 +65,7 @@ fn generate_rpc_types(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
             code += "}\n";
         }
     }
+
     code += "/// The path and the retry policy of every RPC.\n";
     writeln!(code, "pub const RETRY_POLICIES: &[(&str, RetryPolicy)] = &[\n{policies}];")?;
     Ok(code)

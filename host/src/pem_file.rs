@@ -16,6 +16,7 @@ pub fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
         }
         lines.push(*byte);
     }
+
     CertificateDer::pem_slice_iter(&lines).collect::<Result<_, _>>().ok()
 }
 

@@ -2,7 +2,9 @@
 
 /// The bytes in a text such as `7GiB`, `10Gi` or `500MB`.
 pub fn parse_size(text: &str) -> Option<u64> {
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let digits_end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (digits, unit) = text.split_at(digits_end);
+
     let unit_bytes: u64 = match unit.trim_start() {
         "" => 1,
         "KiB" | "Ki" => 1 << 10,

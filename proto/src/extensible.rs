@@ -30,6 +30,7 @@ pub fn request_messages<'a>(descriptors: &'a FileDescriptorSet, except: &str) ->
     for file in descriptors.file.iter().filter(|file| file.package() == PACKAGE) {
         collect_messages(PACKAGE, &file.message_type, &mut unvisited);
     }
+
     let mut pending: Vec<&str> = requests_by_path(descriptors).into_values().collect();
     let mut found = BTreeMap::new();
     while let Some(name) = pending.pop() {
@@ -38,6 +39,7 @@ pub fn request_messages<'a>(descriptors: &'a FileDescriptorSet, except: &str) ->
             found.insert(name, message);
         }
     }
+
     for name in except.lines() {
         found.remove(name);
     }

@@ -45,6 +45,7 @@ pub fn check_entropy(entropy: &dyn Entropy) {
         entropy.fill(&mut draw);
         assert!(seen.insert(draw), "no draw comes twice");
     }
+
     let mut long = vec![0; 4_099];
     entropy.fill(&mut long);
     assert!(long.chunks(16).all(|chunk| chunk.len() < 16 || chunk.iter().any(|b| *b != 0)), "all bytes are filled");
@@ -56,15 +57,20 @@ pub fn check_entropy(entropy: &dyn Entropy) {
 /// If it unlocks something that it should not, or fails to unlock what it has locked.
 pub async fn check_hsm(hsm: &dyn Hsm) {
     assert_eq!(hsm.probe().await, Ok(()));
+
     for bytes in [1, 32, HSM_SECRET_BYTES_MAX] {
         let lock = async || hsm.lock(SecretBytes::from_vec(vec![7; bytes]), b"one".to_vec()).await.expect("it locks");
-        let (locked, again) = (lock().await, lock().await);
+        let locked = lock().await;
+        let again = lock().await;
         let opens = async |locked: &[u8], context: &[u8]| match hsm.unlock(locked.to_vec(), context.to_vec()).await {
             Ok(secret) => Some(secret.expose() == vec![7; bytes]),
             Err(error) => (error != HsmFailed::CannotDecrypt).then(|| panic!("{error:?}")),
         };
-        assert_eq!((opens(&locked, b"one").await, opens(&again, b"one").await), (Some(true), Some(true)));
+
+        assert_eq!(opens(&locked, b"one").await, Some(true));
+        assert_eq!(opens(&again, b"one").await, Some(true));
         assert_eq!(opens(&locked, b"two").await, None, "it is bound to its context");
+
         for place in 0..locked.len() {
             let mut changed = locked.clone();
             changed[place] ^= 1;
@@ -72,6 +78,7 @@ pub async fn check_hsm(hsm: &dyn Hsm) {
             assert_eq!(opens(&locked[..place], b"one").await, None, "cut at {place}");
         }
     }
+
     assert_eq!(hsm.probe().await, Ok(()));
 }
 
@@ -107,6 +114,7 @@ async fn check_batch_applies_all_changes_in_order(disk: Arc<dyn Disk>) {
     batch.put(SPACE, test_key(3), &b"gone too"[..]).put(SPACE, test_key(4), &b"kept"[..]);
     batch.delete_range(SPACE, test_key(3), test_key(4)).delete(SPACE, test_key(99));
     disk.write(batch).await.expect("a disk that works takes a batch");
+
     let found: Vec<_> = (1..=4).map(|n| read_value(&*disk, n)).collect();
     assert_eq!(found, [Some(b"second".to_vec()), None, None, Some(b"kept".to_vec())]);
 }
@@ -119,6 +127,7 @@ async fn check_batches_apply_in_call_order(disk: Arc<dyn Disk>) {
             disk.write(batch)
         })
         .collect();
+
     // Await them in reverse order on purpose.
     for write in writes.into_iter().rev() {
         write.await.expect("a disk that works takes a batch");
@@ -138,14 +147,17 @@ async fn check_space_isolation_and_scan_bounds(disk: Arc<dyn Disk>) {
     for n in [5, 1, 3, 2, 4] {
         write_value(&*disk, n, &[n as u8]).await;
     }
+
     let mut batch = Batch::default();
     batch.put(Space::Log, test_key(2), &b"elsewhere"[..]);
     disk.write(batch).await.expect("a disk that works takes a batch");
+
     let scan = |from, to: Option<u32>, limit| {
         let to = to.map(test_key);
         let pairs = disk.scan(SPACE, &test_key(from), to.as_deref(), limit).expect("a disk that works answers");
         pairs.into_iter().map(|(_, v)| v[0]).collect::<Vec<_>>()
     };
+
     assert_eq!(scan(0, None, 99), [1, 2, 3, 4, 5]);
     assert_eq!(scan(2, Some(4), 99), [2, 3], "from is in, to is out");
     assert_eq!(scan(2, Some(2), 99), [0_u8; 0]);
@@ -158,13 +170,16 @@ async fn check_pinned_view_never_changes(disk: Arc<dyn Disk>) {
     write_value(&*disk, 1, b"then").await;
     write_value(&*disk, 2, b"then too").await;
     let pin = disk.pin_view();
+
     write_value(&*disk, 1, b"now").await;
     clear_all_spaces(&*disk).await;
     write_value(&*disk, 3, b"new").await;
+
     assert_eq!(read_value(&*pin, 1), Some(b"then".to_vec()));
     assert_eq!(read_value(&*pin, 3), None);
     let pairs = pin.scan(SPACE, &[], None, 99).expect("a disk that works answers");
     assert_eq!(pairs.len(), 2);
+
     drop(disk);
     assert_eq!(read_value(&*pin, 2), Some(b"then too".to_vec()), "a view outlives its handle");
 }
@@ -184,18 +199,22 @@ async fn check_append_files_survive_reopening(open: &mut impl FnMut() -> Arc<dyn
     file.append(b"one").expect("a file grows");
     file.append(b"two").expect("a file grows");
     file.sync().await.expect("a file can be synced");
+
     assert_eq!(file.read_at(1, 4).expect("a file can be read"), b"netw");
     assert_eq!(file.read_at(4, 99).expect("a file can be read"), b"wo", "less only at the end");
     assert_eq!(file.read_at(6, 1).expect("a file can be read"), b"");
     drop((file, disk));
+
     let disk = open();
     assert!(disk.list_files().expect("files can be listed").contains(&"contract.file-1".to_owned()));
     let file = disk.open_existing_file("contract.file-1").expect("a file can be opened").expect("it exists");
     assert_eq!(file.len().expect("a file has a length"), 6);
+
     file.truncate(4).expect("a torn tail can be cut");
     file.append(b"!").expect("a file grows");
     assert_eq!(file.read_at(0, 99).expect("a file can be read"), b"onet!");
     drop(file);
+
     disk.remove_file("contract.file-1").expect("a file can be removed");
     assert!(disk.open_existing_file("contract.file-1").expect("a missing file is no failure").is_none());
     assert!(!disk.list_files().expect("files can be listed").contains(&"contract.file-1".to_owned()));

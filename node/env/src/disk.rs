@@ -104,7 +104,8 @@ impl fmt::Display for CompactionFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CompactionFailed::NoRoom { free_bytes, needed_bytes } => {
-                let (free, needed) = (free_bytes >> 20, needed_bytes.div_ceil(1 << 20));
+                let free = free_bytes >> 20;
+                let needed = needed_bytes.div_ceil(1 << 20);
                 write!(
                     f,
                     "rewriting the tables needs {needed} MiB of free space, and the disk has {free} MiB: make room"

@@ -64,7 +64,8 @@ impl SoftHsm {
 
 impl Hsm for SoftHsm {
     fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, HsmFailed>> {
-        let (ctx, salt) = (KdfContext::new().len_prefixed(&context), draw_fresh(self.entropy.as_ref()));
+        let ctx = KdfContext::new().len_prefixed(&context);
+        let salt = draw_fresh(self.entropy.as_ref());
         let locked = self
             .check_connected()
             .map(|()| kdf::seal_with_single_use_key(&self.key, label::SLOT_LOCK, &ctx, secret.expose(), salt));

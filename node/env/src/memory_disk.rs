@@ -64,7 +64,8 @@ impl MemoryDisk {
 
     /// Creates the file if it does not exist.
     pub fn get_or_create_file(&self, name: &str) -> Arc<MemoryFile> {
-        let (is_disk_full, sync_delay) = (self.is_full.clone(), self.sync_delay.clone());
+        let is_disk_full = self.is_full.clone();
+        let sync_delay = self.sync_delay.clone();
         let new = || Arc::new(MemoryFile { bytes: Mutex::default(), is_disk_full, sync_delay });
         self.files.lock().entry(name.to_owned()).or_insert_with(new).clone()
     }

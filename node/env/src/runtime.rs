@@ -78,6 +78,7 @@ impl<F: Future> Future for StoppableTask<F> {
             waiting.push(cx.waker().clone());
             return Poll::Pending;
         }
+
         if self.delay.is_none() {
             self.delay = self.context.starvation.next_delay().map(|wait| Box::pin(tokio::time::sleep(wait)));
         }
@@ -85,6 +86,7 @@ impl<F: Future> Future for StoppableTask<F> {
             task::ready!(wait.as_mut().poll(cx));
             self.delay = None;
         }
+
         self.task.as_mut().poll(cx)
     }
 }
@@ -117,11 +119,13 @@ impl NodeContext {
     {
         let task = StoppableTask { context: self.clone(), task: Box::pin(future), delay: None };
         let handle = tokio::spawn(CURRENT_CONTEXT.scope(self.clone(), task));
+
         let mut tasks = self.tasks.lock();
         if tasks.dead {
             handle.abort();
             return handle;
         }
+
         if tasks.handles.len() >= HANDLES_BEFORE_SWEEP {
             tasks.handles.retain(|h| !h.is_finished());
         }
@@ -293,12 +297,14 @@ pub fn run_on_all_processors<T: Send>(threads_max: usize, work: impl Fn() -> T +
     if current_context().is_some() {
         return vec![work()];
     }
+
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(threads_max);
     std::thread::scope(|scope| {
         // If the system refuses a thread, the others do its part.
         let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, &work).ok();
         let others: Vec<_> = (1..threads).filter_map(spawn).collect();
         let own = work();
+
         let joined =
             others.into_iter().map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         joined.chain([own]).collect()

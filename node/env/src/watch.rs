@@ -58,6 +58,7 @@ impl<T> SharedChannel<T> {
             state.version += 1;
             std::mem::take(&mut state.waiting)
         };
+
         waiting.into_values().for_each(Waker::wake);
         true
     }
@@ -198,6 +199,7 @@ impl<T> Future for Changed<'_, T> {
         if state.senders == 0 {
             return Poll::Ready(Err(Closed));
         }
+
         let ticket = *self.ticket.get_or_insert(state.next_ticket);
         state.next_ticket = state.next_ticket.max(ticket + 1);
         state.waiting.insert(ticket, cx.waker().clone());

@@ -82,11 +82,13 @@ impl TokenKey {
             key.witness = key.encrypt_or_wrap_secret(session, &secret, WITNESS, entropy)?;
             key.check_still_decrypts(session).map(|()| key)
         };
+
         let gcm = [NonceSource::Given, NonceSource::Overwritten, NonceSource::Appended].map(Cipher::Gcm);
         let is_rsa = session.get_attributes(handle, &[AttributeType::KeyType])? == [Attribute::KeyType(KeyType::RSA)];
-        let ciphers = match is_rsa {
-            true => OaepHash::ALL.map(Cipher::RsaOaep).to_vec(),
-            false => [gcm, key_wrap_mechanisms().map(Cipher::KeyWrap)].concat(),
+        let ciphers = if is_rsa {
+            OaepHash::ALL.map(Cipher::RsaOaep).to_vec()
+        } else {
+            [gcm, key_wrap_mechanisms().map(Cipher::KeyWrap)].concat()
         };
 
         let mut failures = Vec::new();
@@ -111,9 +113,10 @@ impl TokenKey {
     /// Checks that the key still works, by unlocking the witness.
     pub fn check_still_decrypts(&self, session: &Raw) -> SessionResult<()> {
         let unlocked = self.decrypt_or_unwrap_secret(session, &self.witness, WITNESS)?;
-        let same = constant_time_eq(unlocked.expose(), &sha256(&[WITNESS]).0);
-        same.then_some(())
-            .ok_or_else(|| SessionFailed::Module("it does not decrypt to the data that it encrypted".into()))
+        if !constant_time_eq(unlocked.expose(), &sha256(&[WITNESS]).0) {
+            return Err(SessionFailed::Module("it does not decrypt to the data that it encrypted".into()));
+        }
+        Ok(())
     }
 
     pub fn encrypt_or_wrap_secret(
@@ -171,12 +174,14 @@ impl TokenKey {
             let mechanism = Mechanism::AesGcm(GcmParams::new(&mut nonce, context, tag_bits().into())?);
             session.encrypt(&mechanism, self.handle, secret.expose())?
         };
+
         // ProtectServer appends the nonce even if we chose it.
         let appended = sealed.split_off(sealed.len().min(secret.size_bytes() + TAG_BYTES));
         let nonce = if appended.is_empty() { &nonce[..] } else { &appended };
         if nonce.iter().all(|byte| *byte == 0) {
             return Err(SessionFailed::Module("it does not say which nonce it used".into()));
         }
+
         let length = u8::try_from(nonce.len()).map_err(|_| SessionFailed::Module("its nonce is too long".into()))?;
         let head = if nonce.len() == NONCE_BYTES { vec![GCM] } else { vec![GCM_OTHER_NONCE, length] };
         Ok([&head, nonce, &sealed].concat())
@@ -195,6 +200,7 @@ impl TokenKey {
         let object = session.create_object(&template);
         zeroize_template(template);
         let object = object?;
+
         let wrapped = session.wrap_key(&mechanism_without_parameter(mechanism), self.handle, object);
         session.destroy_object(object)?;
         Ok([&[KEY_WRAP], &wrapped?[..]].concat())
@@ -230,6 +236,7 @@ impl TokenKey {
         )?;
         let read = session.get_attributes(object, &[AttributeType::Value]);
         session.destroy_object(object)?;
+
         let Some(Attribute::Value(bound)) = read?.pop() else { return Ok(None) };
         let bound = SecretBytes::from_vec(bound);
         let rest = bound.expose().strip_prefix(&sha256(&[context]).0[..]);

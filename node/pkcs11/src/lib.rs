@@ -70,7 +70,9 @@ impl Pkcs11Hsm {
 
         let work = move || {
             let mut worker = TokenWorker::new(settings, entropy, login.clone());
-            incoming.into_iter().for_each(|job| login.worker_clock.time(|| job(&mut worker)));
+            for job in incoming {
+                login.worker_clock.time(|| job(&mut worker));
+            }
             drop(worker);
             drop(end);
         };
@@ -90,6 +92,7 @@ impl Pkcs11Hsm {
             }
         };
         let sent = self.jobs.as_ref().is_some_and(|jobs| jobs.send(Box::new(job)).is_ok());
+
         Box::pin(async move {
             let ended = || HsmFailed::Unavailable("the thread that calls the module has ended".into());
             if sent { done.await.unwrap_or_else(|_| Err(ended())) } else { Err(ended()) }

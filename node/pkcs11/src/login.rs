@@ -154,9 +154,11 @@ impl SharedLogin {
             state.calls += 1;
             login
         };
+
         let output = act(&login);
         // This may close sessions, which is still a call.
         drop(login);
+
         self.state.lock().calls -= 1;
         self.call_ended.notify_all();
         Some(output)

@@ -59,6 +59,7 @@ impl ThreadPool {
                 drop(answer.send(login.call(act).unwrap_or_else(logged_out)));
             }
         };
+
         // If this fails, `done` fails too.
         drop(self.jobs.send(Box::new(job)));
         Box::pin(async { done.await.unwrap_or_else(|_| Err(HsmKeyFailed::Unavailable("its thread has ended".into()))) })

@@ -29,6 +29,7 @@ impl From<HsmKeyFailed> for Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         use RvError::*;
+
         Failure(match &error {
             Error::Pkcs11(DeviceMemory, _) => HsmKeyFailed::TokenFull,
             Error::Pkcs11(
@@ -129,7 +130,10 @@ pub fn discard(login: &Login, id: MaterialId) -> Result<(), HsmKeyFailed> {
 
 /// Without a login, a search succeeds but hides private objects (PKCS #11 v2.40 §5.7).
 fn check_logged_in(session: &Session) -> Result<(), Failure> {
-    is_logged_in(session)?.then_some(()).ok_or_else(|| HsmKeyFailed::Unavailable(LOGGED_OUT_MESSAGE.into()).into())
+    if !is_logged_in(session)? {
+        return Err(HsmKeyFailed::Unavailable(LOGGED_OUT_MESSAGE.into()).into());
+    }
+    Ok(())
 }
 
 pub fn find(login: &Login, query: &ObjectQuery) -> Result<(), HsmKeyFailed> {

@@ -22,9 +22,13 @@ pub fn module_path() -> PathBuf {
 }
 
 pub fn settings_with_pin(pin: &'static str) -> Pkcs11Settings {
-    let (token, key) = ("claviger".into(), Some("root".into()));
-    let pin = Box::new(|| Ok(SecretBytes::from_vec(pin.into())));
-    Pkcs11Settings { module: module_path(), token, key, pin, on_pin_refused: Box::new(|| ()) }
+    Pkcs11Settings {
+        module: module_path(),
+        token: "claviger".into(),
+        key: Some("root".into()),
+        pin: Box::new(|| Ok(SecretBytes::from_vec(pin.into()))),
+        on_pin_refused: Box::new(|| ()),
+    }
 }
 
 /// Runs the ignored test of that path in a process of its own, with a new token.
@@ -40,9 +44,11 @@ pub fn run_child_test_on_device(test_name: &str, device: Option<&str>) {
 
     let softhsm = claviger_needs::find_softhsm_module().unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let (tokens, conf) = (folder.path().join("tokens"), folder.path().join("softhsm2.conf"));
+    let tokens = folder.path().join("tokens");
+    let conf = folder.path().join("softhsm2.conf");
     std::fs::create_dir(&tokens).unwrap();
     std::fs::write(&conf, format!("directories.tokendir = {}\nlog.level = ERROR\n", tokens.display())).unwrap();
+
     let module = device.map_or(PathBuf::from(&softhsm), |_| folder.path().join("device.so"));
     let run = |command: &mut Command| {
         command.env("SOFTHSM2_CONF", &conf).env(FOLDER, folder.path()).env(MODULE, &module);
@@ -52,11 +58,13 @@ pub fn run_child_test_on_device(test_name: &str, device: Option<&str>) {
         assert!(out.status.success(), "{device:?}: {output}");
         output
     };
+
     if device.is_some() {
         run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&module).args([DEVICE, "-ldl"]));
     }
     let init = ["--init-token", "--free", "--label", "claviger", "--so-pin", "87654321", "--pin", "1234"];
     run(Command::new("softhsm2-util").args(init));
+
     let output = run(Command::new(std::env::current_exe().unwrap()).args(["--exact", test_name, "--ignored"]));
     assert!(output.contains("1 passed"), "{output}");
 }

@@ -86,9 +86,14 @@ impl Pkcs11Library {
             Ok(()) | Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => {}
             Err(error) => return Err(error.into()),
         }
+
         let info = self.0.get_token_info(self.find_token_slot(&settings.token)?)?;
-        let (locked, final_try) = (info.user_pin_locked(), info.user_pin_final_try());
-        check_login_is_safe(&PinFlags { locked, final_try, one_was_wrong: info.user_pin_count_low() }, just_started)
+        let flags = PinFlags {
+            locked: info.user_pin_locked(),
+            final_try: info.user_pin_final_try(),
+            one_was_wrong: info.user_pin_count_low(),
+        };
+        check_login_is_safe(&flags, just_started)
     }
 
     /// Finalizes the module, which ends every session.
@@ -168,6 +173,7 @@ impl Pkcs11Library {
     pub fn log_in(&self, settings: &Pkcs11Settings, pin: &SecretBytes) -> SessionResult<Raw> {
         let raw = self.0.open_rw_session(self.find_token_slot(&settings.token)?)?;
         let text = std::str::from_utf8(pin.expose()).map_err(|_| SessionFailed::Pin("the PIN is not valid UTF-8"))?;
+
         match raw.login(UserType::User, Some(&AuthPin::new(text.into()))) {
             Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(raw),
             Err(Error::Pkcs11(RvError::PinIncorrect | RvError::PinInvalid | RvError::PinLenRange, _)) => {
@@ -248,7 +254,10 @@ impl TokenSession {
         }
 
         self.raw.find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY), Attribute::Id(b"no key".to_vec())])?;
-        is_logged_in(&self.raw)?.then_some(()).ok_or_else(|| SessionFailed::Module(LOGGED_OUT_MESSAGE.into()))
+        if !is_logged_in(&self.raw)? {
+            return Err(SessionFailed::Module(LOGGED_OUT_MESSAGE.into()));
+        }
+        Ok(())
     }
 }
 
@@ -347,7 +356,9 @@ fn check_and_test_key(raw: &Raw, key: ObjectHandle, entropy: &dyn Entropy) -> Se
 
 /// The attributes of a key that cannot be extracted.
 fn non_extractable_key_template(label: &str, purpose: KeyUsage) -> Vec<Attribute> {
-    let (encrypts, wraps) = (purpose == KeyUsage::Encrypt, purpose == KeyUsage::Wrap);
+    let encrypts = purpose == KeyUsage::Encrypt;
+    let wraps = purpose == KeyUsage::Wrap;
+
     let mut template = vec![Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::AES)];
     template.extend([Attribute::ValueLen(KEY_BYTES.into()), label_attribute(label)]);
     template.extend([Attribute::Token(true), Attribute::Private(true)]);

@@ -130,11 +130,13 @@ impl TokenWorker {
             None => self.log_in()?,
         };
         let done = act(&session);
+
         // A module returns the same error for a wrong ciphertext and for a removed token. A probe tells them apart.
         if done.is_ok() || session.check_key_still_works().is_ok() {
             self.session = Some(session);
             return done.map_err(|_| HsmFailed::CannotDecrypt);
         }
+
         drop(session);
         self.finalize_module();
         done.map_err(|why| HsmFailed::Unavailable(why.to_string()))

@@ -39,17 +39,24 @@ pub(crate) fn compact(tables: &Tables, free_bytes: u64) -> Result<(), Compaction
     if free_bytes < needed_bytes {
         return Err(CompactionFailed::NoRoom { free_bytes, needed_bytes });
     }
-    let (db, families) = (tables.db(), Space::ALL.map(|space| tables.column_family(space)));
+
+    let db = tables.db();
+    let families = Space::ALL.map(|space| tables.column_family(space));
+
     // Flushing allows RocksDB to delete the write-ahead log, which contains old values too.
     let mut old_files = list_files_with_data(db.path(), "log")?;
     let flushed = db.flush_cfs_opt(&families.each_ref(), &FlushOptions::default());
     flushed.map_err(|e| to_disk_error("flushing the tables", &e))?;
     old_files.extend(list_files_with_data(db.path(), "sst")?);
+
     let mut all = CompactOptions::default();
     // Includes the last level: otherwise values that were overwritten while a view was pinned would stay there.
     all.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     all.set_exclusive_manual_compaction(false);
-    families.iter().for_each(|family| db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &all));
+    for family in &families {
+        db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &all);
+    }
+
     // Makes RocksDB search its folder for unused files now. By itself, it repeats a failed deletion only after six hours.
     let searched = db.disable_file_deletions().and_then(|()| db.enable_file_deletions());
     searched.map_err(|e| to_disk_error("deleting old files", &e))?;

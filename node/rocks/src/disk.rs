@@ -42,10 +42,12 @@ impl RocksDisk {
         let ballast = Arc::new(Ballast::new(path));
         let sync_times = Arc::new(SyncTimes::default());
         let files = AppendFileFolder::new(folder.create_subfolder("files")?, ballast.clone(), sync_times.clone());
+
         let tables = Arc::new(Tables::open(folder)?);
         let writer =
             GroupCommitWriter::start(SyncedTables { tables: tables.clone(), times: sync_times.clone() }, fatal);
         let writer = writer.map_err(|e| system_error(path, "cannot start the writer of", &e))?;
+
         // Our own lock, and that of RocksDB.
         let sentinel_files = [SentinelFile::new(path.join("lock"))?, SentinelFile::new(path.join("tables/LOCK"))?];
         Ok(RocksDisk { writer, tables, files, ballast, sync_times, path: path.to_owned(), sentinel_files })
@@ -94,6 +96,7 @@ fn run_on_own_thread<E: From<DiskFailed> + Send + 'static>(
     let thread = thread::Builder::new().name("disk-worker".into());
     // The caller may have dropped the future.
     let started = thread.spawn(move || _ = done.send(work()));
+
     Box::pin(async move {
         let failed = |cause: String| DiskFailed { operation, cause };
         started.map_err(|e| failed(e.to_string()))?;

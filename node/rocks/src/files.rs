@@ -39,6 +39,7 @@ impl AppendFileFolder {
         if let Some(file) = open.get(name).and_then(Weak::upgrade) {
             return Ok(file);
         }
+
         let path = self.folder.join(name);
         let file = append_open_options().create(true).open(&path).map_err(|e| to_disk_error("opening a file", &e))?;
         let file = Arc::new(OpenAppendFile::new(file, path, self)?);
@@ -53,11 +54,13 @@ impl AppendFileFolder {
         if let Some(file) = open.get(name).and_then(Weak::upgrade) {
             return Ok(Some(file));
         }
+
         let path = self.folder.join(name);
         let file = match append_open_options().open(&path) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file.map_err(|e| to_disk_error("opening a file", &e))?,
         };
+
         let file = Arc::new(OpenAppendFile::new(file, path, self)?);
         open.insert(name.to_owned(), Arc::downgrade(&file));
         Ok(Some(file))
@@ -172,6 +175,7 @@ impl AppendFileState {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
             named => named?,
         };
+
         if (open.dev(), open.ino()) != (named.dev(), named.ino()) {
             return Err(io::Error::other("another file has its name"));
         }
@@ -190,12 +194,14 @@ impl AppendFileState {
             let _ = fs::remove_file(path);
             return copied;
         }
+
         self.file = Arc::new(copy);
         Ok(())
     }
 
     fn copy_to(&self, mut copy: &fs::File) -> io::Result<()> {
-        let (mut chunk, mut offset) = (vec![0; COPIED_BYTES], 0);
+        let mut chunk = vec![0; COPIED_BYTES];
+        let mut offset = 0;
         while offset < self.length {
             let left = usize::try_from(self.length - offset).unwrap_or(usize::MAX);
             let chunk = &mut chunk[..left.min(COPIED_BYTES)];
@@ -203,6 +209,7 @@ impl AppendFileState {
             copy.write_all(chunk)?;
             offset += chunk.len() as u64;
         }
+
         copy.sync_all()
     }
 }
@@ -261,6 +268,7 @@ impl AppendFile for OpenAppendFile {
         if length >= state.length {
             return Ok(());
         }
+
         match state.file.set_len(length).and_then(|()| state.file.sync_all()) {
             Ok(()) => state.length = length,
             Err(e) => return Err(state.record_permanent_failure(to_disk_error(DOING, &e))),

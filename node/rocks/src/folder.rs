@@ -59,9 +59,11 @@ impl LockedFolder {
     /// of a volume belongs to root, only the folders inside get that mode: they hold all data.
     pub(crate) fn create_and_lock(path: &Path) -> Result<LockedFolder, OpenFailed> {
         create_private_folder(path)?;
+
         let lock = path.join("lock");
         let held = fs::OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&lock);
         let held = held.map_err(|e| system_error(&lock, "cannot open", &e))?;
+
         // This locks the open file, not the process, so a second attempt by the same process fails too.
         match flock(&held, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(LockedFolder { path: path.to_owned(), _held: held }),

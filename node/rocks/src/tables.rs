@@ -57,6 +57,7 @@ impl Tables {
             }
             opened => opened,
         };
+
         match opened {
             Ok(db) => Ok(Tables { db, tables_folder, _folder: folder }),
             Err(e) => Err(to_open_error(&folder, &e)),
@@ -79,6 +80,7 @@ impl Tables {
                 DiskChange::DeleteRange(space, from, to) => all.delete_range_cf(&self.column_family(*space), from, to),
             }
         }
+
         let mut durably = WriteOptions::default();
         durably.set_sync(true);
         self.db.write_opt(all, &durably).map_err(|e| to_disk_error("writing a batch", &e))
@@ -103,6 +105,7 @@ impl Tables {
             Some(to) => options.set_iterate_upper_bound(to),
             None => {}
         }
+
         let pairs =
             self.db.iterator_cf_opt(&self.column_family(space), options, IteratorMode::From(from, Direction::Forward));
         let pairs = pairs.take(limit).map(|pair| pair.map(|(key, value)| (Bytes::from(key), Bytes::from(value))));
@@ -168,6 +171,7 @@ fn database_options() -> Options {
     let mut o = Options::default();
     o.create_if_missing(true);
     o.create_missing_column_families(true);
+
     // Accepts a log that ends inside its last write, and refuses all other damage. A torn write at full length is
     // handled by `point_in_time_recovery_options`.
     o.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
@@ -176,13 +180,16 @@ fn database_options() -> Options {
     o.set_recycle_log_file_num(0);
     o.set_paranoid_checks(true);
     o.set_atomic_flush(true);
+
     o.set_db_write_buffer_size(MEMTABLES_BYTES_MAX);
     o.set_max_total_wal_size(WAL_BYTES_MAX);
     // By default, it grows to 1 GiB, which is more than the disk's reserve.
     o.set_max_manifest_file_size(16 << 20);
     o.set_max_open_files(OPEN_FILES_MAX);
+
     o.set_max_background_jobs(2);
     o.set_skip_stats_update_on_db_open(true);
+
     o.set_stats_dump_period_sec(0);
     o.set_log_level(LogLevel::Warn);
     o.set_keep_log_file_num(4);
@@ -203,6 +210,7 @@ fn family_options(cache: &Cache) -> Options {
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_bloom_filter(10.0, false);
     blocks.set_format_version(TABLE_FORMAT);
+
     let mut o = Options::default().get_options_from_string(UNCACHE_DELETED_FILES).expect("RocksDB has this option");
     o.set_block_based_table_factory(&blocks);
     o.set_write_buffer_size(MEMTABLE_BYTES_MAX);
@@ -213,14 +221,17 @@ fn family_options(cache: &Cache) -> Options {
 }
 
 fn to_open_error(folder: &LockedFolder, cause: &rocksdb::Error) -> OpenFailed {
-    let (path, cause) = (folder.path().to_owned(), (cause.kind(), cause.to_string()));
-    match cause {
-        (ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotSupported, cause) => {
+    let path = folder.path().to_owned();
+    let kind = cause.kind();
+    let cause = cause.to_string();
+
+    match kind {
+        ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotSupported => {
             OpenFailed::Damaged { folder: path, cause }
         }
         // The folder exists, so a file of the database is missing.
-        (ErrorKind::IOError, cause) if cause.contains("No such file") => OpenFailed::Damaged { folder: path, cause },
-        (_, cause) => OpenFailed::System { path, operation: "cannot open the database in", cause },
+        ErrorKind::IOError if cause.contains("No such file") => OpenFailed::Damaged { folder: path, cause },
+        _ => OpenFailed::System { path, operation: "cannot open the database in", cause },
     }
 }
 

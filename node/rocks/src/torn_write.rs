@@ -31,13 +31,15 @@ pub(crate) fn wal_has_no_write_after_torn_one(tables: &Path, last: u64) -> io::R
 /// damaged fragment may be damaged too. Stored data can look like a fragment, but only a real fragment has a valid
 /// checksum.
 fn contains_later_write(log: &[u8], last: u64) -> bool {
-    let (later, counts) = (last + 2..last + CHANGES_MAX, 1..CHANGES_MAX);
+    let later = last + 2..last + CHANGES_MAX;
+    let counts = 1..CHANGES_MAX;
     let begins = |bytes: &[u8]| {
         let (first, count) = bytes[HEADER_BYTES..].split_at(size_of::<u64>());
         FIRST_FRAGMENT_TYPES.contains(&bytes[TYPE_AT])
             && later.contains(&decode_little_endian(first))
             && counts.contains(&decode_little_endian(count))
     };
+
     let mut starts = log.windows(HEADER_BYTES + WRITE_BYTES).enumerate();
     starts.any(|(at, bytes)| begins(bytes) && starts_with_valid_fragment(&log[at..]))
 }

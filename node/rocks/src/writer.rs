@@ -69,6 +69,7 @@ fn run_writer_loop(queue: &mpsc::Receiver<QueuedBatch>, mut sink: impl BatchSink
                 failed = Some(failure.clone());
             }),
         };
+
         for waiter in waiters {
             // The caller may have dropped the future.
             let _ = waiter.send(result.clone());
@@ -80,14 +81,16 @@ type WriteGroup = (Vec<Batch>, Vec<oneshot::Sender<Result<(), DiskFailed>>>);
 
 fn collect_write_group(first: QueuedBatch, queue: &mpsc::Receiver<QueuedBatch>) -> WriteGroup {
     let mut bytes = batch_size_bytes(&first.batch);
-    let mut group = (vec![first.batch], vec![first.done]);
+    let mut batches = vec![first.batch];
+    let mut waiters = vec![first.done];
+
     while bytes < GROUP_BYTES_MAX {
         let Ok(next) = queue.try_recv() else { break };
         bytes += batch_size_bytes(&next.batch);
-        group.0.push(next.batch);
-        group.1.push(next.done);
+        batches.push(next.batch);
+        waiters.push(next.done);
     }
-    group
+    (batches, waiters)
 }
 
 fn batch_size_bytes(batch: &Batch) -> usize {
