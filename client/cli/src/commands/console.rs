@@ -75,18 +75,22 @@ pub async fn run(args: &ConsoleArgs, settings: &CliSettings, out: &Printer) -> R
     let client = settings.new_client()?;
     // Report a wrong address or certificate here, and not in the browser. Sealed nodes answer this call, too.
     let cluster = client.seal_status().await?.cluster;
+
     let bind_error = |error| {
         Failure::new(format!("cannot listen on port {}: {error}", args.port)).with_next_step("choose another --port")
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await.map_err(bind_error)?;
     let console = ConsoleServer { login: Login::new(listener.local_addr()?), client, settings, out, cluster };
+
     let url = console.login.one_time_login_url();
     let text =
         format!("The console of {} runs until you press Ctrl-C. Open it here:\n{url}", console.client.identity());
     out.print(&CommandReport::new(json!({ "url": url }), text))?;
+
     if !args.no_open && std::io::stdout().is_terminal() {
         open_browser(&url);
     }
+
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -124,12 +128,14 @@ impl ConsoleServer<'_> {
             response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET"));
             return response;
         }
+
         match self.login.authenticate_request(&request) {
             LoginDecision::Page(name) => self.render_page(name, &Query::parse(request.uri().query())).await,
             LoginDecision::LoggedIn { cookie, home } => {
                 let url = self.login.one_time_login_url();
                 let text = format!("A browser has connected. For another one:\n{url}");
                 let _ = self.out.print(&CommandReport::new(json!({ "url": url }), text)); // ignored: this browser is served anyway
+
                 let mut response = build_response(StatusCode::SEE_OTHER, HTML, String::new());
                 for (name, value) in [(header::SET_COOKIE, cookie), (header::LOCATION, home)] {
                     response.headers_mut().insert(name, value.parse().expect("plain ASCII"));
@@ -144,7 +150,8 @@ impl ConsoleServer<'_> {
     }
 
     async fn render_page(&self, name: &str, query: &Query) -> Response<Full<Bytes>> {
-        let (client, settings) = (&self.client, self.settings);
+        let client = &self.client;
+        let settings = self.settings;
         let (title, body) = match name {
             "" => ("Overview", cluster::render_page(client, settings).await),
             "ceremonies" => ("Ceremonies", ceremonies::render_page(client).await),
@@ -154,22 +161,17 @@ impl ConsoleServer<'_> {
             "audit" => ("Audit log", audit::render_page(client, settings, query).await),
             "report" => ("Report", report_page(client, query).await),
             "live" => {
-                return build_response(
-                    StatusCode::OK,
-                    HTML,
-                    cluster::render_live_parts(client, settings, false).await.into_string(),
-                );
+                let parts = cluster::render_live_parts(client, settings, false).await;
+                return build_response(StatusCode::OK, HTML, parts.into_string());
             }
             "live.js" => {
                 return build_response(StatusCode::OK, "text/javascript", include_str!("console/live.js").into());
             }
             _ => return build_response(StatusCode::NOT_FOUND, HTML, layout::refusal_page("There is no such page.")),
         };
-        build_response(
-            StatusCode::OK,
-            HTML,
-            layout::wrap_in_page_frame(name, title, (&self.cluster, client.identity()), &body),
-        )
+
+        let page = layout::wrap_in_page_frame(name, title, &self.cluster, client.identity(), &body);
+        build_response(StatusCode::OK, HTML, page)
     }
 }
 
@@ -185,6 +187,7 @@ async fn report_page(client: &Client, query: &Query) -> Markup {
             html! { p { "To keep it as a file: " (crate::html::shell_command(&command)) } (report::page::render_body(&evidence, crate::html::readable)) }
         }),
     };
+
     html! {
         form action="report" {
             (text_input("since", "Period begins (a date, or how long ago)", since.unwrap_or("90d")))

@@ -17,26 +17,32 @@ use claviger_client::Client;
 use claviger_core::name::Segment;
 use maud::{Markup, html};
 
+/// The position of "expires" in [`credential::COLUMNS`].
+const EXPIRY_COLUMN: usize = 2;
+
 pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
     let caller = match OwnRights::fetch(client).await {
         Ok(caller) => caller,
         Err(error) => return section_or_error(None, Err(error.into())),
     };
+
     let listed = async { list_grantees(client, &caller, caller.tenants_to_read(settings)?.as_ref()).await };
-    let (all, roles) = match listed.await {
+    let (all, roles_failure) = match listed.await {
         Ok((all, _)) => (all, None),
         Err(failure) => (Vec::new(), Some(failure)),
     };
+
     // A custodian may see the calls that wait, whatever else they are.
     let is_custodian = caller.is_custodian();
     let is_central = !caller.reads_only_own_tenants();
     let tenant =
         if is_central { settings.tenant_option().cloned() } else { settings.configured_tenant().ok().flatten() };
+
     html! {
         @if is_central || is_custodian {
             (section_or_error(Some("Calls that wait for custodians"), approvals_section(client).await))
         }
-        (section_or_error(Some("Roles"), roles.map_or_else(|| Ok(role_table(&all, tenant)), Err)))
+        (section_or_error(Some("Roles"), roles_failure.map_or_else(|| Ok(role_table(&all, tenant)), Err)))
         @if is_central && caller.has_grant_calls() {
             div id="credentials" { (section_or_error(Some("Credentials"), credentials_section(client).await)) }
         }
@@ -51,15 +57,17 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
     let approvals = ApprovalRequestList::fetch(client).await?;
     let waiting: Vec<_> = approvals.calls.iter().filter(|call| call.required_approvals > 0).collect();
     let done = approvals.calls.iter().filter(|call| call.done_time.is_some()).map(|call| {
-        let (pending, good) = (&call.pending, join_short_names(&approvals.verified_approvers(call)));
+        let pending = &call.pending;
         let texts = [
             format_timestamp_seconds(call.done_time.as_ref()),
             pending.operation.as_str().to_owned(),
             pending.requester.to_string(),
-            good,
+            join_short_names(&approvals.verified_approvers(call)),
         ];
         row_with_command(texts, format!("claviger approval show {}", pending.approval_id()))
     });
+
+    let [_, private_file] = custodian_file_names(client);
     Ok(html! {
         p { "Policy: " (policy_text(&approvals.policy()).replace('`', "")) "." }
         @if waiting.is_empty() { p { "No call waits." } }
@@ -68,7 +76,7 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
             h3 id={ "call-" (number) } { (badge(Tone::Warning, "waiting")) " " (call.pending.operation.as_str()) ", asked by " (readable(&call.pending.requester.to_string())) }
             (section_or_error(None, call.to_text().map(|text| html! { pre { (text) (call.next_step_hint()) } })))
             (command_list(&[
-                ("Read and approve it", format!("claviger approval sign {number} --private-file {}", custodian_file_names(client)[1])),
+                ("Read and approve it", format!("claviger approval sign {number} --private-file {private_file}")),
                 ("Withdraw it", format!("claviger approval withdraw {number}")),
             ]))
         }
@@ -86,6 +94,7 @@ fn role_table(roles: &[GranteeRights], tenant: Option<Segment>) -> Markup {
         row.insert(0, if role.is_pattern() { readable(&role.grantee) } else { calls });
         row
     });
+
     html! {
         (table_or_empty_note("Patterns, and identities with links to their calls", &["identity", "roles", "keys", "to take all away"], rows, ""))
         (command_list(&[("Give a right", "claviger role grant URI KEY=encrypt,decrypt".into())]))
@@ -93,19 +102,27 @@ fn role_table(roles: &[GranteeRights], tenant: Option<Segment>) -> Markup {
 }
 
 async fn credentials_section(client: &Client) -> Result<Markup, Failure> {
-    let (credentials, issuers) = (credential::fetch_all(client).await?.0, client.list_issuers().await?.issuers);
+    let (credentials, _) = credential::fetch_all(client).await?;
+    let issuers = client.list_issuers().await?.issuers;
     let (denied, _) = fetch_denied_certificates(client).await?;
+
     let credentials = credentials.iter().map(|one| {
         let texts = credential::credential_row(one, &denied);
         // The expiry ends with "(expired)" or "(denied)" if the credential no longer works.
-        let ended = texts[2].ends_with(')').then(|| badge(Tone::Bad, &texts[2]));
+        let expiry = &texts[EXPIRY_COLUMN];
+        let ended = expiry.ends_with(')').then(|| badge(Tone::Bad, expiry));
+
         let mut row = row_with_command(texts, format!("claviger credential delete {}", shell_quote(&one.id)));
-        row[2] = ended.unwrap_or_else(|| row[2].clone());
+        if let Some(ended) = ended {
+            row[EXPIRY_COLUMN] = ended;
+        }
         row
     });
+
     let issuers = issuers.iter().map(|one| {
         row_with_command(issuer::issuer_row(one), format!("claviger issuer delete {}", shell_quote(&one.name)))
     });
+
     let with_command = |columns: &[&'static str]| [columns, &["to delete it"]].concat();
     Ok(html! {
         (table_or_empty_note("Access keys, and subjects of JWTs", &with_command(&credential::COLUMNS), credentials, "There is no credential."))
@@ -120,12 +137,14 @@ async fn security_keys_section(client: &Client, roles: &[GranteeRights]) -> Resu
         let texts = [key.identity.clone(), key.fingerprint.clone(), format_timestamp_seconds(key.add_time.as_ref())];
         row_with_command(texts, format!("claviger security-key remove {}", shell_quote(&key.fingerprint)))
     });
+
     let none = administrators_without_key(roles, &answer.keys).into_iter().map(|who| {
         row_with_command(
             [who.to_owned(), "none".into(), String::new()],
             format!("claviger security-key add FILE.pub --for {}", shell_quote(who)),
         )
     });
+
     Ok(html! {
         @match answer.required_time {
             Some(since) => { p { "Dangerous calls need a security key since " (readable(&format_timestamp_seconds(Some(&since)))) "." } }
@@ -138,12 +157,14 @@ async fn security_keys_section(client: &Client, roles: &[GranteeRights]) -> Resu
 async fn denied_certificates_section(client: &Client) -> Result<Markup, Failure> {
     let (all, _) = fetch_denied_certificates(client).await?;
     let credentials = if all.is_empty() { None } else { credential::fetch_all_if_permitted(client).await };
+
     let rows = all.iter().map(|one| {
         row_with_command(
             role::denied_certificate_row(one, credentials.as_deref()),
             format!("claviger role allow {}", format_key_hash(&one.key_hash)),
         )
     });
+
     Ok(html! {
         (table_or_empty_note("Hashes of their keys", &["key hash", "since", "denied by", "stands for", "to accept it again"], rows, "No certificate is denied."))
         (command_list(&[("Deny one", "claviger role deny --file CERTIFICATE".into())]))

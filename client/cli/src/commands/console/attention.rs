@@ -24,6 +24,7 @@ pub async fn render_checks(client: &Client, settings: &CliSettings, status: &Gat
     all.sort_by_key(|(_, result)| {
         (result.findings.is_empty(), result.findings.first().map(|worst| (worst.severity, !needs_attention(worst))))
     });
+
     let title = match all.iter().flat_map(|(_, result)| &result.findings).filter(|one| needs_attention(one)).count() {
         0 if all.iter().any(|(_, result)| result.unchecked.is_some()) => {
             "Nothing found, but not all was checked".into()
@@ -32,6 +33,7 @@ pub async fn render_checks(client: &Client, settings: &CliSettings, status: &Gat
         1 => "1 thing needs attention".to_owned(),
         count => format!("{count} things need attention"),
     };
+
     html! { h2 { (title) } div.cards { @for (kind, result) in &all { (render_card(*kind, result)) } } }
 }
 
@@ -46,6 +48,7 @@ fn render_card(kind: CheckKind, result: &CheckResult) -> Markup {
         None => (Tone::Neutral, "partly checked"),
     };
     let more = result.findings.len().saturating_sub(FINDINGS_SHOWN_MAX);
+
     html! {
         div class={ "card " (tone.class()) @if !result.findings.is_empty() { " wide" } } {
             h3 { (kind.title()) " " (badge(tone, word)) }

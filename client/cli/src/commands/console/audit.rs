@@ -93,28 +93,35 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
         until: owned("until"),
         ..SearchArgs::default()
     };
+
     let mut search = build_search(&args, settings, clock::now())?;
     let tenant = tenant_to_read(client, settings).await?;
     // A tenant's administrator may read nothing else.
     let own_tenant = OwnRights::fetch(client).await.ok().filter(OwnRights::reads_only_own_tenants).and_then(|rights| {
-        let (own, of_key) = (rights.administered_tenants(), search.key.split('/').nth(1).unwrap_or_default());
+        let own = rights.administered_tenants();
+        let of_key = search.key.split('/').nth(1).unwrap_or_default();
         own.get(of_key).or(own.first())?.parse().ok()
     });
     let tenant = tenant.or(own_tenant);
+
     let mut key = KeyLookup::follow_alias(client, args.key.as_deref(), &mut search).await?;
     let until = search.until.map_or(clock::now(), |until| to_unix_ms(Some(&until)));
     let mut chart = CallChart::new(to_unix_ms(search.since.as_ref()), until);
     let limit = if query.non_empty_value("all").is_some() { Duration::MAX } else { READ_TIME_MAX };
+
     let hides_own_reads = ["reads", "caller", "operation"].iter().all(|name| query.non_empty_value(name).is_none());
     let is_hidden = |record: &v1::AuditPage| {
         (hides_own_reads && record.caller == client.identity() && is_console_read(record))
             || repeats_its_items(record, &args.operations)
     };
+
     let log_query = LogQuery { search: search.clone(), tenant: tenant.clone(), merge_period: None };
     let PageRecords { found, has_earlier, hidden, gaps } =
         PageRecords::read(client, log_query, &mut chart, limit, is_hidden).await?;
 
-    found.iter().for_each(|record| key.note_record(record));
+    for record in &found {
+        key.note_record(record);
+    }
     let mut notes = key.explain(client, &search, tenant.as_ref(), limit).await;
     notes.extend(explain_batch_operations(&search));
 
@@ -131,6 +138,7 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
         .chain(tenant.as_ref().map(|tenant| ("tenant", tenant.as_str())))
         .map(|(name, value)| format!(" --{name} {}", shell_quote(value)))
         .collect();
+
     let row = |record: &v1::AuditPage| {
         let [subject, detail] = audit_record_subjects(record);
         let mut details = call_details(record);
@@ -143,6 +151,7 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
             html! { div.wrapped { (readable(&subject)) " " (readable(&detail)) div.note { (details.join("; ")) } } },
         ]
     };
+
     let head = ["time", "call", "outcome", "caller", "about"];
     let since = format_timestamp(search.since.as_ref());
     let link_to_same_search = |more: &[(&str, Option<&str>)], text: &str| {
@@ -152,10 +161,13 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
             ("reads", query.non_empty_value("reads")),
         ];
         let mut pairs: Vec<(&str, &str)> = Vec::new();
-        filters.clone().for_each(|pair| pairs.push(pair));
+        for pair in filters.clone() {
+            pairs.push(pair);
+        }
         pairs.extend(kept.iter().chain(more).filter_map(|(name, value)| Some((*name, (*value)?))));
         link("audit", &pairs, text)
     };
+
     Ok(html! {
         @if let Some(gaps) = &gaps {
             @if let Err(failure) = gaps.check_complete() { p.alert { "Note that " (failure.message) } }

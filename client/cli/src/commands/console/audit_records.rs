@@ -46,7 +46,8 @@ impl PageRecords {
                 let mut newest = fetch_newest(client, query, PAGE_ROWS as u32).await;
                 newest.retain(|record| !is_hidden(record));
                 if !newest.is_empty() {
-                    (page.found, page.has_earlier) = (newest.into(), false);
+                    page.found = newest.into();
+                    page.has_earlier = false;
                 }
             }
         }
@@ -62,7 +63,8 @@ impl PageRecords {
     ) -> Result<MergedLogs, Failure> {
         let mut logs =
             MergedLogs::open(client, query.clone().merged_within(chart.step()), ReadProgress::hidden()).await?;
-        let (mut newest, mut calls) = (NewestCalls::default(), 0_u64);
+        let mut newest = NewestCalls::default();
+        let mut calls = 0_u64;
         while let Some(record) = logs.next_record().await {
             calls = calls.saturating_add(record.count);
             if is_hidden(&record) {
@@ -72,22 +74,30 @@ impl PageRecords {
                 newest.add(to_unix_ms(record.time.as_ref()), record.count);
             }
         }
-        let (oldest, mut width_ms) = (to_unix_ms(query.search.since.as_ref()), FIRST_WINDOW_MS);
+
+        let oldest = to_unix_ms(query.search.since.as_ref());
+        let mut width_ms = FIRST_WINDOW_MS;
         let mut since = newest.time_of_full_page().filter(|_| calls > CALLS_IN_ONE_SEARCH_MAX).unwrap_or(oldest);
         // One record can stand for many calls, so the first window may not fill the page.
         while !self.has_earlier && query.search.until != Some(to_timestamp(oldest)) {
             since = UnixMs(since.0.saturating_sub(width_ms)).max(oldest);
             query.search.since = Some(to_timestamp(since));
             logs.start_next_search(query.clone());
+
             let later = std::mem::take(&mut self.found);
             while let Some(record) = logs.next_record().await {
                 if !is_hidden(&record) {
                     self.push_newest(record);
                 }
             }
-            later.into_iter().for_each(|record| self.push_newest(record));
-            (query.search.until, width_ms) = (query.search.since, width_ms.saturating_mul(WINDOW_GROWTH));
+            for record in later {
+                self.push_newest(record);
+            }
+
+            query.search.until = query.search.since;
+            width_ms = width_ms.saturating_mul(WINDOW_GROWTH);
         }
+
         Ok(logs)
     }
 

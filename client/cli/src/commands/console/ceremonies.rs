@@ -18,10 +18,12 @@ pub async fn render_page(client: &Client) -> Markup {
     // do not say whether they have one.
     let statuses = fetch_each_seal_status(client).await;
     let resharing = statuses.iter().filter_map(|(_, status)| status.as_ref().ok()?.has_resharing).max();
+
     let recovering = client.each().into_iter().zip(&statuses);
     let recovering =
         recovering.filter(|(_, (_, status))| status.as_ref().is_ok_and(|status| status.has_recovery != Some(false)));
     let recovering: Vec<Client> = recovering.map(|((_, node), _)| node).collect();
+
     html! {
         p { "The page " a href="./" { "Overview" } " shows the ceremony that opens sealed nodes." }
         (section_or_error(Some("Shares"), shares_section(client).await))
@@ -35,6 +37,7 @@ async fn shares_section(client: &Client) -> Result<Markup, Failure> {
     if client.seal_status().await?.shares == 0 {
         return Ok(html! { p { "This cluster has no custodians." } });
     }
+
     let answer = client.shares().await?;
     let row = |share: &v1::Share| {
         let proven = share.proven_time.map(|time| readable(&format_timestamp_seconds(Some(&time))));
@@ -42,6 +45,7 @@ async fn shares_section(client: &Client) -> Result<Markup, Failure> {
             if share.barred { badge(Tone::Bad, "no: its holder has lost the role") } else { badge(Tone::Good, "yes") };
         vec![readable(&share.holder), html! { (share.index) }, proven.unwrap_or(badge(Tone::Warning, "never")), counts]
     };
+
     let [share, private] = custodian_file_names(client);
     let caption = format!("Any {} of these open the cluster", answer.threshold);
     Ok(html! {
@@ -72,6 +76,7 @@ async fn resharing_section(client: &Client) -> Result<Markup, Failure> {
         }
         answer => answer?.resharing.unwrap_or_default(),
     };
+
     Ok(html! {
         p { "Keep your old share: only the old ones open the cluster until every new share is proven." }
         (signers_table("Holders who must prove their new share", &resharing.proven, &resharing.unproven))
@@ -86,6 +91,7 @@ async fn recovery_section(nodes: &[Client]) -> Markup {
     for node in nodes {
         results.extend(node.ask_each(OTHERS_WAIT, |node| async move { node.recovery().await }).await);
     }
+
     let found: Vec<_> =
         results.into_iter().filter_map(|(address, result)| Some((address, result.ok()?.recovery?))).collect();
     html! {
@@ -102,6 +108,7 @@ async fn history_section(client: &Client) -> Result<Markup, Failure> {
     let verified = all
         .verify_and_list_custodian_actions(&compute_lineage(&all.signed_genesis.genesis))
         .map_err(|error| Failure::new(error.to_string()))?;
+
     let rows = verified.actions.iter().rev().map(|done| {
         text_cells([format_time_to_the_second(done.time), describe_action(&done.action), join_names(&done.by)])
     });

@@ -51,6 +51,7 @@ impl CallChart {
             Some((minutes, name)) => (minutes * MINUTE_MS, (*name).to_owned()),
             None => (days * DAY_MS, if days == 1 { "day".into() } else { format!("{days} days") }),
         };
+
         let start = UnixMs(since.0 - since.0 % step_ms);
         let bars = vec![CallCount::default(); until.ms_since(start).div_ceil(step_ms).max(1) as usize];
         CallChart { start, step_ms, step_name, bars, reached: 0 }
@@ -72,7 +73,8 @@ impl CallChart {
 
     fn bar_time(&self, place: usize) -> String {
         let time = self.start.plus_ms(self.step_ms * place as u64).to_string().replace('T', " ");
-        time.chars().take(if self.step_ms < DAY_MS { 16 } else { 10 }).collect()
+        let layout = if self.step_ms < DAY_MS { "YYYY-MM-DD hh:mm" } else { "YYYY-MM-DD" };
+        time.chars().take(layout.len()).collect()
     }
 
     /// Unless `is_complete`, the bars after the last record are marked as not read.
@@ -80,8 +82,11 @@ impl CallChart {
         let highest = self.bars.iter().map(|bar| bar.calls).max().unwrap_or(0);
         let height = |calls: u64| format!("height:{:.1}%", 100.0 * calls as f64 / highest.max(1) as f64);
         let sum = |part: fn(&CallCount) -> u64| HumanCount(self.bars.iter().map(part).sum());
-        let (last, name) = (self.bars.len() - 1, &self.step_name);
+
+        let last = self.bars.len() - 1;
+        let name = &self.step_name;
         let label = format!("Calls in each {name} since {}: at most {}", self.bar_time(0), HumanCount(highest));
+
         html! {
             figure.chart {
                 figcaption {

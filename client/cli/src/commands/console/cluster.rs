@@ -34,12 +34,14 @@ pub async fn render_live_parts(client: &Client, settings: &CliSettings, is_first
     let (is_healthy, summary) = status.as_ref().map_or((false, "No node answers.".to_owned()), summarize_health);
     let is_changing = !is_healthy || status.as_ref().is_ok_and(|status| status.running_ceremony().is_some());
     let warnings = status.as_ref().map(node_warnings).unwrap_or_default();
+
     let (tone, word) = match &status {
         Ok(_) if is_healthy && warnings.is_empty() => (Tone::Good, "Serving"),
         Ok(status) if status.is_serving() => (Tone::Warning, "Degraded"),
         Ok(status) if status.cut_off_members().next().is_some() => (Tone::Bad, "Cut off"),
         _ => (Tone::Bad, "Not serving"),
     };
+
     html! {
         div id="health" data-changing[is_changing] {
             div class={ "banner " (tone.class()) } { (badge(tone, word)) " " span id="summary" { (summary) } }
@@ -92,6 +94,7 @@ fn summarize_health(status: &GatheredStatus) -> (bool, String) {
         None if !status.is_serving() && open > 0 => "No node can answer. Nothing is encrypted or decrypted.".to_owned(),
         None => format!("{open} of {} open, {} sealed.", pluralize(all, "node"), sealed_node_count(status)),
     };
+
     let is_stuck = status.members().any(|node| node.state() == v1::SealState::Open && node.serving == Some(false));
     if let Some(reason) = status.describe_not_serving().filter(|_| is_stuck) {
         text += &format!(" Not serving: {reason}.");
@@ -102,8 +105,10 @@ fn summarize_health(status: &GatheredStatus) -> (bool, String) {
     if let Some(ceremony) = status.running_ceremony() {
         text += &format!(" Ceremony: {} of {} shares.", ceremony.accepted.len(), ceremony.threshold);
     }
+
     let are_all_reachable = status.members().all(|node| node.reachable);
-    (open == all && open > 0 && are_all_reachable && status.describe_not_serving().is_none(), text)
+    let is_healthy = open == all && open > 0 && are_all_reachable && status.describe_not_serving().is_none();
+    (is_healthy, text)
 }
 
 fn ceremony_section(client: &Client, running: Option<&v1::Ceremony>) -> Markup {
@@ -115,11 +120,13 @@ fn ceremony_section(client: &Client, running: Option<&v1::Ceremony>) -> Markup {
             (command_list(&[("Begin one", "claviger operator unseal".into()), ("Offer a share", offer)]))
         };
     };
+
     let accepted = ceremony.accepted.iter().map(|share| {
         row_with_state([share.holder.clone(), "offered".into(), format_timestamp_seconds(share.time.as_ref())], 1)
     });
     let missing =
         ceremony.missing.iter().map(|holder| row_with_state([holder.clone(), "missing".into(), String::new()], 1));
+
     let number = hex::encode(&ceremony.id);
     html! {
         (definition_list(&[
@@ -140,7 +147,9 @@ fn describe_opening(status: &GatheredStatus, seal: &v1::GetSealStatusResponse) -
             status.members().filter(|node| node.auto_unseal == state).map(|node| node.node).chain(asked),
         )
     };
-    let (automatic, shares) = (nodes_in("ready"), format!("any {} of {} shares", seal.threshold, seal.shares));
+
+    let automatic = nodes_in("ready");
+    let shares = format!("any {} of {} shares", seal.threshold, seal.shares);
     match seal.shares {
         0 => seal.slot_kind.clone(),
         _ if !nodes_in("with_custodians").is_empty() => format!("an HSM together with {shares}"),
@@ -152,15 +161,16 @@ fn describe_opening(status: &GatheredStatus, seal: &v1::GetSealStatusResponse) -
 fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Failure> {
     let status = status?;
     let first = status.seal_statuses().next().cloned().unwrap_or_default();
-    let (opened_by, next) = (describe_opening(&status, &first), next_node_number(&status));
+    let opened_by = describe_opening(&status, &first);
+    let next = next_node_number(&status);
+
     let member = |node: &v1::NodeStatus| {
-        let (state, votes) = (member_state_label(node).to_owned(), if node.votes { "yes" } else { "no" }.to_owned());
         row_with_state(
             [
                 node.node.to_string(),
-                state,
+                member_state_label(node).to_owned(),
                 node.role.clone(),
-                votes,
+                if node.votes { "yes" } else { "no" }.to_owned(),
                 node.location.clone(),
                 node.address.clone(),
                 version_and_commit(node),
@@ -168,6 +178,7 @@ fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Fail
             1,
         )
     };
+
     let head = ["node", "state", "role", "votes", "location", "address for peers", "release"];
     Ok(html! {
         (table_or_empty_note("Members", &head, status.members().map(member), "No node knows of any members."))

@@ -29,18 +29,24 @@ struct CallerUse {
 }
 
 pub async fn key_use_section(client: &Client, name: &str) -> Result<Markup, Failure> {
-    let (rights, tenant) = (OwnRights::fetch(client).await?, name.split('/').nth(1).unwrap_or_default());
+    let rights = OwnRights::fetch(client).await?;
+    let tenant = name.split('/').nth(1).unwrap_or_default();
     if !rights.may_read_cluster() && !rights.administered_tenants().contains(tenant) {
         return Ok(html! { p { "Only auditors and administrators may see this." } });
     }
+
     let tenant = tenant.parse().ok().filter(|_| !rights.may_read_cluster());
-    let (now, mut callers) = (clock::now(), BTreeMap::<String, CallerUse>::new());
+    let now = clock::now();
     let since = UnixMs(now.0.saturating_sub(PERIOD_MS));
     let search = v1::AuditSearch { since: Some(to_timestamp(since)), key: name.into(), ..Default::default() };
     // Not in the search: nodes of earlier releases refuse names that they do not know.
     let uses = Operation::ALL.iter().filter(|call| call.rpc_path().contains(".Crypto/"));
-    let (uses, mut chart) = (BTreeSet::from_iter(uses.map(|call| call.as_str())), CallChart::new(since, now));
-    let gaps = scan(client, LogQuery { search, tenant, merge_period: Some(chart.step()) }, READ_TIME_MAX, |record| {
+    let uses = BTreeSet::from_iter(uses.map(|call| call.as_str()));
+
+    let mut chart = CallChart::new(since, now);
+    let mut callers = BTreeMap::<String, CallerUse>::new();
+    let query = LogQuery { search, tenant, merge_period: Some(chart.step()) };
+    let gaps = scan(client, query, READ_TIME_MAX, |record| {
         if uses.contains(&*record.operation) {
             chart.add_record(&record);
             let caller = callers.entry(record.caller.clone()).or_default();
@@ -50,6 +56,7 @@ pub async fn key_use_section(client: &Client, name: &str) -> Result<Markup, Fail
         }
     })
     .await?;
+
     let mut callers = Vec::from_iter(callers);
     callers.sort_by_key(|(_, used)| Reverse(used.count.calls));
     let rows = callers.iter().take(CALLERS_SHOWN_MAX).map(|(caller, used)| {

@@ -31,11 +31,14 @@ pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Q
         Ok(caller) if !caller.may_read_cluster() => Vec::from_iter(caller.administered_tenants()),
         _ => list_all_tenants(client).await.unwrap_or_default(),
     };
+
     let usual = settings.default_tenant().map(|tenant| tenant.to_string()).unwrap_or_default();
     let is_chosen = settings.tenant_option().is_some() || tenants.contains(&usual);
     let usual = if is_chosen { &usual } else { tenants.first().unwrap_or(&usual) };
-    let (tenant, part) =
-        (query.non_empty_value("tenant").unwrap_or(usual), query.non_empty_value("part").unwrap_or_default());
+
+    let tenant = query.non_empty_value("tenant").unwrap_or(usual);
+    let part = query.non_empty_value("part").unwrap_or_default();
+
     html! {
         form action="keys" {
             (text_input("tenant", "Tenant", tenant))
@@ -54,6 +57,7 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
     let TenantKeys { mut keys, aliases, unreadable, .. } = TenantKeys::fetch(client, tenant).await?;
     let aliases_text = |key: &v1::Key| aliases.of_key(&key.name).join("\n");
     keys.retain(|key| short(key).contains(part) || aliases_text(key).contains(part) || labels_text(key).contains(part));
+
     let rows = keys.iter().take(ROWS_MAX).map(|key| {
         let next = format_timestamp_seconds(key.next_rotation_time.as_ref());
         let mut row = vec![link("key", &[("name", &key.name)], &short(key)), key_state_badges(key)];
@@ -66,6 +70,7 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
         ]));
         row
     });
+
     let head = ["key", "state", "algorithm", "version", "next rotation", "aliases", "labels"];
     Ok(html! {
         @if let Some(problem) = describe_unreadable(tenant, unreadable, "key") {
@@ -104,30 +109,37 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
         Ok(answer) => (answer.key.unwrap_or_default(), answer.annotations.unwrap_or_default()),
         Err(error) => return section_or_error(None, Err(error.into())),
     };
-    let (name, yes) = (shell_quote(&key.name), |is: bool| if is { "yes" } else { "no" }.to_owned());
+
+    let name = shell_quote(&key.name);
+    let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
     let version = |version: &v1::KeyVersion| {
-        let (state, destroyed) =
-            (version_state_label(version), format_timestamp_seconds(version.destroy_time.as_ref()));
-        let verb = [("enabled", "disable"), ("disabled", "enable"), ("destroy_scheduled", "restore")]
-            .into_iter()
-            .find(|(of, _)| *of == state);
+        let state = version_state_label(version);
+        let verb = match state {
+            "enabled" => Some("disable"),
+            "disabled" => Some("enable"),
+            "destroy_scheduled" => Some("restore"),
+            _ => None,
+        };
+
         let used = last_use_date(version).unwrap_or_else(|| "not recorded".into());
         let texts = [
             format!("{}{}", version.number, if version.number > key.primary_version { " (next)" } else { "" }),
             state.into(),
             format_timestamp_seconds(version.create_time.as_ref()),
             used,
-            destroyed,
+            format_timestamp_seconds(version.destroy_time.as_ref()),
         ];
-        let command = verb.map(|(_, verb)| format!("claviger key {verb} {name} --version {}", version.number));
+        let command = verb.map(|verb| format!("claviger key {verb} {name} --version {}", version.number));
         let mut row = row_with_command(texts, command);
         row[1] = state_badge(state);
         row
     };
+
     let switch = match key.state() {
         v1::KeyState::Enabled => ("Disable it", format!("claviger key disable {name}")),
         _ => ("Enable it", format!("claviger key enable {name}")),
     };
+
     html! {
         p { (key_state_badges(&key)) }
         (definition_list(&[
@@ -155,8 +167,11 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
 
 async fn key_users_section(client: &Client, name: &str) -> Result<Markup, Failure> {
     let tenants = name.split('/').nth(1).map(|tenant| [tenant.to_owned()].into());
+    let rights = OwnRights::fetch(client).await?;
+    let (roles, _) = list_grantees(client, &rights, tenants.as_ref()).await?;
+
     let mut rows = Vec::new();
-    for role in list_grantees(client, &OwnRights::fetch(client).await?, tenants.as_ref()).await?.0 {
+    for role in roles {
         for (resource, uses) in role.grants().into_iter().filter(|(resource, _)| resource_covers(resource, name)) {
             let uses = format_uses(&uses);
             let revoke = format!(
@@ -169,9 +184,11 @@ async fn key_users_section(client: &Client, name: &str) -> Result<Markup, Failur
                 Some("") => "all keys of the tenant: the command takes them all away".to_owned(),
                 Some(prefix) => format!("all keys that begin with {prefix}: the command takes them all away"),
             };
+
             rows.push(row_with_command([role.grantee.clone(), uses, reach], revoke));
         }
     }
+
     Ok(html! {
         (table_or_empty_note("Rights to this key", &["identity", "rights", "granted for", "to take them away"], rows, "No identity has a right to it."))
         (command_list(&[("Give a right", format!("claviger role grant URI {}", shell_quote(&format!("{name}=encrypt,decrypt"))))]))

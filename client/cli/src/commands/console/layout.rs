@@ -18,7 +18,7 @@ const PAGES: [(&str, &str); 6] = [
     ("report", "Report"),
 ];
 
-pub fn wrap_in_page_frame(name: &str, title: &str, (cluster, identity): (&str, &str), body: &Markup) -> String {
+pub fn wrap_in_page_frame(name: &str, title: &str, cluster: &str, identity: &str, body: &Markup) -> String {
     let current = if name == "key" { "keys" } else { name };
     let page = html! {
         header { div {

@@ -48,19 +48,21 @@ impl Login {
 
     pub fn authenticate_request<'a>(&self, request: &'a Request<()>) -> LoginDecision<'a> {
         let header = |name| request.headers().get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+
         // Against DNS rebinding. The port may differ behind `ssh -L`.
-        if !header(HOST).next().is_some_and(|host| matches!(host.split(':').next(), Some("127.0.0.1" | "localhost"))) {
+        let host_name = header(HOST).next().and_then(|host| host.split(':').next());
+        if !matches!(host_name, Some("127.0.0.1" | "localhost")) {
             return LoginDecision::Refused;
         }
+
         let path = request.uri().path();
-        if path
-            .strip_prefix("/login/")
-            .is_some_and(|token| constant_time_eq(token.as_bytes(), self.token.borrow().as_bytes()))
-        {
+        let is_current = |token: &str| constant_time_eq(token.as_bytes(), self.token.borrow().as_bytes());
+        if path.strip_prefix("/login/").is_some_and(is_current) {
             self.token.replace(random_token());
             let cookie = format!("claviger={}; Path={}; HttpOnly; SameSite=Strict", self.cookie, self.folder);
             return LoginDecision::LoggedIn { cookie, home: self.folder.clone() };
         }
+
         let mut cookies =
             header(COOKIE).flat_map(|all| all.split(';')).filter_map(|one| one.trim().strip_prefix("claviger="));
         let is_ours = cookies.any(|cookie| constant_time_eq(cookie.as_bytes(), self.cookie.as_bytes()));
