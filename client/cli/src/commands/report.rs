@@ -74,7 +74,10 @@ pub struct EvidenceReport {
 }
 
 pub async fn run(args: &ReportArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
-    args.html.as_deref().map_or(Ok(()), |path| files::refuse_existing(&[path], args.force))?;
+    if let Some(path) = &args.html {
+        files::refuse_existing(&[path.as_path()], args.force)?;
+    }
+
     let (evidence, complete) =
         EvidenceReport::gather(&settings.new_client()?, &args.since, ReadProgress::on_terminal()).await?;
     let mut text = evidence.to_text();
@@ -83,6 +86,7 @@ pub async fn run(args: &ReportArgs, settings: &CliSettings, out: &Printer) -> Re
         files::write_atomically(path, page::render_document(&evidence).as_bytes(), ReadableBy::Owner)?;
         text += &format!("\nwritten to {}", path.display());
     }
+
     out.print(&CommandReport::new(evidence.to_json(), text))?;
     complete.map(|()| CommandReport::silent())
 }
@@ -104,6 +108,7 @@ impl EvidenceReport {
         if since >= created {
             return Err(Failure::new(format!("--since must be in the past; it is {created} now")));
         }
+
         let facts = ClusterFacts::gather(client, since, created, progress).await?;
         let areas = vec![
             ("Access", access::evidence_lines(&facts).into_iter().chain(credentials::evidence_lines(&facts)).collect()),
@@ -113,12 +118,18 @@ impl EvidenceReport {
             ("Continuity", continuity::evidence_lines(&facts)),
             ("Your organisation", organisation::evidence_lines()),
         ];
-        let (cluster, lineage) = (facts.seal.cluster, hex::encode(facts.seal.lineage));
-        let (made_by, complete) = (client.identity().to_owned(), facts.gaps.check_complete());
-        Ok((
-            EvidenceReport { cluster, lineage, made_by, since, created, incomplete: facts.gaps.missing, areas },
-            complete,
-        ))
+
+        let complete = facts.gaps.check_complete();
+        let report = EvidenceReport {
+            cluster: facts.seal.cluster,
+            lineage: hex::encode(facts.seal.lineage),
+            made_by: client.identity().to_owned(),
+            since,
+            created,
+            incomplete: facts.gaps.missing,
+            areas,
+        };
+        Ok((report, complete))
     }
 
     fn evidence_lines(&self) -> impl Iterator<Item = &EvidenceLine> {

@@ -1,6 +1,6 @@
 //! Evidence of who may do what, and of how administrators prove who they are.
 
-use super::evidence_line::EvidenceLine;
+use super::evidence_line::{Controls, EvidenceLine};
 use super::facts::ClusterFacts;
 use crate::commands::security_key::administrators_without_key;
 use crate::display::{
@@ -28,6 +28,7 @@ fn roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let mut each: Vec<String> =
         ROLES.iter().map(|(kind, word)| count(&|role| role.has_role(*kind), &word.replace('_', " "))).collect();
     each.insert(1, count(&GranteeRights::is_tenant_administrator, "tenant administrator"));
+
     let finding = format!(
         "The roles have {}. The key users include {} and {}. No administrator of the cluster can use a key under their own name; a tenant \
          administrator can give that right to any program.",
@@ -35,7 +36,14 @@ fn roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
         count(&GranteeRights::is_workload, "workload"),
         count(&GranteeRights::is_pattern, "pattern")
     );
-    let controls = ["7.2.1 7.2.2 7.2.5", "A.5.15 A.5.18 A.8.2", "CC6.1 CC6.2 CC6.3", "164.308(a)(4) 164.312(a)(1)", ""];
+
+    let controls = Controls {
+        pci_dss: "7.2.1 7.2.2 7.2.5",
+        iso_27001: "A.5.15 A.5.18 A.8.2",
+        soc_2: "CC6.1 CC6.2 CC6.3",
+        hipaa: "164.308(a)(4) 164.312(a)(1)",
+        ..Controls::NONE
+    };
     EvidenceLine::new("roles", "Every right comes from a role", controls)
         .with_status_and_finding(true, finding)
         .with_command("claviger role list")
@@ -43,7 +51,8 @@ fn roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
 }
 
 fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let (mut rows, mut prefixes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut prefixes = 0;
     for role in &facts.roles {
         for (resource, uses) in role.grants() {
             // `administer` is always for a whole tenant, and uses no key.
@@ -55,6 +64,7 @@ fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
             prefixes += usize::from(resource.ends_with('*') && !resource.ends_with("/*"));
         }
     }
+
     let mut finding = match rows.len() {
         0 => "No right covers all keys of a tenant.".to_owned(),
         count => {
@@ -65,10 +75,15 @@ fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
         finding +=
             &format!(" There {} to keys by a prefix of their names.", pluralize_with_is_or_are(prefixes, "grant"));
     }
-    EvidenceLine::new("named_keys", "Programs may use only keys that are named", ["7.2.5", "A.8.3", "CC6.3", "", ""])
-        .with_status_and_finding(rows.is_empty(), finding)
-        .with_command("claviger role list")
-        .with_details_table(&["identity", "keys", "rights"], rows)
+
+    EvidenceLine::new(
+        "named_keys",
+        "Programs may use only keys that are named",
+        Controls { pci_dss: "7.2.5", iso_27001: "A.8.3", soc_2: "CC6.3", ..Controls::NONE },
+    )
+    .with_status_and_finding(rows.is_empty(), finding)
+    .with_command("claviger role list")
+    .with_details_table(&["identity", "keys", "rights"], rows)
 }
 
 fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -77,6 +92,7 @@ fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let is_young = facts.transcripts.signed_genesis.genesis.initialized_at >= facts.start_of_log_coverage();
     let is_idle = |role: &&GranteeRights| !is_young && !is_custodian(role) && !facts.activity.is_active(&role.grantee);
     let idle: Vec<&GranteeRights> = facts.roles.iter().filter(is_idle).collect();
+
     let finding = match idle.len() {
         0 => {
             "Every identity has made a call in the period, or got its rights in it. Custodians are left out.".to_owned()
@@ -86,12 +102,13 @@ fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
             pluralize_with_is_or_are(count, "role")
         ),
     };
+
     let example = idle.iter().find(|role| !role.is_pattern());
     let caller = example.map_or(String::new(), |role| format!("--caller {} ", shell_quote(&role.grantee)));
     let line = EvidenceLine::new(
         "unused_roles",
         "No role is unused",
-        ["7.2.4 7.2.5.1 8.2.6", "A.5.18", "CC6.2 CC6.3", "", ""],
+        Controls { pci_dss: "7.2.4 7.2.5.1 8.2.6", iso_27001: "A.5.18", soc_2: "CC6.2 CC6.3", ..Controls::NONE },
     )
     .with_status_and_finding(idle.is_empty(), finding)
     .with_command(facts.audit_search_command_text(&format!("{caller}--output csv")))
@@ -111,25 +128,28 @@ fn rights_changes_evidence(facts: &ClusterFacts) -> EvidenceLine {
         ]
     };
     let all = &facts.activity.rights;
+
+    let key_changes =
+        AuditCategory::SecurityKeyChange.operations().map(|call| format!("--operation {}", call.as_str()));
+    let key_changes = key_changes.collect::<Vec<_>>().join(" ");
+
     let line = EvidenceLine::new(
         "rights_changes",
         "Changes of rights are logged",
-        ["10.2.1.2 10.2.1.5", "A.5.18 A.8.15", "CC6.2", "164.312(b)", ""],
+        Controls {
+            pci_dss: "10.2.1.2 10.2.1.5",
+            iso_27001: "A.5.18 A.8.15",
+            soc_2: "CC6.2",
+            hipaa: "164.312(b)",
+            ..Controls::NONE
+        },
     )
     .with_status_and_finding(
         true,
         format!("The logs hold {} of rights, credentials and security keys.", pluralize(all.len(), "change")),
     )
     .with_command(facts.audit_search_command_text("--rights"))
-    .with_command(
-        facts.audit_search_command_text(
-            &AuditCategory::SecurityKeyChange
-                .operations()
-                .map(|call| format!("--operation {}", call.as_str()))
-                .collect::<Vec<_>>()
-                .join(" "),
-        ),
-    )
+    .with_command(facts.audit_search_command_text(&key_changes))
     .with_details_table(&["time", "call", "by", "about", "change"], all.iter().rev().map(row));
     facts.add_log_coverage_to_line(line)
 }
@@ -137,6 +157,7 @@ fn rights_changes_evidence(facts: &ClusterFacts) -> EvidenceLine {
 fn second_factor_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let v1::ListSecurityKeysResponse { keys, required_time, .. } = &facts.security_keys;
     let without = administrators_without_key(&facts.roles, keys);
+
     let mut finding = match required_time {
         Some(_) => "Dangerous calls need a certificate, and the PIN and a touch of a FIDO2 key. Reading, creating and rotating keys, \
                     and stopping things need only the certificate."
@@ -147,14 +168,16 @@ fn second_factor_evidence(facts: &ClusterFacts) -> EvidenceLine {
         finding +=
             &format!(" There {} without a security key.", pluralize_with_is_or_are(without.len(), "administrator"));
     }
+
     let row = |key: &v1::SecurityKey| {
         vec![key.identity.clone(), key.fingerprint.clone(), format_timestamp_seconds(key.add_time.as_ref())]
     };
     let none = without.iter().map(|who| vec![(*who).to_owned(), "none".to_owned(), String::new()]);
+
     EvidenceLine::new(
         "second_factor",
         "Administrators need a second factor for dangerous calls",
-        ["8.4.1 8.5.1", "A.8.5", "CC6.1", "164.312(d)", ""],
+        Controls { pci_dss: "8.4.1 8.5.1", iso_27001: "A.8.5", soc_2: "CC6.1", hipaa: "164.312(d)", ..Controls::NONE },
     )
     .with_status_and_finding(required_time.is_some(), finding)
     .with_since(required_time.map(|since| to_unix_ms(Some(&since))))

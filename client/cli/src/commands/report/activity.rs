@@ -17,9 +17,15 @@ pub struct AuditActivity {
     pub changed_grantees: BTreeSet<String>,
     /// The changes of rights that succeeded. A call that changes several has a record for each.
     pub rights: Vec<v1::AuditPage>,
-    /// By caller and outcome: how many calls, and when the last one was.
-    pub refusals: BTreeMap<(String, String), (u64, UnixMs)>,
+    /// By caller and outcome.
+    pub refusals: BTreeMap<(String, String), RefusalCount>,
     pub backups: BackupHistory,
+}
+
+#[derive(Default)]
+pub struct RefusalCount {
+    pub calls: u64,
+    pub last_time: UnixMs,
 }
 
 impl AuditActivity {
@@ -32,12 +38,14 @@ impl AuditActivity {
 
     pub fn add_record(&mut self, record: &v1::AuditPage) {
         if is_refusal_outcome(&record.outcome) {
-            let (count, last) = self.refusals.entry((record.caller.clone(), record.outcome.clone())).or_default();
-            (*count, *last) = (*count + record.count, to_unix_ms(record.time.as_ref()));
+            let count = self.refusals.entry((record.caller.clone(), record.outcome.clone())).or_default();
+            count.calls += record.count;
+            count.last_time = to_unix_ms(record.time.as_ref());
         }
         if record.outcome != "ok" {
             return;
         }
+
         if !self.callers.contains(&record.caller) {
             self.callers.insert(record.caller.clone());
         }

@@ -1,6 +1,6 @@
 //! Evidence that the keys survive the loss of a node, and of the cluster.
 
-use super::evidence_line::EvidenceLine;
+use super::evidence_line::{Controls, EvidenceLine};
 use super::facts::ClusterFacts;
 use crate::commands::checks::nodes::ReplicaCounts;
 use crate::commands::members::table::member_state_label;
@@ -21,6 +21,7 @@ fn replicas_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "Voters that take part: {working} of {voters}. Nodes that are open: {open} of {}.{stuck_note}",
         facts.members.len()
     );
+
     let row = |node: &v1::NodeStatus| {
         let votes = if node.votes { "yes" } else { "no" };
         vec![
@@ -31,22 +32,36 @@ fn replicas_evidence(facts: &ClusterFacts) -> EvidenceLine {
             node.version.clone(),
         ]
     };
-    EvidenceLine::new("replicas", "The cluster can lose a node", ["", "A.8.14", "A1.2", "", "32(1)(b)"])
-        .with_status_and_finding(counts.can_lose_a_node(), finding)
-        .with_command("claviger operator status")
-        .with_details_table(&["node", "votes", "state", "location", "release"], facts.members.iter().map(row))
+
+    EvidenceLine::new(
+        "replicas",
+        "The cluster can lose a node",
+        Controls { iso_27001: "A.8.14", soc_2: "A1.2", gdpr: "32(1)(b)", ..Controls::NONE },
+    )
+    .with_status_and_finding(counts.can_lose_a_node(), finding)
+    .with_command("claviger operator status")
+    .with_details_table(&["node", "votes", "state", "location", "release"], facts.members.iter().map(row))
 }
 
 fn snapshot_evidence(facts: &ClusterFacts) -> EvidenceLine {
+    let operations = if can_confirm_snapshots(&facts.members) {
+        "--operation SaveSnapshot --operation ConfirmSnapshot"
+    } else {
+        "--operation SaveSnapshot"
+    };
     let line = EvidenceLine::new(
         "snapshots",
         "A snapshot was saved within a week",
-        ["", "A.8.13", "A1.2", "164.308(a)(7)(ii)(A)", "32(1)(c)"],
+        Controls {
+            iso_27001: "A.8.13",
+            soc_2: "A1.2",
+            hipaa: "164.308(a)(7)(ii)(A)",
+            gdpr: "32(1)(c)",
+            ..Controls::NONE
+        },
     )
-    .with_command(facts.audit_search_command_text(match can_confirm_snapshots(&facts.members) {
-        true => "--operation SaveSnapshot --operation ConfirmSnapshot",
-        false => "--operation SaveSnapshot",
-    }));
+    .with_command(facts.audit_search_command_text(operations));
+
     let time_text = |record: &v1::AuditPage| format_timestamp_seconds(record.time.as_ref());
     let backups = &facts.activity.backups;
     let mut sentences = Vec::new();
@@ -64,6 +79,7 @@ fn snapshot_evidence(facts: &ClusterFacts) -> EvidenceLine {
     if sentences.is_empty() {
         sentences.push("No snapshot was saved in the period.".into());
     }
+
     let is_recent = backups.has_backup_within(7 * DAY_MS, facts.now);
     facts.add_log_coverage_to_line(line.with_status_and_finding(is_recent, sentences.join(" ")))
 }

@@ -1,6 +1,6 @@
 //! Evidence that no single person holds the root key, or makes a dangerous call alone.
 
-use super::evidence_line::{EvidenceLine, EvidenceStatus};
+use super::evidence_line::{Controls, EvidenceLine, EvidenceStatus};
 use super::facts::ClusterFacts;
 use crate::commands::checks::custody::{WITHOUT_CUSTODIANS, is_in_policy, is_share_proven};
 use crate::commands::custody::transcripts::{describe_action, join_names};
@@ -22,6 +22,7 @@ pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
 fn split_root_key_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let count = |kind: &str| facts.slots.iter().filter(|slot| slot.kind == kind).count();
     let together = facts.slots.iter().any(|slot| slot.together);
+
     let mut hsm = match count("hsm") {
         _ if together => " They also need a node's HSM.".to_owned(),
         0 => String::new(),
@@ -37,10 +38,11 @@ fn split_root_key_evidence(facts: &ClusterFacts) -> EvidenceLine {
             if together { "" } else { ", and opens its node without custodians" }
         );
     }
+
     let line = EvidenceLine::new(
         "split_root_key",
         "No single person holds the root key",
-        ["3.6.1.2 3.6.1.3 3.7.6", "A.5.3 A.8.24", "CC6.1", "", ""],
+        Controls { pci_dss: "3.6.1.2 3.6.1.3 3.7.6", iso_27001: "A.5.3 A.8.24", soc_2: "CC6.1", ..Controls::NONE },
     )
     .with_command("claviger operator status")
     .with_command("claviger operator slot list");
@@ -51,6 +53,7 @@ fn split_root_key_evidence(facts: &ClusterFacts) -> EvidenceLine {
             format!("Any {} of {shares} custodians open the cluster with their shares.{hsm}", facts.seal.threshold),
         ),
     };
+
     // One person may be able to run the program.
     if count("program") > 0 && !together { EvidenceLine { status: EvidenceStatus::NotFromHere, ..line } } else { line }
 }
@@ -59,28 +62,33 @@ fn custodian_duties_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let line = EvidenceLine::new(
         "custodian_duties",
         "Custodians have signed their duties and ceremonies",
-        ["3.7.8", "A.5.2", "", "", ""],
+        Controls { pci_dss: "3.7.8", iso_27001: "A.5.2", ..Controls::NONE },
     )
     .with_command("claviger operator transcript show");
     if facts.shares.is_empty() {
         return line.with_status_and_finding(false, WITHOUT_CUSTODIANS);
     }
-    let (transcripts, lineage) = (&facts.transcripts, compute_lineage(&facts.transcripts.signed_genesis.genesis));
+
+    let transcripts = &facts.transcripts;
+    let lineage = compute_lineage(&facts.transcripts.signed_genesis.genesis);
     let Some(verified) =
         transcripts.verify_and_list_custodian_actions(&lineage).ok().filter(|_| lineage.0[..] == facts.seal.lineage)
     else {
         return line.with_status_and_finding(false, "The node's transcripts do not verify, or are of another cluster.");
     };
+
     let unsigned = transcripts.custodians_without_signed_duties();
     let openings = verified.actions.iter().filter(|done| matches!(done.action, CustodianAction::Opened { .. })).count();
-    let mut finding = match unsigned.is_empty() {
-        true => "Every custodian has signed their duties.".to_owned(),
-        false => format!("These custodians have not signed their duties: {}.", join_names(&unsigned)),
+    let mut finding = if unsigned.is_empty() {
+        "Every custodian has signed their duties.".to_owned()
+    } else {
+        format!("These custodians have not signed their duties: {}.", join_names(&unsigned))
     };
     finding += &format!(" The signatures of {} were verified.", pluralize(openings, "opening"));
     if !verified.unproven.is_empty() {
         finding += &format!(" Those of {} are not valid.", pluralize(verified.unproven.len(), "opening"));
     }
+
     let in_office = verified.actions.iter().rfind(|done| matches!(done.action, CustodianAction::AcceptedDuties(_)));
     let row = |done: &ProvenAction| {
         vec![format_time_to_the_second(done.time), describe_action(&done.action), join_names(&done.by)]
@@ -94,11 +102,12 @@ fn shares_verified_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let line = EvidenceLine::new(
         "shares_verified",
         "Each custodian has proven their share within a year",
-        ["", "A.8.24", "", "", "32(1)(d)"],
+        Controls { iso_27001: "A.8.24", gdpr: "32(1)(d)", ..Controls::NONE },
     );
     if facts.shares.is_empty() {
         return line.with_status_and_finding(false, WITHOUT_CUSTODIANS).with_command("claviger operator status");
     }
+
     let others: Vec<String> = facts
         .shares
         .iter()
@@ -111,6 +120,7 @@ fn shares_verified_evidence(facts: &ClusterFacts) -> EvidenceLine {
     if !others.is_empty() {
         finding += &format!(" These have not, or have lost their role: {}.", join_short_names(&others));
     }
+
     let row = |share: &v1::Share| {
         let proven = share.proven_time.map_or("never".to_owned(), |time| format_timestamp_seconds(Some(&time)));
         vec![share.holder.clone(), share.index.to_string(), proven]
@@ -121,7 +131,8 @@ fn shares_verified_evidence(facts: &ClusterFacts) -> EvidenceLine {
 }
 
 fn approvals_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let (approvals, policy) = (&facts.approvals, facts.approvals.policy());
+    let approvals = &facts.approvals;
+    let policy = facts.approvals.policy();
     let done: Vec<_> = approvals
         .calls
         .iter()
@@ -129,14 +140,17 @@ fn approvals_evidence(facts: &ClusterFacts) -> EvidenceLine {
         .map(|call| (call, approvals.verified_approvers(call)))
         .collect();
     let unverified = done.iter().filter(|(call, good)| good.len() < call.approvals.len()).count();
-    let mut finding = match policy.operations.is_empty() {
-        true => "The approval policy lists no calls.".to_owned(),
-        false => format!(
+
+    let mut finding = if policy.operations.is_empty() {
+        "The approval policy lists no calls.".to_owned()
+    } else {
+        format!(
             "The policy asks for {} of each call of {}.",
             pluralize(policy.approvals as usize, "approval"),
             join_short_names(&policy.operations)
-        ),
+        )
     };
+
     let unlisted =
         [Operation::SetRole, Operation::DestroyKeyVersion].into_iter().filter(|call| !is_in_policy(&policy, *call));
     let unlisted: Vec<String> = unlisted.map(|call| call.as_str().to_owned()).collect();
@@ -147,20 +161,22 @@ fn approvals_evidence(facts: &ClusterFacts) -> EvidenceLine {
     if unverified > 0 {
         finding += &format!(" The signatures of {} cannot be verified.", pluralize(unverified, "call"));
     }
+
     let rows = done.iter().map(|(call, good)| {
-        let (pending, by) = (&call.pending, call.pending.requester.to_string());
+        let pending = &call.pending;
         vec![
             format_timestamp_seconds(call.done_time.as_ref()),
             pending.operation.as_str().to_owned(),
-            by,
+            pending.requester.to_string(),
             join_short_names(good),
             pending.approval_id().to_string(),
         ]
     });
+
     EvidenceLine::new(
         "dual_control",
         "Custodians must approve new rights and the destruction of keys",
-        ["", "A.5.3", "CC6.3", "", ""],
+        Controls { iso_27001: "A.5.3", soc_2: "CC6.3", ..Controls::NONE },
     )
     .with_status_and_finding(unlisted.is_empty() && unverified == 0, finding)
     .with_command("claviger approval list")

@@ -13,7 +13,23 @@ pub const STANDARDS: [(&str, &str); 5] = [
 ];
 
 /// For each of [`STANDARDS`], numbers that are separated by spaces.
-pub type Controls = [&'static str; 5];
+#[derive(Clone, Copy)]
+pub struct Controls {
+    pub pci_dss: &'static str,
+    pub iso_27001: &'static str,
+    pub soc_2: &'static str,
+    pub hipaa: &'static str,
+    pub gdpr: &'static str,
+}
+
+impl Controls {
+    pub const NONE: Controls = Controls { pci_dss: "", iso_27001: "", soc_2: "", hipaa: "", gdpr: "" };
+
+    /// In the order of [`STANDARDS`].
+    pub fn to_array(self) -> [&'static str; STANDARDS.len()] {
+        [self.pci_dss, self.iso_27001, self.soc_2, self.hipaa, self.gdpr]
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvidenceStatus {
@@ -53,17 +69,16 @@ pub struct EvidenceLine {
 
 impl EvidenceLine {
     pub fn new(id: &'static str, title: &'static str, controls: Controls) -> EvidenceLine {
-        let (finding, commands, rows) = (String::new(), Vec::new(), Vec::new());
         EvidenceLine {
             id,
             title,
             controls,
             status: EvidenceStatus::NotFromHere,
-            finding,
+            finding: String::new(),
             since: None,
-            commands,
+            commands: Vec::new(),
             columns: &[],
-            rows,
+            rows: Vec::new(),
         }
     }
 
@@ -94,10 +109,12 @@ impl EvidenceLine {
 
     pub fn to_json(&self, area: &str) -> Value {
         let numbers = |((id, _), numbers): (&(&str, _), &str)| (id.to_string(), numbers.split_whitespace().collect());
-        let controls: Map<_, _> = STANDARDS.iter().zip(self.controls).map(numbers).collect();
+        let controls: Map<_, _> = STANDARDS.iter().zip(self.controls.to_array()).map(numbers).collect();
+
         let cell = |(name, text): (&&str, &String)| (name.replace(' ', "_"), json!(text));
         let details: Vec<Map<_, _>> =
             self.rows.iter().map(|row| self.columns.iter().zip(row).map(cell).collect()).collect();
+
         json!({
             "id": self.id, "area": area, "title": self.title, "status": self.status.label().replace(' ', "_"),
             "finding": self.finding, "since": self.since.map(|since| since.to_string()), "commands": self.commands,

@@ -80,13 +80,17 @@ impl ClusterFacts {
         let issuers = credential::issuer::fetch_all_if_supported(client, &caller).await?;
         let credentials = if issuers.is_some() { credential::fetch_all(client).await?.0 } else { Vec::new() };
         let denied = if credentials.is_empty() { Vec::new() } else { fetch_denied_certificates(client).await?.0 };
+
         let seal = client.seal_status().await?;
-        let (security_keys, slots) = (client.security_keys().await?, client.slots().await?.slots);
+        let security_keys = client.security_keys().await?;
+        let slots = client.slots().await?.slots;
         let shares = if seal.shares == 0 { Vec::new() } else { client.shares().await?.shares };
-        let (approvals, transcripts) =
-            (ApprovalRequestList::fetch(client).await?, transcripts::fetch_unverified(client).await?);
+        let approvals = ApprovalRequestList::fetch(client).await?;
+        let transcripts = transcripts::fetch_unverified(client).await?;
+
         let key_policy = client.backup_status().await?.and_then(|status| status.key_policy).unwrap_or_default();
         let key_rules = key_rules::from_proto(key_policy.rules.as_ref());
+
         let mut tenants = Vec::new();
         for tenant in list_all_tenants(client).await? {
             let mut keys = TenantKeys::fetch(client, &tenant).await?;
@@ -106,13 +110,16 @@ impl ClusterFacts {
                 rule_change_times: own.rule_change_times,
             });
         }
+
         // After the lists, because a node counts an unreadable record when it skips it.
         let mut members = client.newest_cluster_status().await?.nodes;
         members.retain(|node| node.wanted() != v1::MemberRole::Retired);
+
         let whole = MergedLogs::open(client, LogQuery::default(), ReadProgress::hidden()).await?;
         let mut oldest = whole.first_record_of_each_node();
         oldest.sort_by_key(|record| record.node);
         let (activity, history, gaps) = read_audit_logs(client, since, now, progress).await?;
+
         Ok(ClusterFacts {
             since,
             now,
@@ -171,20 +178,25 @@ async fn read_audit_logs(
     now: UnixMs,
     progress: ReadProgress,
 ) -> Result<(AuditActivity, UsageHistory, SearchGaps), Failure> {
-    let (mut activity, mut history) = (AuditActivity::default(), UsageHistory::default());
+    let mut activity = AuditActivity::default();
+    let mut history = UsageHistory::default();
     let query = |since, until| {
-        let [since, until] = [since, until].map(|time| Some(to_timestamp(time)));
+        let since = Some(to_timestamp(since));
+        let until = Some(to_timestamp(until));
         LogQuery::from(v1::AuditSearch { since, until, ..Default::default() }).merged_within(Duration::from_hours(1))
     };
+
     // Two searches, so that no merged record spans the start of the period.
     let mut logs = MergedLogs::open(client, query(history_start(since), since), progress).await?;
     while let Some(record) = logs.next_record().await {
         history.add_merged_record(&record);
     }
+
     logs.start_next_search(query(since, now.plus_ms(1)));
     while let Some(record) = logs.next_record().await {
         history.add_merged_record(&record);
         activity.add_record(&record);
     }
+
     Ok((activity, history, logs.find_gaps().await))
 }

@@ -1,6 +1,6 @@
 //! Evidence of the key policy: which rules are set, and which keys break them.
 
-use super::evidence_line::EvidenceLine;
+use super::evidence_line::{Controls, EvidenceLine};
 use super::facts::{ClusterFacts, TenantInventory};
 use crate::commands::checks::key_policy::{RuleViolation, find_key_violations, find_object_violations};
 use crate::display::{format_timestamp_seconds, pluralize, pluralize_with_is_or_are};
@@ -74,10 +74,14 @@ fn policy_evidence(facts: &ClusterFacts) -> EvidenceLine {
     }
 
     let covers_all = has_rules(facts) && facts.tenants.iter().all(|tenant| tenant.rules != KeyRules::default());
-    EvidenceLine::new("key_policy", "A key policy is enforced", ["3.7.1 3.7.4", "A.8.24", "CC6.1", "", ""])
-        .with_status_and_finding(covers_all, finding)
-        .with_details_table(&["scope", "rule", "value", "since"], rows)
-        .with_command("claviger key policy")
+    EvidenceLine::new(
+        "key_policy",
+        "A key policy is enforced",
+        Controls { pci_dss: "3.7.1 3.7.4", iso_27001: "A.8.24", soc_2: "CC6.1", ..Controls::NONE },
+    )
+    .with_status_and_finding(covers_all, finding)
+    .with_details_table(&["scope", "rule", "value", "since"], rows)
+    .with_command("claviger key policy")
 }
 
 fn exemption_evidence(facts: &ClusterFacts) -> Option<EvidenceLine> {
@@ -98,7 +102,7 @@ fn exemption_evidence(facts: &ClusterFacts) -> Option<EvidenceLine> {
     let line = EvidenceLine::new(
         "rotation_exemptions",
         "Each exemption from rotation has a reason",
-        ["3.7.4", "A.8.24", "CC6.1", "", ""],
+        Controls { pci_dss: "3.7.4", iso_27001: "A.8.24", soc_2: "CC6.1", ..Controls::NONE },
     );
     Some(
         EvidenceLine { finding, ..line }
@@ -132,8 +136,12 @@ fn violation_evidence(facts: &ClusterFacts) -> EvidenceLine {
         finding += " The cluster does not record which KMIP objects were registered before forbid_import was set.";
     }
 
-    EvidenceLine::new("key_policy_violations", "No key breaks a rule", ["3.7.1 3.7.4", "A.8.24", "CC6.1", "", ""])
-        .with_status_and_finding(rows.is_empty(), finding)
-        .with_details_table(&["key", "rule", "problem", "fix"], rows)
-        .with_command("claviger doctor")
+    EvidenceLine::new(
+        "key_policy_violations",
+        "No key breaks a rule",
+        Controls { pci_dss: "3.7.1 3.7.4", iso_27001: "A.8.24", soc_2: "CC6.1", ..Controls::NONE },
+    )
+    .with_status_and_finding(rows.is_empty(), finding)
+    .with_details_table(&["key", "rule", "problem", "fix"], rows)
+    .with_command("claviger doctor")
 }

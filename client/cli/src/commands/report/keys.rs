@@ -1,6 +1,6 @@
 //! Evidence of which keys and KMIP objects there are, how old they are, and which are retired.
 
-use super::evidence_line::{EvidenceLine, EvidenceStatus};
+use super::evidence_line::{Controls, EvidenceLine, EvidenceStatus};
 use super::facts::{ClusterFacts, TenantInventory};
 use super::key_policy;
 use crate::commands::checks::key_policy::is_rotated_by_rule;
@@ -86,7 +86,7 @@ fn objects_evidence(tenants: &[TenantInventory], now: UnixMs) -> Option<Evidence
     let line = EvidenceLine::new(
         "object_inventory",
         "All KMIP objects are listed, with their ages",
-        ["3.6.1 3.7.4", "A.5.9 A.8.24", "CC6.1", "", ""],
+        Controls { pci_dss: "3.6.1 3.7.4", iso_27001: "A.5.9 A.8.24", soc_2: "CC6.1", ..Controls::NONE },
     )
     .with_status_and_finding(true, finding)
     .with_details_table(&["object", "names", "kind", "state", "age in days"], rows);
@@ -122,31 +122,50 @@ fn hsm_evidence(keys: &[&v1::Key], members: &[v1::NodeStatus]) -> Vec<EvidenceLi
     let present = EvidenceLine::new(
         "hsm_keys",
         "Every open node finds the keys in its HSM",
-        ["3.6.1", "A.8.24", "CC6.1", "", ""],
+        Controls { pci_dss: "3.6.1", iso_27001: "A.8.24", soc_2: "CC6.1", ..Controls::NONE },
     )
     .with_status_and_finding(complete == open.len(), finding)
     .with_details_table(&["node", "missing versions"], open.iter().map(row))
     .with_command("claviger operator status");
-    let backup = EvidenceLine::new("hsm_backup", "The keys in the HSM are backed up", ["", "A.8.13", "A1.2", "", ""]);
+
+    let backup = EvidenceLine::new(
+        "hsm_backup",
+        "The keys in the HSM are backed up",
+        Controls { iso_27001: "A.8.13", soc_2: "A1.2", ..Controls::NONE },
+    );
     let finding =
         "Snapshots do not hold these keys. Show the records of the HSM's own backups, and of a test restore.".into();
     vec![present, EvidenceLine { finding, ..backup }]
 }
 
+#[derive(Default)]
+struct KeyCount {
+    all: usize,
+    exportable: usize,
+}
+
 fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let mut kinds = BTreeMap::<_, (usize, usize)>::new();
+    let mut kinds = BTreeMap::<_, KeyCount>::new();
     for tenant in &facts.tenants {
         for key in &tenant.keys.keys {
-            let (count, exportable) = kinds.entry((&tenant.name, algorithm_and_protection(key))).or_default();
-            (*count, *exportable) = (*count + 1, *exportable + usize::from(key.exportable));
+            let count = kinds.entry((&tenant.name, algorithm_and_protection(key))).or_default();
+            count.all += 1;
+            count.exportable += usize::from(key.exportable);
         }
     }
-    let rows = kinds.into_iter().map(|((tenant, algorithm), (count, exportable))| {
-        vec![tenant.clone(), algorithm, count.to_string(), exportable.to_string()]
+    let rows = kinds.into_iter().map(|((tenant, algorithm), count)| {
+        vec![tenant.clone(), algorithm, count.all.to_string(), count.exportable.to_string()]
     });
-    let (keys, tenants) =
-        (pluralize_with_is_or_are(facts.keys().count(), "key"), pluralize(facts.tenants.len(), "tenant"));
-    let controls = ["3.6.1 3.7.3 12.3.3", "A.5.9 A.8.24", "CC6.1", "164.312(a)(2)(iv)", "32(1)(a)"];
+
+    let keys = pluralize_with_is_or_are(facts.keys().count(), "key");
+    let tenants = pluralize(facts.tenants.len(), "tenant");
+    let controls = Controls {
+        pci_dss: "3.6.1 3.7.3 12.3.3",
+        iso_27001: "A.5.9 A.8.24",
+        soc_2: "CC6.1",
+        hipaa: "164.312(a)(2)(iv)",
+        gdpr: "32(1)(a)",
+    };
     let except = if facts.keys().any(is_in_hsm) { ", except for the keys in an HSM" } else { "" };
     // Nodes report their clock from the same release on.
     let has_older_node = facts.members.iter().any(|node| node.reachable && node.clock_time.is_none());
@@ -228,8 +247,11 @@ fn rotation_evidence(tenants: &[TenantInventory], now: UnixMs) -> EvidenceLine {
         ]
     });
 
-    let line =
-        EvidenceLine::new("key_rotation", "No key is overdue for rotation", ["3.7.4", "A.8.24", "CC6.1", "", ""]);
+    let line = EvidenceLine::new(
+        "key_rotation",
+        "No key is overdue for rotation",
+        Controls { pci_dss: "3.7.4", iso_27001: "A.8.24", soc_2: "CC6.1", ..Controls::NONE },
+    );
     EvidenceLine { status, finding, ..line }.with_details_table(
         &["key", "aliases", "newest version", "age in days", "schedule", "overdue"],
         object_rows.chain(key_rows),
@@ -237,7 +259,8 @@ fn rotation_evidence(tenants: &[TenantInventory], now: UnixMs) -> EvidenceLine {
 }
 
 fn retired_keys_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let (mut rows, mut keys) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut keys = 0;
     for (key, aliases) in keys_with_aliases(&facts.tenants) {
         if key.state() != v1::KeyState::Enabled {
             keys += 1;
@@ -249,25 +272,30 @@ fn retired_keys_evidence(facts: &ClusterFacts) -> EvidenceLine {
                 String::new(),
             ]);
         }
+
         for version in key.versions.iter().filter(|version| version_state_label(version) != "enabled") {
-            let (number, state) = (version.number.to_string(), version_state_label(version).to_owned());
             rows.push(vec![
                 key.name.clone(),
                 aliases.clone(),
-                number,
-                state,
+                version.number.to_string(),
+                version_state_label(version).to_owned(),
                 format_timestamp_seconds(version.destroy_time.as_ref()),
             ]);
         }
     }
-    let (versions, keys) =
-        (pluralize(rows.len() - keys, "single version"), pluralize_with_is_or_are(keys, "disabled key"));
-    EvidenceLine::new("retired_keys", "Retired keys are listed", ["3.7.5", "A.8.24", "", "", ""])
-        .with_status_and_finding(
-            true,
-            format!("There {keys}, and {versions} disabled, destroyed or waiting for destruction."),
-        )
-        .with_details_table(&["key", "aliases", "version", "state", "destruction"], rows)
+
+    let versions = pluralize(rows.len() - keys, "single version");
+    let keys = pluralize_with_is_or_are(keys, "disabled key");
+    EvidenceLine::new(
+        "retired_keys",
+        "Retired keys are listed",
+        Controls { pci_dss: "3.7.5", iso_27001: "A.8.24", ..Controls::NONE },
+    )
+    .with_status_and_finding(
+        true,
+        format!("There {keys}, and {versions} disabled, destroyed or waiting for destruction."),
+    )
+    .with_details_table(&["key", "aliases", "version", "state", "destruction"], rows)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Evidence of the tenants in which a program with a token can decrypt, besides its own. AWS's `Decrypt` without `KeyId` takes the
 //! key from the ciphertext. So a team that gives such a right, even unasked, can make the program accept a plaintext of that team's choice.
 
-use super::evidence_line::EvidenceLine;
+use super::evidence_line::{Controls, EvidenceLine};
 use crate::display::pluralize_with_is_or_are;
 use crate::rights::GranteeRights;
 use claviger_client::v1;
@@ -25,10 +25,11 @@ pub fn evidence_line(credentials: &[v1::Credential], roles: &[GranteeRights]) ->
             named.collect::<Vec<_>>().join(", ")
         )
     };
+
     EvidenceLine::new(
         "other_tenants",
         "Programs with a token decrypt only in their own tenant",
-        ["7.2.5", "A.8.3", "CC6.3", "", ""],
+        Controls { pci_dss: "7.2.5", iso_27001: "A.8.3", soc_2: "CC6.3", ..Controls::NONE },
     )
     .with_status_and_finding(grants.is_empty(), finding)
     .with_command("claviger credential list")
@@ -40,16 +41,18 @@ pub fn evidence_line(credentials: &[v1::Credential], roles: &[GranteeRights]) ->
 fn find_grants(credentials: &[v1::Credential], roles: &[GranteeRights]) -> BTreeSet<[String; 4]> {
     let holders: Vec<(Grantee, &GranteeRights)> =
         roles.iter().filter_map(|role| Some((role.grantee.parse().ok()?, role))).collect();
+
     let mut found = BTreeSet::new();
     for credential in credentials {
         let Ok(identity) = credential.identity.parse::<Grantee>() else { continue };
         let tenant = if credential.tenant.is_empty() { "default" } else { credential.tenant.as_str() };
         let own_keys = format!("tenants/{tenant}/");
+
         for (_, role) in holders.iter().filter(|(grantee, _)| grantee.includes(&identity)) {
             for (keys, uses) in role.grants() {
                 if uses.contains(&GrantUse::Decrypt) && !keys.starts_with(&own_keys) {
-                    found
-                        .insert([credential.identity.as_str(), tenant, keys, role.grantee.as_str()].map(str::to_owned));
+                    let row = [credential.identity.as_str(), tenant, keys, role.grantee.as_str()];
+                    found.insert(row.map(str::to_owned));
                 }
             }
         }

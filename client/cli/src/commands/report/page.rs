@@ -20,11 +20,13 @@ pub fn render_body(evidence: &EvidenceReport, show: fn(&str) -> Markup) -> Marku
     let count = |status: EvidenceStatus| {
         format!("{} {}", evidence.evidence_lines().filter(|line| line.status == status).count(), status.label())
     };
+
     let head: Vec<&str> = ["evidence", "result"].into_iter().chain(STANDARDS.map(|(_, name)| name)).collect();
     let row = |line: &EvidenceLine| {
-        let controls = line.controls.map(|numbers| html! { (numbers.replace(' ', ", ")) });
+        let controls = line.controls.to_array().map(|numbers| html! { (numbers.replace(' ', ", ")) });
         [html! { a href={ "#" (line.id) } { (line.title) } }, render_status(line)].into_iter().chain(controls).collect()
     };
+
     html! {
         p { (SCOPE) }
         @if !evidence.incomplete.is_empty() { p.alert { "This report is incomplete: " (evidence.incomplete.join("; ")) } }
@@ -56,6 +58,7 @@ fn render_status(line: &EvidenceLine) -> Markup {
 fn render_evidence_line(line: &EvidenceLine, show: fn(&str) -> Markup) -> Markup {
     let (shown, more) = line.rows.split_at(line.rows.len().min(ROWS_MAX));
     let shown: Vec<Vec<Markup>> = shown.iter().map(|row| row.iter().map(|cell| show(cell)).collect()).collect();
+
     html! {
         h3 id=(line.id) { (line.title) ": " (render_status(line)) }
         p { (show(&line.finding)) }
