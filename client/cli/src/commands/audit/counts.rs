@@ -45,12 +45,14 @@ impl CallCounts {
         if record.outcome == OutcomeCode::Removed.to_string() {
             return;
         }
+
         let name = match (self.by, audit_record_subjects(record)) {
             (CountBy::Caller, _) => record.caller.clone(),
             (CountBy::Address, _) => record.address.clone(),
             (CountBy::Key, [subject, _]) if subject.starts_with("tenants/") || subject.starts_with('#') => subject,
             (CountBy::Key, _) => String::new(),
         };
+
         let count = self.by_name.entry(name).or_default();
         count.calls += record.count;
         count.refused += if is_refusal_outcome(&record.outcome) { record.count } else { 0 };
@@ -70,6 +72,7 @@ impl CallCounts {
             CountBy::Key => &["key", "calls", "refused", "last_time"],
             CountBy::Address => &["address", "calls", "refused", "last_time"],
         };
+
         let mut counts: Vec<_> = self.by_name.iter().collect();
         counts.sort_by_key(|(_, count)| Reverse(count.calls));
         let rows = counts.into_iter().map(|(name, count)| {
@@ -83,11 +86,13 @@ impl CallCounts {
             ];
             columns.iter().copied().zip(cells)
         });
+
         let text = |(_, cell): (&str, Value), empty: &str| match cell {
             Value::String(text) if !text.is_empty() => text,
             Value::Number(number) => number.to_string(),
             _ => empty.to_owned(),
         };
+
         match format {
             OutputFormat::Json => rows.map(|row| format!("{}\n", Value::from_iter(row))).collect(),
             OutputFormat::Csv => {

@@ -29,6 +29,7 @@ pub async fn run(
     // Rotation scripts send SIGHUP, which ends a process that has no handler. The feed has nothing to reopen.
     claviger_host::signals::ignore_hangup().map_err(|e| Failure::new(format!("cannot handle SIGHUP: {e}")))?;
     let client = &settings.new_client()?;
+
     if [cursor_path, out].contains(&Path::new("-")) {
         return Err(Failure::new("--cursor and --out must be files, not -").with_next_step(
             "without them, `claviger audit tail --follow --output json` writes to the standard output",
@@ -37,11 +38,13 @@ pub async fn run(
     if cursor_file::is_cursor_file(out) {
         return Err(file_error(out, "is a cursor file, but --out names it").with_next_step(cursor_file::SWAPPED_HINT));
     }
+
     let mut cursors = CursorFile::lock_and_read(cursor_path)?;
     output_file::append_lines(out, "")?;
     if cursor_path.canonicalize().is_ok_and(|cursor| out.canonicalize().is_ok_and(|out| out == cursor)) {
         return Err(Failure::new("--cursor and --out name the same file"));
     }
+
     // A feed that starts during an outage cannot ask for its rights.
     let tenant = match settings.configured_tenant()? {
         Some(tenant) if cursors.is_of_tenant(tenant.as_str()) => Some(tenant),
@@ -52,6 +55,7 @@ pub async fn run(
     if !tenant.is_empty() && cursors.by_node().is_empty() {
         warn_if_tenant_is_empty(client, &format!("tenants/{tenant}")).await;
     }
+
     let call = LogCall::Read(Box::new(v1::ReadAuditRequest { tenant, follow, ..Default::default() }));
     let mut follower = LogFollower::start(client, &call, cursors.by_node(), !follow);
     while let Some(events) = follower.next_events().await {
@@ -63,6 +67,7 @@ pub async fn run(
         cursors.save_if_changed()?;
         added?;
     }
+
     match &follower.unread_members()[..] {
         [] => Ok(CommandReport::silent()),
         unread => Err(Failure::new(format!(

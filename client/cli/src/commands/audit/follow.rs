@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 /// The pause before the next attempt to reach a node doubles between these bounds. A node records each attempt.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
+const RETRY_DOUBLINGS_MAX: u32 = 8;
 /// Most batches that wait to be shown or stored.
 const QUEUED_BATCHES_MAX: usize = 32;
 /// Most old records that `TailAudit` sends before it follows the log.
@@ -77,12 +78,23 @@ impl LogFollower {
     pub fn start(client: &Client, call: &LogCall, cursors: BTreeMap<u64, Bytes>, needs_first_answer: bool) -> Self {
         let positions = cursors.into_iter().map(|(node, cursor)| (node, Some(Position { cursor, number: None })));
         let positions = Arc::new(Mutex::new(positions.collect()));
-        let ((sender, reports), mut addresses) = (mpsc::channel(QUEUED_BATCHES_MAX), Vec::new());
+        let (sender, reports) = mpsc::channel(QUEUED_BATCHES_MAX);
+
+        let mut addresses = Vec::new();
         for (index, (endpoint, client)) in client.each().into_iter().enumerate() {
-            let (call, positions, reports) = (call.clone(), Arc::clone(&positions), sender.clone());
-            tokio::spawn(AddressReader { index, client, call, positions, reports, attempts: 0, has_read: false }.run());
+            let reader = AddressReader {
+                index,
+                client,
+                call: call.clone(),
+                positions: Arc::clone(&positions),
+                reports: sender.clone(),
+                attempts: 0,
+                has_read: false,
+            };
+            tokio::spawn(reader.run());
             addresses.push(AddressState { endpoint, node: None, interruption: None });
         }
+
         LogFollower {
             reports,
             addresses,
@@ -95,10 +107,12 @@ impl LogFollower {
 
     /// Everything that has arrived. None once all readers have ended.
     pub async fn next_events(&mut self) -> Option<Vec<FollowEvent>> {
-        let (mut reports, mut events) = (Vec::new(), Vec::new());
+        let mut reports = Vec::new();
         if self.reports.recv_many(&mut reports, QUEUED_BATCHES_MAX).await == 0 {
             return None;
         }
+
+        let mut events = Vec::new();
         for (index, report) in reports {
             let address = &mut self.addresses[index];
             match report {
@@ -115,7 +129,8 @@ impl LogFollower {
                         if address.interruption.take().is_some() {
                             warn(&format!("{}: node {} answers again", address.endpoint, batch.node));
                         }
-                        (address.node, self.needs_first_answer) = (Some(batch.node), false);
+                        address.node = Some(batch.node);
+                        self.needs_first_answer = false;
                         if !batch.members.is_empty() {
                             self.members = batch.members.iter().copied().collect();
                         }
@@ -125,6 +140,7 @@ impl LogFollower {
                 }
             }
         }
+
         if self.needs_first_answer && self.addresses.iter().all(|address| address.interruption.is_some()) {
             // A sealed node has its own exit status.
             let failures = self.addresses.iter_mut().filter_map(|address| address.interruption.take());
@@ -185,12 +201,15 @@ impl AddressReader {
                 Ok(()) => Report::Interrupted(Failure::new("the node has ended the stream")),
                 Err(report) => report,
             };
+
             let goes_on = follows && matches!(report, Report::Interrupted(_));
             self.report(report).await;
             if !goes_on {
                 return;
             }
-            tokio::time::sleep(RETRY_DELAY_MAX.min(RETRY_DELAY_MIN * (1 << self.attempts.min(8)))).await;
+
+            let delay = RETRY_DELAY_MIN * (1 << self.attempts.min(RETRY_DOUBLINGS_MAX));
+            tokio::time::sleep(RETRY_DELAY_MAX.min(delay)).await;
             self.attempts += 1;
         }
     }
@@ -200,12 +219,14 @@ impl AddressReader {
         let Some(mut position) = self.replace_position(status.node, None) else {
             return Err(Report::Interrupted(Failure::new(format!("node {} is read at another address", status.node))));
         };
+
         let result = match self.call.clone() {
             LogCall::Tail { last } => self.tail_log(&status, last, &mut position).await,
             LogCall::Read(request) => self.read_log(&status, *request, &mut position).await,
         };
         let has_cursor = !position.cursor.is_empty();
         self.replace_position(status.node, Some(position));
+
         result.map_err(|error| match error {
             error if has_cursor && error.detail() == Some(Detail::BadCursor) => {
                 Report::Event(FollowEvent::CursorRefused { node: status.node, failure: error.into() })
@@ -221,8 +242,10 @@ impl AddressReader {
         position: &mut Position,
     ) -> Result<(), Error> {
         if !position.cursor.is_empty() {
-            (request.cursor, request.last) = (position.cursor.clone(), None);
+            request.cursor = position.cursor.clone();
+            request.last = None;
         }
+
         let mut feed = self.client.read_audit(request).await?;
         while let Some(batch) = feed.next().await? {
             // Behind a load balancer, another node may answer than a moment ago.
@@ -271,9 +294,10 @@ impl AddressReader {
         // A node that ends a running call gives no detail. The next attempt gets one.
         let is_unexplained = &*failure.reason == "denied" && failure.detail().is_none();
         let may_be_renewed = self.has_read && (failure.is_certificate_refused() || is_unexplained);
-        match failure.is_transient || &*failure.reason == "broken" || may_be_renewed {
-            true => Report::Interrupted(failure),
-            false => Report::Event(FollowEvent::Failed(failure)),
+        if failure.is_transient || &*failure.reason == "broken" || may_be_renewed {
+            Report::Interrupted(failure)
+        } else {
+            Report::Event(FollowEvent::Failed(failure))
         }
     }
 
@@ -283,7 +307,8 @@ impl AddressReader {
     }
 
     async fn report_batch(&mut self, status: &v1::GetSealStatusResponse, batch: v1::ReadAuditResponse) {
-        (self.attempts, self.has_read) = (0, true);
+        self.attempts = 0;
+        self.has_read = true;
         self.report(Report::Event(FollowEvent::Batch { lineage: status.lineage.clone(), batch })).await;
     }
 

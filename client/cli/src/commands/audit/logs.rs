@@ -57,16 +57,19 @@ impl MergedLogs {
     pub async fn open(client: &Client, query: LogQuery, progress: ReadProgress) -> Result<MergedLogs, Failure> {
         let mut logs: Vec<NodeLog> =
             client.each().into_iter().map(|(endpoint, node)| NodeLog::new(endpoint, node, progress.clone())).collect();
+
         // A long search may take its whole deadline. Only nodes that accept no connection are given up early.
         let first = client.ask_each(Duration::MAX, |node| fetch_page(node, query.clone(), None));
         for (log, (_, found)) in logs.iter_mut().zip(first.await) {
             log.store_response(found, &query);
         }
         join_all(logs.iter_mut().map(|log| log.fill_buffer(&query))).await;
+
         if logs.iter().all(|log| log.failure.is_some()) {
             let failure = logs.into_iter().find_map(|log| log.failure);
             return Err(failure.unwrap_or_else(|| Failure::new("no node was asked")));
         }
+
         // Two addresses may lead to one node.
         let mut nodes = BTreeSet::new();
         logs.retain(|log| log.failure.is_some() || nodes.insert(log.node));
@@ -79,7 +82,9 @@ impl MergedLogs {
     pub fn start_next_search(&mut self, query: LogQuery) {
         self.query = query;
         for log in &mut self.logs {
-            (log.head, log.records, log.next_page) = Default::default();
+            log.head = None;
+            log.records = AuditMatches::default();
+            log.next_page = JoinSet::new();
             if log.failure.is_none() {
                 log.next_page.spawn(fetch_page(log.client.clone(), self.query.clone(), None));
             }
@@ -235,17 +240,20 @@ async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) 
         let (records, searched) = node.search_audit_in_bulk(search, merge_period).await?;
         return Ok(Page { records, searched, feed: None, members: Members::default(), gap: None });
     };
+
     // The node may have closed a stream that was not read while other nodes had older records.
     let mut batch = match &mut feed {
         Some(feed) => feed.next().await.ok().flatten(),
         None => None,
     };
     if batch.is_none() {
-        let (cursor, tenant) = (std::mem::take(&mut search.page_token), tenant.to_string());
+        let cursor = std::mem::take(&mut search.page_token);
+        let tenant = tenant.to_string();
         let request = v1::ReadAuditRequest { filter: Some(search), tenant, cursor, ..Default::default() };
         batch = feed.insert(node.read_audit_merged(request, merge_period).await?).next().await?;
     }
     let batch = batch.ok_or_else(|| Error::Broken { message: "its response is incomplete".into() })?;
+
     let next_page_token = if batch.at_end { bytes::Bytes::new() } else { batch.cursor };
     let searched =
         Some(v1::AuditSearched { node: batch.node, pages: batch.scanned, next_page_token, log_start: batch.log_start });
@@ -291,26 +299,31 @@ impl NodeLog {
     }
 
     fn store_response(&mut self, found: Result<Page, Error>, query: &LogQuery) {
-        let stored =
-            found.map_err(read_audit_failure).and_then(|Page { mut records, searched, feed, members, gap }| {
-                self.members = members;
-                let searched = searched.ok_or_else(search_unsupported_error)?;
-                if self.node != 0 && self.node != searched.node {
-                    return Err(node_changed_error());
-                }
-                (self.node, self.head, self.records) = (searched.node, records.next(), records);
-                self.progress.add(searched.pages, self.head.as_ref().and_then(|record| record.time.as_ref()));
-                self.start = searched.log_start.or(self.start);
-                self.gaps.extend(gap.filter(|gap| !self.gaps.contains(gap)));
-                self.scanned_count += searched.pages;
-                if !searched.next_page_token.is_empty() {
-                    let mut query = query.clone();
-                    query.search.page_token = searched.next_page_token;
-                    self.next_page.spawn(fetch_page(self.client.clone(), query, feed));
-                }
-                Ok(())
-            });
-        self.failure = stored.err();
+        self.failure = found.map_err(read_audit_failure).and_then(|page| self.store_page(page, query)).err();
+    }
+
+    fn store_page(&mut self, page: Page, query: &LogQuery) -> Result<(), Failure> {
+        let Page { mut records, searched, feed, members, gap } = page;
+        self.members = members;
+        let searched = searched.ok_or_else(search_unsupported_error)?;
+        if self.node != 0 && self.node != searched.node {
+            return Err(node_changed_error());
+        }
+
+        self.node = searched.node;
+        self.head = records.next();
+        self.records = records;
+        self.progress.add(searched.pages, self.head.as_ref().and_then(|record| record.time.as_ref()));
+        self.start = searched.log_start.or(self.start);
+        self.gaps.extend(gap.filter(|gap| !self.gaps.contains(gap)));
+        self.scanned_count += searched.pages;
+
+        if !searched.next_page_token.is_empty() {
+            let mut query = query.clone();
+            query.search.page_token = searched.next_page_token;
+            self.next_page.spawn(fetch_page(self.client.clone(), query, feed));
+        }
+        Ok(())
     }
 }
 

@@ -31,9 +31,13 @@ pub fn audit_record_line(record: &v1::AuditPage) -> String {
     let [subject, detail] = audit_record_subjects(record);
     let detail = if detail.is_empty() { detail } else { format!("  {detail}") };
     let times = if record.count > 1 { format!("  x{}", record.count) } else { String::new() };
-    let (when, number, outcome) = (format_timestamp(record.time.as_ref()), record.number, &record.outcome);
+
+    let when = format_timestamp(record.time.as_ref());
+    let number = record.number;
+    let outcome = &record.outcome;
     let [operation, caller, subject] = [&record.operation, &record.caller, &subject].map(|text| or_dash(text));
     let details: String = call_details(record).iter().map(|detail| format!("  {detail}")).collect();
+
     format!("{when}{node}  {number}  {operation}  {outcome}  {caller}  {subject}{detail}{times}{details}")
 }
 
@@ -56,6 +60,7 @@ pub fn write_audit_record_csv(record: &v1::AuditPage, out: &mut String) {
     let time = |stamp: Option<_>| fmt::from_fn(move |f| stamp.map_or(Ok(()), |stamp| to_unix_ms(Some(&stamp)).fmt(f)));
     let version = |version: u32| fmt::from_fn(move |f| if version == 0 { Ok(()) } else { version.fmt(f) });
     let [subject, detail] = audit_record_subjects(record);
+
     _ = write!(out, "{},{},{},", time(record.time), record.node, record.number);
     write_csv_cells(&[&record.operation, &record.outcome, &record.caller, &subject, &detail], out);
     _ = write!(out, ",{},", record.count);
@@ -79,6 +84,7 @@ fn write_csv_cells(cells: &[impl AsRef<str>], out: &mut String) {
         if column > 0 {
             out.push(',');
         }
+
         // The first test is much faster, and rules out nearly every cell.
         let needs_quotes = text.bytes().fold(u8::MAX, u8::min) <= b',' && text.contains([',', '"', '\n', '\r']);
         if needs_quotes {
@@ -87,6 +93,7 @@ fn write_csv_cells(cells: &[impl AsRef<str>], out: &mut String) {
         if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
             out.push('\'');
         }
+
         if needs_quotes {
             out.push_str(&text.replace('"', "\"\""));
             out.push('"');

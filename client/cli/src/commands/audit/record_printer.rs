@@ -33,8 +33,10 @@ impl RecordPrinter {
         if !self.await_previous_batch().await? {
             return Ok(false);
         }
-        let (format, progress, needs_header) =
-            (self.format, self.progress.clone(), std::mem::take(&mut self.needs_header));
+
+        let format = self.format;
+        let progress = self.progress.clone();
+        let needs_header = std::mem::take(&mut self.needs_header);
         self.printing = Some(tokio::task::spawn_blocking(move || {
             let mut lines = if needs_header { format!("{CSV_HEADER}\r\n") } else { String::new() };
             lines.reserve(records.len() * LINE_BYTES);
@@ -48,6 +50,7 @@ impl RecordPrinter {
             }
             (progress.suspend(|| write_stdout_unless_closed(lines.as_bytes())), records)
         }));
+
         Ok(true)
     }
 

@@ -37,16 +37,19 @@ pub async fn fetch_newest(
 ) -> Vec<v1::AuditPage> {
     let tenant = tenant.as_ref().map(ToString::to_string).unwrap_or_default();
     let request = v1::ReadAuditRequest { filter: Some(search), tenant, last: Some(count), ..Default::default() };
+
     let answers = client.ask_each(OTHERS_WAIT, |node| {
         let request = request.clone();
         async move {
-            let (mut feed, mut records) = (node.read_audit(request).await?, Vec::new());
+            let mut feed = node.read_audit(request).await?;
+            let mut records = Vec::new();
             while let Some(batch) = feed.next().await? {
                 records.extend(batch.records);
             }
             Ok(records)
         }
     });
+
     let mut all: Vec<_> = answers.await.into_iter().flat_map(|(_, records)| records.unwrap_or_default()).collect();
     all.sort_by_key(|record| (to_unix_ms(record.time.as_ref()), record.node, record.number));
     all.dedup_by_key(|record| (record.node, record.number));

@@ -149,12 +149,16 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
     let mut notes = key.explain(&client, &search, tenant.as_ref(), Duration::MAX).await;
     notes.extend(explain_batch_operations(&search));
     notes.extend(gaps.notes(to_unix_ms(search.since.as_ref())));
-    notes.iter().for_each(|sentence| warn(sentence));
+    for sentence in &notes {
+        warn(sentence);
+    }
 
     if found == 0 && to_unix_ms(search.since.as_ref()) > clock::now() {
         warn(&format!("--since is in the future: times are in UTC, and it is {} now", clock::now()));
     }
-    if let (0, Some(tenant)) = (found, tenant) {
+    if found == 0
+        && let Some(tenant) = tenant
+    {
         warn_if_tenant_is_empty(&client, &format!("tenants/{tenant}")).await;
     }
     gaps.check_complete().map(|()| CommandReport::silent())
@@ -166,12 +170,14 @@ async fn print_records(
     mut printer: RecordPrinter,
     mut is_wanted: impl FnMut(&v1::AuditPage) -> bool,
 ) -> Result<Option<u64>, Failure> {
-    let (mut found, mut batch) = (0, Vec::with_capacity(BATCH_RECORDS_MAX));
+    let mut found = 0;
+    let mut batch = Vec::with_capacity(BATCH_RECORDS_MAX);
     while let Some(record) = logs.next_record().await {
         if is_wanted(&record) {
             batch.push(record);
             found += 1;
         }
+
         let is_due = batch.len() >= BATCH_RECORDS_MAX || (logs.must_ask_a_node() && !batch.is_empty());
         if is_due
             && !printer.start_printing(std::mem::replace(&mut batch, Vec::with_capacity(BATCH_RECORDS_MAX))).await?
@@ -179,6 +185,7 @@ async fn print_records(
             return Ok(None);
         }
     }
+
     printer.finish(batch).await?;
     Ok(Some(found))
 }
@@ -189,16 +196,19 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
     let role = role.map_err(|bad| Failure::new(format!("--role: {bad}")))?;
     let caller = args.caller.as_deref().map(str::parse::<SpiffeId>).transpose();
     let caller = caller.map_err(|bad| Failure::new(format!("--caller: {bad}")))?;
+
     let mut operations = Vec::new();
     for word in &args.operations {
         operations.extend(operations_for_word(word)?);
     }
+
     let since = parse_time(&args.since, "--since", now)?;
     let until = args.until.as_ref().map(|until| parse_time(until, "--until", now)).transpose()?;
     if until.as_ref().is_some_and(|until| (until.seconds, until.nanos) <= (since.seconds, since.nanos)) {
         return Err(Failure::new("--until must be later than --since")
             .with_next_step("without --since, the search covers 7 days"));
     }
+
     Ok(v1::AuditSearch {
         since: Some(since),
         until,
@@ -236,10 +246,11 @@ fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>, gaps: &Searc
     let until = search.until.as_ref().map_or_else(|| "now".into(), |until| format_timestamp(Some(until)));
 
     let mut text = format_nodes(nodes.iter());
-    text += &match search.until.is_some_and(|until| to_unix_ms(Some(&until)) <= since) {
-        true => format!(" (no log reaches back to {until})"),
-        false => format!(" from {since} to {until}"),
-    };
+    if search.until.is_some_and(|until| to_unix_ms(Some(&until)) <= since) {
+        text += &format!(" (no log reaches back to {until})");
+    } else {
+        text += &format!(" from {since} to {until}");
+    }
     for (what, value) in [("key", &search.key), ("the roles of", &search.role), ("caller", &search.caller)] {
         if !value.is_empty() {
             text += &format!(", {what} {value}");

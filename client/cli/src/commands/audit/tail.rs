@@ -51,9 +51,12 @@ pub struct TailArgs {
 }
 
 pub async fn run(args: &TailArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
-    if let (Some(cursor), Some(out)) = (&args.cursor, &args.out) {
+    if let Some(cursor) = &args.cursor
+        && let Some(out) = &args.out
+    {
         return super::feed::run(settings, cursor, out, args.follow).await;
     }
+
     let client = settings.new_client()?;
     let call = match tenant_to_read(&client, settings).await? {
         None => LogCall::Tail { last: args.last },
@@ -64,6 +67,7 @@ pub async fn run(args: &TailArgs, settings: &CliSettings, out: &Printer) -> Resu
             ..Default::default()
         })),
     };
+
     match call {
         call if args.follow => follow_all_nodes(&client, &call, out).await?,
         LogCall::Tail { last } => {
@@ -112,6 +116,7 @@ async fn follow_all_nodes(client: &Client, call: &LogCall, out: &Printer) -> Res
                 FollowEvent::Batch { batch, .. } => batch,
                 FollowEvent::CursorRefused { failure, .. } | FollowEvent::Failed(failure) => return Err(failure),
             };
+
             if let Some(v1::AuditGap { first, last }) = batch.gap {
                 let missed = format!("records {first} to {last} of node {}", batch.node);
                 warn(&format!("{missed} were not shown: `claviger audit search` finds those that the node still has"));

@@ -67,10 +67,12 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         return Err(Failure::new("`audit unusual` takes no --tenant: it is for auditors, and reads the whole log")
             .with_next_step("`claviger audit search --tenant NAME --by caller` counts the calls in one tenant"));
     }
+
     let now = clock::now();
     let since = args.since.as_ref().map(|since| parse_time(since, "--since", now)).transpose()?;
     let yesterday = UnixMs(now.0.saturating_sub(DAY_MS));
     let mut state = args.state.as_deref().map(UnusualState::read).transpose()?.unwrap_or_default();
+
     let (from, mut search_gaps) = if args.files.is_empty() {
         let from = since.map_or(yesterday, |since| to_unix_ms(Some(&since)));
         let from = state.read_until().map_or(from, |until| from.min(until));
@@ -79,7 +81,9 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         args.files.iter().try_for_each(|path| export::read_into_history(path, &mut state.history))?;
         (to_unix_ms(since.as_ref()), SearchGaps::default())
     };
-    let (findings, mut shown) = (state.history.usage.find_unusual_use(&LIMITS, to_hour(from)), 0);
+
+    let findings = state.history.usage.find_unusual_use(&LIMITS, to_hour(from));
+    let mut shown = 0;
     for finding in findings.iter().filter(|finding| state.mark_shown_if_new(finding)) {
         out.print(&finding_report(finding))?;
         shown += 1;
@@ -93,11 +97,17 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
     if is_first_run {
         warn(&summary_text(&state.history, to_hour(from), shown));
         let notes = search_gaps.describe_cut_logs(history_start(from)).chain(search_gaps.unknown_starts.clone());
-        notes.filter(|sentence| !lost.contains(sentence)).for_each(|sentence| warn(&sentence));
+        for sentence in notes.filter(|sentence| !lost.contains(sentence)) {
+            warn(&sentence);
+        }
     }
-    if std::mem::replace(&mut state.retired, search_gaps.retired.clone()) != search_gaps.retired {
-        search_gaps.retired.iter().for_each(|sentence| warn(sentence));
+    if state.retired != search_gaps.retired {
+        state.retired = search_gaps.retired.clone();
+        if let Some(sentence) = &search_gaps.retired {
+            warn(sentence);
+        }
     }
+
     let gaps = state.history.take_gap_description().or_else(|| (!lost.is_empty()).then(|| lost.join("; ")));
     if let Some(path) = &args.state {
         state.write(path, (search_gaps.missing.is_empty() && lost.is_empty()).then_some(now), yesterday)?;
@@ -107,19 +117,20 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         let complete = search_gaps.missing.is_empty() && gaps.is_none();
         files::write_atomically(path, metrics_text(recent, complete, now).as_bytes(), ReadableBy::Anyone)?;
     }
+
     if let Some(gaps) = gaps {
         search_gaps.missing.push(format!("{gaps}, so findings may be missing or false"));
-        let next = match args.files.is_empty() {
-            true => "put back the node's audit-* files, uncompressed; `claviger audit verify` checks them",
-            false => {
-                "export the records of all nodes again, without a filter; `claviger audit verify` checks a node's own files"
-            }
+        let next = if args.files.is_empty() {
+            "put back the node's audit-* files, uncompressed; `claviger audit verify` checks them"
+        } else {
+            "export the records of all nodes again, without a filter; `claviger audit verify` checks a node's own files"
         };
         return search_gaps
             .check_complete()
             .map(|()| CommandReport::silent())
             .map_err(|failure| failure.with_next_step(next));
     }
+
     search_gaps
         .check_complete()
         .map(|()| CommandReport { exit: if shown > 0 { EXIT_UNUSUAL } else { 0 }, ..CommandReport::silent() })
@@ -160,8 +171,10 @@ pub fn describe_finding(finding: &Finding) -> String {
         finding.caller.escape_debug().to_string()
     };
     let key = finding.key.as_deref().unwrap_or_default().escape_debug();
-    let (hour, times) = (format_time_to_the_second(hour_start(finding.hour)), pluralize(*count as usize, "time"));
+    let hour = format_time_to_the_second(hour_start(finding.hour));
+    let times = pluralize(*count as usize, "time");
     let before = format!("its busiest recent hour had {most_before}");
+
     match finding.rule {
         Rule::ManyDecryptions => format!("{caller} decrypted {times} with {key} in the hour from {hour}; {before}"),
         Rule::ManyRefusals => format!("{caller} was refused {times} in the hour from {hour}; {before}"),
@@ -197,17 +210,15 @@ fn finding_report(finding: &Finding) -> CommandReport {
 fn summary_text(history: &UsageHistory, from: Hour, found: usize) -> String {
     let Some(learned) = history.usage.end_of_learning_period() else { return "there are no records".to_owned() };
     let nodes = format_nodes(history.nodes());
-    match learned > history.newest {
-        true => format!(
+    if learned > history.newest {
+        return format!(
             "still learning: the records of {nodes} cover less than a week; nothing can be found before {}",
             format_time_to_the_second(hour_start(learned))
-        ),
-        false => format!(
-            "{} from {} on, in the records of {nodes}",
-            pluralize(found, "finding"),
-            format_time_to_the_second(hour_start(from.max(learned)))
-        ),
+        );
     }
+
+    let since = format_time_to_the_second(hour_start(from.max(learned)));
+    format!("{} from {since} on, in the records of {nodes}", pluralize(found, "finding"))
 }
 
 fn metrics_text(findings: usize, complete: bool, now: UnixMs) -> String {

@@ -46,6 +46,7 @@ impl CursorFile {
             return Err(file_error(path, "is a directory, but --cursor must name a file")
                 .with_next_step("name a file in it; in a container, mount the directory, not the file"));
         }
+
         // The file itself cannot be locked: each save replaces it.
         let lock_path = path.canonicalize().unwrap_or_else(|_| path.to_owned()).with_added_extension("lock");
         // Windows locks only a file that is open for reading or writing, and appending is neither.
@@ -61,11 +62,14 @@ impl CursorFile {
                 .with_next_step("stop that one, or give each feed its own --cursor and --out"),
             TryLockError::Error(e) => file_error(&lock_path, e),
         })?;
+
         // To mount a single file, people create an empty one. The mount is then the cause to name.
         if path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0) {
             files::write_atomically(path, b"", ReadableBy::Owner).map_err(explain_failed_save)?;
         }
-        let saved = path.try_exists().map_err(|e| file_error(path, e))?.then(|| read_cursors(path)).transpose()?;
+
+        let exists = path.try_exists().map_err(|e| file_error(path, e))?;
+        let saved = if exists { Some(read_cursors(path)?) } else { None };
         let current = saved.clone().unwrap_or(Cursors { format: FORMAT, ..Cursors::default() });
         let file = CursorFile { path: path.to_owned(), saved, current, _lock: lock };
         file.write(file.saved.is_some())?;
@@ -96,7 +100,8 @@ impl CursorFile {
             if tenant.is_empty() { "the whole log".to_owned() } else { format!("the tenant {tenant:?}") }
         };
         if self.saved.is_some() && !self.is_of_tenant(tenant) {
-            let (saved, wanted) = (describe(&self.current.tenant), describe(tenant));
+            let saved = describe(&self.current.tenant);
+            let wanted = describe(tenant);
             return Err(file_error(&self.path, format!("is a cursor for {saved}, not for {wanted}"))
                 .with_next_step(format!("check --tenant; or {START_OVER_HINT}")));
         }
@@ -152,19 +157,23 @@ fn read_cursors(path: &Path) -> Result<Cursors, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|e| file_error(path, e))?;
+
     if bytes.starts_with(br#"{"address":"#) || bytes.starts_with(br#"{"gap":"#) {
         return Err(file_error(path, "holds audit records, but --cursor names it").with_next_step(SWAPPED_HINT));
     }
+
     let damaged = |cause: &dyn Display| {
         file_error(path, format!("is damaged, or is not a cursor file: {cause}"))
             .with_next_step(format!("if you have edited it, correct its JSON; else {START_OVER_HINT}"))
     };
     let cursors: Cursors = serde_json::from_slice(&bytes).map_err(|error| damaged(&error))?;
-    match cursors.nodes.iter().find(|(_, text)| text.is_empty() || hex::decode(text).is_err()) {
-        _ if cursors.format != FORMAT => Err(damaged(&"this release does not know its format")),
-        Some((node, _)) => Err(damaged(&format!("the cursor of node {node} is not hexadecimal"))),
-        None => Ok(cursors),
+    if cursors.format != FORMAT {
+        return Err(damaged(&"this release does not know its format"));
     }
+    if let Some((node, _)) = cursors.nodes.iter().find(|(_, text)| text.is_empty() || hex::decode(text).is_err()) {
+        return Err(damaged(&format!("the cursor of node {node} is not hexadecimal")));
+    }
+    Ok(cursors)
 }
 
 #[cfg(test)]

@@ -32,17 +32,20 @@ fn append_across_rotations(file: File, path: &Path, lines: &str) -> io::Result<(
 }
 
 fn append_and_sync(mut file: &File, path: &Path, lines: &str) -> io::Result<()> {
-    let (length, mut last_byte) = (file.metadata()?.len(), [b'\n']);
+    let length = file.metadata()?.len();
+    let mut last_byte = [b'\n'];
     match length.checked_sub(1) {
         Some(last) => _ = file.seek(SeekFrom::Start(last)).and_then(|_| file.read(&mut last_byte))?,
         // A rotation may have renamed the file already.
         None => sync_parent_folder(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?,
     }
+
     // A line that a crash has cut off is ended, not removed: a collector may have read a part of it, and would then
     // join that part with the middle of another record.
     if last_byte != [b'\n'] {
         file.write_all(b"\n")?;
     }
+
     file.write_all(lines.as_bytes())?;
     sync_file(file)
 }

@@ -38,12 +38,16 @@ pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), 
     } else {
         Box::new(File::open(path).map_err(|e| file_error(path, e))?)
     };
-    let (mut file, mut line, mut records) = (BufReader::new(file), Vec::new(), 0_u64);
+    let mut file = BufReader::new(file);
+
+    let mut line = Vec::new();
+    let mut records = 0_u64;
     for number in 1_u64.. {
         line.clear();
         if (&mut file).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(|e| file_error(path, e))? == 0 {
             break;
         }
+
         let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
         // The history notices by itself if the record of a skipped line, or those of a feed's `gap` line, are missing.
         if line.ends_with(b"\n") && is_cut_off(text) {
@@ -58,6 +62,7 @@ pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), 
             records += 1;
         }
     }
+
     if records == 0 { Err(file_error(path, "holds no records").with_next_step(EXPORT_HINT)) } else { Ok(()) }
 }
 
@@ -72,12 +77,17 @@ fn parse_record(line: &[u8]) -> Result<v1::AuditPage, String> {
     if !line.starts_with(b"{") {
         return Err("is not an audit record in JSON".into());
     }
+
     let ExportedRecord { node, number, time, caller, operation, outcome, resource, resource_name, count, key_hash } =
-        serde_json::from_slice(line).map_err(|error| match error.is_eof() {
-            true => "the record is cut off, is spread over several lines, or is longer than 64 KiB".to_owned(),
-            false => format!("is not an audit record: {}", error.to_string().replace(" line 1", "")),
+        serde_json::from_slice(line).map_err(|error| {
+            if error.is_eof() {
+                "the record is cut off, is spread over several lines, or is longer than 64 KiB".to_owned()
+            } else {
+                format!("is not an audit record: {}", error.to_string().replace(" line 1", ""))
+            }
         })?;
     let time = Some(time.parse().map_err(|_| "its `time` is not a date with a time, as in RFC 3339")?);
+
     Ok(v1::AuditPage {
         node,
         number,

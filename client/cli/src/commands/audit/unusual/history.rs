@@ -37,10 +37,12 @@ impl UsageHistory {
 
     /// Counts a record that may stand for others of the same hour. Missing and repeated records cannot be noticed then.
     pub fn add_merged_record(&mut self, record: &v1::AuditPage) {
-        let (hour, caller, [subject, _]) =
-            (to_hour(to_unix_ms(record.time.as_ref())), &record.caller, &audit_record_subjects(record));
+        let hour = to_hour(to_unix_ms(record.time.as_ref()));
+        let caller = &record.caller;
+        let [subject, _] = &audit_record_subjects(record);
         let gives_rights =
             matches!(Operation::from_name(&record.operation), Some(Operation::SetRole | Operation::AddGrants));
+
         let event = match record.outcome.as_str() {
             // A refused handshake: any stranger who reaches the port can cause these.
             _ if record.operation.is_empty() && record.key_hash.is_empty() => UsageEvent::Other,
@@ -62,6 +64,7 @@ impl UsageHistory {
             },
             _ => UsageEvent::Other,
         };
+
         self.usage.record_event(hour, event);
         self.newest = self.newest.max(hour);
     }
@@ -73,6 +76,7 @@ impl UsageHistory {
         if before.is_some_and(|(_, last)| number <= last) {
             return false;
         }
+
         let first = before.filter(|(_, last)| last + 1 == number).map_or(number, |(first, _)| first);
         let last = number.checked_add(1).and_then(|next| runs.remove(&next)).unwrap_or(number);
         runs.insert(first, last);
@@ -90,11 +94,13 @@ impl UsageHistory {
             gaps.extend(runs.values().zip(runs.keys().skip(1)).map(|(last, next)| (*node, last + 1, next - 1)));
             *runs = runs.keys().next().copied().zip(runs.values().next_back().copied()).into_iter().collect();
         }
+
         let (node, first, last) = gaps.first()?;
         let more = if gaps.len() > 1 { format!(" (the first of {} gaps)", gaps.len()) } else { String::new() };
-        Some(match first == last {
-            true => format!("record {first} of node {node} is missing{more}"),
-            false => format!("records {first} to {last} of node {node} are missing{more}"),
-        })
+        if first == last {
+            Some(format!("record {first} of node {node} is missing{more}"))
+        } else {
+            Some(format!("records {first} to {last} of node {node} are missing{more}"))
+        }
     }
 }
