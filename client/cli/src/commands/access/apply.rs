@@ -89,10 +89,8 @@ pub async fn send(client: &Client, step: &Step) -> Result<(), Error> {
         Change::UpdateTenant(request) => client.update_tenant(request.clone()).await.map(drop),
         Change::SetObjectQuota(most) => {
             let parent = format!("tenants/{tenant}");
-            client
-                .set_object_quota(v1::SetObjectQuotaRequest { parent, objects_max: *most, ..Default::default() })
-                .await
-                .map(drop)
+            let request = v1::SetObjectQuotaRequest { parent, objects_max: *most, ..Default::default() };
+            client.set_object_quota(request).await.map(drop)
         }
         Change::CreateKey(request, v1::ProtectionLevel::Hsm) => {
             let protection_level = v1::ProtectionLevel::Hsm.into();
@@ -106,15 +104,14 @@ pub async fn send(client: &Client, step: &Step) -> Result<(), Error> {
         Change::Grant(change) => {
             let grantee = change.grantee.clone();
             let grants = to_proto_grants(&change.rights);
-            client.add_grants(v1::AddGrantsRequest { tenant, grantee, grants, ..Default::default() }).await.map(drop)
+            let request = v1::AddGrantsRequest { tenant, grantee, grants, ..Default::default() };
+            client.add_grants(request).await.map(drop)
         }
         Change::Revoke(change) => {
             let grantee = change.grantee.clone();
             let grants = to_proto_grants(&change.rights);
-            client
-                .remove_grants(v1::RemoveGrantsRequest { tenant, grantee, grants, ..Default::default() })
-                .await
-                .map(drop)
+            let request = v1::RemoveGrantsRequest { tenant, grantee, grants, ..Default::default() };
+            client.remove_grants(request).await.map(drop)
         }
         Change::Conflict | Change::MovedSubject(_) => Ok(()),
     }

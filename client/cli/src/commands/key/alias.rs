@@ -111,6 +111,7 @@ impl AliasTargetArgs {
 pub async fn run(verb: AliasVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     let takes_away = matches!(verb, AliasVerb::Update(_) | AliasVerb::Delete(_));
+
     let changed = match verb {
         AliasVerb::List => return list(&client, settings.default_tenant()?.as_str()).await,
         AliasVerb::Create(args) => {
@@ -132,6 +133,7 @@ pub async fn run(verb: AliasVerb, settings: &CliSettings) -> Result<CommandRepor
         }
         _ => failure,
     })?;
+
     let alias = alias.unwrap_or_default();
     let text = format!("{} {outcome} {}", alias.name, alias.key);
     let report = CommandReport::new(json!({ "alias": alias_json(&alias), "revision": revision }), text);

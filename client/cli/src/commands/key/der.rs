@@ -143,10 +143,14 @@ pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fai
     let Some(info) = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm.oid == RSA_PSS) else {
         return Ok(der);
     };
-    let (Family::Rsa(RsaScheme::Pss, _, hash), false) = (algorithm.family(), algorithm.has_several_schemes()) else {
-        return Err(Failure::new("holds an RSA-PSS key, which only signs with PSS")
-            .with_next_step("give an --algorithm that begins with rsa_sign_pss"));
+    let hash = match algorithm.family() {
+        Family::Rsa(RsaScheme::Pss, _, hash) if !algorithm.has_several_schemes() => hash,
+        _ => {
+            return Err(Failure::new("holds an RSA-PSS key, which only signs with PSS")
+                .with_next_step("give an --algorithm that begins with rsa_sign_pss"));
+        }
     };
+
     let (oid, digest_bytes) = if hash == HashAlgorithm::Sha512 { (SHA_512, 64) } else { (SHA_256, 32) };
     let names_hash = |field: &AnyRef<'_>| field.value().windows(oid.as_bytes().len()).any(|at| at == oid.as_bytes());
     // An absent hash is SHA-1. The length of the salt is a minimum.
@@ -158,6 +162,7 @@ pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fai
         }
         _ => false,
     };
+
     if info.algorithm.parameters.is_none_or(|limits| limits.is_null() || allows(limits)) {
         return Ok(info.private_key.as_bytes());
     }

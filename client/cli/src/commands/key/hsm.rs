@@ -95,7 +95,8 @@ fn parse_object_id(text: &str) -> Result<Vec<u8>, &'static str> {
 }
 
 pub async fn attach(args: KeyAttachArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (client, name) = (settings.client_for_slow_calls()?, full_key_name(&args.key, settings)?);
+    let client = settings.client_for_slow_calls()?;
+    let name = full_key_name(&args.key, settings)?;
     let public_key = args.public_key.map(|path| read_expected_key(&path, args.algorithm)).transpose()?;
     let sample = args.sample.read(args.algorithm).await?.unwrap_or_default();
     // The ID of an object that the cluster generated is its material ID.
@@ -187,6 +188,7 @@ pub fn objects_text(key: &v1::Key) -> String {
     if !is_in_hsm(key) {
         return String::new();
     }
+
     let is_destroyed = |object: &v1::HsmObject| {
         key.versions
             .iter()
@@ -201,6 +203,7 @@ pub fn objects_text(key: &v1::Key) -> String {
         &["version", "ID in the HSM", "label in the HSM", "used by this key"],
         &Vec::from_iter(key.hsm_objects.iter().map(row)),
     );
+
     let advice = "\nThe objects of destroyed versions are still in the HSM. Before you delete one, check that no other cluster \
          uses the token, and that `claviger key attach` has not given the object to another version or key.";
     let wrappable: String = (key.hsm_objects.iter().filter(|object| object.exportable_under_wrap))

@@ -191,11 +191,10 @@ fn collect_rsa_uses<'a>(
         for name in given {
             let shown = quote_unless_plain(name);
             if !names.contains(name) {
-                return Err(Failure::new(format!(
-                    "{} names {shown}, which is not among the keys to copy",
-                    rsa_use.flag()
-                )));
+                let flag = rsa_use.flag();
+                return Err(Failure::new(format!("{flag} names {shown}, which is not among the keys to copy")));
             }
+
             if uses.insert(name.as_str(), rsa_use).is_some_and(|other| other != rsa_use) {
                 return Err(Failure::new(format!("the RSA key {shown} cannot both sign and decrypt here"))
                     .with_next_step("choose one use, and copy the key into another --tenant for the other use"));

@@ -54,17 +54,15 @@ impl<'a> Jwk<'a> {
                 return Err(Failure::new("is the JWK of a public key, not of a private key"));
             }
             (Some("RSA"), _) => {
-                let (n, e, d) = (
-                    decode_base64url_field("n", self.n)?,
-                    decode_base64url_field("e", self.e)?,
-                    decode_base64url_field("d", self.d)?,
-                );
-                let (p, q) = (decode_base64url_field("p", self.p)?, decode_base64url_field("q", self.q)?);
-                let (dp, dq, qi) = (
-                    decode_base64url_field("dp", self.dp)?,
-                    decode_base64url_field("dq", self.dq)?,
-                    decode_base64url_field("qi", self.qi)?,
-                );
+                let n = decode_base64url_field("n", self.n)?;
+                let e = decode_base64url_field("e", self.e)?;
+                let d = decode_base64url_field("d", self.d)?;
+                let p = decode_base64url_field("p", self.p)?;
+                let q = decode_base64url_field("q", self.q)?;
+                let dp = decode_base64url_field("dp", self.dp)?;
+                let dq = decode_base64url_field("dq", self.dq)?;
+                let qi = decode_base64url_field("qi", self.qi)?;
+
                 return der::encode_integer_sequence([&[0], &n, &e, &d, &p, &q, &dp, &dq, &qi])
                     .ok_or_else(|| self.wrong_type_error());
             }
@@ -76,6 +74,7 @@ impl<'a> Jwk<'a> {
             (Some("OKP"), Some("X25519")) => (Algorithm::EcdhX25519, 0),
             _ => return Err(self.wrong_type_error()),
         };
+
         let public = if self.kty == Some("OKP") {
             decode_base64url_field("x", self.x)?.to_vec()
         } else {

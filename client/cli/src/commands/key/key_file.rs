@@ -155,9 +155,11 @@ fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, F
     if text.contains("-----BEGIN ") {
         return decode_pem_block(&text, wanted).map(KeyFileContent::Bytes);
     }
+
     if start.starts_with('{') && serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok() {
         return Ok(KeyFileContent::Json(text));
     }
+
     if ["ssh-rsa ", "ssh-ed25519 ", "ecdsa-sha2-", "---- BEGIN SSH2 PUBLIC"].iter().any(|ssh| start.starts_with(ssh)) {
         return Err(Failure::new("is a public key of OpenSSH").with_next_step(match wanted {
             PRIVATE => "name the private key: the file without .pub",
@@ -172,6 +174,7 @@ fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, F
     if content.is_empty() {
         return Err(Failure::new("is empty"));
     }
+
     match text_encoding::to_text_if_ascii(content).map(|text| text_encoding::from_hex_or_base64(&text)) {
         None => Ok(KeyFileContent::Bytes(Zeroizing::new(content.to_vec()))),
         // A secret of Kubernetes has Base64 around PEM.
@@ -184,18 +187,22 @@ fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, F
 ///
 /// The crate `pem` leaves copies of a key in memory, and does not read the `\n` of a key in JSON or in a variable.
 fn decode_pem_block(text: &str, wanted: &str) -> Result<WipedBytes, Failure> {
+    const LABEL_BYTES_MAX: usize = 40;
+
     // Errors repeat the label. After a damaged first line it would run on into the key.
     let is_named = |(label, _): &(&str, &str)| {
-        label.len() <= 40
+        label.len() <= LABEL_BYTES_MAX
             && label.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b" #.-".contains(&byte))
     };
     let blocks: Vec<_> =
         text.split("-----BEGIN ").skip(1).filter_map(|block| block.split_once("-----")).filter(is_named).collect();
     let labelled = |end: &str| blocks.iter().filter(|(label, _)| label.ends_with(end)).collect::<Vec<_>>();
+
     let mut found = labelled(wanted);
     if found.is_empty() && wanted == PUBLIC {
         found = labelled("CERTIFICATE");
     }
+
     let damaged = || Failure::new("is damaged or cut off: it is not valid PEM");
     let (label, rest) = match (&found[..], blocks.first()) {
         ([one], _) => **one,
@@ -208,6 +215,7 @@ fn decode_pem_block(text: &str, wanted: &str) -> Result<WipedBytes, Failure> {
             return Err(Failure::new(format!("has {} PEM blocks with a {label}, and must have one", found.len())));
         }
     };
+
     let (body, _) = rest.split_once("-----END ").ok_or_else(damaged)?;
     if label == "ENCRYPTED PRIVATE KEY" || body.contains(",ENCRYPTED") {
         return Err(passphrase_error());
@@ -215,6 +223,7 @@ fn decode_pem_block(text: &str, wanted: &str) -> Result<WipedBytes, Failure> {
     if label.starts_with("ENCRYPTED") {
         return Err(Failure::new(format!("holds an {label}, which only the tool that made it can open")));
     }
+
     let lines = body.lines().flat_map(|line| line.split("\\n")).map(|line| line.trim_end_matches("\\r"));
     let mut letters = Zeroizing::new(String::with_capacity(body.len()));
     // Lines with a colon are headers. JSON may escape a slash.

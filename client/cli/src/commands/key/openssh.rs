@@ -7,6 +7,7 @@ use claviger_core::algorithm::Algorithm;
 use claviger_core::codec::{Malformed, Reader};
 
 pub const MAGIC: &[u8] = b"openssh-key-v1\0";
+const SEED_BYTES: usize = 32;
 const CONVERT_HINT: &str =
     "convert a copy, import it, and delete it: `cp FILE FILE.copy && ssh-keygen -p -N '' -m PKCS8 -f FILE.copy`";
 
@@ -16,11 +17,15 @@ pub fn to_pkcs8(bytes: &[u8]) -> Result<WipedBytes, Failure> {
 }
 
 fn parse_ed25519_to_pkcs8(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, Malformed> {
-    let (mut file, most) = (Reader::new(bytes), bytes.len());
+    let most = bytes.len();
+    let mut file = Reader::new(bytes);
     file.raw(MAGIC.len())?;
-    let (cipher, _kdf, _kdf_options, _count) =
-        (file.text(most)?, file.len_prefixed(most)?, file.len_prefixed(most)?, file.u32()?);
+    let cipher = file.text(most)?;
+    let _kdf = file.len_prefixed(most)?;
+    let _kdf_options = file.len_prefixed(most)?;
+    let _count = file.u32()?;
     let kind = Reader::new(file.len_prefixed(most)?).text(most)?;
+
     if kind.starts_with("sk-") {
         return Ok(Err(Failure::new("belongs to a security key: the private key never leaves that device")));
     }
@@ -32,9 +37,12 @@ fn parse_ed25519_to_pkcs8(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, M
             Failure::new(format!("is a key of the type {kind} in the format of OpenSSH")).with_next_step(CONVERT_HINT)
         ));
     }
+
     let mut key = Reader::new(file.len_prefixed(most)?);
-    let (_check_numbers, _kind, public) = (key.u64()?, key.len_prefixed(most)?, key.len_prefixed(most)?);
+    let _check_numbers = key.u64()?;
+    let _kind = key.len_prefixed(most)?;
+    let public = key.len_prefixed(most)?;
     // The public key follows the seed once more.
-    let seed = Reader::new(key.len_prefixed(most)?).raw(32)?;
+    let seed = Reader::new(key.len_prefixed(most)?).raw(SEED_BYTES)?;
     Ok(der::encode_pkcs8_if_public_key_matches(Algorithm::EcSignEd25519, seed, public))
 }

@@ -44,9 +44,12 @@ pub async fn run(args: PublicKeyArgs, settings: &CliSettings) -> Result<CommandR
     if args.format == KeyFormat::Jwks {
         return key_set_report(&args, settings).await;
     }
+
     let name = settings.to_full_key_name(&args.key.name)?;
     let key = settings.new_client()?.get_public_key(&name.to_string(), args.version.unwrap_or(0)).await?;
-    let (jwk, algorithm) = (to_jwk(&name, &key), display::algorithm_label(key.algorithm));
+
+    let jwk = to_jwk(&name, &key);
+    let algorithm = display::algorithm_label(key.algorithm);
     let text = match (args.format, &jwk) {
         (KeyFormat::Pem, _) => key.pem.trim_end().to_owned(),
         (KeyFormat::Jwk | KeyFormat::Jwks, Some(jwk)) => jwk.to_string(),
@@ -56,6 +59,7 @@ pub async fn run(args: PublicKeyArgs, settings: &CliSettings) -> Result<CommandR
             );
         }
     };
+
     Ok(CommandReport::new(
         json!({ "pem": key.pem, "jwk": jwk, "algorithm": algorithm, "version": key.version, "revision": key.revision }),
         text,
@@ -63,7 +67,8 @@ pub async fn run(args: PublicKeyArgs, settings: &CliSettings) -> Result<CommandR
 }
 
 fn to_jwk(name: &KeyName, key: &v1::GetPublicKeyResponse) -> Option<Value> {
-    let (algorithm, der) = (Algorithm::from_number(key.algorithm)?, pem::parse(&key.pem).ok()?);
+    let algorithm = Algorithm::from_number(key.algorithm)?;
+    let der = pem::parse(&key.pem).ok()?;
     serde_json::from_str(&jose::to_jwk(name, key.version, algorithm, der.contents())?).ok()
 }
 

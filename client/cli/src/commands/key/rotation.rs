@@ -149,7 +149,9 @@ pub async fn prepare_next_signing_version(
 /// For a signing key that was just rotated: a warning if its primary version has not changed, or if verifiers may not know it.
 fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
     Algorithm::from_number(key.algorithm).filter(|known| !known.is_transit())?.check_purpose(Purpose::Sign).ok()?;
-    let (primary, newest) = (primary_version(key)?, key.versions.last()?.number);
+    let primary = primary_version(key)?;
+    let newest = key.versions.last()?.number;
+
     if key.versions.iter().filter(|version| version.number > primary.number).count() > 1 {
         return Some(format!(
             "version {} is still the primary one, because the next version was not enabled. Version {newest} is the next one now: \
@@ -157,6 +159,7 @@ fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
             primary.number
         ));
     }
+
     (now.ms_since(to_unix_ms(primary.create_time.as_ref())) < KEY_SET_CACHED_MS).then(|| {
         format!(
             "version {} signs from now on, and is less than an hour old. Until all verifiers know it, sign with an older one: \

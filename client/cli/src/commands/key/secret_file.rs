@@ -25,9 +25,10 @@ pub fn parse_secret_key(
     algorithm: Algorithm,
     format: Option<SecretFormat>,
 ) -> Result<SecretBytes, Failure> {
-    let (letters, wrong) =
-        (text_encoding::to_text_if_ascii(content), |what: &str| Failure::new(format!("is not in {what}")));
+    let letters = text_encoding::to_text_if_ascii(content);
     let ascii = text_encoding::keep_only_ascii_chars(content);
+    let wrong = |what: &str| Failure::new(format!("is not in {what}"));
+
     let (bytes, how) = match (format, Jwk::parse(&ascii)) {
         (Some(SecretFormat::Hex), _) => (
             letters.and_then(|text| text_encoding::from_hex(&text)).ok_or_else(|| wrong("hexadecimal"))?,
@@ -52,6 +53,7 @@ pub fn parse_secret_key(
             (Zeroizing::new(content.to_vec()), if content.ends_with(b"\n") { " with its line end" } else { "" })
         }
     };
+
     let key = SecretBytes::from_vec(bytes.to_vec());
     key_encoding::decode(algorithm, &key)
         .map_err(|reason| Failure::new(format!("holds {} bytes{how}, but {reason}", bytes.len())))?;

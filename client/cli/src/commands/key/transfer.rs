@@ -98,19 +98,19 @@ pub struct KeyExportArgs {
 }
 
 pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (client, wrapping_key) = (settings.new_client()?, settings.to_full_key_name(&args.wrapping_key)?.to_string());
+    let client = settings.new_client()?;
+    let wrapping_key = settings.to_full_key_name(&args.wrapping_key)?.to_string();
     let version_id = hex::decode(args.version_id.unwrap_or_default())
         .map_err(|_| Failure::new("--version-id must be the hexadecimal digits that `claviger key export` printed"))?;
     let sample = args.sample.read(args.algorithm).await?;
     let has_sample = sample.is_some();
     let version_id = sample.unwrap_or(version_id);
 
-    let wrapped_key = match args.wrapped {
-        true => files::read_file_up_to(&args.file, VALUE_BYTES_MAX)?.to_vec(),
-        false => {
-            let key = read_key_to_import(&args.file, args.algorithm, args.format)?;
-            wrap_key(&fetch_wrapping_key(&client, &wrapping_key).await?, &key)?
-        }
+    let wrapped_key = if args.wrapped {
+        files::read_file_up_to(&args.file, VALUE_BYTES_MAX)?.to_vec()
+    } else {
+        let key = read_key_to_import(&args.file, args.algorithm, args.format)?;
+        wrap_key(&fetch_wrapping_key(&client, &wrapping_key).await?, &key)?
     };
     if args.wrapped && version_id.is_empty() && args.algorithm == Algorithm::Aes256Gcm {
         warn("without --version-id this key decrypts nothing that another cluster has encrypted with it");
@@ -197,15 +197,20 @@ pub(super) fn wrap_key(recipient: &WrapRecipient, key: &SecretBytes) -> Result<V
 }
 
 pub async fn export(args: KeyExportArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (name, der) = (full_key_name(&args.key, settings)?, read_rsa_key_of_export_recipient(&args.to)?);
+    let name = full_key_name(&args.key, settings)?;
+    let der = read_rsa_key_of_export_recipient(&args.to)?;
+
     // Check the output file before the call, because the call consumes the approvals.
     files::refuse_existing(&[&args.out], args.force)?;
     drop(files::TempFile::create(&args.out, ReadableBy::Owner)?);
+
     let public_key = pem::encode(&pem::Pem::new("PUBLIC KEY", der)).replace('\r', "");
     let answer = settings.new_client()?.export_key_version(&name, args.version, &public_key).await?;
     files::write_atomically(&args.out, &answer.wrapped_key, ReadableBy::Owner)?;
-    let (file, algorithm, id) =
-        (args.out.display(), display::algorithm_label(answer.algorithm), hex::encode(&answer.version_id));
+
+    let file = args.out.display();
+    let algorithm = display::algorithm_label(answer.algorithm);
+    let id = hex::encode(&answer.version_id);
     let text = format!(
         "{file} holds version {} of {name}. Keep this command with it, for another cluster:\n\
          claviger key import {name} {file} --wrapped --algorithm {algorithm} --version-id {id} --wrapping-key KEY",

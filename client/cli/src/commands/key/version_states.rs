@@ -387,6 +387,7 @@ impl KeyEditor {
                 ("disabled", problem, self.enable_command(&disabled))
             }
         };
+
         let failure = Failure::new(format!("{} is enabled, but {problem}", self.key.name));
         Some(failure.with_reason(reason).with_next_step(format!("to change that, run {command}")))
     }

@@ -9,8 +9,10 @@ use claviger_client::v1;
 
 /// A key with its policy and its versions, from `GetKey`.
 pub fn detailed_key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
-    let (mut report, key) = (key_report(key.clone(), revision)?, key.unwrap_or_default());
+    let mut report = key_report(key.clone(), revision)?;
+    let key = key.unwrap_or_default();
     report.json["next_version"] = prepared_next_version(&key).into();
+
     let Some(wait) = key.destroy_scheduled_duration else { return Ok(report) };
     let every = |every| {
         format!("every {}, next at {}", period::to_text(every), format_timestamp(key.next_rotation_time.as_ref()))
@@ -43,20 +45,18 @@ const VERSION_COLUMNS: [&str; 6] = ["version", "state", "origin", "created", "de
 
 fn version_table(key: &v1::Key, head: &[&str]) -> String {
     let row = |version: &v1::KeyVersion| {
+        let next = if prepared_next_version(key) == Some(version.number) { " (next)" } else { "" };
+        let origin = match key.hsm_objects.iter().find(|object| object.version == version.number) {
+            Some(object) if object.attached => "attached in HSM",
+            Some(_) => "generated in HSM",
+            None if version.imported => "imported",
+            None => "generated",
+        };
+
         let cells = [
-            format!(
-                "{}{}",
-                version.number,
-                if prepared_next_version(key) == Some(version.number) { " (next)" } else { "" }
-            ),
+            format!("{}{next}", version.number),
             version_state_label(version).into(),
-            match key.hsm_objects.iter().find(|object| object.version == version.number) {
-                Some(object) if object.attached => "attached in HSM",
-                Some(_) => "generated in HSM",
-                None if version.imported => "imported",
-                None => "generated",
-            }
-            .into(),
+            origin.into(),
             format_timestamp(version.create_time.as_ref()),
             version.destroy_time.map_or("-".into(), |at| format_timestamp(Some(&at))),
             last_use_date(version).unwrap_or("none recorded".into()),

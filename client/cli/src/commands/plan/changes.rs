@@ -106,12 +106,14 @@ pub fn list_changed_sections(number: u32, old: &str, new: &str) -> BTreeSet<Stri
 pub fn describe_unapplied_changes(plan: &ClusterPlan, last: &ClusterPlan) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut add = |offset: usize, text: String| warnings.push(plan.locate(offset, format!("warning: {text}")));
+
     for (number, _) in last.nodes().filter(|(number, _)| !plan.has_node(*number)) {
         let text = format!(
             "node {number} stays a member until `claviger operator remove {number}`, a replacement or a recovery removes it"
         );
         add(plan.hosts_offset(), text);
     }
+
     let uris = |kind: IdentityKind, names: &PlanNames| BTreeSet::from_iter(plan.uris(kind, names));
     let shares = |of: &ClusterPlan| (uris(IdentityKind::Custodian, of.custodians.get_ref()), of.threshold());
     if shares(plan) != shares(last) {
@@ -119,6 +121,7 @@ pub fn describe_unapplied_changes(plan: &ClusterPlan, last: &ClusterPlan) -> Vec
             "the custodians and the threshold change only when you issue new shares with `claviger operator rekey`";
         add(plan.custodians.span().start, text.into());
     }
+
     for (kind, new, old) in [
         (IdentityKind::Operator, plan.administrators.get_ref(), last.administrators.get_ref()),
         (IdentityKind::Operator, &plan.auditors, &last.auditors),
@@ -129,12 +132,14 @@ pub fn describe_unapplied_changes(plan: &ClusterPlan, last: &ClusterPlan) -> Vec
             add(new.first().map_or(0, |name| name.offset), text);
         }
     }
+
     for uri in last.backup_uris().iter().filter(|uri| !plan.backup_uris().contains(uri)) {
         add(
             plan.hosts_offset(),
             format!("an old backup program keeps its rights. After the last step, run `claviger role delete {uri}`"),
         );
     }
+
     if last.max_rotation_period.is_some() && plan.max_rotation_period.is_none() {
         add(0, "the rule max_rotation_period stays until you run `claviger key policy --max-rotation-period 0`".into());
     }

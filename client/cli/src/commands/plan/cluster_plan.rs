@@ -160,6 +160,7 @@ impl ClusterPlan {
             toml_error_with_location(path, &text, &error).with_next_step(next)
         })?;
         plan.source = (path.to_owned(), text);
+
         for check in [
             Self::check_people,
             check_layout,
@@ -193,18 +194,22 @@ impl ClusterPlan {
         refuse_repeats(self.administrators.get_ref().iter().chain(&self.auditors))?;
         refuse_repeats(self.custodians.get_ref())?;
         refuse_repeats(&self.services)?;
+
         if let Some(name) = self.services.iter().find(|name| name.value.as_str() == BACKUP_NAME) {
             return Err((name.offset, "the name backup is taken by the backup program: choose another name".into()));
         }
         if self.administrators.get_ref().is_empty() {
             return Err((self.administrators.span().start, "name at least one administrator, and better two".into()));
         }
-        let (count, threshold) = (self.custodians.get_ref().len(), self.threshold());
+
+        let count = self.custodians.get_ref().len();
+        let threshold = self.threshold();
         if !(3..=HOLDERS_MAX).contains(&count) {
             let wanted =
                 format!("name 3 to {HOLDERS_MAX} custodians, so that there is a spare share; 5 is a good choice");
             return Err((self.custodians.span().start, wanted));
         }
+
         let problem = match threshold {
             0 | 1 => "the threshold must be at least 2, so that no person can open the cluster alone".to_owned(),
             _ if threshold < count => return Ok(()),

@@ -65,9 +65,10 @@ pub fn delete_keys_step(out: &Path) -> PlanStep {
 }
 
 fn list_final_steps(plan: &ClusterPlan, out: &Path) -> [PlanStep; 3] {
-    let slots = match plan.has_slots() {
-        true => "\nThe script also adds a slot for each node. After custodians approve these requests, run it again.",
-        false => "",
+    let slots = if plan.has_slots() {
+        "\nThe script also adds a slot for each node. After custodians approve these requests, run it again."
+    } else {
+        ""
     };
     let rule = match plan.serve_cut_off_ms() {
         Some(1..) => {
@@ -76,6 +77,7 @@ fn list_final_steps(plan: &ClusterPlan, out: &Path) -> [PlanStep; 3] {
         _ => "",
     };
     let backups = Vec::from_iter(plan.backups().iter().map(|backup| backup.folder())).join(" ");
+
     [
         new_step(
             format!(
@@ -101,7 +103,9 @@ fn describe_regional_configs(plan: &ClusterPlan) -> &'static str {
 
 /// For a cluster that is not initialized.
 pub fn list_first_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
-    let (public_files, shares) = (quote_path(out, "public-files"), quote_path(out, "shares"));
+    let public_files = quote_path(out, "public-files");
+    let shares = quote_path(out, "shares");
+
     let mut steps = vec![
         new_step(
             format!(
@@ -125,6 +129,7 @@ pub fn list_first_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
             [],
         ),
     ];
+
     steps.extend(list_final_steps(plan, out));
     steps.push(delete_keys_step(out));
     steps
@@ -188,6 +193,7 @@ fn join_command(plan: &ClusterPlan, node: &PlannedNode<'_>, out: &Path) -> Strin
 fn list_steps_for_new_voter(plan: &ClusterPlan, node: &PlannedNode<'_>, out: &Path) -> [PlanStep; 2] {
     let number = node.id();
     let promote = administrator_command(plan, out, &format!("operator promote {number} --wait 120"));
+
     [
         new_step(
             format!(
@@ -251,6 +257,7 @@ fn list_restart_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
 
 pub fn list_custodian_steps(plan: &ClusterPlan, name: &Segment) -> Vec<PlanStep> {
     let options = format!("--private-file {name}.custodian --config config.toml");
+
     vec![
         new_step(
             "Use your own computer: on a shared host, root could collect every share. Install the program `claviger`, as\n\
@@ -304,6 +311,7 @@ pub fn render_scripts(plan: &ClusterPlan, initial: &ClusterPlan) -> [(&'static s
     let common = include_str!("scripts/administrator.sh");
     let first = ("FIRST_ADMINISTRATOR", plan.administrators.get_ref()[0].value.to_string());
     let administrators = ("ADMINISTRATORS", plan.uris(IdentityKind::Operator, plan.administrators.get_ref()).join(" "));
+
     let few_spares = if plan.has_few_spares() { " --few-spares" } else { "" };
     let init = [
         first.clone(),
@@ -313,6 +321,7 @@ pub fn render_scripts(plan: &ClusterPlan, initial: &ClusterPlan) -> [(&'static s
         ("LAST_PLAN", LAST_PLAN.into()),
         ("INITIAL_PLAN", INITIAL_PLAN.into()),
     ];
+
     let auditors = [plan.uris(IdentityKind::Operator, &plan.auditors), plan.backup_uris()].concat();
     let with_slots = plan.planned_nodes().into_iter().filter(|node| plan.has_slots() && !node.is_witness);
     let slots = Vec::from_iter(with_slots.map(|node| node.address())).join(" ");
@@ -330,6 +339,7 @@ pub fn render_scripts(plan: &ClusterPlan, initial: &ClusterPlan) -> [(&'static s
         ("ONLY_VOTERS", if plan.has_learners() { plan.format_voters() } else { String::new() }),
         ("SERVE_CUT_OFF", cut_off.unwrap_or_default()),
     ];
+
     [
         ("init.sh", render_script(&init, &[common, include_str!("scripts/init.sh")])),
         ("configure.sh", render_script(&configure, &[common, include_str!("scripts/configure.sh")])),
