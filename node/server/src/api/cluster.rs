@@ -18,7 +18,7 @@ implement_service! {
         TransferLeader transfer_leader: parse_empty => membership.transfer_leader() => transfer_leader_response;
         CreateJoinTicket create_join_ticket:
             parse_create_join_ticket => membership.create_join_ticket(req, idempotency_key)
-            => create_join_ticket_response;
+            => create_join_ticket_response(ticket, revision);
         SetMemberRole set_member_role:
             parse_set_member_role => membership.set_member_role(req, idempotency_key) => set_member_role_response;
         RetireMember retire_member: parse_retire_member => unsealer.retire_member => retire_member_response;

@@ -12,31 +12,34 @@ type ResponseStream<T> = Pin<Box<dyn futures_util::Stream<Item = Result<T, Statu
 
 implement_service! {
     Crypto {
-        Encrypt encrypt: parse_encrypt => service.encrypt => encrypt_response;
-        Decrypt decrypt: parse_decrypt => service.decrypt => decrypt_response;
-        ReEncrypt re_encrypt: parse_re_encrypt => service.re_encrypt => re_encrypt_response;
+        Encrypt encrypt: parse_encrypt => service.encrypt => encrypt_response(encrypted, revision);
+        Decrypt decrypt: parse_decrypt => service.decrypt => decrypt_response(decrypted, revision);
+        ReEncrypt re_encrypt: parse_re_encrypt => service.re_encrypt => re_encrypt_response(encrypted, revision);
         BatchEncrypt batch_encrypt: parse_batch_encrypt => service.batch_encrypt => batch_encrypt_response;
         BatchDecrypt batch_decrypt: parse_batch_decrypt => service.batch_decrypt => batch_decrypt_response;
         BatchReEncrypt batch_re_encrypt:
             parse_batch_re_encrypt => service.batch_re_encrypt => batch_re_encrypt_response;
         GenerateDataKey generate_data_key:
-            parse_generate_data_key => service.generate_data_key => generate_data_key_response;
+            parse_generate_data_key => service.generate_data_key => generate_data_key_response(data_key, revision);
         GenerateRandomBytes generate_random_bytes:
             parse_generate_random_bytes => service.generate_random_bytes => generate_random_bytes_response;
         GenerateMessageKey generate_message_key:
-            parse_generate_message_key => service.generate_or_open_message_key => generate_message_key_response;
+            parse_generate_message_key => service.generate_or_open_message_key
+            => generate_message_key_response(stream_key, revision);
         GenerateFileKey generate_file_key:
-            parse_generate_file_key => service.generate_file_key => generate_file_key_response;
+            parse_generate_file_key => service.generate_file_key => generate_file_key_response(stream_key, revision);
         OpenMessageKey open_message_key:
-            parse_open_message_key => service.generate_or_open_message_key => open_message_key_response;
-        Sign sign: parse_sign => service.sign => sign_response;
-        SignVersion sign_version: parse_sign_version => service.sign_version => sign_response;
+            parse_open_message_key => service.generate_or_open_message_key
+            => open_message_key_response(stream_key, revision);
+        Sign sign: parse_sign => service.sign => sign_response(signed, revision);
+        SignVersion sign_version: parse_sign_version => service.sign_version => sign_response(signed, revision);
         BatchSign batch_sign: parse_batch_sign => service.batch_sign => batch_sign_response;
-        SignWithOptions sign_with_options: parse_sign_with_options => service.sign_version => sign_response;
+        SignWithOptions sign_with_options:
+            parse_sign_with_options => service.sign_version => sign_response(signed, revision);
         VerifyWithOptions verify_with_options:
-            parse_verify_with_options => service.verify(req, signed) => verify_response;
-        Verify verify: parse_verify => service.verify(req, signed) => verify_response;
-        Decapsulate decapsulate: parse_decapsulate => service.decapsulate => decapsulate_response;
+            parse_verify_with_options => service.verify(req, signed) => verify_response(version, revision);
+        Verify verify: parse_verify => service.verify(req, signed) => verify_response(version, revision);
+        Decapsulate decapsulate: parse_decapsulate => service.decapsulate => decapsulate_response(shared, revision);
     }
 
     type PipelineStream = ResponseStream<v1::PipelineResponse>;

@@ -8,6 +8,7 @@ pub(super) fn from_metadata(metadata: &MetadataMap) -> Option<Duration> {
     let header = metadata.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = header.split_at_checked(header.len().checked_sub(1)?)?;
     let number: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;
+
     match unit {
         "H" => Some(Duration::from_secs(number * 3_600)),
         "M" => Some(Duration::from_secs(number * 60)),

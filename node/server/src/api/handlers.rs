@@ -7,6 +7,7 @@
 /// ```
 ///
 /// If the method takes several arguments, or none, the line names the values that the parser returns: `service.get_key(name, read)`.
+/// If the method returns several values, the line names them too: `create_key_response(key, revision)`.
 ///
 /// The handler refuses an unauthenticated caller, parses the request, calls the method, converts its result, and writes the audit
 /// record. **It does not authorize**: the called method gets its own permit. Handlers of another shape follow the table.
@@ -14,7 +15,7 @@ macro_rules! implement_service {
     (
         $service:ident {$(
             $rpc:ident $handler:ident:
-                $parse:path => $part:ident.$method:ident $(($($argument:ident),*))? => $respond:expr;
+                $parse:path => $part:ident.$method:ident $(($($argument:ident),*))? => $respond:ident $(($($output:ident),*))?;
         )+}
         $($other_handlers:tt)*
     ) => {
@@ -27,7 +28,9 @@ macro_rules! implement_service {
                 let (ctx, req) = self.begin_request(request, claviger_core::policy::Operation::$rpc);
                 let answer = async {
                     let ctx = ctx.authenticated()?;
-                    call_with_parsed!(self.$part, $method, ctx, $parse(req)? $(, ($($argument),*))?).await.map($respond)
+                    call_with_parsed!(self.$part, $method, ctx, $parse(req)? $(, ($($argument),*))?)
+                        .await
+                        .map(respond_with!($respond $(, ($($output),*))?))
                 };
                 let answer = ctx.in_span(answer).await;
                 self.audit_and_respond(ctx, answer).await
@@ -47,4 +50,14 @@ macro_rules! call_with_parsed {
         let ($($argument),*) = $parsed;
         $part.$method($ctx, $($argument),*)
     }};
+}
+
+/// The function that converts a method's result: as one argument, or as the named ones.
+macro_rules! respond_with {
+    ($respond:ident) => {
+        $respond
+    };
+    ($respond:ident, ($($output:ident),*)) => {
+        |($($output),*)| $respond($($output),*)
+    };
 }

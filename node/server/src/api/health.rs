@@ -71,6 +71,7 @@ impl GrpcHealth {
         for name in always {
             health.reporter.set_service_status(name, ServingStatus::Serving).await;
         }
+
         health.publish(HealthReport::default()).await;
         health
     }
@@ -107,6 +108,7 @@ impl health_server::Health for LiveHealth {
             name if DATA_PLANE.contains(&name) => self.service.check_health().is_ok(),
             _ => return self.reported.check(request).await,
         };
+
         let status = WireStatus::from(serving_status(is_serving));
         let response = Response::new(HealthCheckResponse { status: status.into() });
         super::headers::flag_if_cut_off(Ok(response), self.service.cut_off_time_left().is_some())

@@ -128,6 +128,7 @@ impl RequestInfo {
         let Some(operation) = Operation::from_rpc_path(self.path.path()) else {
             return Ok(status::from_error(error).into_http());
         };
+
         let ctx = self.service.begin_request(self.origin, operation);
         let refused = ctx.authenticated().and(Err::<Infallible, _>(error));
         let Err(error) = ctx.audit_answer(refused).await.into_inner();

@@ -86,16 +86,17 @@ impl GrpcApi {
     fn begin_request<T: prost::Message>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let confirmation = confirmation::from_request(&request);
         let options = (!continues_when_cut_off(operation)).then(|| headers::parse_call_options(request.metadata()));
+
         let (ctx, req) = self.begin_request_without_confirmation(request, operation);
-        let ctx = ctx.with_options(options);
-        (ctx.with_confirmation(confirmation), req)
+        (ctx.with_options(options).with_confirmation(confirmation), req)
     }
 
     /// As [`GrpcApi::begin_request`], without a confirmation: a stream cannot be signed.
     fn begin_request_without_confirmation<T>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let (metadata, extensions, req) = request.into_parts();
         let origin = origin_of_request(&extensions, metadata.as_ref());
-        (self.service.begin_request(origin, operation).with_timeout(deadline::from_metadata(&metadata)), req)
+        let ctx = self.service.begin_request(origin, operation).with_timeout(deadline::from_metadata(&metadata));
+        (ctx, req)
     }
 
     /// Ends the request context, which writes the audit record. The answer is sent only after that.
@@ -136,21 +137,25 @@ macro_rules! serve {
 /// Health, and the services that have calls for programs.
 fn begin_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> (RoutesBuilder, GrpcApi) {
     let api = GrpcApi::new(unsealer);
+
     let mut routes = Routes::builder();
     routes.add_service(health.health_server(unsealer.service.clone()));
     serve!(routes, api: CredentialsServer, CryptoServer, KeysServer, ObjectsServer, RolesServer);
+
     (routes, api)
 }
 
 /// Of `Roles` and `Credentials`, the policy allows a token only `GetCaller` and `Login`.
 pub fn build_routes_for_tokens(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> Routes {
-    begin_routes(unsealer, health).0.routes()
+    let (routes, _) = begin_routes(unsealer, health);
+    routes.routes()
 }
 
 /// All services for callers, with health and, if `reflection` is set, reflection.
 pub fn build_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth, reflection: bool) -> Routes {
     let (mut routes, api) = begin_routes(unsealer, health);
     serve!(routes, api: ApprovalsServer, AuditServer, ClusterServer, SecurityKeysServer);
+
     let server = SealServer::new(api.clone()).max_decoding_message_size(SEAL_MESSAGE_BYTES_MAX);
     routes.add_service(MalformedRequestLayer::new(
         server,
@@ -158,9 +163,11 @@ pub fn build_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth, reflection: b
         SEAL_MESSAGE_BYTES_MAX,
         "the request is too long; the limit is 128 KiB",
     ));
+
     if reflection {
         routes.add_service(reflection_service());
     }
+
     routes.routes()
 }
 

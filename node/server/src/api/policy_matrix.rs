@@ -38,6 +38,7 @@ pub const RESPONSE_STREAMS: [&str; 9] = [
 pub fn check_every_rpc_has_rule(descriptors: &[u8]) -> Result<(), String> {
     let set = FileDescriptorSet::decode(descriptors).map_err(|_| "a descriptor set that cannot be read")?;
     let ours = set.file.iter().filter(|file| file.package() == PACKAGE);
+
     for service in ours.flat_map(|file| &file.service) {
         for method in &service.method {
             let path = format!("{PACKAGE}.{}/{}", service.name(), method.name());

@@ -27,6 +27,7 @@ pub(super) fn stream_audit_tail_records(
                 }
                 return Some((Ok(record), (audit, tail, sent + 1)));
             }
+
             let newest = tail.follow.as_mut()?;
             match audit.authorize_and_read_records_from(&tail.reader, tail.next).await {
                 Err(error) => return Some((Err(error), (audit, AuditTailState { follow: None, ..tail }, sent))),

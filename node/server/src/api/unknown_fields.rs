@@ -47,6 +47,7 @@ impl KnownFields {
             let fields = fields.map(|f| (f.number().unsigned_abs(), f.type_name().trim_start_matches('.').to_owned()));
             messages.insert(name, fields.collect());
         }
+
         let requests = extensible::requests_by_path(descriptors).into_iter();
         let requests = requests.filter(|(_, name)| messages.contains_key(*name));
         KnownFields { requests: requests.map(|(path, name)| (path, name.to_owned())).collect(), messages }
@@ -65,6 +66,7 @@ impl KnownFields {
         if depth > NESTING_DEPTH_MAX {
             return Err(UNREADABLE_MESSAGE);
         }
+
         while !bytes.is_empty() {
             let (number, wire_type) = encoding::decode_key(&mut bytes).map_err(|_| UNREADABLE_MESSAGE)?;
             let type_name = fields.get(&number).ok_or_else(|| InvalidRequest::UnknownField(name.into(), number))?;
@@ -107,6 +109,7 @@ impl CheckedBody {
         if self.received.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
+
         let message = self.received.split_to(PREFIX_BYTES + length).freeze();
         if let Err(refusal) = self.known_fields.check_message(self.message, &message[PREFIX_BYTES..], 0) {
             let mut status = Status::internal("the message was refused");

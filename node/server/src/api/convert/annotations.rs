@@ -72,15 +72,15 @@ pub(in crate::api) fn parse_delete_alias(
     Ok((parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn create_alias_response((alias, revision): (AliasRecord, Revision)) -> v1::CreateAliasResponse {
+pub(in crate::api) fn create_alias_response(alias: AliasRecord, revision: Revision) -> v1::CreateAliasResponse {
     v1::CreateAliasResponse { alias: Some(alias_to_proto(&alias)), revision: revision.0 }
 }
 
-pub(in crate::api) fn update_alias_response((alias, revision): (AliasRecord, Revision)) -> v1::UpdateAliasResponse {
+pub(in crate::api) fn update_alias_response(alias: AliasRecord, revision: Revision) -> v1::UpdateAliasResponse {
     v1::UpdateAliasResponse { alias: Some(alias_to_proto(&alias)), revision: revision.0 }
 }
 
-pub(in crate::api) fn delete_alias_response((alias, revision): (AliasRecord, Revision)) -> v1::DeleteAliasResponse {
+pub(in crate::api) fn delete_alias_response(alias: AliasRecord, revision: Revision) -> v1::DeleteAliasResponse {
     v1::DeleteAliasResponse { alias: Some(alias_to_proto(&alias)), revision: revision.0 }
 }
 
@@ -90,7 +90,7 @@ pub(in crate::api) fn parse_list_aliases(req: v1::ListAliasesRequest) -> Convert
     Ok((page.tenant, AliasQuery::Page { after: page.after, limit: page.limit }))
 }
 
-pub(in crate::api) fn list_aliases_response((list, revision): (AliasList, Revision)) -> v1::ListAliasesResponse {
+pub(in crate::api) fn list_aliases_response(list: AliasList, revision: Revision) -> v1::ListAliasesResponse {
     let next_page_token = list.next.map(Vec::from).unwrap_or_default().into();
     v1::ListAliasesResponse {
         aliases: list.aliases.iter().map(alias_to_proto).collect(),

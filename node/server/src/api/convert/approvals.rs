@@ -2,7 +2,8 @@
 
 use super::credentials::describe_replaced_issuer;
 use super::{
-    ConvertResult, bad_request, parse_fixed_length_bytes, proof_to_proto, take_idempotency_key, timestamp_to_proto,
+    ConvertResult, bad_request, parse_fixed_length_bytes, parse_page_token, proof_to_proto, take_idempotency_key,
+    timestamp_to_proto,
 };
 use crate::service::{ApprovalsPage, OptionalIdempotencyKey};
 use claviger_core::approval::{Approval, ApprovalPolicy, ApprovalRecord};
@@ -13,14 +14,7 @@ use claviger_core::policy::Operation;
 use claviger_proto::v1;
 
 pub(in crate::api) fn parse_list_approvals(req: v1::ListApprovalsRequest) -> ConvertResult<Option<[u8; 32]>> {
-    match req.page_token.is_empty() {
-        true => Ok(None),
-        false => parse_fixed_length_bytes(
-            &req.page_token,
-            "page_token is not valid; send the token from the previous page unchanged",
-        )
-        .map(Some),
-    }
+    parse_page_token(&req.page_token)
 }
 
 pub(in crate::api) fn list_approvals_response(approvals: ApprovalsPage) -> v1::ListApprovalsResponse {
@@ -29,8 +23,9 @@ pub(in crate::api) fn list_approvals_response(approvals: ApprovalsPage) -> v1::L
         let sets_issuer = required.is_some() && record.pending.operation == Operation::SetIssuer;
         let replaced_issuer =
             sets_issuer.then(|| describe_replaced_issuer(&record.pending.body, &issuers, &credentials)).flatten();
-        v1::ApprovalRequest { replaced_issuer, ..approval_to_proto((record, required)) }
+        v1::ApprovalRequest { replaced_issuer, ..approval_to_proto(record, required) }
     };
+
     v1::ListApprovalsResponse {
         policy: pending.policy.map(approval_policy_to_proto),
         requests: pending.entries.into_iter().map(to_proto).collect(),
@@ -46,12 +41,13 @@ fn approval_policy_to_proto(policy: ApprovalPolicy) -> v1::ApprovalPolicy {
     v1::ApprovalPolicy { approvals: policy.required_approvals().into(), operations }
 }
 
-fn approval_to_proto((record, required): (ApprovalRecord, Option<usize>)) -> v1::ApprovalRequest {
+fn approval_to_proto(record: ApprovalRecord, required: Option<usize>) -> v1::ApprovalRequest {
     let approval = |approval: &Approval| v1::Approval {
         custodian: approval.custodian.to_string(),
         signature: approval.signature.0.to_vec().into(),
         time: Some(timestamp_to_proto(approval.time)),
     };
+
     v1::ApprovalRequest {
         petition: record.pending.to_bytes().into(),
         approvals: record.approvals.iter().map(approval).collect(),
@@ -64,16 +60,16 @@ fn approval_to_proto((record, required): (ApprovalRecord, Option<usize>)) -> v1:
 pub(in crate::api) fn parse_approve_request(req: v1::ApproveRequestRequest) -> ConvertResult<ApproveRequestRequest> {
     let id =
         RequestId(parse_fixed_length_bytes(&req.approved_id, "approved_id must be the 16-byte number of the request")?);
-    Ok(ApproveRequestRequest {
-        id,
-        signature: Signature(parse_fixed_length_bytes(&req.signature, "signature must have 64 bytes")?),
-    })
+    let signature = Signature(parse_fixed_length_bytes(&req.signature, "signature must have 64 bytes")?);
+    Ok(ApproveRequestRequest { id, signature })
 }
 
 pub(in crate::api) fn approve_request_response(
-    ((record, required), revision): ((ApprovalRecord, usize), Revision),
+    approved: (ApprovalRecord, usize),
+    revision: Revision,
 ) -> v1::ApproveRequestResponse {
-    v1::ApproveRequestResponse { request: Some(approval_to_proto((record, Some(required)))), revision: revision.0 }
+    let (record, required) = approved;
+    v1::ApproveRequestResponse { request: Some(approval_to_proto(record, Some(required))), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_withdraw_request(
@@ -94,16 +90,15 @@ pub(in crate::api) fn parse_set_approval_policy(
     mut req: v1::SetApprovalPolicyRequest,
 ) -> ConvertResult<(ApprovalPolicy, OptionalIdempotencyKey)> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
-    Ok((
-        parse_approval_policy(req.policy.ok_or_else(|| bad_request("policy is missing; set it in the request"))?)?,
-        idempotency_key,
-    ))
+    let policy = req.policy.ok_or_else(|| bad_request("policy is missing; set it in the request"))?;
+    Ok((parse_approval_policy(policy)?, idempotency_key))
 }
 
 pub(super) fn parse_approval_policy(given: v1::ApprovalPolicy) -> ConvertResult<ApprovalPolicy> {
     if given.operations.len() > Operation::all_approvable().count() {
         return Err(bad_request("the policy lists too many operations; list each operation only once"));
     }
+
     let operations =
         given.operations.iter().map(|name| parse_approvable_operation(name)).collect::<ConvertResult<Vec<_>>>()?;
     let approvals = u8::try_from(given.approvals).ok().filter(|approvals| *approvals > 0);

@@ -1,6 +1,6 @@
 //! Audit records, and searches for them.
 
-use super::{ConvertResult, bad_request, parse_name, timestamp_to_proto};
+use super::{ConvertResult, bad_request, parse_name, parse_optional_name, parse_page_cursor, timestamp_to_proto};
 use crate::audit::LogStart;
 use crate::audit_manager::{
     AuditBatch, NamedRecord, ReadAuditRequest, ReadStart, RepeatedRecord, SearchProgress, SearchRequest, TailRequest,
@@ -52,10 +52,12 @@ pub(in crate::api) fn parse_audit_headers(headers: &MetadataMap) -> ConvertResul
         ms.and_then(NonZeroU64::new)
             .ok_or(bad_request("the header claviger-merge-seconds must be a positive whole number"))
     });
+
     let repeats = headers.get(REPEATS_HEADER);
     if repeats.is_some_and(|text| text != "1") {
         return Err(bad_request("the header claviger-repeats must be 1, or left out"));
     }
+
     Ok(AuditHeaders { merge_period_ms: merge_period_ms.transpose()?, allows_repeats: repeats.is_some() })
 }
 
@@ -71,10 +73,12 @@ pub(in crate::api) fn parse_read_audit(
             "the header claviger-merge-seconds cannot be combined with `follow` or `last`; leave one of them out",
         ));
     }
+
     let SearchRequest { filter, subjects, cursor: None, .. } = parse_audit_search(req.filter.unwrap_or_default())?
     else {
         return Err(bad_request("ReadAudit takes no page token; send a cursor instead"));
     };
+
     let start = match (&req.cursor[..], req.last) {
         ([], None) => ReadStart::Oldest,
         ([], Some(last @ 0..=1_000)) => ReadStart::Last(last as usize),
@@ -82,7 +86,8 @@ pub(in crate::api) fn parse_read_audit(
         (_, Some(_)) => return Err(bad_request("the request has both a cursor and `last`; send only one of them")),
         (cursor, None) => ReadStart::After(Canonical::from_bytes(cursor).map_err(|_| DAMAGED_CURSOR)?),
     };
-    let tenant = (!req.tenant.is_empty()).then(|| parse_name("tenant", &req.tenant)).transpose()?;
+
+    let tenant = parse_optional_name("tenant", &req.tenant)?;
     Ok(ReadAuditRequest { filter, subjects, tenant, start, follow: req.follow, merge_period_ms })
 }
 
@@ -106,15 +111,15 @@ fn log_start_to_proto(start: LogStart) -> v1::AuditLogStart {
 
 pub(in crate::api) fn parse_tail_audit(req: v1::TailAuditRequest, headers: AuditHeaders) -> ConvertResult<TailRequest> {
     let AuditHeaders { merge_period_ms, allows_repeats } = headers;
+
     match (req.search, req.last) {
         (Some(_), _) if req.last > 0 || req.follow => {
             Err(bad_request("a search cannot be combined with `last` or `follow`; send only one of them"))
         }
-        (Some(search), _) => Ok(TailRequest::Search(Box::new(SearchRequest {
-            merge_period_ms,
-            allows_repeats,
-            ..parse_audit_search(search)?
-        }))),
+        (Some(search), _) => {
+            let search = SearchRequest { merge_period_ms, allows_repeats, ..parse_audit_search(search)? };
+            Ok(TailRequest::Search(Box::new(search)))
+        }
         (None, _) if headers != AuditHeaders::default() => Err(bad_request(
             "the headers claviger-merge-seconds and claviger-repeats work only with a search; leave them out",
         )),
@@ -139,34 +144,32 @@ fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
         }
         (_, _) => return Err(bad_request("the search names both a key and a role; name only one of them")),
     };
+
     let operation = |name: &String| {
         let known = Operation::ALL.iter().find(|operation| operation.as_str() == name);
         known.copied().ok_or(bad_request(
             "the search names an operation that this node does not know; use the name of an API call, such as Encrypt",
         ))
     };
+
     let is_wanted = |operation: Operation| req.operations.iter().any(|name| name == operation.as_str());
     let also_found = ALSO_FOUND.iter().filter(|(named, _)| is_wanted(*named)).map(|(_, also)| Ok(*also));
     let filter = RecordFilter {
         since: req.since.as_ref().map(parse_timestamp).transpose()?,
         until: req.until.as_ref().map(parse_timestamp).transpose()?,
         tags: None,
-        caller: if req.caller.is_empty() { None } else { Some(parse_name("search.caller", &req.caller)?) },
+        caller: parse_optional_name("search.caller", &req.caller)?,
         operations: req.operations.iter().map(operation).chain(also_found).collect::<ConvertResult<_>>()?,
         refused: req.refused,
     };
-    let cursor = match req.page_token.is_empty() {
-        true => None,
-        false => Some(
-            Canonical::from_bytes(&req.page_token)
-                .map_err(|_| bad_request("page_token is not valid; send the token from the previous page unchanged"))?,
-        ),
-    };
+
+    let cursor = parse_page_cursor(&req.page_token)?;
     Ok(SearchRequest { filter, subjects, cursor, merge_period_ms: None, allows_repeats: false })
 }
 
 fn parse_timestamp(time: &prost_types::Timestamp) -> ConvertResult<UnixMs> {
-    let (seconds, nanos) = (u64::try_from(time.seconds).ok(), u64::try_from(time.nanos).ok());
+    let seconds = u64::try_from(time.seconds).ok();
+    let nanos = u64::try_from(time.nanos).ok();
     let ms = seconds.zip(nanos).and_then(|(s, n)| s.checked_mul(1_000)?.checked_add(n / 1_000_000));
     ms.map(UnixMs).ok_or(bad_request("a time in the search is out of range; use a time after 1970"))
 }
@@ -178,7 +181,9 @@ pub(in crate::api) fn audit_record_response(record: NamedRecord) -> v1::TailAudi
 fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedRecord) -> v1::AuditPage {
     let details = &record.details;
     let context = details.context.iter().flat_map(|context| context.pairs());
+    let [key_version, destination_key_version] = details.key_versions;
     let tag = |tag: Option<ResourceTag>| tag.map(|r| Digest(r.tag).to_string()).unwrap_or_default();
+
     v1::AuditPage {
         number: record.number,
         time: Some(timestamp_to_proto(record.time)),
@@ -196,8 +201,8 @@ fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedR
         address: details.address.map(|address| address.to_string()).unwrap_or_default(),
         certificate_expire_time: details.certificate_end.map(timestamp_to_proto),
         cut_off: details.is_cut_off,
-        key_version: details.key_versions[0],
-        destination_key_version: details.key_versions[1],
+        key_version,
+        destination_key_version,
         request_id: details.request_id.as_ref().map_or("", |id| id.as_str()).into(),
         context: context.map(|(name, value)| v1::ContextPair { name: name.clone(), value: value.clone() }).collect(),
         tenant: tenant.map(|tenant| tenant.to_string()).unwrap_or_default(),
@@ -213,6 +218,7 @@ pub(in crate::api) fn audit_search_end_responses(progress: SearchProgress) -> Ve
         next_page_token,
         log_start: progress.log_start.map(log_start_to_proto),
     };
+
     let repeats = progress.repeats.chunks(REPEATS_IN_MESSAGE_MAX).map(repeats_to_proto);
     let repeats = repeats.map(|repeats| v1::TailAuditResponse { repeats: Some(repeats), ..Default::default() });
     repeats.chain([v1::TailAuditResponse { searched: Some(searched), ..Default::default() }]).collect()

@@ -29,6 +29,7 @@ pub(in crate::api) fn get_cluster_status_response(cluster: ClusterView) -> v1::G
         ..node
     };
     let nodes = cluster.nodes.into_iter().map(node_status_to_proto);
+
     v1::GetClusterStatusResponse {
         lineage: cluster.lineage.map_or_else(Vec::new, |l| l.0.to_vec()).into(),
         node: cluster.raft_status.node.0,
@@ -59,12 +60,14 @@ pub(in crate::api) fn parse_confirm_snapshot(req: v1::ConfirmSnapshotRequest) ->
         revision: Revision(point.revision),
         share_epoch: point.share_epoch,
     });
+
     let problem = match v1::BackupProblem::try_from(req.problem) {
         Ok(v1::BackupProblem::Unspecified) => None,
         Ok(v1::BackupProblem::LostChanges) => Some(BackupProblem::LostChanges),
         Ok(v1::BackupProblem::EarlierBackupsGone) => Some(BackupProblem::EarlierBackupsGone),
         Err(_) => return Err(bad_request("problem must be a known problem")),
     };
+
     Ok(SnapshotConfirmation { lineage, point, problem })
 }
 
@@ -76,6 +79,7 @@ pub(in crate::api) fn get_backup_status_response(status: BackupStatus) -> v1::Ge
     let to_proto = |BackupPoint { generation, revision, share_epoch }| {
         message!(v1::BackupPoint { generation, revision: revision.0, share_epoch })
     };
+
     v1::GetBackupStatusResponse {
         confirmed: status.coverage.confirmed.map(to_proto),
         material_revision: status.coverage.material_revision.0,
@@ -132,6 +136,7 @@ fn node_status_to_proto(node: NodeStatusView) -> v1::NodeStatus {
         PeerSeal::Sealed => v1::SealState::Sealed,
         PeerSeal::Open => v1::SealState::Open,
     };
+
     v1::NodeStatus {
         node: node.node.0,
         address: node.address,
@@ -193,7 +198,8 @@ pub(in crate::api) fn parse_create_join_ticket(
 }
 
 pub(in crate::api) fn create_join_ticket_response(
-    (ticket, revision): (JoinTicket, Revision),
+    ticket: JoinTicket,
+    revision: Revision,
 ) -> v1::CreateJoinTicketResponse {
     v1::CreateJoinTicketResponse { ticket: ticket.to_text(), expires_ms: ticket.expires.0, revision: revision.0 }
 }
@@ -209,10 +215,16 @@ pub(in crate::api) fn parse_set_member_role(
             return Err(bad_request("the role of a member must be voter or learner"));
         }
     };
-    let all =
-        |one: u64, more: Vec<u64>| Some(one).filter(|one| *one != 0).into_iter().chain(more).map(NodeId).collect();
-    let (nodes, in_place_of) = (all(req.node, req.nodes), all(req.in_place_of, req.in_place_of_nodes));
+
+    let nodes = merge_node_fields(req.node, req.nodes);
+    let in_place_of = merge_node_fields(req.in_place_of, req.in_place_of_nodes);
     Ok((MemberRoleRequest { nodes, role, in_place_of }, idempotency_key))
+}
+
+/// A request may name nodes in a single field, where 0 means none, and in a list.
+fn merge_node_fields<C: FromIterator<NodeId>>(single: u64, list: Vec<u64>) -> C {
+    let single = (single != 0).then_some(single);
+    single.into_iter().chain(list).map(NodeId).collect()
 }
 
 pub(in crate::api) fn set_member_role_response(change: MemberListChange) -> v1::SetMemberRoleResponse {

@@ -1,8 +1,8 @@
 //! Credentials, issuers and logins.
 
 use super::{
-    ConvertResult, bad_field, duration_to_proto, parse_duration_ms, parse_fixed_length_bytes, parse_name,
-    parse_page_size, take_idempotency_key, timestamp_to_proto,
+    ConvertResult, bad_field, duration_to_proto, parse_duration_ms, parse_name, parse_optional_name, parse_page_size,
+    parse_page_token, take_idempotency_key, timestamp_to_proto,
 };
 use crate::authenticator::SkippedKey;
 use crate::service::{
@@ -14,19 +14,14 @@ use claviger_core::credential::{
 };
 use claviger_core::decide::{CredentialList, NewCredential};
 use claviger_core::keys::aws;
-use claviger_core::name::{BadName, Revision, Segment};
+use claviger_core::name::{Revision, Segment};
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
 use prost::Message;
-use std::str::FromStr;
 
 const SKIPPED_KEYS_NAMED_MAX: usize = 64;
 /// For each waiting call, so that a page of them fits into one message.
 const REPLACED_CREDENTIALS_BYTES_MAX: usize = 16 << 10;
-
-fn parse_optional_name<T: FromStr<Err = BadName>>(field: &'static str, name: &str) -> ConvertResult<Option<T>> {
-    (!name.is_empty()).then(|| parse_name(field, name)).transpose()
-}
 
 /// Secrets and tokens are ASCII.
 fn secret_to_text(secret: SecretBytes) -> String {
@@ -35,6 +30,7 @@ fn secret_to_text(secret: SecretBytes) -> String {
 
 fn credential_to_proto(credential: Credential, last_use: Option<CredentialUse>) -> v1::Credential {
     let to_proto = |Subject { issuer, value, claims }| v1::Subject { issuer: issuer.to_string(), value, claims };
+
     v1::Credential {
         id: credential.id.to_string(),
         identity: credential.identity.to_string(),
@@ -60,6 +56,7 @@ pub(in crate::api) fn parse_create_credential(
         (None, false) if req.subject.is_none() => Some(ACCESS_KEY_LIFETIME_MS_DEFAULT),
         (given, _) => given,
     };
+
     let parse_subject = |v1::Subject { issuer, value, claims }| {
         parse_name("subject.issuer", &issuer).map(|issuer| Subject { issuer, value, claims })
     };
@@ -87,20 +84,21 @@ pub(in crate::api) fn parse_delete_credential(
     Ok((parse_name("id", &req.id)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
+pub(in crate::api) fn delete_credential_response(revision: Revision) -> v1::DeleteCredentialResponse {
+    v1::DeleteCredentialResponse { revision: revision.0 }
+}
+
 pub(in crate::api) fn parse_list_credentials(
     req: v1::ListCredentialsRequest,
 ) -> ConvertResult<(Option<[u8; 32]>, usize)> {
-    let after = || {
-        parse_fixed_length_bytes(
-            &req.page_token,
-            "page_token is not valid; send the token from the previous page unchanged",
-        )
-    };
-    Ok(((!req.page_token.is_empty()).then(after).transpose()?, parse_page_size(req.page_size)?))
+    let after = parse_page_token(&req.page_token)?;
+    let limit = parse_page_size(req.page_size)?;
+    Ok((after, limit))
 }
 
 pub(in crate::api) fn list_credentials_response(
-    (list, revision): (CredentialList, Revision),
+    list: CredentialList,
+    revision: Revision,
 ) -> v1::ListCredentialsResponse {
     v1::ListCredentialsResponse {
         credentials: list
@@ -119,6 +117,7 @@ pub(in crate::api) fn parse_set_issuer(mut req: v1::SetIssuerRequest) -> Convert
     if !given.key_ids.is_empty() {
         return Err(bad_field("issuer.key_ids", "is output only; give the keys in `keys`"));
     }
+
     let issuer = Issuer {
         name: parse_name("issuer.name", &given.name)?,
         iss: given.iss,
@@ -138,7 +137,7 @@ fn skipped_keys_to_proto(skipped: Vec<SkippedKey>) -> (u32, Vec<v1::SkippedKey>)
     (skipped.len() as u32, skipped.into_iter().take(SKIPPED_KEYS_NAMED_MAX).map(to_proto).collect())
 }
 
-pub(in crate::api) fn set_issuer_response((skipped, revision): (Vec<SkippedKey>, Revision)) -> v1::SetIssuerResponse {
+pub(in crate::api) fn set_issuer_response(skipped: Vec<SkippedKey>, revision: Revision) -> v1::SetIssuerResponse {
     let (skipped_keys, skipped) = skipped_keys_to_proto(skipped);
     v1::SetIssuerResponse { skipped_keys, skipped, revision: revision.0 }
 }
@@ -149,13 +148,18 @@ pub(super) fn describe_replaced_issuer(
     issuers: &Issuers,
     credentials: &[Credential],
 ) -> Option<v1::ReplacedIssuer> {
-    let stored = issuers.find(&v1::SetIssuerRequest::decode(body).ok()?.issuer?.name.parse().ok()?)?;
+    let name = v1::SetIssuerRequest::decode(body).ok()?.issuer?.name;
+    let stored = issuers.find(&name.parse().ok()?)?;
+
     let of_issuer = credentials.iter().filter(|one| one.subject.as_ref().is_some_and(|one| one.issuer == stored.name));
-    let (credential_count, mut bytes) = (of_issuer.clone().count() as u32, 0);
+    let credential_count = of_issuer.clone().count() as u32;
+
+    let mut bytes = 0;
     let credentials = of_issuer.map(|one| credential_to_proto(one.clone(), None)).take_while(|one| {
         bytes += one.encoded_len();
         bytes <= REPLACED_CREDENTIALS_BYTES_MAX
     });
+
     let issuer = Some(v1::Issuer { key_ids: Vec::new(), ..issuer_to_proto(stored.clone()) });
     Some(v1::ReplacedIssuer { issuer, credentials: credentials.collect(), credential_count })
 }
@@ -164,6 +168,10 @@ pub(in crate::api) fn parse_delete_issuer(
     mut req: v1::DeleteIssuerRequest,
 ) -> ConvertResult<(Segment, OptionalIdempotencyKey)> {
     Ok((parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
+}
+
+pub(in crate::api) fn delete_issuer_response(revision: Revision) -> v1::DeleteIssuerResponse {
+    v1::DeleteIssuerResponse { revision: revision.0 }
 }
 
 fn issuer_to_proto(issuer: Issuer) -> v1::Issuer {
@@ -178,7 +186,7 @@ fn issuer_to_proto(issuer: Issuer) -> v1::Issuer {
     }
 }
 
-pub(in crate::api) fn list_issuers_response((issuers, revision): (Issuers, Revision)) -> v1::ListIssuersResponse {
+pub(in crate::api) fn list_issuers_response(issuers: Issuers, revision: Revision) -> v1::ListIssuersResponse {
     v1::ListIssuersResponse { issuers: issuers.0.into_iter().map(issuer_to_proto).collect(), revision: revision.0 }
 }
 

@@ -1,7 +1,8 @@
 //! Encryption, decryption and re-encryption, one by one, in batches and in streams.
 
 use super::{
-    ConvertResult, KeyNameParser, bad_request, parse_encryption_context, parse_key_name, parse_name, parse_read_options,
+    ConvertResult, KeyNameParser, bad_request, parse_encryption_context, parse_key_name, parse_optional_name,
+    parse_read_options,
 };
 use crate::api::status;
 use crate::key_cache::{DecryptOutput, EncryptOutput, ReEncryptOutput};
@@ -12,7 +13,7 @@ use crate::service::{
 use claviger_core::crypto::PLAINTEXT_BYTES_MAX;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::ciphertext::{OVERHEAD_BYTES, StreamHeader};
-use claviger_core::name::{KeyName, Revision};
+use claviger_core::name::Revision;
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
@@ -32,6 +33,7 @@ fn parse_encrypt_item(req: v1::EncryptRequest, names: &mut KeyNameParser) -> Con
         )
         .into());
     }
+
     let plaintext = SecretBytes::from_vec(req.plaintext.into());
     Ok(EncryptRequest {
         name: names.parse(&req.name)?,
@@ -42,7 +44,7 @@ fn parse_encrypt_item(req: v1::EncryptRequest, names: &mut KeyNameParser) -> Con
     })
 }
 
-pub(in crate::api) fn encrypt_response((encrypted, revision): (EncryptOutput, Revision)) -> v1::EncryptResponse {
+pub(in crate::api) fn encrypt_response(encrypted: EncryptOutput, revision: Revision) -> v1::EncryptResponse {
     v1::EncryptResponse { ciphertext: encrypted.ciphertext.into(), version: encrypted.version, revision: revision.0 }
 }
 
@@ -51,7 +53,8 @@ pub(in crate::api) fn parse_decrypt(req: v1::DecryptRequest) -> ConvertResult<De
 }
 
 fn parse_decrypt_item(req: v1::DecryptRequest, names: &mut KeyNameParser) -> ConvertResult<DecryptRequest> {
-    let (name, context) = (names.parse(&req.name)?, parse_encryption_context(&req.context)?);
+    let name = names.parse(&req.name)?;
+    let context = parse_encryption_context(&req.context)?;
     Ok(DecryptRequest {
         name,
         version: req.version,
@@ -71,7 +74,7 @@ fn check_ciphertext_length(bytes: Vec<u8>) -> ConvertResult<Vec<u8>> {
     Ok(bytes)
 }
 
-pub(in crate::api) fn decrypt_response((decrypted, revision): (DecryptOutput, Revision)) -> v1::DecryptResponse {
+pub(in crate::api) fn decrypt_response(decrypted: DecryptOutput, revision: Revision) -> v1::DecryptResponse {
     v1::DecryptResponse {
         plaintext: decrypted.plaintext.expose_owned().into(),
         version: decrypted.version,
@@ -90,30 +93,30 @@ fn parse_re_encrypt_item(req: v1::ReEncryptRequest, names: &mut KeyNameParser) -
         ciphertext: check_ciphertext_length(req.ciphertext.into())?,
         context: parse_encryption_context(&req.context)?,
         version: req.source_version,
-        destination: parse_optional_destination_key(&req.destination)?,
+        destination: parse_optional_name("destination", &req.destination)?,
         new_context: req.new_context.map(|new| parse_encryption_context(&new.pairs)).transpose()?,
         read: parse_read_options(req.read),
     })
 }
 
-fn parse_optional_destination_key(name: &str) -> ConvertResult<Option<KeyName>> {
-    if name.is_empty() { Ok(None) } else { Ok(Some(parse_name("destination", name)?)) }
-}
-
-pub(in crate::api) fn re_encrypt_response((encrypted, revision): (ReEncryptOutput, Revision)) -> v1::ReEncryptResponse {
+pub(in crate::api) fn re_encrypt_response(encrypted: ReEncryptOutput, revision: Revision) -> v1::ReEncryptResponse {
     let ReEncryptOutput { ciphertext, version, source_version } = encrypted;
     v1::ReEncryptResponse { ciphertext: ciphertext.into(), version, source_version, revision: revision.0 }
 }
 
 /// Refuses read options of an item: they apply to a whole batch.
 pub(super) fn refuse_item_read_options(read: Option<v1::ReadOptions>) -> ConvertResult<()> {
-    read.map_or(Ok(()), |_| Err(bad_request("an item has read options; set them on the batch instead")))
+    match read {
+        None => Ok(()),
+        Some(_) => Err(bad_request("an item has read options; set them on the batch instead")),
+    }
 }
 
 pub(in crate::api) fn parse_batch_encrypt(req: v1::BatchEncryptRequest) -> ConvertResult<BatchRequest<EncryptRequest>> {
     let mut names = KeyNameParser::default();
     let item = |item: v1::EncryptRequest| {
-        refuse_item_read_options(item.read).and_then(|()| parse_encrypt_item(item, &mut names))
+        refuse_item_read_options(item.read)?;
+        parse_encrypt_item(item, &mut names)
     };
     BatchRequest::new(req.requests.into_iter().map(item), parse_read_options(req.read))
 }
@@ -121,10 +124,12 @@ pub(in crate::api) fn parse_batch_encrypt(req: v1::BatchEncryptRequest) -> Conve
 pub(in crate::api) fn batch_encrypt_response(output: BatchResponse<EncryptOutput>) -> v1::BatchEncryptResponse {
     use batch_encrypt_result::Outcome;
     let revision = output.revision;
-    let outcome = |answer: Result<EncryptOutput, Error>| {
-        let good = answer.map(|encrypted| Outcome::Response(encrypt_response((encrypted, revision))));
-        good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Encrypt)))
+
+    let outcome = |answer: Result<EncryptOutput, Error>| match answer {
+        Ok(encrypted) => Outcome::Response(encrypt_response(encrypted, revision)),
+        Err(error) => Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Encrypt)),
     };
+
     let result = |answer| v1::BatchEncryptResult { outcome: Some(outcome(answer)) };
     v1::BatchEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision: revision.0 }
 }
@@ -132,7 +137,8 @@ pub(in crate::api) fn batch_encrypt_response(output: BatchResponse<EncryptOutput
 pub(in crate::api) fn parse_batch_decrypt(req: v1::BatchDecryptRequest) -> ConvertResult<BatchRequest<DecryptRequest>> {
     let mut names = KeyNameParser::default();
     let item = |item: v1::DecryptRequest| {
-        refuse_item_read_options(item.read).and_then(|()| parse_decrypt_item(item, &mut names))
+        refuse_item_read_options(item.read)?;
+        parse_decrypt_item(item, &mut names)
     };
     BatchRequest::new(req.requests.into_iter().map(item), parse_read_options(req.read))
 }
@@ -140,10 +146,12 @@ pub(in crate::api) fn parse_batch_decrypt(req: v1::BatchDecryptRequest) -> Conve
 pub(in crate::api) fn batch_decrypt_response(output: BatchResponse<DecryptOutput>) -> v1::BatchDecryptResponse {
     use batch_decrypt_result::Outcome;
     let revision = output.revision;
-    let outcome = |answer: Result<DecryptOutput, Error>| {
-        let good = answer.map(|decrypted| Outcome::Response(decrypt_response((decrypted, revision))));
-        good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Decrypt)))
+
+    let outcome = |answer: Result<DecryptOutput, Error>| match answer {
+        Ok(decrypted) => Outcome::Response(decrypt_response(decrypted, revision)),
+        Err(error) => Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Decrypt)),
     };
+
     let result = |answer| v1::BatchDecryptResult { outcome: Some(outcome(answer)) };
     v1::BatchDecryptResponse { results: output.answers.into_iter().map(result).collect(), revision: revision.0 }
 }
@@ -153,7 +161,8 @@ pub(in crate::api) fn parse_batch_re_encrypt(
 ) -> ConvertResult<BatchRequest<ReEncryptRequest>> {
     let mut names = KeyNameParser::default();
     let item = |item: v1::ReEncryptRequest| {
-        refuse_item_read_options(item.read).and_then(|()| parse_re_encrypt_item(item, &mut names))
+        refuse_item_read_options(item.read)?;
+        parse_re_encrypt_item(item, &mut names)
     };
     BatchRequest::new(req.requests.into_iter().map(item), parse_read_options(req.read))
 }
@@ -161,10 +170,12 @@ pub(in crate::api) fn parse_batch_re_encrypt(
 pub(in crate::api) fn batch_re_encrypt_response(output: BatchResponse<ReEncryptOutput>) -> v1::BatchReEncryptResponse {
     use batch_re_encrypt_result::Outcome;
     let revision = output.revision;
-    let outcome = |answer: Result<ReEncryptOutput, Error>| {
-        let good = answer.map(|encrypted| Outcome::Response(re_encrypt_response((encrypted, revision))));
-        good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::ReEncrypt)))
+
+    let outcome = |answer: Result<ReEncryptOutput, Error>| match answer {
+        Ok(encrypted) => Outcome::Response(re_encrypt_response(encrypted, revision)),
+        Err(error) => Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::ReEncrypt)),
     };
+
     let result = |answer| v1::BatchReEncryptResult { outcome: Some(outcome(answer)) };
     v1::BatchReEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision: revision.0 }
 }
@@ -175,27 +186,28 @@ pub(in crate::api) fn parse_pipeline_item(
     names: &mut KeyNameParser,
 ) -> ConvertResult<PipelineItem> {
     use pipeline_request::Ask;
-    let req =
-        match frame.ask.ok_or(bad_request("a frame is empty; set encrypt, decrypt or re_encrypt in every frame"))? {
-            Ask::Encrypt(req) => PipelineRequest::Encrypt(parse_encrypt_item(req, names)),
-            Ask::Decrypt(req) => PipelineRequest::Decrypt(parse_decrypt_item(req, names)),
-            Ask::ReEncrypt(req) => PipelineRequest::ReEncrypt(parse_re_encrypt_item(req, names)),
-        };
+
+    let ask = frame.ask.ok_or(bad_request("a frame is empty; set encrypt, decrypt or re_encrypt in every frame"))?;
+    let req = match ask {
+        Ask::Encrypt(req) => PipelineRequest::Encrypt(parse_encrypt_item(req, names)),
+        Ask::Decrypt(req) => PipelineRequest::Decrypt(parse_decrypt_item(req, names)),
+        Ask::ReEncrypt(req) => PipelineRequest::ReEncrypt(parse_re_encrypt_item(req, names)),
+    };
     Ok(PipelineItem { id: frame.id, req })
 }
 
 pub(in crate::api) fn pipeline_response(answer: PipelineItemAnswer) -> v1::PipelineResponse {
     use pipeline_response::Outcome;
-    let good = |(output, revision)| match output {
-        PipelineOutput::Encrypted(encrypted) => Outcome::Encrypt(encrypt_response((encrypted, revision))),
-        PipelineOutput::Decrypted(decrypted) => Outcome::Decrypt(decrypt_response((decrypted, revision))),
-        PipelineOutput::ReEncrypted(encrypted) => Outcome::ReEncrypt(re_encrypt_response((encrypted, revision))),
-    };
+
     let cut_off = answer.outcome.is_cut_off();
-    let outcome = answer
-        .outcome
-        .into_inner()
-        .map_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, answer.operation)), good);
+    let outcome = match answer.outcome.into_inner() {
+        Ok((PipelineOutput::Encrypted(output), revision)) => Outcome::Encrypt(encrypt_response(output, revision)),
+        Ok((PipelineOutput::Decrypted(output), revision)) => Outcome::Decrypt(decrypt_response(output, revision)),
+        Ok((PipelineOutput::ReEncrypted(output), revision)) => {
+            Outcome::ReEncrypt(re_encrypt_response(output, revision))
+        }
+        Err(error) => Outcome::Error(status::to_batch_or_stream_item_error(error, answer.operation)),
+    };
     v1::PipelineResponse { id: answer.id, outcome: Some(outcome), cut_off }
 }
 
@@ -206,7 +218,8 @@ pub(in crate::api) fn parse_encrypt_stream_frame(
     match frame.part.ok_or(bad_request("a frame is empty; set start or plaintext in every frame"))? {
         Part::Plaintext(bytes) => Ok(StreamInput::Bytes(parse_bounded_frame_bytes(bytes.into())?)),
         Part::Start(v1::EncryptStreamStart { name, context: pairs, min_revision }) => {
-            let (name, context) = (parse_key_name(&name)?, parse_encryption_context(&pairs)?);
+            let name = parse_key_name(&name)?;
+            let context = parse_encryption_context(&pairs)?;
             Ok(StreamInput::Start(EncryptStreamRequest { name, context, min_revision: Revision(min_revision) }))
         }
     }
@@ -219,7 +232,8 @@ pub(in crate::api) fn parse_decrypt_stream_frame(
     match frame.part.ok_or(bad_request("a frame is empty; set start or ciphertext in every frame"))? {
         Part::Ciphertext(bytes) => Ok(StreamInput::Bytes(parse_bounded_frame_bytes(bytes.into())?)),
         Part::Start(v1::DecryptStreamStart { name, context: pairs, header, min_revision }) => {
-            let (name, context) = (parse_key_name(&name)?, parse_encryption_context(&pairs)?);
+            let name = parse_key_name(&name)?;
+            let context = parse_encryption_context(&pairs)?;
             Ok(StreamInput::Start(DecryptStreamRequest {
                 name,
                 context,
@@ -241,7 +255,8 @@ pub(in crate::api) fn encrypt_stream_started_response(
     header: &StreamHeader,
     revision: Revision,
 ) -> v1::EncryptStreamResponse {
-    let (version, header) = (header.header().version, header.as_bytes().to_vec().into());
+    let version = header.header().version;
+    let header = header.as_bytes().to_vec().into();
     let started = v1::EncryptStreamStarted { header, version, revision: revision.0 };
     v1::EncryptStreamResponse { part: Some(encrypt_stream_response::Part::Started(started)) }
 }

@@ -17,6 +17,7 @@ pub(in crate::api) fn parse_generate_data_key(req: v1::GenerateDataKeyRequest) -
         length @ DATA_KEY_BYTES_MIN..=RANDOM_BYTES_MAX => length,
         _ => return Err(InvalidRequest::BadRequest("length_bytes must be from 16 to 1,024").into()),
     };
+
     Ok(DataKeyRequest {
         name: parse_key_name(&req.name)?,
         transit_version: None,
@@ -28,7 +29,8 @@ pub(in crate::api) fn parse_generate_data_key(req: v1::GenerateDataKeyRequest) -
 }
 
 pub(in crate::api) fn generate_data_key_response(
-    (data_key, revision): (GeneratedDataKey, Revision),
+    data_key: GeneratedDataKey,
+    revision: Revision,
 ) -> v1::GenerateDataKeyResponse {
     let GeneratedDataKey { plaintext, encrypted } = data_key;
     v1::GenerateDataKeyResponse {
@@ -53,12 +55,14 @@ pub(in crate::api) fn generate_random_bytes_response(bytes: SecretBytes) -> v1::
 pub(in crate::api) fn parse_generate_message_key(
     req: v1::GenerateMessageKeyRequest,
 ) -> ConvertResult<MessageKeyRequest> {
-    let (name, context) = (parse_key_name(&req.name)?, parse_encryption_context(&req.context)?);
+    let name = parse_key_name(&req.name)?;
+    let context = parse_encryption_context(&req.context)?;
     Ok(MessageKeyRequest { name, context, header: None, read: parse_read_options(req.read) })
 }
 
 pub(in crate::api) fn generate_message_key_response(
-    (stream_key, revision): (StreamMessageKey, Revision),
+    stream_key: StreamMessageKey,
+    revision: Revision,
 ) -> v1::GenerateMessageKeyResponse {
     v1::GenerateMessageKeyResponse {
         header: stream_key.header.as_bytes().to_vec().into(),
@@ -73,19 +77,24 @@ pub(in crate::api) fn parse_generate_file_key(req: v1::GenerateFileKeyRequest) -
     parse_generate_message_key(v1::GenerateMessageKeyRequest { name: req.name, context: req.context, read: req.read })
 }
 
-pub(in crate::api) fn generate_file_key_response(output: (StreamMessageKey, Revision)) -> v1::GenerateFileKeyResponse {
+pub(in crate::api) fn generate_file_key_response(
+    stream_key: StreamMessageKey,
+    revision: Revision,
+) -> v1::GenerateFileKeyResponse {
     let v1::GenerateMessageKeyResponse { header, message_key, associated_data, version, revision } =
-        generate_message_key_response(output);
+        generate_message_key_response(stream_key, revision);
     v1::GenerateFileKeyResponse { header, message_key, associated_data, version, revision }
 }
 
 pub(in crate::api) fn parse_open_message_key(req: v1::OpenMessageKeyRequest) -> ConvertResult<MessageKeyRequest> {
-    let (name, context) = (parse_key_name(&req.name)?, parse_encryption_context(&req.context)?);
+    let name = parse_key_name(&req.name)?;
+    let context = parse_encryption_context(&req.context)?;
     Ok(MessageKeyRequest { name, context, header: Some(req.header.into()), read: parse_read_options(req.read) })
 }
 
 pub(in crate::api) fn open_message_key_response(
-    (stream_key, revision): (StreamMessageKey, Revision),
+    stream_key: StreamMessageKey,
+    revision: Revision,
 ) -> v1::OpenMessageKeyResponse {
     v1::OpenMessageKeyResponse {
         message_key: stream_key.key.expose().to_vec().into(),

@@ -1,7 +1,10 @@
 //! The grants of a tenant, and a caller's own rights.
 
 use super::roles::{parse_resource, role_kind_to_proto};
-use super::{ConvertResult, bad_request, parse_fixed_length_bytes, parse_name, parse_page_size, take_idempotency_key};
+use super::{
+    ConvertResult, bad_request, parse_name, parse_optional_name, parse_page_size, parse_page_token,
+    take_idempotency_key,
+};
 use crate::service::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};
 use claviger_core::decide::{GrantChange, GrantList, subject};
 use claviger_core::error::InvalidRequest;
@@ -25,6 +28,7 @@ fn parse_change(grantee: &str, grants: &[v1::Grant]) -> ConvertResult<GrantChang
     if grants.len() > GRANTS_MAX {
         return Err(InvalidRequest::TooManyInRequest("there are too many grants; send up to 256 in one request").into());
     }
+
     let parse_grant = |grant: &v1::Grant| {
         let uses = grant.rights.iter().map(|number| parse_right(*number)).collect::<ConvertResult<_>>()?;
         parse_resource("grants.resource", &grant.resource, uses)
@@ -72,11 +76,11 @@ fn grantee_to_proto(record: &GrantRecord) -> v1::GranteeGrants {
     v1::GranteeGrants { grantee: record.grantee.to_string(), grants: grants_to_proto(&record.grants) }
 }
 
-pub(in crate::api) fn add_grants_response((record, revision): (GrantRecord, Revision)) -> v1::AddGrantsResponse {
+pub(in crate::api) fn add_grants_response(record: GrantRecord, revision: Revision) -> v1::AddGrantsResponse {
     v1::AddGrantsResponse { grants: grants_to_proto(&record.grants), revision: revision.0 }
 }
 
-pub(in crate::api) fn remove_grants_response((record, revision): (GrantRecord, Revision)) -> v1::RemoveGrantsResponse {
+pub(in crate::api) fn remove_grants_response(record: GrantRecord, revision: Revision) -> v1::RemoveGrantsResponse {
     v1::RemoveGrantsResponse { grants: grants_to_proto(&record.grants), revision: revision.0 }
 }
 
@@ -84,21 +88,16 @@ pub(in crate::api) fn parse_list_grants(req: v1::ListGrantsRequest) -> ConvertRe
     if !req.grantee.is_empty() && !req.page_token.is_empty() {
         return Err(bad_request("the request has both a grantee and a page token; send only one of them"));
     }
-    let after = || {
-        parse_fixed_length_bytes(
-            &req.page_token,
-            "page_token is not valid; send the token from the previous page unchanged",
-        )
-    };
+
     Ok(ListGrantsRequest {
-        tenant: (!req.tenant.is_empty()).then(|| parse_name("tenant", &req.tenant)).transpose()?,
-        grantee: (!req.grantee.is_empty()).then(|| parse_name("grantee", &req.grantee)).transpose()?,
+        tenant: parse_optional_name("tenant", &req.tenant)?,
+        grantee: parse_optional_name("grantee", &req.grantee)?,
         limit: parse_page_size(req.page_size)?,
-        after: (!req.page_token.is_empty()).then(after).transpose()?,
+        after: parse_page_token(&req.page_token)?,
     })
 }
 
-pub(in crate::api) fn list_grants_response((list, revision): (GrantList, Revision)) -> v1::ListGrantsResponse {
+pub(in crate::api) fn list_grants_response(list: GrantList, revision: Revision) -> v1::ListGrantsResponse {
     v1::ListGrantsResponse {
         grantees: list.records.iter().map(grantee_to_proto).collect(),
         next_page_token: list.next.map_or_else(Vec::new, Vec::from).into(),

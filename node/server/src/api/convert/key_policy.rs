@@ -55,7 +55,8 @@ fn parse_algorithm_set(numbers: &[i32]) -> ConvertResult<AlgorithmSet> {
 }
 
 pub(in crate::api) fn update_key_policy_response(
-    (policy, revision): (ClusterKeyPolicy, Revision),
+    policy: ClusterKeyPolicy,
+    revision: Revision,
 ) -> v1::UpdateKeyPolicyResponse {
     v1::UpdateKeyPolicyResponse { policy: Some(key_policy_to_proto(policy)), revision: revision.0 }
 }

@@ -5,9 +5,7 @@ use super::{
     ConvertResult, bad_field, parse_bounded_bytes, parse_key_name, parse_labels, parse_name, take_idempotency_key,
 };
 use crate::key_cache::ExportedKeyVersion;
-use crate::service::{
-    AttachKeyParams, ConfirmHsmBackupParams, ExportRequest, ImportRequest, KeyVersionRequest, KeyWithRevision,
-};
+use crate::service::{AttachKeyParams, ConfirmHsmBackupParams, ExportRequest, ImportRequest, KeyVersionRequest};
 use claviger_core::algorithm::Algorithm;
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::hsm_key::{HSM_ID_BYTES_MAX, HsmExport, HsmKeyType};
@@ -15,6 +13,7 @@ use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
 use claviger_core::decide::{AttachKeyRequest, ImportKeyRequest, ImportOutcome, VersionId};
 use claviger_core::keys::ciphertext::CiphertextSample;
+use claviger_core::keys::key::KeyRecord;
 use claviger_core::name::Revision;
 use claviger_proto::v1;
 
@@ -43,8 +42,8 @@ pub(in crate::api) fn parse_enable_key_version(
     })
 }
 
-pub(in crate::api) fn enable_key_version_response(key: KeyWithRevision) -> v1::EnableKeyVersionResponse {
-    v1::EnableKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn enable_key_version_response(key: KeyRecord, revision: Revision) -> v1::EnableKeyVersionResponse {
+    v1::EnableKeyVersionResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_disable_key_version(
@@ -58,8 +57,11 @@ pub(in crate::api) fn parse_disable_key_version(
     })
 }
 
-pub(in crate::api) fn disable_key_version_response(key: KeyWithRevision) -> v1::DisableKeyVersionResponse {
-    v1::DisableKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn disable_key_version_response(
+    key: KeyRecord,
+    revision: Revision,
+) -> v1::DisableKeyVersionResponse {
+    v1::DisableKeyVersionResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_destroy_key_version(
@@ -73,8 +75,11 @@ pub(in crate::api) fn parse_destroy_key_version(
     })
 }
 
-pub(in crate::api) fn destroy_key_version_response(key: KeyWithRevision) -> v1::DestroyKeyVersionResponse {
-    v1::DestroyKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn destroy_key_version_response(
+    key: KeyRecord,
+    revision: Revision,
+) -> v1::DestroyKeyVersionResponse {
+    v1::DestroyKeyVersionResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_restore_key_version(
@@ -88,20 +93,22 @@ pub(in crate::api) fn parse_restore_key_version(
     })
 }
 
-pub(in crate::api) fn restore_key_version_response(key: KeyWithRevision) -> v1::RestoreKeyVersionResponse {
-    v1::RestoreKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn restore_key_version_response(
+    key: KeyRecord,
+    revision: Revision,
+) -> v1::RestoreKeyVersionResponse {
+    v1::RestoreKeyVersionResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> ConvertResult<ImportRequest> {
     let sample = CiphertextSample::parse(&req.version_id).ok();
-    let version_id =
-        (!req.version_id.is_empty() && sample.is_none()).then(|| VersionId::from_bytes(&req.version_id)).transpose();
-    let version_id = version_id.map_err(|_| {
-        bad_field(
-            "version_id",
-            "must be the 36 bytes from the export, 28 bytes if release 0.2.0 made the export, or a sample",
-        )
-    })?;
+    let version_id = if req.version_id.is_empty() || sample.is_some() {
+        None
+    } else {
+        let expected = "must be the 36 bytes from the export, 28 bytes if release 0.2.0 made the export, or a sample";
+        Some(VersionId::from_bytes(&req.version_id).map_err(|_| bad_field("version_id", expected))?)
+    };
+
     Ok(ImportRequest {
         name: parse_key_name(&req.name)?,
         key: ImportKeyRequest {
@@ -120,10 +127,10 @@ pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> Convert
     })
 }
 
-pub(in crate::api) fn import_key_response((outcome, revision): (ImportOutcome, Revision)) -> v1::ImportKeyResponse {
+pub(in crate::api) fn import_key_response(outcome: ImportOutcome, revision: Revision) -> v1::ImportKeyResponse {
     let key_revision = outcome.existing.map_or(revision, |existing| existing.key_revision);
     v1::ImportKeyResponse {
-        key: Some(key_to_proto((outcome.key, key_revision))),
+        key: Some(key_to_proto(outcome.key, key_revision)),
         revision: revision.0,
         existing_version: outcome.existing.map_or(0, |existing| existing.number),
     }
@@ -136,6 +143,7 @@ pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> Convert
     if req.hsm_id.is_empty() {
         return Err(bad_field("hsm_id", "must be the CKA_ID of the private or secret key"));
     }
+
     let public_key = (!req.public_key.is_empty()).then(|| parse_one_pem_block(req.public_key)).transpose()?;
     if public_key.as_ref().is_some_and(|der| !key_type.is_type_of(der)) {
         return Err(bad_field("public_key", "is not a public key of this algorithm"));
@@ -173,8 +181,8 @@ fn parse_sample(bytes: &[u8], algorithm: Algorithm) -> ConvertResult<Option<Ciph
     CiphertextSample::parse(bytes).map(Some).map_err(|_| bad_field("sample", "must be the start of a ciphertext"))
 }
 
-pub(in crate::api) fn attach_key_response(key: KeyWithRevision) -> v1::AttachKeyResponse {
-    v1::AttachKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn attach_key_response(key: KeyRecord, revision: Revision) -> v1::AttachKeyResponse {
+    v1::AttachKeyResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_confirm_hsm_backup(
@@ -188,22 +196,23 @@ pub(in crate::api) fn parse_confirm_hsm_backup(
     })
 }
 
-pub(in crate::api) fn confirm_hsm_backup_response(key: KeyWithRevision) -> v1::ConfirmHsmBackupResponse {
-    v1::ConfirmHsmBackupResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn confirm_hsm_backup_response(key: KeyRecord, revision: Revision) -> v1::ConfirmHsmBackupResponse {
+    v1::ConfirmHsmBackupResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 /// Requires exactly one block, so that custodians cannot be shown a different key from the one that is used.
 fn parse_one_pem_block(public_key: String) -> ConvertResult<Vec<u8>> {
-    let blocks =
-        pem::parse_many(parse_bounded_bytes("public_key", public_key.into(), VALUE_BYTES_MAX)?).unwrap_or_default();
+    let text = parse_bounded_bytes("public_key", public_key.into(), VALUE_BYTES_MAX)?;
+    let blocks = pem::parse_many(text).unwrap_or_default();
     let [block] = &blocks[..] else { return Err(bad_field("public_key", "must be one public key in PEM")) };
     Ok(block.contents().to_vec())
 }
 
 pub(in crate::api) fn parse_export_key_version(mut req: v1::ExportKeyVersionRequest) -> ConvertResult<ExportRequest> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
-    let recipient = WrapRecipient::parse(&parse_one_pem_block(req.public_key)?)
-        .map_err(|reason| bad_field("public_key", reason))?;
+    let public_key = parse_one_pem_block(req.public_key)?;
+    let recipient = WrapRecipient::parse(&public_key).map_err(|reason| bad_field("public_key", reason))?;
+
     Ok(ExportRequest {
         name: parse_key_name(&req.name)?,
         version: require_nonzero_version(req.version)?,
@@ -213,7 +222,8 @@ pub(in crate::api) fn parse_export_key_version(mut req: v1::ExportKeyVersionRequ
 }
 
 pub(in crate::api) fn export_key_version_response(
-    (key, revision): (ExportedKeyVersion, Revision),
+    key: ExportedKeyVersion,
+    revision: Revision,
 ) -> v1::ExportKeyVersionResponse {
     v1::ExportKeyVersionResponse {
         wrapped_key: key.wrapped.into(),

@@ -1,18 +1,17 @@
 //! Requests and answers about keys.
 
 use super::{
-    ConvertResult, bad_field, bad_request, duration_to_proto, parse_duration_ms, parse_fixed_length_bytes,
-    parse_key_name, parse_labels, parse_name, parse_page_size, parse_read_options, take_idempotency_key,
-    timestamp_to_proto,
+    ConvertResult, bad_field, bad_request, duration_to_proto, parse_duration_ms, parse_key_name, parse_labels,
+    parse_name, parse_page_size, parse_page_token, parse_read_options, take_idempotency_key, timestamp_to_proto,
 };
 use crate::service::{
     CreateKeyParams, KeyDetails, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, ReadOptions, UpdateKeyParams,
 };
 use claviger_core::crypto::hsm_key::{HsmExport, hsm_label};
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
-use claviger_core::keys::key::{Algorithm, KeyState, KeyVersion, LastUse, UseKind, VersionState};
+use claviger_core::keys::key::{Algorithm, KeyRecord, KeyState, KeyVersion, LastUse, UseKind, VersionState};
 use claviger_core::keys::material::Origin;
-use claviger_core::name::KeyName;
+use claviger_core::name::{KeyName, Revision};
 use claviger_proto::v1;
 
 pub(in crate::api) fn parse_create_key(mut req: v1::CreateKeyRequest) -> ConvertResult<CreateKeyParams> {
@@ -27,6 +26,7 @@ pub(in crate::api) fn parse_create_key(mut req: v1::CreateKeyRequest) -> Convert
         in_hsm: false,
         transit_move: None,
     };
+
     Ok(CreateKeyParams {
         name: parse_key_name(&req.name)?,
         algorithm,
@@ -36,8 +36,8 @@ pub(in crate::api) fn parse_create_key(mut req: v1::CreateKeyRequest) -> Convert
     })
 }
 
-pub(in crate::api) fn create_key_response(key: KeyWithRevision) -> v1::CreateKeyResponse {
-    v1::CreateKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn create_key_response(key: KeyRecord, revision: Revision) -> v1::CreateKeyResponse {
+    v1::CreateKeyResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_get_key(req: v1::GetKeyRequest) -> ConvertResult<(KeyName, ReadOptions)> {
@@ -46,17 +46,20 @@ pub(in crate::api) fn parse_get_key(req: v1::GetKeyRequest) -> ConvertResult<(Ke
 
 pub(in crate::api) fn get_key_response(details: KeyDetails) -> v1::GetKeyResponse {
     let KeyDetails { key, key_revision, revision, last_use, annotations, mut attached } = details;
-    let mut key = key_to_proto((key, key_revision));
+    let mut key = key_to_proto(key, key_revision);
+
     for version in &mut key.versions {
         version.last_use_time = last_use.last_used_day(version.number, UseKind::Any).map(timestamp_to_proto);
     }
     add_old_signatures(&mut key, &last_use);
+
     for object in &mut key.hsm_objects {
         if let Some(reference) = attached.remove(&object.version) {
             object.id = reference.id.into();
             object.exportable_under_wrap = reference.export == HsmExport::UnderWrap;
         }
     }
+
     v1::GetKeyResponse {
         key: Some(key),
         revision: revision.0,
@@ -74,13 +77,8 @@ fn add_old_signatures(key: &mut v1::Key, last_use: &LastUse) {
 pub(in crate::api) fn parse_list_keys(req: v1::ListKeysRequest) -> ConvertResult<ListKeysParams> {
     let tenant =
         req.parent.strip_prefix("tenants/").ok_or(bad_request("parent must have the form tenants/{tenant}"))?;
-    let after = match req.page_token.is_empty() {
-        true => None,
-        false => Some(parse_fixed_length_bytes(
-            &req.page_token,
-            "page_token is not valid; send the token from the previous page unchanged",
-        )?),
-    };
+    let after = parse_page_token(&req.page_token)?;
+
     Ok(ListKeysParams {
         tenant: parse_name("parent", tenant)?,
         limit: parse_page_size(req.page_size)?,
@@ -92,7 +90,7 @@ pub(in crate::api) fn parse_list_keys(req: v1::ListKeysRequest) -> ConvertResult
 pub(in crate::api) fn list_keys_response(page: KeyPage) -> v1::ListKeysResponse {
     let to_proto = |(record, revision): KeyWithRevision| {
         let last_use = page.last_uses.get(&record.name);
-        let mut key = key_to_proto((record, revision));
+        let mut key = key_to_proto(record, revision);
         if let Some(last_use) = last_use {
             add_old_signatures(&mut key, last_use);
         }
@@ -124,8 +122,8 @@ pub(in crate::api) fn parse_update_key(mut req: v1::UpdateKeyRequest) -> Convert
     })
 }
 
-pub(in crate::api) fn update_key_response(key: KeyWithRevision) -> v1::UpdateKeyResponse {
-    v1::UpdateKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn update_key_response(key: KeyRecord, revision: Revision) -> v1::UpdateKeyResponse {
+    v1::UpdateKeyResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_enable_key(mut req: v1::EnableKeyRequest) -> ConvertResult<KeyRequest> {
@@ -135,8 +133,8 @@ pub(in crate::api) fn parse_enable_key(mut req: v1::EnableKeyRequest) -> Convert
     })
 }
 
-pub(in crate::api) fn enable_key_response(key: KeyWithRevision) -> v1::EnableKeyResponse {
-    v1::EnableKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn enable_key_response(key: KeyRecord, revision: Revision) -> v1::EnableKeyResponse {
+    v1::EnableKeyResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_disable_key(mut req: v1::DisableKeyRequest) -> ConvertResult<KeyRequest> {
@@ -146,8 +144,8 @@ pub(in crate::api) fn parse_disable_key(mut req: v1::DisableKeyRequest) -> Conve
     })
 }
 
-pub(in crate::api) fn disable_key_response(key: KeyWithRevision) -> v1::DisableKeyResponse {
-    v1::DisableKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn disable_key_response(key: KeyRecord, revision: Revision) -> v1::DisableKeyResponse {
+    v1::DisableKeyResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_rotate_key(mut req: v1::RotateKeyRequest) -> ConvertResult<KeyRequest> {
@@ -161,8 +159,8 @@ pub(in crate::api) fn parse_force_rotate_key(req: v1::ForceRotateKeyRequest) -> 
     parse_rotate_key(v1::RotateKeyRequest { name: req.name, request_id: req.request_id })
 }
 
-pub(in crate::api) fn rotate_key_response(key: KeyWithRevision) -> v1::RotateKeyResponse {
-    v1::RotateKeyResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn rotate_key_response(key: KeyRecord, revision: Revision) -> v1::RotateKeyResponse {
+    v1::RotateKeyResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_prepare_key_version(mut req: v1::PrepareKeyVersionRequest) -> ConvertResult<KeyRequest> {
@@ -172,16 +170,20 @@ pub(in crate::api) fn parse_prepare_key_version(mut req: v1::PrepareKeyVersionRe
     })
 }
 
-pub(in crate::api) fn prepare_key_version_response(key: KeyWithRevision) -> v1::PrepareKeyVersionResponse {
-    v1::PrepareKeyVersionResponse { revision: key.1.0, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn prepare_key_version_response(
+    key: KeyRecord,
+    revision: Revision,
+) -> v1::PrepareKeyVersionResponse {
+    v1::PrepareKeyVersionResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
-pub(super) fn key_to_proto((key, revision): KeyWithRevision) -> v1::Key {
+pub(super) fn key_to_proto(key: KeyRecord, revision: Revision) -> v1::Key {
     let state = match key.state {
         KeyState::Enabled => v1::KeyState::Enabled,
         KeyState::Disabled => v1::KeyState::Disabled,
     };
     let protection_level = if key.is_in_hsm() { v1::ProtectionLevel::Hsm } else { v1::ProtectionLevel::Software };
+
     v1::Key {
         name: key.name.to_string(),
         id: key.id.0.to_vec().into(),
@@ -217,6 +219,7 @@ fn key_version_to_proto(version: &KeyVersion) -> v1::KeyVersion {
         VersionState::DestroyScheduled(at) => (v1::KeyVersionState::DestroyScheduled, Some(timestamp_to_proto(at))),
         VersionState::Destroyed(at) => (v1::KeyVersionState::Destroyed, Some(timestamp_to_proto(at))),
     };
+
     v1::KeyVersion {
         number: version.number,
         create_time: Some(timestamp_to_proto(version.created)),

@@ -71,6 +71,7 @@ type ConvertResult<T> = Result<T, Error>;
 const PAGE_ROWS_DEFAULT: u32 = 100;
 /// Rows of one page of a list, at most.
 const PAGE_ROWS_MAX: u32 = 256;
+const BAD_PAGE_TOKEN: &str = "page_token is not valid; send the token from the previous page unchanged";
 
 fn bad_request(sentence: &'static str) -> Error {
     Error::InvalidRequest(InvalidRequest::BadRequest(sentence))
@@ -80,9 +81,29 @@ fn parse_fixed_length_bytes<const N: usize>(bytes: &[u8], sentence: &'static str
     bytes.try_into().map_err(|_| bad_request(sentence))
 }
 
+/// None for the first page, which has no token.
+fn parse_page_token<const N: usize>(token: &[u8]) -> ConvertResult<Option<[u8; N]>> {
+    if token.is_empty() {
+        return Ok(None);
+    }
+    parse_fixed_length_bytes(token, BAD_PAGE_TOKEN).map(Some)
+}
+
+/// As [`parse_page_token`], for a token that holds an encoded cursor.
+fn parse_page_cursor<T: Canonical>(token: &[u8]) -> ConvertResult<Option<T>> {
+    if token.is_empty() {
+        return Ok(None);
+    }
+    T::from_bytes(token).map(Some).map_err(|_| bad_request(BAD_PAGE_TOKEN))
+}
+
 /// Parses a name. The error names `field`.
 fn parse_name<T: FromStr<Err = BadName>>(field: &'static str, name: &str) -> ConvertResult<T> {
     name.parse::<T>().map_err(|error| InvalidRequest::BadNameIn(field, error).into())
+}
+
+fn parse_optional_name<T: FromStr<Err = BadName>>(field: &'static str, name: &str) -> ConvertResult<Option<T>> {
+    if name.is_empty() { Ok(None) } else { parse_name(field, name).map(Some) }
 }
 
 fn parse_key_name(name: &str) -> ConvertResult<KeyName> {
@@ -122,6 +143,7 @@ fn take_idempotency_key<M: Message>(
     if id.is_empty() {
         return Ok(None);
     }
+
     let id = RequestId(parse_fixed_length_bytes(&id, "request_id must have 16 bytes, or be empty")?);
     Ok(Some(IdempotencyKey::new(id, &req.encode_to_vec())))
 }
@@ -160,7 +182,8 @@ fn parse_bounded_bytes(field: &'static str, bytes: Bytes, bytes_max: usize) -> C
 /// Rounds up, so that only 0 becomes 0.
 fn parse_duration_ms(field: &'static str, given: Option<prost_types::Duration>) -> ConvertResult<Option<u64>> {
     let ms = |given: prost_types::Duration| {
-        let (seconds, nanos) = (u64::try_from(given.seconds).ok()?, u64::try_from(given.nanos).ok()?);
+        let seconds = u64::try_from(given.seconds).ok()?;
+        let nanos = u64::try_from(given.nanos).ok()?;
         Some(seconds.saturating_mul(1_000).saturating_add(nanos.div_ceil(1_000_000)))
     };
     given.map(|given| ms(given).ok_or(bad_field(field, "must not be negative"))).transpose()

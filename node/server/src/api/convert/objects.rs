@@ -1,7 +1,7 @@
 //! Requests and answers about managed objects.
 
 use super::{
-    ConvertResult, bad_field, bad_request, parse_fixed_length_bytes, parse_name, parse_page_size, take_idempotency_key,
+    ConvertResult, bad_field, bad_request, parse_name, parse_page_size, parse_page_token, take_idempotency_key,
     timestamp_to_proto,
 };
 use crate::service::{NewObjectRequest, OptionalIdempotencyKey};
@@ -42,13 +42,16 @@ impl<F: Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest>> MetadataEdit for 
 
 pub(in crate::api) fn parse_update_object(
     mut req: v1::UpdateObjectRequest,
-) -> ConvertResult<((ObjectPath, OptionalIdempotencyKey), impl MetadataEdit)> {
-    let target = (parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?);
+) -> ConvertResult<(ObjectPath, OptionalIdempotencyKey, impl MetadataEdit)> {
+    let path = parse_name("name", &req.name)?;
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+
     let new = parse_object_metadata(req.names, req.attributes)?;
-    Ok((target, move |old: &mut ObjectMetadata| {
+    let edit = move |old: &mut ObjectMetadata| -> Result<(), InvalidRequest> {
         old.clone_from(&new);
         Ok(())
-    }))
+    };
+    Ok((path, idempotency_key, edit))
 }
 
 pub(in crate::api) fn parse_activate_object(
@@ -86,12 +89,14 @@ pub(in crate::api) fn parse_list_restorable_objects(
 }
 
 pub(in crate::api) fn list_restorable_objects_response(
-    (list, revision): (RestorableObjectList, Revision),
+    list: RestorableObjectList,
+    revision: Revision,
 ) -> v1::ListRestorableObjectsResponse {
     let out = |one: RestorableObject| v1::RestorableObject {
         object: Some(object_to_proto(one.object)),
         delete_time: Some(timestamp_to_proto(one.until)),
     };
+
     let next_page_token = list.next.map_or_else(Vec::new, Vec::from).into();
     v1::ListRestorableObjectsResponse {
         objects: list.objects.into_iter().map(out).collect(),
@@ -100,23 +105,14 @@ pub(in crate::api) fn list_restorable_objects_response(
     }
 }
 
-fn parse_page_token(token: &[u8]) -> ConvertResult<Option<[u8; 32]>> {
-    (!token.is_empty())
-        .then(|| {
-            parse_fixed_length_bytes(token, "page_token is not valid; send the token from the previous page unchanged")
-        })
-        .transpose()
-}
-
 pub(in crate::api) fn parse_list_objects(req: v1::ListObjectsRequest) -> ConvertResult<(Segment, ObjectQuery)> {
     let page = ObjectQuery::Page(parse_page_size(req.page_size)?, parse_page_token(&req.page_token)?);
-    Ok((
-        parse_tenant_from_parent_field(&req.parent)?,
-        if req.named.is_empty() { page } else { ObjectQuery::ByName(req.named) },
-    ))
+    let tenant = parse_tenant_from_parent_field(&req.parent)?;
+    let query = if req.named.is_empty() { page } else { ObjectQuery::ByName(req.named) };
+    Ok((tenant, query))
 }
 
-pub(in crate::api) fn list_objects_response((list, revision): (ObjectList, Revision)) -> v1::ListObjectsResponse {
+pub(in crate::api) fn list_objects_response(list: ObjectList, revision: Revision) -> v1::ListObjectsResponse {
     let next_page_token = list.next.map_or_else(Vec::new, Vec::from).into();
     v1::ListObjectsResponse {
         objects: list.objects.into_iter().map(object_to_proto).collect(),
@@ -131,8 +127,10 @@ pub(in crate::api) fn parse_export_object(req: v1::ExportObjectRequest) -> Conve
 }
 
 pub(in crate::api) fn export_object_response(
-    ((object, material), revision): ((ObjectRecord, SecretBytes), Revision),
+    exported: (ObjectRecord, SecretBytes),
+    revision: Revision,
 ) -> v1::ExportObjectResponse {
+    let (object, material) = exported;
     v1::ExportObjectResponse {
         object: Some(object_to_proto(object)),
         material: material.expose_owned().into(),
@@ -141,39 +139,44 @@ pub(in crate::api) fn export_object_response(
 }
 
 pub(in crate::api) fn parse_encrypt_raw(req: v1::EncryptRawRequest) -> ConvertResult<(ObjectPath, CipherInput)> {
-    Ok((parse_name("name", &req.name)?, parse_cipher_input(req.mode(), [req.iv, req.associated_data, req.data])?))
+    let path = parse_name("name", &req.name)?;
+    let input = parse_cipher_input(req.mode(), req.iv, req.associated_data, req.data)?;
+    Ok((path, input))
 }
 
-pub(in crate::api) fn encrypt_raw_response((encrypted, revision): (RawCiphertext, Revision)) -> v1::EncryptRawResponse {
+pub(in crate::api) fn encrypt_raw_response(encrypted: RawCiphertext, revision: Revision) -> v1::EncryptRawResponse {
     v1::EncryptRawResponse { data: encrypted.ciphertext.into(), iv: encrypted.iv.into(), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_decrypt_raw(req: v1::DecryptRawRequest) -> ConvertResult<(ObjectPath, CipherInput)> {
-    Ok((parse_name("name", &req.name)?, parse_cipher_input(req.mode(), [req.iv, req.associated_data, req.data])?))
+    let path = parse_name("name", &req.name)?;
+    let input = parse_cipher_input(req.mode(), req.iv, req.associated_data, req.data)?;
+    Ok((path, input))
 }
 
-pub(in crate::api) fn decrypt_raw_response((plaintext, revision): (SecretBytes, Revision)) -> v1::DecryptRawResponse {
+pub(in crate::api) fn decrypt_raw_response(plaintext: SecretBytes, revision: Revision) -> v1::DecryptRawResponse {
     v1::DecryptRawResponse { data: plaintext.expose_owned().into(), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_mac_raw(req: v1::MacRawRequest) -> ConvertResult<(ObjectPath, MacInput)> {
-    let hash = (req.algorithm != 0)
-        .then(|| raw::hash_of_kmip_hmac_algorithm(req.algorithm).ok_or(raw::NOT_HMAC))
-        .transpose()?;
-    Ok((
-        parse_name("name", &req.name)?,
-        MacInput { hash, data: req.data.into(), expected: req.expected.map(Vec::from) },
-    ))
+    let hash = match req.algorithm {
+        0 => None,
+        algorithm => Some(raw::hash_of_kmip_hmac_algorithm(algorithm).ok_or(raw::NOT_HMAC)?),
+    };
+
+    let path = parse_name("name", &req.name)?;
+    let input = MacInput { hash, data: req.data.into(), expected: req.expected.map(Vec::from) };
+    Ok((path, input))
 }
 
-pub(in crate::api) fn mac_raw_response((mac, revision): (Vec<u8>, Revision)) -> v1::MacRawResponse {
+pub(in crate::api) fn mac_raw_response(mac: Vec<u8>, revision: Revision) -> v1::MacRawResponse {
     v1::MacRawResponse { mac: mac.into(), revision: revision.0 }
 }
 
 /// Defines the converters for the responses that hold one object.
 macro_rules! with_object {
     ($($done:ident $answer:ident,)+) => {$(
-        pub(in crate::api) fn $done((object, revision): (ObjectRecord, Revision)) -> v1::$answer {
+        pub(in crate::api) fn $done(object: ObjectRecord, revision: Revision) -> v1::$answer {
             v1::$answer { object: Some(object_to_proto(object)), revision: revision.0 }
         }
     )+};
@@ -191,10 +194,8 @@ with_object! {
 }
 
 pub(super) fn parse_tenant_from_parent_field(name: &str) -> ConvertResult<Segment> {
-    parse_name(
-        "parent",
-        name.strip_prefix("tenants/").ok_or(bad_request("parent must have the form tenants/{tenant}"))?,
-    )
+    let tenant = name.strip_prefix("tenants/").ok_or(bad_request("parent must have the form tenants/{tenant}"))?;
+    parse_name("parent", tenant)
 }
 
 fn parse_new_object(object: Option<v1::Object>) -> ConvertResult<NewObject> {
@@ -208,6 +209,7 @@ fn parse_new_object(object: Option<v1::Object>) -> ConvertResult<NewObject> {
     if !(0..=v1::ObjectState::Active as i32).contains(&object.state) {
         return Err(bad_field("object.state", "must be pre-active or active"));
     }
+
     Ok(NewObject {
         spec: ObjectSpec::for_raw_bytes(kind, object.algorithm, object.length_bits, object.usage_mask),
         active: object.state() == v1::ObjectState::Active,
@@ -223,15 +225,25 @@ fn parse_object_metadata(names: Vec<String>, attributes: Vec<v1::ObjectAttribute
     Ok(metadata)
 }
 
-fn parse_cipher_input(mode: v1::CipherMode, fields: [Bytes; 3]) -> ConvertResult<CipherInput> {
+fn parse_cipher_input(
+    mode: v1::CipherMode,
+    iv: Bytes,
+    associated_data: Bytes,
+    data: Bytes,
+) -> ConvertResult<CipherInput> {
     let mode = match mode {
         v1::CipherMode::Unspecified => return Err(bad_field("mode", "must be GCM or CBC")),
         v1::CipherMode::Gcm => CipherMode::Gcm,
         v1::CipherMode::CbcPkcs7 => CipherMode::CbcPkcs7,
         v1::CipherMode::Cbc => CipherMode::Cbc,
     };
-    let [iv, associated_data, data] = fields.map(Vec::from);
-    Ok(CipherInput { mode, iv, associated_data, data: SecretBytes::from_vec(data) })
+
+    Ok(CipherInput {
+        mode,
+        iv: Vec::from(iv),
+        associated_data: Vec::from(associated_data),
+        data: SecretBytes::from_vec(data.into()),
+    })
 }
 
 fn object_to_proto(object: ObjectRecord) -> v1::Object {

@@ -16,6 +16,7 @@ pub(in crate::api) fn parse_begin_resharing(req: v1::BeginResharingRequest) -> C
     if req.custodians.len() > HOLDERS_MAX {
         return Err(InvalidRequest::TooManyInRequest("there are too many custodians; name up to 64").into());
     }
+
     Ok(ReshareRequest {
         threshold: req.threshold.try_into().map_err(|_| bad_request("threshold is too large; it can be up to 64"))?,
         custodians: req.custodians.into_iter().map(parse_custodian_keys).collect::<ConvertResult<_>>()?,
@@ -24,11 +25,16 @@ pub(in crate::api) fn parse_begin_resharing(req: v1::BeginResharingRequest) -> C
 }
 
 pub(in crate::api) fn begin_resharing_response(
-    (new_shares, revision): (NewShares, Revision),
+    new_shares: NewShares,
+    revision: Revision,
 ) -> v1::BeginResharingResponse {
     v1::BeginResharingResponse {
         resharing: Some(resharing_to_proto(&new_shares.underway, false)),
-        shares: new_shares.shares.into_iter().map(share_file_to_proto).collect(),
+        shares: new_shares
+            .shares
+            .into_iter()
+            .map(|(identity, content)| share_file_to_proto(identity, content))
+            .collect(),
         revision: revision.0,
     }
 }
@@ -48,6 +54,7 @@ pub(in crate::api) fn parse_consent_to_resharing(
 ) -> ConvertResult<ReshareConsent> {
     let resharing =
         Digest(parse_fixed_length_bytes(&req.resharing, "resharing must be the 32-byte digest of the new shares")?);
+
     let signs = req.proof.is_some() || req.consent.is_some();
     if signs != req.unproven.is_empty() {
         return Err(bad_request(
@@ -58,6 +65,7 @@ pub(in crate::api) fn parse_consent_to_resharing(
     if req.unproven.len() > HOLDERS_MAX {
         return Err(InvalidRequest::TooManyInRequest("there are too many custodians; name up to 64").into());
     }
+
     if !signs {
         let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
         let unproven = req.unproven.iter().map(|name| parse_name("unproven", name)).collect::<ConvertResult<_>>()?;
@@ -82,7 +90,8 @@ pub(super) fn parse_share_signature(given: v1::ShareSignature) -> ConvertResult<
 }
 
 pub(in crate::api) fn consent_to_resharing_response(
-    (agreed, revision): (Option<ReshareProgress>, Revision),
+    agreed: Option<ReshareProgress>,
+    revision: Revision,
 ) -> v1::ConsentToResharingResponse {
     let finished = || v1::Resharing { done: true, ..Default::default() };
     let resharing = agreed.map_or_else(finished, |agreed| resharing_to_proto(&agreed.underway, agreed.done));
@@ -90,10 +99,9 @@ pub(in crate::api) fn consent_to_resharing_response(
 }
 
 fn resharing_to_proto(underway: &PendingResharing, done: bool) -> v1::Resharing {
-    let ((proven, unproven), (agreed, missing)) = (
-        signed_and_missing_to_proto(underway.new_holders_proof_tally()),
-        signed_and_missing_to_proto(underway.old_holders_consent_tally()),
-    );
+    let (proven, unproven) = signed_and_missing_to_proto(underway.new_holders_proof_tally());
+    let (agreed, missing) = signed_and_missing_to_proto(underway.old_holders_consent_tally());
+
     v1::Resharing {
         resharing: underway.resharing().to_bytes().into(),
         proven,

@@ -1,8 +1,8 @@
 //! Roles and denied certificates.
 
 use super::{
-    ConvertResult, bad_request, parse_fixed_length_bytes, parse_name, parse_page_size, take_idempotency_key,
-    timestamp_to_proto,
+    ConvertResult, bad_request, parse_fixed_length_bytes, parse_name, parse_page_cursor, parse_page_size,
+    take_idempotency_key, timestamp_to_proto,
 };
 use crate::service::{DeleteRoleRequest, OptionalIdempotencyKey, RolePage, RoleWithRevision, SetRoleRequest};
 use claviger_core::codec::Canonical;
@@ -22,6 +22,7 @@ pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResu
         )
         .into());
     }
+
     let kinds = role.kinds.iter().map(|number| parse_role_kind(*number)).collect::<ConvertResult<RoleSet>>()?;
     let grants = role.keys.iter().map(parse_key_grant).collect::<ConvertResult<_>>()?;
     let role = CallerRoles { grantee: parse_name("role.identity", &role.identity)?, kinds, grants };
@@ -91,6 +92,7 @@ fn role_to_proto((role, revision): RoleWithRevision) -> v1::Role {
         export_objects: grant.allows(GrantUse::ExportObjects),
         destroy_objects: grant.allows(GrantUse::DestroyObjects),
     };
+
     v1::Role {
         identity: role.grantee.to_string(),
         kinds: role.kinds.iter().map(role_kind_to_proto).collect(),
@@ -99,29 +101,20 @@ fn role_to_proto((role, revision): RoleWithRevision) -> v1::Role {
     }
 }
 
-pub(in crate::api) fn set_role_response(role: RoleWithRevision) -> v1::SetRoleResponse {
-    v1::SetRoleResponse { revision: role.1.0, role: Some(role_to_proto(role)) }
+pub(in crate::api) fn set_role_response(role: CallerRoles, revision: Revision) -> v1::SetRoleResponse {
+    v1::SetRoleResponse { role: Some(role_to_proto((role, revision))), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_get_role(req: v1::GetRoleRequest) -> ConvertResult<Grantee> {
     parse_name("identity", &req.identity)
 }
 
-pub(in crate::api) fn get_role_response((role, revision): (RoleWithRevision, Revision)) -> v1::GetRoleResponse {
+pub(in crate::api) fn get_role_response(role: RoleWithRevision, revision: Revision) -> v1::GetRoleResponse {
     v1::GetRoleResponse { role: Some(role_to_proto(role)), revision: revision.0 }
 }
 
 pub(in crate::api) fn parse_list_roles(req: v1::ListRolesRequest) -> ConvertResult<(usize, Option<RoleCursor>)> {
-    let after =
-        match req.page_token.is_empty() {
-            true => None,
-            false => {
-                let cursor = RoleCursor::from_bytes(&req.page_token);
-                Some(cursor.map_err(|_| {
-                    bad_request("page_token is not valid; send the token from the previous page unchanged")
-                })?)
-            }
-        };
+    let after = parse_page_cursor(&req.page_token)?;
     Ok((parse_page_size(req.page_size)?, after))
 }
 
@@ -171,7 +164,8 @@ pub(in crate::api) fn allow_certificate_response(revision: Revision) -> v1::Allo
 }
 
 pub(in crate::api) fn list_denied_certificates_response(
-    (denied, revision): (Vec<DeniedRecord>, Revision),
+    denied: Vec<DeniedRecord>,
+    revision: Revision,
 ) -> v1::ListDeniedCertificatesResponse {
     let key_hashes = denied.iter().map(|one| one.key_hash.0.to_vec().into()).collect();
     let certificate = |one: &DeniedRecord| v1::DeniedCertificate {
@@ -179,6 +173,7 @@ pub(in crate::api) fn list_denied_certificates_response(
         denied_by: one.denied_by.to_string(),
         deny_time: Some(timestamp_to_proto(one.since)),
     };
+
     v1::ListDeniedCertificatesResponse {
         key_hashes,
         revision: revision.0,

@@ -39,6 +39,14 @@ fn validity_to_proto(name: &str, period: &crate::service::ValidityPeriod) -> v1:
 
 pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSealStatusResponse {
     let (threshold, shares) = status.shares.unwrap_or_default();
+    let first_expiry = status.certificates.iter().map(|(_, period)| period.expires_at).min();
+    let hsm = match status.hsm_up {
+        None => "",
+        Some(true) if status.auto_unseal == Some(AutoUnsealState::WrongKey) => "wrong_key",
+        Some(true) => "ready",
+        Some(false) => "away",
+    };
+
     v1::GetSealStatusResponse {
         node: status.raft_status.node.0,
         state: seal_state_to_proto(status.seal).into(),
@@ -65,21 +73,10 @@ pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSea
             index: index.into(),
             checksum: digest.to_bytes().into(),
         }),
-        hsm: match status.hsm_up {
-            None => "",
-            Some(true) if status.auto_unseal == Some(AutoUnsealState::WrongKey) => "wrong_key",
-            Some(true) => "ready",
-            Some(false) => "away",
-        }
-        .into(),
+        hsm: hsm.into(),
         auto_unseal: status.auto_unseal.map_or("", AutoUnsealState::as_str).into(),
         stays_sealed: status.sealed_reason,
-        certificate_expire_time: status
-            .certificates
-            .iter()
-            .map(|(_, period)| period.expires_at)
-            .min()
-            .map(super::timestamp_to_proto),
+        certificate_expire_time: first_expiry.map(timestamp_to_proto),
         certificates: status.certificates.iter().map(|(name, period)| validity_to_proto(name, period)).collect(),
         caller_certificates: status
             .caller_certificates
@@ -116,6 +113,7 @@ pub(in crate::api) fn parse_initialize(req: v1::InitializeRequest) -> ConvertRes
         )
         .into());
     }
+
     let threshold: u8 =
         req.threshold.try_into().map_err(|_| bad_request("threshold is too large; it can be up to 64"))?;
     let count = req.custodians.len();
@@ -128,6 +126,7 @@ pub(in crate::api) fn parse_initialize(req: v1::InitializeRequest) -> ConvertRes
     if count > 0 {
         check_spare_shares(threshold, count, req.few_spares)?;
     }
+
     Ok(InitRequest {
         threshold,
         custodians: req.custodians.into_iter().map(parse_custodian_keys).collect::<ConvertResult<_>>()?,
@@ -160,12 +159,12 @@ pub(super) fn parse_custodian_keys(given: v1::CustodianKeys) -> ConvertResult<Cu
 pub(in crate::api) fn initialize_response(outcome: InitOutcome) -> v1::InitializeResponse {
     v1::InitializeResponse {
         lineage: outcome.lineage.0.to_vec().into(),
-        shares: outcome.shares.into_iter().map(share_file_to_proto).collect(),
+        shares: outcome.shares.into_iter().map(|(identity, content)| share_file_to_proto(identity, content)).collect(),
         revision: outcome.revision.0,
     }
 }
 
-pub(super) fn share_file_to_proto((identity, content): (Identity, String)) -> v1::ShareFile {
+pub(super) fn share_file_to_proto(identity: Identity, content: String) -> v1::ShareFile {
     v1::ShareFile { custodian: identity.to_string(), content }
 }
 
@@ -191,6 +190,7 @@ pub(in crate::api) fn parse_begin_recovery(req: v1::BeginRecoveryRequest) -> Con
     if req.stay.len() > ACTIVE_MEMBERS_MAX {
         return Err(InvalidRequest::TooManyInRequest("`stay` lists too many nodes; name up to 64").into());
     }
+
     let nodes = |all: Vec<u64>| all.into_iter().map(NodeId).collect();
     Ok(RecoveryRequest { confirmed_lost: nodes(req.unasked), stay: nodes(req.stay), rehearsal: req.rehearsal })
 }
@@ -210,12 +210,9 @@ pub(in crate::api) fn get_recovery_response(recovery: RecoveryStatus) -> v1::Get
 pub(in crate::api) fn parse_consent_to_recovery(
     req: v1::ConsentToRecoveryRequest,
 ) -> ConvertResult<RecoveryConsentRequest> {
-    Ok(RecoveryConsentRequest {
-        mandate: Digest(parse_fixed_length_bytes(&req.mandate, "mandate must be the 32-byte digest of the mandate")?),
-        consent: parse_share_signature(
-            req.consent.ok_or_else(|| bad_request("consent is missing; send the custodian's signature"))?,
-        )?,
-    })
+    let mandate = Digest(parse_fixed_length_bytes(&req.mandate, "mandate must be the 32-byte digest of the mandate")?);
+    let consent = req.consent.ok_or_else(|| bad_request("consent is missing; send the custodian's signature"))?;
+    Ok(RecoveryConsentRequest { mandate, consent: parse_share_signature(consent)? })
 }
 
 pub(in crate::api) fn consent_to_recovery_response(recovery: RecoveryStatus) -> v1::ConsentToRecoveryResponse {
@@ -236,6 +233,7 @@ pub(super) fn signed_and_missing_to_proto(
 fn recovery_to_proto(recovery: &RecoveryStatus) -> v1::Recovery {
     let gathering = &recovery.gathering;
     let (signed, missing) = signed_and_missing_to_proto(gathering.consent_tally());
+
     v1::Recovery {
         mandate: gathering.mandate().to_bytes().into(),
         threshold: gathering.custodians().threshold.into(),
@@ -270,6 +268,7 @@ fn member_probe_result_to_proto(member: &MemberAnswer) -> v1::MemberAnswer {
         }
         MemberProbeResult::NoAnswer(PortState::Tls) => "speaks TLS, but does not talk to this node".to_owned(),
     };
+
     v1::MemberAnswer { node: member.node.0, address: member.address.clone(), answer }
 }
 
@@ -289,11 +288,13 @@ pub(in crate::api) fn parse_offer_share(req: v1::OfferShareRequest) -> ConvertRe
     if req.sealed_share.len() > SEALED_SHARE_BYTES_MAX {
         return Err(InvalidRequest::TooLong("sealed_share is too long; the limit is 4,096 bytes").into());
     }
+
     let signature = Signature(parse_fixed_length_bytes(
         &req.presence,
         "presence must be a 64-byte signature by the custodian's own key",
     )?);
     let presence = PresenceProof { signature, no_forwarding: req.stays, original_ceremony: None };
+
     Ok(OfferShareRequest {
         ceremony: parse_ceremony_id(&req.ceremony)?,
         index: req.index.try_into().map_err(|_| bad_request("the share's index is too large; it can be up to 64"))?,
@@ -320,6 +321,7 @@ fn ceremony_to_proto(ceremony: CeremonyProgress) -> v1::Ceremony {
         bearer: a.bearer.to_string(),
         time: Some(timestamp_to_proto(a.time)),
     };
+
     v1::Ceremony {
         id: ceremony.id.0.to_vec().into(),
         host: ceremony.host.0,
@@ -337,7 +339,7 @@ pub(in crate::api) fn parse_rotate_root(mut req: v1::RotateRootRequest) -> Conve
     take_idempotency_key(&mut req, |req| &mut req.request_id)
 }
 
-pub(in crate::api) fn rotate_root_response((root, revision): (u64, Revision)) -> v1::RotateRootResponse {
+pub(in crate::api) fn rotate_root_response(root: u64, revision: Revision) -> v1::RotateRootResponse {
     v1::RotateRootResponse { root: root.try_into().unwrap_or(u32::MAX), revision: revision.0 }
 }
 
@@ -346,7 +348,7 @@ pub(in crate::api) fn parse_add_slot(mut req: v1::AddSlotRequest) -> ConvertResu
     Ok(AddSlotRequest { node: NodeId(req.node), idempotency_key })
 }
 
-pub(in crate::api) fn add_slot_response((slot, revision): (u64, Revision)) -> v1::AddSlotResponse {
+pub(in crate::api) fn add_slot_response(slot: u64, revision: Revision) -> v1::AddSlotResponse {
     v1::AddSlotResponse { slot: slot.try_into().unwrap_or(u32::MAX), revision: revision.0 }
 }
 
@@ -361,8 +363,15 @@ fn slot_to_proto(slot: SlotView) -> v1::Slot {
         SlotKind::Hsm { node, .. } if slot.is_locked_by_program => ("program", node.0, 0),
         SlotKind::Hsm { node, .. } => ("hsm", node.0, 0),
     };
-    let (opens, together) = (slot.can_open, slot.needs_other_kind);
-    v1::Slot { number: slot.number, kind: kind.into(), node, opens, share_epoch, together }
+
+    v1::Slot {
+        number: slot.number,
+        kind: kind.into(),
+        node,
+        opens: slot.can_open,
+        share_epoch,
+        together: slot.needs_other_kind,
+    }
 }
 
 pub(in crate::api) fn parse_remove_slot(mut req: v1::RemoveSlotRequest) -> ConvertResult<RemoveSlotRequest> {
@@ -370,7 +379,7 @@ pub(in crate::api) fn parse_remove_slot(mut req: v1::RemoveSlotRequest) -> Conve
     Ok(RemoveSlotRequest { slot: req.slot, node: NodeId(req.node), idempotency_key })
 }
 
-pub(in crate::api) fn remove_slot_response((_, revision): (u64, Revision)) -> v1::RemoveSlotResponse {
+pub(in crate::api) fn remove_slot_response(_root: u64, revision: Revision) -> v1::RemoveSlotResponse {
     v1::RemoveSlotResponse { revision: revision.0 }
 }
 
@@ -386,7 +395,7 @@ pub(in crate::api) fn parse_require_slots(mut req: v1::RequireSlotsRequest) -> C
     Ok(RequireSlotsRequest { both, idempotency_key })
 }
 
-pub(in crate::api) fn require_slots_response((root, revision): (u64, Revision)) -> v1::RequireSlotsResponse {
+pub(in crate::api) fn require_slots_response(root: u64, revision: Revision) -> v1::RequireSlotsResponse {
     v1::RequireSlotsResponse { root: root.try_into().unwrap_or(u32::MAX), revision: revision.0 }
 }
 
@@ -394,7 +403,7 @@ pub(in crate::api) fn parse_rotate_barrier(mut req: v1::RotateBarrierRequest) ->
     take_idempotency_key(&mut req, |req| &mut req.request_id)
 }
 
-pub(in crate::api) fn rotate_barrier_response((term, revision): (u64, Revision)) -> v1::RotateBarrierResponse {
+pub(in crate::api) fn rotate_barrier_response(term: u64, revision: Revision) -> v1::RotateBarrierResponse {
     v1::RotateBarrierResponse { term: term.try_into().unwrap_or(u32::MAX), revision: revision.0 }
 }
 
@@ -402,6 +411,6 @@ pub(in crate::api) fn seal_node_response(node: NodeId) -> v1::SealNodeResponse {
     v1::SealNodeResponse { node: node.0 }
 }
 
-pub(in crate::api) fn seal_all_response((seal_epoch, revision): (u64, Revision)) -> v1::SealAllResponse {
+pub(in crate::api) fn seal_all_response(seal_epoch: u64, revision: Revision) -> v1::SealAllResponse {
     v1::SealAllResponse { seal_epoch, revision: revision.0 }
 }

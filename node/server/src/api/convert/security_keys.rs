@@ -7,7 +7,8 @@ use claviger_core::security_key::{SecurityKey, SecurityKeys, SshPublicKey};
 use claviger_proto::v1;
 
 pub(in crate::api) fn list_security_keys_response(
-    (record, revision): (SecurityKeys, Revision),
+    record: SecurityKeys,
+    revision: Revision,
 ) -> v1::ListSecurityKeysResponse {
     let key_to_proto = |key: &SecurityKey| v1::SecurityKey {
         identity: key.holder.to_string(),
@@ -16,6 +17,7 @@ pub(in crate::api) fn list_security_keys_response(
         added_by: key.added_by.to_string(),
         add_time: Some(timestamp_to_proto(key.added)),
     };
+
     let keys = record.keys.iter().map(key_to_proto).collect();
     v1::ListSecurityKeysResponse { keys, required_time: record.required.map(timestamp_to_proto), revision: revision.0 }
 }
@@ -44,8 +46,22 @@ pub(in crate::api) fn parse_replace_security_keys(
 pub(in crate::api) fn parse_set_security_key_policy(
     mut req: v1::SetSecurityKeyPolicyRequest,
 ) -> ConvertResult<(bool, OptionalIdempotencyKey)> {
-    Ok((
-        req.required.ok_or(bad_field("required", "must be set"))?,
-        take_idempotency_key(&mut req, |req| &mut req.request_id)?,
-    ))
+    let required = req.required.ok_or(bad_field("required", "must be set"))?;
+    Ok((required, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
+}
+
+pub(in crate::api) fn add_security_key_response(revision: Revision) -> v1::AddSecurityKeyResponse {
+    v1::AddSecurityKeyResponse { revision: revision.0 }
+}
+
+pub(in crate::api) fn remove_security_key_response(revision: Revision) -> v1::RemoveSecurityKeyResponse {
+    v1::RemoveSecurityKeyResponse { revision: revision.0 }
+}
+
+pub(in crate::api) fn replace_security_keys_response(revision: Revision) -> v1::ReplaceSecurityKeysResponse {
+    v1::ReplaceSecurityKeysResponse { revision: revision.0 }
+}
+
+pub(in crate::api) fn set_security_key_policy_response(revision: Revision) -> v1::SetSecurityKeyPolicyResponse {
+    v1::SetSecurityKeyPolicyResponse { revision: revision.0 }
 }

@@ -28,18 +28,9 @@ pub(in crate::api) fn list_shares_response(
 pub(in crate::api) fn list_transcripts_response(
     TranscriptListing { transcripts, proof }: TranscriptListing,
 ) -> v1::ListTranscriptsResponse {
-    let ClusterProof { signed_genesis, configs: config_chain, member_list, .. } = proof;
-    v1::ListTranscriptsResponse {
-        transcripts: TranscriptFile {
-            signed_genesis,
-            configs: config_chain,
-            member_list,
-            transcripts,
-            duties: DUTIES.to_owned(),
-        }
-        .to_bytes()
-        .into(),
-    }
+    let ClusterProof { signed_genesis, configs, member_list, .. } = proof;
+    let file = TranscriptFile { signed_genesis, configs, member_list, transcripts, duties: DUTIES.to_owned() };
+    v1::ListTranscriptsResponse { transcripts: file.to_bytes().into() }
 }
 
 pub(in crate::api) fn parse_prove_share(req: v1::ProveShareRequest) -> ConvertResult<ProveShareRequest> {
@@ -47,7 +38,7 @@ pub(in crate::api) fn parse_prove_share(req: v1::ProveShareRequest) -> ConvertRe
     Ok(ProveShareRequest { time: UnixMs(req.time_ms), proof: parse_share_signature(proof)? })
 }
 
-pub(in crate::api) fn prove_share_response((shares, revision): (ShareStatus, Revision)) -> v1::ProveShareResponse {
+pub(in crate::api) fn prove_share_response(shares: ShareStatus, revision: Revision) -> v1::ProveShareResponse {
     v1::ProveShareResponse {
         shares: share_holder_statuses_to_proto(&shares),
         threshold: shares.custodians.threshold.into(),

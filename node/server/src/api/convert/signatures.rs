@@ -23,6 +23,7 @@ pub(in crate::api) fn parse_sign(req: v1::SignRequest) -> ConvertResult<SignRequ
         (None, Some(digest)) => SignInput::Digest(parse_bounded_bytes("digest", digest, DIGEST_BYTES_MAX)?),
         (None, None) | (Some(_), Some(_)) => return Err(bad_field("data", "or digest must be given, but not both")),
     };
+
     Ok(SignRequest {
         name: parse_key_name(&req.name)?,
         input,
@@ -38,6 +39,7 @@ pub(in crate::api) fn parse_sign_version(req: v1::SignVersionRequest) -> Convert
         Ok(v1::SignatureFormat::Jws) => SignatureEncoding::Jws,
         Err(_) => return Err(bad_field("format", "must be DER or JWS")),
     };
+
     Ok(SignVersionRequest { sign: parse_sign(v1::SignRequest { name, data, digest, read })?, version, format })
 }
 
@@ -57,12 +59,14 @@ pub(in crate::api) fn parse_verify_with_options(
 fn parse_scheme(scheme: v1::SignatureScheme) -> ConvertResult<SignatureScheme> {
     use v1::{SaltLength as Salt, SignaturePadding as Padding};
     let unknown = |_| bad_field("scheme", "has a value that this node does not know");
+
     let hash = match scheme.hash.try_into().map_err(unknown)? {
         v1::SignatureHash::Unspecified => None,
         v1::SignatureHash::Sha256 => Some(HashAlgorithm::Sha256),
         v1::SignatureHash::Sha384 => Some(HashAlgorithm::Sha384),
         v1::SignatureHash::Sha512 => Some(HashAlgorithm::Sha512),
     };
+
     let padding = match (scheme.padding.try_into().map_err(unknown)?, scheme.salt_length.try_into().map_err(unknown)?) {
         (Padding::Unspecified, Salt::Unspecified) => None,
         (Padding::Pkcs1, Salt::Unspecified) => Some(SignaturePadding::Pkcs1),
@@ -72,10 +76,11 @@ fn parse_scheme(scheme: v1::SignatureScheme) -> ConvertResult<SignatureScheme> {
         (Padding::Unspecified | Padding::Pss, Salt::Unspecified | Salt::Digest) => Some(SignaturePadding::Pss),
         (Padding::Unspecified | Padding::Pss, Salt::Max) => Some(SignaturePadding::PssMaxSalt),
     };
+
     Ok(SignatureScheme { hash, padding })
 }
 
-pub(in crate::api) fn sign_response((signed, revision): (VersionedSignature, Revision)) -> v1::SignResponse {
+pub(in crate::api) fn sign_response(signed: VersionedSignature, revision: Revision) -> v1::SignResponse {
     v1::SignResponse { signature: signed.signature.into(), version: signed.version, revision: revision.0 }
 }
 
@@ -90,13 +95,15 @@ pub(in crate::api) fn parse_batch_sign(req: v1::BatchSignRequest) -> ConvertResu
 pub(in crate::api) fn batch_sign_response(output: BatchResponse<VersionedSignature>) -> v1::BatchSignResponse {
     use v1::batch_sign_result::Outcome;
     let revision = output.revision;
+
     let to_result = |answer| {
         let outcome = match answer {
-            Ok(signed) => Outcome::Response(sign_response((signed, revision))),
+            Ok(signed) => Outcome::Response(sign_response(signed, revision)),
             Err(error) => Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Sign)),
         };
         v1::BatchSignResult { outcome: Some(outcome) }
     };
+
     v1::BatchSignResponse { results: output.answers.into_iter().map(to_result).collect(), revision: revision.0 }
 }
 
@@ -107,7 +114,7 @@ pub(in crate::api) fn parse_verify(req: v1::VerifyRequest) -> ConvertResult<(Sig
     Ok((parse_sign(v1::SignRequest { name, data, digest, read })?, signed))
 }
 
-pub(in crate::api) fn verify_response((version, revision): (u32, Revision)) -> v1::VerifyResponse {
+pub(in crate::api) fn verify_response(version: u32, revision: Revision) -> v1::VerifyResponse {
     v1::VerifyResponse { version, revision: revision.0 }
 }
 
@@ -117,7 +124,7 @@ pub(in crate::api) fn parse_decapsulate(req: v1::DecapsulateRequest) -> ConvertR
     Ok(DecapsulateRequest { key, ciphertext: parse_bounded_bytes("ciphertext", req.ciphertext, VALUE_BYTES_MAX)? })
 }
 
-pub(in crate::api) fn decapsulate_response((shared, revision): (DecryptOutput, Revision)) -> v1::DecapsulateResponse {
+pub(in crate::api) fn decapsulate_response(shared: DecryptOutput, revision: Revision) -> v1::DecapsulateResponse {
     v1::DecapsulateResponse {
         shared_secret: shared.plaintext.expose_owned().into(),
         version: shared.version,
@@ -129,7 +136,7 @@ pub(in crate::api) fn parse_get_public_key(req: v1::GetPublicKeyRequest) -> Conv
     Ok(KeyVersionRef { name: parse_key_name(&req.name)?, version: req.version, read: parse_read_options(req.read) })
 }
 
-pub(in crate::api) fn get_public_key_response((key, revision): (PublicKey, Revision)) -> v1::GetPublicKeyResponse {
+pub(in crate::api) fn get_public_key_response(key: PublicKey, revision: Revision) -> v1::GetPublicKeyResponse {
     let pem = pem::encode_config(&Pem::new("PUBLIC KEY", key.der), EncodeConfig::new().set_line_ending(LineEnding::LF));
     v1::GetPublicKeyResponse { pem, algorithm: key.algorithm as i32, version: key.version, revision: revision.0 }
 }
@@ -141,7 +148,8 @@ pub(in crate::api) fn parse_get_public_key_set(
 }
 
 pub(in crate::api) fn get_public_key_set_response(
-    (set, revision): (PublicKeySet, Revision),
+    set: PublicKeySet,
+    revision: Revision,
 ) -> v1::GetPublicKeySetResponse {
     v1::GetPublicKeySetResponse { jwks: set.jwks, primary_version: set.primary, revision: revision.0 }
 }

@@ -1,8 +1,8 @@
 //! The policies of tenants.
 
 use super::{
-    ConvertResult, bad_field, duration_to_proto, parse_duration_ms, parse_fixed_length_bytes, parse_name,
-    parse_read_options, take_idempotency_key,
+    ConvertResult, bad_field, duration_to_proto, parse_duration_ms, parse_name, parse_page_token, parse_read_options,
+    take_idempotency_key,
 };
 use crate::service::{OptionalIdempotencyKey, ReadOptions, TenantWithRevision};
 use claviger_core::decide::{TenantList, UpdateTenantRequest};
@@ -12,17 +12,10 @@ use claviger_core::record::TenantTag;
 use claviger_proto::v1;
 
 pub(in crate::api) fn parse_list_tenants(req: v1::ListTenantsRequest) -> ConvertResult<TenantTag> {
-    match req.page_token.is_empty() {
-        true => Ok(TenantTag::default()),
-        false => parse_fixed_length_bytes(
-            &req.page_token,
-            "page_token is not valid; send the token from the previous page unchanged",
-        )
-        .map(TenantTag),
-    }
+    Ok(parse_page_token(&req.page_token)?.map(TenantTag).unwrap_or_default())
 }
 
-pub(in crate::api) fn list_tenants_response((list, revision): (TenantList, Revision)) -> v1::ListTenantsResponse {
+pub(in crate::api) fn list_tenants_response(list: TenantList, revision: Revision) -> v1::ListTenantsResponse {
     let full_names = |names: &[Segment]| names.iter().map(|tenant| format!("tenants/{tenant}")).collect();
     v1::ListTenantsResponse {
         names: full_names(&list.with_keys),
@@ -58,11 +51,9 @@ pub(in crate::api) fn update_tenant_response(tenant: TenantWithRevision) -> v1::
 pub(in crate::api) fn parse_set_object_quota(
     mut req: v1::SetObjectQuotaRequest,
 ) -> ConvertResult<(Segment, u32, OptionalIdempotencyKey)> {
-    Ok((
-        super::objects::parse_tenant_from_parent_field(&req.parent)?,
-        req.objects_max,
-        take_idempotency_key(&mut req, |req| &mut req.request_id)?,
-    ))
+    let tenant = super::objects::parse_tenant_from_parent_field(&req.parent)?;
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok((tenant, req.objects_max, idempotency_key))
 }
 
 pub(in crate::api) fn set_object_quota_response(tenant: TenantWithRevision) -> v1::SetObjectQuotaResponse {
