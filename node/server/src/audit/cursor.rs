@@ -60,6 +60,7 @@ impl Canonical for FrameEnd {
         self.position.write(w.u64(self.offset.file).u64(self.offset.byte));
         self.frame_hash.write(w);
     }
+
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let offset = FileOffset { file: r.u64()?, byte: r.u64()? };
         Ok(FrameEnd { offset, position: AuditLogPosition::read(r)?, frame_hash: Digest::read(r)? })
@@ -71,6 +72,7 @@ impl Canonical for AuditCursor {
         self.after.write(w.u16(FORMAT));
         self.signature.write(w);
     }
+
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("an audit cursor has an unknown format"));

@@ -29,15 +29,18 @@ impl FloodBatch {
         if !is_subject_to_rate_limit(&record) {
             return merge_or_push(&mut self.complete, record);
         }
+
         let is_workload = record.caller.as_ref().is_some_and(|id| id.as_identity().is_none());
-        let is_of_same_caller = |other: &&AuditRecord| match is_workload {
-            true => other.caller == record.caller,
-            false => other.key_hash == record.key_hash,
+        let is_of_same_caller = |other: &&AuditRecord| {
+            if is_workload { other.caller == record.caller } else { other.key_hash == record.key_hash }
         };
         if self.stripped.iter().filter(is_of_same_caller).count() >= RECORDS_WITH_ADDRESS_MAX {
             record.details.address = None;
-            record.key_hash = record.key_hash.filter(|_| !is_workload);
+            if is_workload {
+                record.key_hash = None;
+            }
         }
+
         merge_or_push(&mut self.stripped, record);
     }
 }
@@ -56,9 +59,12 @@ impl AuditLog {
                 stripped: Vec::new(),
                 written: watch::channel(None).0,
             });
-            records.into_iter().for_each(|record| batch.add(record));
+            for record in records {
+                batch.add(record);
+            }
             batch.written.subscribe()
         };
+
         async move {
             let ended = DiskFailed { operation: "writing the audit log", cause: "the node is ending".into() };
             written.wait_for(Clone::clone).await.unwrap_or(Err(ended.into()))

@@ -32,9 +32,13 @@ impl GroupCommit {
     pub fn add_to_group<'a>(&self, audit_log: &'a AuditLog, records: Vec<AuditRecord>) -> PendingWrite<'a> {
         let current = self.current.lock();
         self.pending.fetch_add(1, Ordering::Relaxed);
+
         let mut group_records = current.records.lock();
-        records.into_iter().for_each(|record| merge_or_push(&mut group_records, record));
+        for record in records {
+            merge_or_push(&mut group_records, record);
+        }
         drop(group_records);
+
         PendingWrite { audit_log, group: current.clone() }
     }
 

@@ -80,6 +80,7 @@ impl MergedRecords {
         let single = if may_merge(&record) { 0 } else { record.number };
         let AuditRecord { node, caller, key_hash, resource, destination, operation, outcome, .. } = record;
         let CallDetails { address, certificate_end, tenants, .. } = record.details;
+
         let group = Group {
             subject: self.subjects.index_of(Subject { resource, destination, tenants }),
             origin: self.origins.index_of(Origin { key_hash, address, certificate_end, caller, node }),
@@ -108,10 +109,12 @@ impl MergedRecords {
 
     /// Sorted by number.
     pub fn to_records(&self) -> Vec<AuditRecord> {
-        let (origins, subjects) = (self.origins.by_index(), self.subjects.by_index());
+        let origins = self.origins.by_index();
+        let subjects = self.subjects.by_index();
         let to_record = |(group, total): (&Group, &Total)| {
             build_record(origins[group.origin as usize], subjects[group.subject as usize], group, total)
         };
+
         let mut records: Vec<AuditRecord> = self.groups.iter().map(to_record).collect();
         records.sort_unstable_by_key(|record| record.number);
         records
@@ -122,9 +125,11 @@ impl MergedRecords {
         let mut w = Writer::default();
         self.origins.write(&mut w);
         self.subjects.write(&mut w);
+
         w.u32(self.groups.len() as u32);
         for (group, total) in &self.groups {
-            group.outcome.write(w.u32(group.origin).u32(group.subject).option(group.operation.as_ref()));
+            w.u32(group.origin).u32(group.subject).option(group.operation.as_ref());
+            group.outcome.write(&mut w);
             w.u64(total.count).u64(total.last_number).u64(total.last_time.0);
         }
         w.into_bytes()
@@ -134,18 +139,24 @@ impl MergedRecords {
 /// The records that [`MergedRecords::encode`] wrote, in no particular order.
 pub(super) fn decode_merged_records(bytes: &[u8]) -> Result<Vec<AuditRecord>, Malformed> {
     let mut r = Reader::new(bytes);
-    let (origins, subjects) = (r.list::<Origin>(bytes.len())?, r.list::<Subject>(bytes.len())?);
+    let origins = r.list::<Origin>(bytes.len())?;
+    let subjects = r.list::<Subject>(bytes.len())?;
     let count = r.u32()?;
+
     let read_record = |_| {
-        let (origin, subject, operation, outcome) = (r.u32()?, r.u32()?, r.option()?, OutcomeCode::read(&mut r)?);
+        let origin = r.u32()?;
+        let subject = r.u32()?;
+        let operation = r.option()?;
+        let outcome = OutcomeCode::read(&mut r)?;
         let total = Total { count: r.u64()?, last_number: r.u64()?, last_time: UnixMs(r.u64()?) };
         let group = Group { subject, origin, period: 0, operation, outcome, single: 0 };
-        let (origin, subject) = origins
-            .get(origin as usize)
-            .zip(subjects.get(subject as usize))
-            .ok_or(Malformed::Invalid("a merged audit record names a missing caller or subject"))?;
+
+        let missing = || Malformed::Invalid("a merged audit record names a missing caller or subject");
+        let origin = origins.get(origin as usize).ok_or_else(missing)?;
+        let subject = subjects.get(subject as usize).ok_or_else(missing)?;
         Ok(build_record(origin, subject, &group, &total))
     };
+
     (0..count).map(read_record).collect()
 }
 
@@ -158,6 +169,13 @@ fn may_merge(record: &AuditRecord) -> bool {
 }
 
 fn build_record(origin: &Origin, subject: &Subject, group: &Group, total: &Total) -> AuditRecord {
+    let details = CallDetails {
+        address: origin.address,
+        certificate_end: origin.certificate_end,
+        tenants: subject.tenants,
+        ..CallDetails::default()
+    };
+
     AuditRecord {
         number: total.last_number,
         caller: origin.caller.clone(),
@@ -166,12 +184,7 @@ fn build_record(origin: &Origin, subject: &Subject, group: &Group, total: &Total
         resource: subject.resource,
         destination: subject.destination,
         count: total.count,
-        details: CallDetails {
-            address: origin.address,
-            certificate_end: origin.certificate_end,
-            tenants: subject.tenants,
-            ..CallDetails::default()
-        },
+        details,
         ..AuditRecord::new(origin.node, total.last_time, group.outcome)
     }
 }
@@ -193,7 +206,9 @@ impl<T: Ord + Canonical> Dictionary<T> {
 
     fn write(&self, w: &mut Writer) {
         w.u32(self.0.len() as u32);
-        self.by_index().into_iter().for_each(|value| value.write(w));
+        for value in self.by_index() {
+            value.write(w);
+        }
     }
 }
 
@@ -203,8 +218,11 @@ impl Canonical for Origin {
             CallDetails { address: self.address, certificate_end: self.certificate_end, ..Default::default() };
         details.write(w.u64(self.node.0).option(self.caller.as_ref()).option(self.key_hash.as_ref()));
     }
+
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (node, caller, key_hash) = (NodeId::read(r)?, r.option()?, r.option()?);
+        let node = NodeId::read(r)?;
+        let caller = r.option()?;
+        let key_hash = r.option()?;
         let CallDetails { address, certificate_end, .. } = CallDetails::read(r)?;
         Ok(Origin { key_hash, address, certificate_end, caller, node })
     }
@@ -215,6 +233,7 @@ impl Canonical for Subject {
         let details = CallDetails { tenants: self.tenants, ..Default::default() };
         details.write(w.option(self.resource.as_ref()).option(self.destination.as_ref()));
     }
+
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(Subject { resource: r.option()?, destination: r.option()?, tenants: CallDetails::read(r)?.tenants })
     }

@@ -63,6 +63,9 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 const FRAME_BYTES: usize = 512;
 /// The audit log's files are named `audit-` and ten digits.
 const FILE_NAME_PREFIX: &str = "audit-";
+const FILE_NUMBER_DIGITS: usize = 10;
+/// How many of a batch's newest records are compared with a record that is probably unique.
+const UNIQUE_RECORD_COMPARISONS: usize = 8;
 
 /// Why the audit log cannot be used.
 #[derive(Clone, Debug)]
@@ -143,6 +146,7 @@ impl AuditLog {
             Some(log_end) => WriterState::from_recovered_log_end(log_end),
             None => WriterState::start_in_new_file(&*disk, AuditLogPosition::first(node, None), 1)?,
         };
+
         Ok(AuditLog {
             summaries: Summaries::open(disk.clone(), state.file_number, summary_limits),
             disk,
@@ -172,11 +176,13 @@ impl AuditLog {
         if position.lineage.is_some() {
             return Ok(());
         }
+
         self.begin_next_file(&mut state, AuditLogPosition { lineage: Some(lineage), ..position })
     }
 
     fn begin_next_file(&self, state: &mut WriterState, position: AuditLogPosition) -> Result<(), AuditLogFailed> {
-        let (number, bytes) = (state.file_number, state.bytes);
+        let number = state.file_number;
+        let bytes = state.bytes;
         state.rotate_file(&*self.disk, position)?;
         self.summaries.note_finished_file(number, bytes);
         Ok(())
@@ -194,6 +200,7 @@ impl AuditLog {
         let was_writable = state.outage.is_none();
         let written = state.append_or_keep_for_retry(records);
         let outage_began = was_writable && state.outage.is_some();
+
         if written.is_ok() && (state.bytes >= FILE_BYTES_MAX || buggify!("an audit file is turned over early")) {
             let position = *state.writer.position();
             if let Err(why) = self.begin_next_file(&mut state, position) {
@@ -201,6 +208,7 @@ impl AuditLog {
             }
         }
         drop(state);
+
         match written {
             Ok(number) => self.newest.replace(number),
             Err(_) if outage_began => self.writability_changed.replace(()),
@@ -219,9 +227,13 @@ impl AuditLog {
             state.outage = Some(outage);
             return Vec::new();
         };
+
         let accepted_txns = outage.accepted_txns();
         tracing::info!(pages = outage.records.len(), "the audit log can be written again: calls are answered");
-        outage.records.into_iter().for_each(|record| push_recent_dropping_oldest(&mut state.recent, Arc::new(record)));
+        for record in outage.records {
+            push_recent_dropping_oldest(&mut state.recent, Arc::new(record));
+        }
+
         drop(state);
         self.newest.replace(number);
         self.writability_changed.replace(());
@@ -269,8 +281,10 @@ impl AuditLog {
             state.dirty = false;
             (state.unsynced_full_files.clone(), state.file.clone(), state.written_end())
         };
+
         let synced = join_all(full.iter().chain([&current]).map(|file| file.sync())).await;
         let synced = synced.into_iter().collect::<Result<(), DiskFailed>>();
+
         let mut state = self.state.lock();
         match &synced {
             // Removes only the files that were full before the sync: others may have been written to since. Compares
@@ -289,6 +303,7 @@ impl AuditLog {
             }
             Err(_) => {}
         }
+
         Ok(synced?)
     }
 
@@ -319,10 +334,12 @@ impl AuditLog {
         if newest == state.last_signed_number {
             return Ok(None);
         }
+
         let mut frame = Vec::new();
         let head = state.writer.append_signed_head(key, now, &mut frame);
         state.append_frames(&frame)?;
-        (state.last_signed_number, state.head) = (newest, Some((newest, head.head.hash)));
+        state.last_signed_number = newest;
+        state.head = Some((newest, head.head.hash));
         Ok(Some(head))
     }
 
@@ -347,6 +364,7 @@ impl AuditLog {
         if let Some((_, found)) = last_lookup.filter(|(cached, _)| *cached == wanted) {
             return Ok(found);
         }
+
         let found = reopen::files_contain_head(&*self.disk, key, head)?;
         *last_lookup = Some((wanted, found));
         Ok(found)
@@ -401,24 +419,21 @@ impl WriterState {
             disk.remove_file(&name)?;
             return Err(error.into());
         }
-        let (bytes, recent) = (frame.len() as u64, VecDeque::new());
-        let (last_signed_number, sync_failure, intents) = (position.next - 1, None, BTreeSet::new());
-        let (unsynced_full_files, head) = (Vec::new(), None);
-        let outage = None;
+
         Ok(WriterState {
             writer,
             file,
-            unsynced_full_files,
+            unsynced_full_files: Vec::new(),
             file_number,
-            bytes,
+            bytes: frame.len() as u64,
             finished_bytes: 0,
             dirty: true,
-            last_signed_number,
-            head,
-            sync_failure,
-            outage,
-            recent,
-            intents,
+            last_signed_number: position.next - 1,
+            head: None,
+            sync_failure: None,
+            outage: None,
+            recent: VecDeque::new(),
+            intents: BTreeSet::new(),
         })
     }
 
@@ -451,14 +466,19 @@ impl WriterState {
         records: impl IntoIterator<Item = AuditRecord>,
     ) -> Result<u64, AuditLogFailed> {
         if let Some(outage) = &mut self.outage {
-            records.into_iter().for_each(|record| outage.queue_unwritten_record(record));
+            for record in records {
+                outage.queue_unwritten_record(record);
+            }
             return Err(outage.error.clone().into());
         }
+
         let mut records: Vec<AuditRecord> = records.into_iter().collect();
         let written = self.append_atomically(&mut records);
         match &written {
             Ok(_) => {
-                records.into_iter().for_each(|record| push_recent_dropping_oldest(&mut self.recent, Arc::new(record)))
+                for record in records {
+                    push_recent_dropping_oldest(&mut self.recent, Arc::new(record));
+                }
             }
             Err(_) if self.sync_failure.is_some() => {}
             Err(why) => {
@@ -472,8 +492,12 @@ impl WriterState {
 
     /// Numbers and appends audit records: all of them, or none.
     fn append_atomically(&mut self, records: &mut [AuditRecord]) -> Result<u64, DiskFailed> {
-        let (before, mut frames) = (self.writer.clone(), Vec::with_capacity(FRAME_BYTES));
-        records.iter_mut().for_each(|record| self.writer.append(record, &mut frames));
+        let before = self.writer.clone();
+        let mut frames = Vec::with_capacity(FRAME_BYTES);
+        for record in records {
+            self.writer.append(record, &mut frames);
+        }
+
         if let Err(error) = self.append_frames(&frames) {
             self.writer = before;
             return Err(error);
@@ -495,14 +519,13 @@ impl WriterState {
         let next = WriterState::start_in_new_file(disk, position, self.file_number + 1)?;
         let mut unsynced_full_files = std::mem::take(&mut self.unsynced_full_files);
         unsynced_full_files.push(self.file.clone());
-        let (recent, intents) = (std::mem::take(&mut self.recent), std::mem::take(&mut self.intents));
-        let (sync_failure, outage) = (self.sync_failure.take(), self.outage.take());
+
         *self = WriterState {
-            recent,
-            intents,
+            recent: std::mem::take(&mut self.recent),
+            intents: std::mem::take(&mut self.intents),
             unsynced_full_files,
-            sync_failure,
-            outage,
+            sync_failure: self.sync_failure.take(),
+            outage: self.outage.take(),
             last_signed_number: self.last_signed_number,
             head: self.head,
             finished_bytes: self.finished_bytes + self.bytes,
@@ -518,15 +541,15 @@ fn file_name(file_number: u64) -> String {
 
 /// The ten digits after the prefix. None if the name has another form.
 fn parse_file_number(prefix: &str, name: &str) -> Option<u64> {
-    let digits = name.strip_prefix(prefix).filter(|rest| rest.len() == 10)?;
-    digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
+    let digits = name.strip_prefix(prefix).filter(|rest| rest.len() == FILE_NUMBER_DIGITS)?;
+    if digits.bytes().all(|b| b.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
 /// Adds an audit record to a batch. Records that differ only in time are merged into one with a count.
 fn merge_or_push(records: &mut Vec<AuditRecord>, record: AuditRecord) {
     // Ids and contexts make most records unique, and a search of the whole batch quadratic.
     let is_likely_unique = record.details.request_id.is_some() || record.details.context.is_some();
-    let searched = if is_likely_unique { 8 } else { records.len() };
+    let searched = if is_likely_unique { UNIQUE_RECORD_COMPARISONS } else { records.len() };
     match records.iter_mut().rev().take(searched).find(|other| other.can_merge_with(&record)) {
         Some(other) => other.count += record.count,
         None => records.push(record),

@@ -101,13 +101,18 @@ impl<'a> ResultPage<'a> {
     pub fn try_add_all(&mut self, mut records: Vec<AuditRecord>) -> bool {
         if let Some(period_ms) = self.query.merge_period_ms.filter(|_| self.is_one_message) {
             let mut merged = MergedRecords::new(period_ms);
-            records.into_iter().for_each(|record| merged.add(record));
+            for record in records {
+                merged.add(record);
+            }
             if self.len() + merged.len() > RECORDS_IN_MESSAGE_MAX {
                 return false;
             }
             records = merged.to_records();
         }
-        records.into_iter().for_each(|record| self.add(record));
+
+        for record in records {
+            self.add(record);
+        }
         true
     }
 
@@ -133,13 +138,19 @@ fn restrict_to_tenant(mut record: AuditRecord, tenant: TenantTag) -> Option<Audi
     if !details.tenants.contains(&Some(tenant)) {
         return None;
     }
+
     let [source_is_foreign, destination_is_foreign] = details.tenants.map(|tag| tag.is_some_and(|tag| tag != tenant));
+    let [source_version, destination_version] = &mut details.key_versions;
     if source_is_foreign {
-        (record.resource, details.key_versions[0], details.context) = Default::default();
+        record.resource = None;
+        *source_version = 0;
+        details.context = None;
     }
     if destination_is_foreign {
-        (record.destination, details.key_versions[1]) = Default::default();
+        record.destination = None;
+        *destination_version = 0;
     }
+
     details.tenants = [Some(tenant), None];
     Some(record)
 }

@@ -30,12 +30,14 @@ impl RecordRateLimiter {
         if until - now >= REFILL_INTERVAL * BURST_RECORDS_MAX {
             return false;
         }
+
         if used.len() >= TRACKED_CERTIFICATES_MAX {
             used.retain(|_, until| *until > now);
         }
         if used.len() >= TRACKED_CERTIFICATES_MAX {
             used.pop_first();
         }
+
         used.insert(key_hash, until + REFILL_INTERVAL * records);
         true
     }
@@ -48,18 +50,20 @@ impl AuditLog {
         mut records: Vec<AuditRecord>,
         now: Duration,
     ) -> Result<(), AuditLogFailed> {
-        match self.charge_and_strip_if_over_rate_limit(&mut records, now) {
-            true => self.buffer_until_next_flood_flush(records).await,
-            false => self.write_with_group_commit(records).await,
+        if self.charge_and_strip_if_over_rate_limit(&mut records, now) {
+            self.buffer_until_next_flood_flush(records).await
+        } else {
+            self.write_with_group_commit(records).await
         }
     }
 
     /// Writes the audit records of requests that get no response, because the caller has disconnected.
     pub(crate) fn write_for_abandoned_request(&self, mut records: Vec<AuditRecord>, now: Duration) {
         // If the audit log cannot be written, it keeps the records and refuses the next call.
-        match self.charge_and_strip_if_over_rate_limit(&mut records, now) {
-            true => drop(self.buffer_until_next_flood_flush(records)),
-            false => _ = self.append_records(records),
+        if self.charge_and_strip_if_over_rate_limit(&mut records, now) {
+            drop(self.buffer_until_next_flood_flush(records));
+        } else {
+            let _ = self.append_records(records);
         }
     }
 
@@ -81,8 +85,11 @@ impl AuditLog {
         if self.rate_limiter.try_charge_certificate_allowance(allowance_of(charged), count, now) {
             return false;
         }
+
         for record in &mut limited {
-            (record.resource, record.destination, record.revision) = (None, None, 0);
+            record.resource = None;
+            record.destination = None;
+            record.revision = 0;
             record.operation = record.operation.filter(|_| key_hash.is_some());
             let address = record.details.address.filter(|_| key_hash.is_some());
             record.key_hash = key_hash;

@@ -54,6 +54,7 @@ impl AuditLog {
         if let Some(end) = self.readable_end().filter(|end| end.offset >= written.offset) {
             return Ok(end);
         }
+
         self.sync().await?;
         match &self.state.lock().sync_failure {
             Some(failure) => Err(failure.clone().into()),
@@ -91,6 +92,7 @@ impl AuditLog {
             let file = self.open_existing_file(end.offset.file)?.ok_or(ReadFailed::NotInLog)?;
             return frame_end_in(&*file, end.offset, end.position);
         }
+
         let files = reopen::list_audit_file_numbers(&*self.disk)?;
         for number in files.into_iter().rev().filter(|number| *number <= end.offset.file) {
             let start = self.find_first_file_from(number, key)?;
@@ -118,7 +120,9 @@ impl AuditLog {
                     return Ok((file, after));
                 }
             }
-            let (next, old) = (self.find_first_file_from(after.offset.file + 1, key)?, after.position);
+
+            let next = self.find_first_file_from(after.offset.file + 1, key)?;
+            let old = after.position;
             if next.position.next <= old.next && (next.position.next, next.position.hash) != (old.next, old.hash) {
                 break;
             }
@@ -138,14 +142,17 @@ impl AuditLog {
         let (mut file, mut start) = self.locate(after, end, key)?;
         let gap = (start.position.next > after.position.next).then(|| after.position.next..=start.position.next - 1);
         let mut page = ResultPage::for_one_message(query);
+
         loop {
             let FileOffset { file: number, byte } = start.offset;
             let end_byte = if number == end.offset.file { end.offset.byte } else { file.len()? };
             let part = FilePart { number, file: &*file, from: (start.position, byte), end_byte };
             let scanned = self.scan_file(&part, &mut page, key.public_key()).await?;
             scanned.check_whole_frames(&part)?;
+
             let (position, byte) = scanned.after;
             let after = frame_end_in(&*file, FileOffset { file: number, byte }, position)?;
+
             // Each part costs its reader a round trip to the leader, which takes longer than many summaries.
             if scanned.has_skipped_to_end && after.offset != end.offset && page.wants_another_file() {
                 (file, start) = self.locate(after, end, key)?;

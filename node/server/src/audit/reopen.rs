@@ -95,11 +95,14 @@ pub fn list_audit_file_numbers(disk: &dyn Disk) -> Result<Vec<u64>, AuditLogFail
 
 /// True if the files have the audit record that `head` covers, with the same hash, and all audit records after it.
 pub fn files_contain_head(disk: &dyn Disk, key: &SigningKey, head: &AuditLogHead) -> Result<bool, AuditLogFailed> {
-    let (mut names, mut after) = (list_audit_file_names(disk)?, None::<AuditLogPosition>);
+    let mut names = list_audit_file_names(disk)?;
+    let mut after: Option<AuditLogPosition> = None;
+
     while let Some(name) = names.pop() {
         let reader = AuditLogReader::new(key.public_key(), None).with_sought_record(head.number);
         let AuditLogSummary { position, start_position, first, sought_hash, .. } =
             ScannedFile::scan(disk, name, reader)?.summary;
+
         let chain_point = |at: AuditLogPosition| (at.next, at.hash);
         if after.is_some() && position.map(chain_point) != after.map(chain_point) {
             return Ok(false);
@@ -140,16 +143,21 @@ fn broken_log_error(file: Option<&ScannedFile>, reason: AuditLogErrorKind) -> Au
 fn truncate_torn_tail_and_build_log_end(
     mut files: VecDeque<ScannedFile>,
 ) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
-    let (mut recent, mut intents) = (VecDeque::new(), BTreeSet::new());
+    let mut recent = VecDeque::new();
+    let mut intents = BTreeSet::new();
     // The audit records before the first file read were signed long ago.
     let mut last_signed_number = files.front().map_or(0, |file| file.summary.first - 1);
     let mut head = None;
+
     for file in &mut files {
-        file.records.drain(..).for_each(|record| push_recent_dropping_oldest(&mut recent, Arc::new(record)));
+        for record in file.records.drain(..) {
+            push_recent_dropping_oldest(&mut recent, Arc::new(record));
+        }
         intents.append(&mut file.intents);
         last_signed_number = file.summary.head.map_or(last_signed_number, |head| head.head.number);
         head = file.summary.head.map(|signed| (signed.head.number, signed.head.hash)).or(head);
     }
+
     let Some(ScannedFile { name, file, summary, .. }) = files.pop_back() else { return Ok(None) };
     let Some(position) = summary.position else { return Ok(None) };
     if summary.torn {
@@ -160,6 +168,7 @@ fn truncate_torn_tail_and_build_log_end(
         );
         file.truncate(summary.whole_bytes)?;
     }
+
     let file_number = parse_file_number(FILE_NAME_PREFIX, &name).expect("only such names were taken");
     Ok(Some(AuditLogEnd {
         file,
@@ -177,13 +186,15 @@ fn truncate_torn_tail_and_build_log_end(
 impl ScannedFile {
     fn scan(disk: &dyn Disk, name: String, mut reader: AuditLogReader) -> Result<ScannedFile, AuditLogFailed> {
         let file = disk.open_file(&name)?;
-        let (mut records, mut intents) = (VecDeque::new(), BTreeSet::new());
+        let mut records = VecDeque::new();
+        let mut intents = BTreeSet::new();
         let mut on_record = |record: AuditRecord| {
             // Only the outcome `ok` is final. A change that was answered with an error may still have been accepted
             // later.
             intents.extend(record.intent.filter(|_| record.outcome == OutcomeCode::Ok));
             push_recent_dropping_oldest(&mut records, record);
         };
+
         let mut offset = 0;
         loop {
             let chunk = file.read_at(offset, CHUNK_BYTES)?;
@@ -196,6 +207,7 @@ impl ScannedFile {
                 .inspect_err(|why| tracing::error!(file = %name, %why, "an audit file is damaged"))
                 .map_err(AuditLogFailed::Broken)?;
         }
+
         let summary = reader.finish();
         Ok(ScannedFile { name, file, summary, records, intents })
     }

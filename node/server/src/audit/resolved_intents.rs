@@ -69,6 +69,8 @@ impl ResolvedIntents {
         head: Option<SignedHead>,
     ) {
         self.head = head;
-        intents.into_iter().rev().for_each(|intent| self.intents.push_front(intent));
+        for intent in intents.into_iter().rev() {
+            self.intents.push_front(intent);
+        }
     }
 }

@@ -191,7 +191,9 @@ impl AuditLog {
         key: &SigningKey,
     ) -> Result<Option<AuditRecord>, AuditLogFailed> {
         let Some(file) = self.open_existing_file(number)? else { return Ok(None) };
-        let (mut reader, mut first) = (AuditLogReader::new(key.public_key(), None), None);
+
+        let mut reader = AuditLogReader::new(key.public_key(), None);
+        let mut first = None;
         let read = reader.feed(&file.read_at(0, BEGINNING_BYTES)?, &mut |record| {
             first.get_or_insert(record);
         });

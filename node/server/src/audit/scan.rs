@@ -42,7 +42,8 @@ pub(super) struct ScanEnd {
 impl ScanEnd {
     /// Fails if the part was read to its end, and that end is inside a frame.
     pub fn check_whole_frames(&self, part: &FilePart<'_>) -> Result<(), AuditLogFailed> {
-        let is_torn = self.is_part_done && self.after.1 != part.end_byte;
+        let (_, byte) = self.after;
+        let is_torn = self.is_part_done && byte != part.end_byte;
         if is_torn { Err(damage_at(self.after, AuditLogErrorKind::TornInside)) } else { Ok(()) }
     }
 }
@@ -58,12 +59,14 @@ impl AuditLog {
             let rest = FrameRange { from: part.from, end_byte: part.end_byte, end_position: None };
             return scan_range(part.file, &rest, page, key).await;
         };
+
         for range in &plan.ranges {
             let end = scan_range(part.file, range, page, key).await?;
             if !end.is_part_done {
                 return Ok(end);
             }
         }
+
         // Only now, because a page must not be complete before it has moved on.
         page.count_bytes_read(plan.cost_bytes);
         page.note_time(plan.latest_time);
@@ -78,18 +81,24 @@ async fn scan_range(
     page: &mut ResultPage<'_>,
     key: VerifyingKey,
 ) -> Result<ScanEnd, AuditLogFailed> {
-    let (mut reader, mut byte) = (AuditLogReader::resume(key, range.from), range.from.1);
+    let mut reader = AuditLogReader::resume(key, range.from);
+    let (_, mut byte) = range.from;
+
     while byte < range.end_byte && !page.is_complete() {
-        let piece = file.read_at(byte, PIECE_BYTES.min(page.bytes_left).min((range.end_byte - byte) as usize))?;
+        let piece_bytes = PIECE_BYTES.min(page.bytes_left).min((range.end_byte - byte) as usize);
+        let piece = file.read_at(byte, piece_bytes)?;
         if piece.is_empty() {
             return Err(DiskFailed { operation: "reading a file", cause: "it ends too early".into() }.into());
         }
+
         byte += piece.len() as u64;
         page.count_bytes_read(piece.len());
         reader.feed(&piece, &mut |record| page.offer(record)).map_err(AuditLogFailed::Broken)?;
         runtime::yield_now().await;
     }
-    let (after, is_part_done) = (reader.resume_point().unwrap_or(range.from), byte >= range.end_byte);
+
+    let after = reader.resume_point().unwrap_or(range.from);
+    let is_part_done = byte >= range.end_byte;
     if is_part_done && range.end_position.is_some_and(|position| after != (position, range.end_byte)) {
         return Err(damage_at(after, AuditLogErrorKind::Changed));
     }
@@ -110,6 +119,7 @@ pub(super) fn read_start_frame(
         reader = AuditLogReader::resume(key, previous);
         reader.begin_next_file().map_err(AuditLogFailed::Broken)?;
     }
+
     // The shortest start frame and the shortest record together are longer than this, so no record is skipped.
     reader.feed(&file.read_at(0, START_FRAME_BYTES_MAX)?, &mut |_| {}).map_err(AuditLogFailed::Broken)?;
     Ok(reader.resume_point())

@@ -34,6 +34,7 @@ impl Canonical for SearchCursor {
         let Some((at, byte)) = &self.position_in_file else { return };
         at.write(w.u64(*byte));
     }
+
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let file = r.u64()?;
         let position_in_file = match r.u64() {
@@ -72,14 +73,21 @@ impl AuditLog {
                 SearchCursor { file: self.first_file_since(query.filter.since, key).await?, position_in_file: None }
             }
         };
-        let (mut page, mut records_scanned, mut next) = (ResultPage::for_stream(query, is_bulk), 0, None);
-        let (public_key, mut wanted, mut previous) = (key.public_key(), cursor.file, None);
+
+        let mut page = ResultPage::for_stream(query, is_bulk);
+        let mut records_scanned = 0;
+        let mut next = None;
+        let public_key = key.public_key();
+        let mut wanted = cursor.file;
+        let mut previous = None;
+
         while let Some((number, file)) = self.open_file_from(wanted)? {
             // Retention removes the oldest files first, and the search continues after them. Any other missing file is a gap.
             if number > wanted && wanted > 0 {
                 let has_older_file = self.open_file_from(0)?.is_some_and(|(oldest, _)| oldest < wanted);
                 previous = previous.or(cursor.position_in_file).filter(|_| has_older_file);
             }
+
             let is_newest = number >= newest;
             let from = match cursor.position_in_file.filter(|_| number == cursor.file) {
                 Some(from) => Some(from),
@@ -92,9 +100,13 @@ impl AuditLog {
                 let position = previous.map_or(AuditLogPosition::first(self.position().node, None), |(end, _)| end);
                 return Err(damage_at((position, 0), AuditLogErrorKind::TornInside));
             };
+
             let part = FilePart { number, file: &*file, from, end_byte: file.len()? };
             let end = self.scan_file(&part, &mut page, public_key).await?;
-            records_scanned += end.after.0.next.saturating_sub(from.0.next);
+            let (start_position, _) = from;
+            let (end_position, _) = end.after;
+            records_scanned += end_position.next.saturating_sub(start_position.next);
+
             // The newest file may end inside a record that is being written. All others must be complete.
             if page.is_past_end || (is_newest && end.is_part_done) {
                 break;
@@ -104,8 +116,11 @@ impl AuditLog {
                 next = Some(SearchCursor { file: number, position_in_file: Some(end.after) });
                 break;
             }
-            (wanted, previous) = (number + 1, Some(end.after));
+
+            wanted = number + 1;
+            previous = Some(end.after);
         }
+
         Ok(FoundRecords { records: page.into_records(), records_scanned, next })
     }
 
@@ -117,6 +132,7 @@ impl AuditLog {
     ) -> Result<u64, AuditLogFailed> {
         let Some(since) = since else { return Ok(0) };
         let since = UnixMs(since.0.saturating_sub(CLOCK_SET_BACK_MS_MAX));
+
         let newest = self.state.lock().file_number;
         for number in (1..=newest).rev() {
             match self.read_first_record(number, key)? {

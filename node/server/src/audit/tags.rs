@@ -72,10 +72,12 @@ impl<N: Ord + Clone + Display> TagTable<N> {
         if let Some(tags) = self.0.read().tags.get(name) {
             return *tags;
         }
+
         let text = name.to_string();
         let (key, tag) = keyring.audit_tag(text.as_bytes());
         let tenant = subject::tenant_named_in(&text).map(|tenant| keyring.tenant_tag(&tenant));
         let tag = ResourceTag { key, tag };
+
         let mut maps = self.0.write();
         if maps.tags.len() >= CACHED_TAGS_MAX
             && let Some((_, (first, _))) = maps.tags.pop_first()

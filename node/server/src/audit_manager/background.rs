@@ -47,15 +47,19 @@ async fn flush_retry_and_restore_log_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(MAINTAIN_EVERY).await;
         let Some(service) = service.upgrade() else { return };
+
         service.audit_log.flush_flood_buffer();
-        let written = service.audit_log.retry_unwritten_records();
-        written.into_iter().for_each(|txn| service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn)));
+        for txn in service.audit_log.retry_unwritten_records() {
+            service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
+        }
         if service.audit_log.is_unwritable() {
             continue;
         }
+
         if service.audit_log.summaries.claim_backlog() {
             spawn_detached(summarize_finished_files(Arc::downgrade(&service)));
         }
+
         let restored = service.audit_log.restore_current_file_if_removed();
         match &restored {
             Ok(None) => {}
@@ -82,8 +86,10 @@ async fn summarize_finished_files(service: Weak<Service>) {
     while let Some(running) = service.upgrade() {
         let usage = *running.disk_usage.lock();
         let is_disk_short = usage.is_some_and(|usage| usage.free_bytes < usage.database_bytes + SUMMARY_RESERVE_BYTES);
+
         if is_disk_short || running.audit_log.is_unwritable() {
-            if !std::mem::replace(&mut has_warned, true) {
+            if !has_warned {
+                has_warned = true;
                 tracing::warn!(
                     "audit files are not summarized until the disk has more free space, so searches are slower"
                 );
@@ -102,19 +108,23 @@ async fn sign_and_store_heads_loop(audit: Weak<AuditManager>) {
     else {
         return;
     };
+
     loop {
         newest.borrow_and_update();
         let Some(running) = audit.upgrade() else { return };
+
         let is_open = running.service.seal.is_open();
         let signed = running.sign_and_store_head().await;
         if let Err(why) = &signed {
             tracing::debug!(%why, "the audit head waits");
         }
         drop(running);
+
         // A sealed node signs nothing, so it need not sleep: opening it writes a record, which wakes this task.
         if is_open {
             runtime::sleep(HEAD_EVERY).await;
         }
+
         // Calls that ended meanwhile may have left their intents in the ledger.
         let has_intents_left =
             is_open && audit.upgrade().is_some_and(|audit| !audit.service.audit_log.resolved_intents.lock().is_empty());

@@ -95,22 +95,28 @@ impl AuditManager {
     /// # Errors
     /// `BadRequest` for a cursor that is not of this log; `Overloaded` if the caller has too many followers.
     pub async fn read_audit(self: &Arc<Self>, ctx: &RequestContext, req: ReadAuditRequest) -> Result<AuditFeed, Error> {
-        let (service, reader) = (&self.service, ctx.caller()?.clone());
+        let service = &self.service;
+        let reader = ctx.caller()?.clone();
         if let Some(tenant) = &req.tenant {
             ctx.set_audit_subject(subject::for_tenant_keys(tenant));
         }
+
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         drop(service.authorize::<ReadAudit>(&reader, req.tenant.clone(), &read_view)?);
         ctx.set_answer_revision(read_view.revision());
         drop(read_view);
+
         if req.subjects.iter().any(|text| names_other_tenant(text, req.tenant.as_ref())) {
             return Err(Error::Denied);
         }
-        let admission = match req.follow {
-            true => self.followers.try_admit(&reader)?,
-            false => self.await_callers_search_admission(ctx).await?,
+
+        let admission = if req.follow {
+            self.followers.try_admit(&reader)?
+        } else {
+            self.await_callers_search_admission(ctx).await?
         };
         let end = service.audit_log.sync_for_reading().await.map_err(|_| UnavailableReason::AuditLogFull)?;
+
         Ok(AuditFeed {
             after: self.find_start(&req, end).await?,
             log_start: self.find_log_start()?,
@@ -127,7 +133,9 @@ impl AuditManager {
     }
 
     async fn find_start(&self, req: &ReadAuditRequest, end: LogEnd) -> Result<FrameEnd, Error> {
-        let (log, key) = (&self.service.audit_log, &self.service.config.identity);
+        let log = &self.service.audit_log;
+        let key = &self.service.config.identity;
+
         Ok(match req.start {
             ReadStart::Oldest => log.find_start_by_time(req.filter.since, end, key).await?,
             ReadStart::Last(0) => log.find_start_by_count(0, end, key)?,
@@ -149,16 +157,23 @@ impl AuditFeed {
         if self.has_caught_up && !self.req.follow {
             return Ok(None);
         }
-        let (send_at, mut scanned, mut records) = (runtime::now() + EMPTY_BATCH_EVERY, 0, Vec::new());
+
+        let send_at = runtime::now() + EMPTY_BATCH_EVERY;
+        let mut scanned = 0;
+        let mut records = Vec::new();
         let (gap, at_end) = loop {
             if self.has_caught_up {
                 self.await_new_records(send_at).await?;
             }
+
             let first = self.after.position.next;
             let (part, at_end) = self.read_part().await?;
             scanned += part.after.position.next - part.gap.as_ref().map_or(first, |gap| gap.end() + 1);
             records.extend(part.records);
-            if let (ReadStart::Last(last), false) = (self.req.start, self.has_caught_up) {
+
+            if !self.has_caught_up
+                && let ReadStart::Last(last) = self.req.start
+            {
                 records.drain(..records.len().saturating_sub(last.min(RECENT_RECORDS_MAX)));
                 if at_end {
                     break (None, true);
@@ -167,10 +182,12 @@ impl AuditFeed {
                 break (part.gap, at_end);
             }
         };
+
         let records = self.attach_names(records).await?;
         self.has_caught_up |= at_end;
         // Last, because reading may have taken long.
         self.authorize_again().await?;
+
         let service = &self.audit.service;
         let members = service.ledger.member_list().map_or_else(Vec::new, |list| list.members);
         let retired = members.iter().filter(|member| member.role == MemberRole::Retired).map(|member| member.node);
@@ -191,14 +208,17 @@ impl AuditFeed {
     /// Waits until more is synced than was read, or until `deadline`.
     async fn await_new_records(&mut self, deadline: Instant) -> Result<(), Error> {
         let service = &self.audit.service;
-        let (mut synced, mut stopping) = (service.audit_log.synced.subscribe(), service.stopping.subscribe());
+        let mut synced = service.audit_log.synced.subscribe();
+        let mut stopping = service.stopping.subscribe();
         let read = self.after.offset;
         let has_more = pin!(synced.wait_for(|end| end.filter(|end| end.offset > read)));
         let stops = pin!(stopping.wait_for(|stops| stops.then_some(())));
         drop(runtime::timeout_at(deadline, select(has_more, stops)).await);
+
         if *service.stopping.borrow() {
             return Err(UnavailableReason::Stopping.into());
         }
+
         self.end = service.audit_log.readable_end().unwrap_or(self.end);
         Ok(())
     }
@@ -212,11 +232,13 @@ impl AuditFeed {
             let tenant = self.req.tenant.as_ref().map(|tenant| opened.keyring.tenant_tag(tenant));
             (tenant, opened.keyring.audit_key_numbers().max())
         };
+
         // A new root key comes with a new audit key, and so with new tags.
         if !self.req.subjects.is_empty() && self.filter_audit_key != audit_key {
             self.req.filter.tags = Some(self.audit.tags_of_texts(&self.req.subjects)?);
             self.filter_audit_key = audit_key;
         }
+
         let query = RecordQuery { filter: &self.req.filter, tenant, merge_period_ms: self.req.merge_period_ms };
         let part = service.audit_log.read_part(self.after, self.end, &service.config.identity, query).await?;
         self.after = part.after;
@@ -226,6 +248,7 @@ impl AuditFeed {
 
     async fn attach_names(&mut self, records: Vec<AuditRecord>) -> Result<Vec<NamedRecord>, Error> {
         let records: Vec<Arc<AuditRecord>> = records.into_iter().map(Arc::new).collect();
+
         // The node has cached the names in new records, but not those in a backlog.
         let is_recent = |at: Instant| runtime::now().since(at) < NAME_LOOKUP_EVERY;
         let may_look_up = !self.has_caught_up || !self.names_looked_up_at.is_some_and(is_recent);
@@ -235,9 +258,12 @@ impl AuditFeed {
             self.names.look_up(&self.audit.service, unknown).await?;
             self.names_looked_up_at = Some(runtime::now());
         }
+
         let mut named = self.names.attach_to(records);
         if let Some(tenant) = &self.req.tenant {
-            named.iter_mut().for_each(|record| record.tenant = Some(tenant.clone()));
+            for record in &mut named {
+                record.tenant = Some(tenant.clone());
+            }
         }
         Ok(named)
     }

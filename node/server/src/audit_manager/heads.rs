@@ -29,8 +29,8 @@ pub(super) struct StoredIntent {
 impl StoredIntent {
     /// The record of the change for the audit log of `node`.
     pub(super) fn to_closing_record(&self, node: NodeId) -> AuditRecord {
-        let (outcome, intent) = (OutcomeCode::Ok, Some(self.record.intent_hash()));
-        AuditRecord { node, outcome, revision: self.revision, intent, ..self.record.clone() }
+        let intent = Some(self.record.intent_hash());
+        AuditRecord { node, outcome: OutcomeCode::Ok, revision: self.revision, intent, ..self.record.clone() }
     }
 }
 
@@ -41,6 +41,7 @@ impl AuditManager {
         let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
         let Some(record) = view.record(&record_key) else { return Ok(()) };
         let head = SignedHead::from_bytes(&record.value).map_err(undecodable_record_error)?;
+
         let is_contained =
             self.service.audit_log.contains_head(&head.head, &self.service.config.identity).map_err(|why| {
                 tracing::error!(%why, "the audit log cannot be read back");
@@ -62,11 +63,13 @@ impl AuditManager {
         if !self.service.seal.is_open() || (log.unsigned_record_count() == 0 && covered == 0) {
             return Ok(());
         }
+
         let signed = log.append_signed_head_if_new_records(&self.service.config.identity, self.service.env.clock.now());
         let mut head = signed.map_err(|_| UnavailableReason::AuditLogFull)?.or(log.resolved_intents.lock().head.take());
         log.sync().await.map_err(|_| UnavailableReason::AuditLogFull)?;
+
         let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
-        let first = head.is_some() && self.service.ledger.view().record(&record_key).is_none();
+        let is_first_head = head.is_some() && self.service.ledger.view().record(&record_key).is_none();
         while head.is_some() || covered > 0 {
             let resolved = log.resolved_intents.lock().take_oldest(covered.min(CLOSED_MAX));
             covered = covered.saturating_sub(CLOSED_MAX);
@@ -77,7 +80,8 @@ impl AuditManager {
             }
             head = None;
         }
-        if first && self.service.config.by_peers {
+
+        if is_first_head && self.service.config.by_peers {
             tracing::info!("from now on other nodes open this node when it starts again");
         }
         Ok(())
@@ -89,7 +93,8 @@ impl AuditManager {
         resolved: &[ResolvedIntent],
     ) -> Result<bool, Error> {
         let txn = {
-            let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
+            let opened = self.service.seal.unsealed_keys()?;
+            let view = self.service.ledger.view();
             let record_keys: Vec<_> = resolved.iter().map(|intent| intent.record_key(&opened.keyring)).collect();
             let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
             decide::store_head_and_delete_closed_records(
@@ -109,8 +114,10 @@ impl AuditManager {
         for intent in self.read_intents_in_ledger(|node| node == self.service.config.node).await? {
             self.log_missing_outcome_and_mark_resolved(&intent, &logged_intents)?;
         }
+
         let mut resolved = self.service.audit_log.resolved_intents.lock();
-        (resolved.own, resolved.are_leftovers_resolved) = (BTreeSet::new(), true);
+        resolved.own = BTreeSet::new();
+        resolved.are_leftovers_resolved = true;
         Ok(())
     }
 
@@ -119,13 +126,17 @@ impl AuditManager {
         &self,
         is_wanted: impl Fn(NodeId) -> bool,
     ) -> Result<Vec<StoredIntent>, Error> {
-        let (mut intents, mut after) = (Vec::new(), None);
+        let mut intents = Vec::new();
+        let mut after = None;
+
         loop {
             {
-                let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
+                let opened = self.service.seal.unsealed_keys()?;
+                let view = self.service.ledger.view();
                 let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
                 let found = decide::read_audit_records_in_ledger(&txn_ctx, after, INTENTS_PER_READ);
                 after = found.last().filter(|_| found.len() == INTENTS_PER_READ).map(|(key, _)| key.tag);
+
                 for (record_key, bytes) in found {
                     match bytes.ok().and_then(|bytes| AuditRecord::from_bytes(&bytes).ok()) {
                         Some(record) if is_wanted(record.node) => {
@@ -139,6 +150,7 @@ impl AuditManager {
                     }
                 }
             }
+
             if after.is_none() {
                 intents.sort_by_key(|intent| intent.revision);
                 return Ok(intents);
@@ -152,10 +164,12 @@ impl AuditManager {
         intent: &StoredIntent,
         logged_intents: &BTreeSet<Digest>,
     ) -> Result<(), Error> {
-        let (log, hash) = (&self.service.audit_log, intent.record.intent_hash());
+        let log = &self.service.audit_log;
+        let hash = intent.record.intent_hash();
         if log.resolved_intents.lock().own.contains(&hash) {
             return Ok(());
         }
+
         if !logged_intents.contains(&hash) {
             let record = intent.to_closing_record(self.service.config.node);
             log.append_record(record).map_err(|_| UnavailableReason::AuditLogFull)?;

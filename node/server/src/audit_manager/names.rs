@@ -74,8 +74,11 @@ impl KnownNames {
         if self.names.len() + self.nameless.len() >= KNOWN_TAGS_MAX {
             *self = KnownNames::default();
         }
-        let (opened, mut unknown) = (service.seal.unsealed_keys()?, UnresolvedTags::from_records(records));
+
+        let opened = service.seal.unsealed_keys()?;
+        let mut unknown = UnresolvedTags::from_records(records);
         unknown.tags.retain(|tag| !self.names.contains_key(tag));
+
         let mut cached = opened.tags.names_of_tags(&unknown.tags);
         let key_name = |tag: &ResourceTag| Some((*tag, opened.key_cache.key_name_of_tag(tag)?.to_string()));
         cached.extend(unknown.tags.iter().filter_map(key_name));
@@ -88,36 +91,31 @@ impl KnownNames {
     pub(super) async fn look_up(&mut self, service: &Service, mut unresolved: UnresolvedTags) -> Result<(), Error> {
         let nodes = service.ledger.member_list().map_or_else(Vec::new, |member_list| member_list.members);
         let mut after = None;
+
         while !unresolved.is_empty() {
             let next = {
-                let (opened, view) = (service.seal.unsealed_keys()?, service.ledger.view());
+                let opened = service.seal.unsealed_keys()?;
+                let view = service.ledger.view();
                 if after.is_none() {
                     let nodes = nodes.iter().map(|member| subject::for_node(member.node));
-                    let versions = (1..=VERSIONS_MAX as u32).map(Some).chain([None]).map(subject::for_key_version);
-                    let versions = versions.take(if unresolved.may_be_versions { usize::MAX } else { 0 });
-                    let settings =
-                        subject::all_setting_texts().take(if unresolved.may_be_settings { usize::MAX } else { 0 });
-                    let fixed =
-                        subject::all_role_texts().chain(subject::all_token_texts()).chain(subject::all_backup_texts());
-                    fixed
-                        .chain(settings)
-                        .chain(nodes)
-                        .chain(versions)
-                        .for_each(|text| unresolved.resolve_tags_matching_text(&opened.keyring, text, &mut self.names));
+                    unresolved.resolve_fixed_texts(&opened.keyring, nodes, &mut self.names);
                 }
+
                 let decide::AuditableNameList { names: page, next } =
                     decide::list_auditable_names(&opened.txn_ctx(&view, service.env.clock.now()), after)?;
-                page.iter().for_each(|entity| {
-                    unresolved.resolve_tags_of_auditable_name(&opened.keyring, entity, &mut self.names)
-                });
+                for entity in &page {
+                    unresolved.resolve_tags_of_auditable_name(&opened.keyring, entity, &mut self.names);
+                }
                 next
             };
+
             runtime::yield_now().await;
             match next {
                 Some(_) => after = next,
                 None => break,
             }
         }
+
         self.nameless.append(&mut unresolved.tags);
         Ok(())
     }
@@ -125,8 +123,10 @@ impl KnownNames {
     pub(super) fn attach_to(&self, records: Vec<Arc<AuditRecord>>) -> Vec<NamedRecord> {
         let name = |tag: &Option<ResourceTag>| tag.as_ref().and_then(|tag| self.names.get(tag).cloned());
         let with_names = |record: Arc<AuditRecord>| {
-            let (resource, destination) = (name(&record.resource), name(&record.destination));
+            let resource = name(&record.resource);
+            let destination = name(&record.destination);
             let tenant_in = |name: &Option<String>| subject::tenant_named_in(name.as_ref()?);
+
             let tenant = match record.details.tenants {
                 [None, _] => None,
                 [Some(_), Some(_)] => tenant_in(&resource),
@@ -170,19 +170,21 @@ impl UnresolvedTags {
     fn from_records(records: &[Arc<AuditRecord>]) -> UnresolvedTags {
         let tags = records.iter().flat_map(|record| record.resource.into_iter().chain(record.destination));
         let tags: BTreeSet<ResourceTag> = tags.collect();
+
         let changes =
             [Operation::SetRole, Operation::DeleteRole, Operation::AddGrants, Operation::RemoveGrants].map(Some);
         let may_be_rights = records.iter().any(|record| changes.contains(&record.operation));
-        let may_be_versions =
-            records.iter().filter_map(|record| record.operation).any(|call| call.as_str().ends_with("KeyVersion"));
+
+        let mut operations = records.iter().filter_map(|record| record.operation);
+        let may_be_versions = operations.clone().any(|call| call.as_str().ends_with("KeyVersion"));
+        let may_be_alias_targets = operations.any(|call| call.as_str().ends_with("Alias"));
+
         let updates = [Some(Operation::UpdateKey), Some(Operation::UpdateTenant), Some(Operation::UpdateKeyPolicy)];
         let may_be_settings =
             records.iter().any(|record| updates.contains(&record.operation) && record.destination.is_some());
+
         UnresolvedTags {
-            may_be_alias_targets: records
-                .iter()
-                .filter_map(|record| record.operation)
-                .any(|call| call.as_str().ends_with("Alias")),
+            may_be_alias_targets,
             may_be_versions,
             may_be_settings,
             audit_keys: tags.iter().map(|tag| tag.key).collect(),
@@ -194,6 +196,24 @@ impl UnresolvedTags {
 
     pub(super) fn is_empty(&self) -> bool {
         self.tags.is_empty()
+    }
+
+    /// Tries the texts that do not come from stored names, including those of the `nodes`.
+    fn resolve_fixed_texts(&mut self, keyring: &Keyring, nodes: impl Iterator<Item = String>, names: &mut TagNames) {
+        let mut texts: Vec<String> =
+            subject::all_role_texts().chain(subject::all_token_texts()).chain(subject::all_backup_texts()).collect();
+        if self.may_be_settings {
+            texts.extend(subject::all_setting_texts());
+        }
+        texts.extend(nodes);
+        if self.may_be_versions {
+            let numbers = (1..=VERSIONS_MAX as u32).map(Some).chain([None]);
+            texts.extend(numbers.map(subject::for_key_version));
+        }
+
+        for text in texts {
+            self.resolve_tags_matching_text(keyring, text, names);
+        }
     }
 
     fn resolve_tags_of_auditable_name(&mut self, keyring: &Keyring, entity: &AuditableName, names: &mut TagNames) {
@@ -240,7 +260,9 @@ impl UnresolvedTags {
 
     fn resolve_tags_of_rights_on_key(&mut self, keyring: &Keyring, key: &str, names: &mut TagNames) {
         if self.may_be_rights {
-            subject::all_key_right_texts(key).for_each(|text| self.resolve_tags_matching_text(keyring, text, names));
+            for text in subject::all_key_right_texts(key) {
+                self.resolve_tags_matching_text(keyring, text, names);
+            }
         }
     }
 

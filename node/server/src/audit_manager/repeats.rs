@@ -17,12 +17,15 @@ pub struct RepeatedRecord {
 
 /// The records that must be sent in full, and the others. Both keep their order.
 pub(super) fn split_off_repeats(records: Vec<AuditRecord>) -> (Vec<AuditRecord>, Vec<RepeatedRecord>) {
-    let (mut full, mut repeats) = (Vec::<AuditRecord>::new(), Vec::with_capacity(records.len()));
+    let mut full: Vec<AuditRecord> = Vec::new();
+    let mut repeats = Vec::with_capacity(records.len());
     let mut last_of_kind = BTreeMap::new();
+
     for record in records {
         let AuditRecord { resource, destination, key_hash, operation, outcome, .. } = record;
         let kind = (resource, destination, key_hash, operation, outcome, record.details.address);
         let like = last_of_kind.entry(kind).or_insert(full.len());
+
         if full.get(*like).is_some_and(|earlier| has_same_details(earlier, &record)) {
             let AuditRecord { number, time, count, revision, details, .. } = record;
             repeats.push(RepeatedRecord {
@@ -46,7 +49,12 @@ fn has_same_details(one: &AuditRecord, other: &AuditRecord) -> bool {
     let CallDetails { address: _, request_id: _, certificate_end, key_versions, tenants, context, is_cut_off } =
         &one.details;
     let details = &other.details;
-    (one.node, &one.caller, certificate_end) == (other.node, &other.caller, &details.certificate_end)
-        && (key_versions, tenants, context) == (&details.key_versions, &details.tenants, &details.context)
+
+    one.node == other.node
+        && one.caller == other.caller
+        && *certificate_end == details.certificate_end
+        && *key_versions == details.key_versions
+        && *tenants == details.tenants
+        && *context == details.context
         && *is_cut_off == details.is_cut_off
 }

@@ -25,24 +25,33 @@ const TURN: Duration = Duration::from_secs(10);
 /// Searches the ledger once after each retirement, and once after a start. Once is enough: a retirement replaces the transaction key, so
 /// no later transaction of that node is accepted.
 pub(super) async fn adopt_intents_of_retired_nodes_loop(audit: Weak<AuditManager>) {
-    let (mut handled, mut adopted, mut waited) = (BTreeSet::new(), BTreeSet::new(), Duration::ZERO);
+    let mut handled = BTreeSet::new();
+    let mut adopted = BTreeSet::new();
+    let mut waited = Duration::ZERO;
+
     loop {
         runtime::sleep(CHECK_EVERY).await;
         let Some(audit) = audit.upgrade() else { return };
         let service = &audit.service;
         let Some(member_list) = service.ledger.member_list() else { continue };
+
         let retired = member_list.members.iter().filter(|member| member.role == MemberRole::Retired);
         let retired: BTreeSet<NodeId> = retired.map(|member| member.node).collect();
         if retired == handled || !service.seal.is_open() || service.ledger.is_restore_rehearsal() {
             waited = Duration::ZERO;
             continue;
         }
+
         waited += CHECK_EVERY;
         if wait_for_turn(&member_list, service.config.node).is_none_or(|wait| waited < wait) {
             continue;
         }
+
         match audit.adopt_intents(&retired, &mut adopted).await {
-            Ok(()) => (handled, waited) = (retired, Duration::ZERO),
+            Ok(()) => {
+                handled = retired;
+                waited = Duration::ZERO;
+            }
             Err(why) => {
                 tracing::debug!(%why, "the audit records of retired nodes wait");
                 // Otherwise all members would act at once when a majority is back.
@@ -63,16 +72,20 @@ fn wait_for_turn(member_list: &MemberList, node: NodeId) -> Option<Duration> {
 impl AuditManager {
     /// `adopted`: the intents that this process has already logged. They stay in the ledger until its next head.
     async fn adopt_intents(&self, retired: &BTreeSet<NodeId>, adopted: &mut BTreeSet<Digest>) -> Result<(), Error> {
-        let (service, log) = (&self.service, &self.service.audit_log);
+        let service = &self.service;
+        let log = &self.service.audit_log;
+
         // Another member may just have removed the intents.
         service
             .ledger
             .wait_for_read_index(service.config.leader_wait)
             .await
             .map_err(|_| UnavailableReason::NoQuorum)?;
+
         let intents =
             self.read_intents_in_ledger(|node| retired.contains(&node) && !mutation!(RetiredIntentsIgnored)).await?;
         let logged_before_start = log.intents_found_accepted_at_startup();
+
         for node in retired {
             let is_unlogged = |intent: &&StoredIntent| {
                 let hash = intent.record.intent_hash();
@@ -80,11 +93,14 @@ impl AuditManager {
             };
             let left = intents.iter().filter(|intent| intent.record.node == *node);
             let unlogged: Vec<&StoredIntent> = left.clone().filter(is_unlogged).collect();
+
             if !unlogged.is_empty() {
                 self.log_changes_of_retired_node(*node, &unlogged)?;
                 adopted.extend(unlogged.iter().map(|intent| intent.record.intent_hash()));
             }
-            left.for_each(|intent| log.resolved_intents.lock().add(ResolvedIntent::ByRecordKey(intent.record_key)));
+            for intent in left {
+                log.resolved_intents.lock().add(ResolvedIntent::ByRecordKey(intent.record_key));
+            }
         }
         Ok(())
     }
@@ -92,19 +108,24 @@ impl AuditManager {
     /// The records keep the times of their changes, which may be weeks old. Searches and retention date a file by its first record, so
     /// one append writes them after a record with the current time. That record also names the retired node.
     fn log_changes_of_retired_node(&self, retired: NodeId, intents: &[&StoredIntent]) -> Result<(), Error> {
-        let (service, own) = (&self.service, self.service.config.node);
+        let service = &self.service;
+        let own = self.service.config.node;
+
         // The audit log would keep the records of each failed attempt, and write them all later.
         if service.audit_log.is_unwritable() {
             return Err(UnavailableReason::AuditLogFull.into());
         }
+
         let opened = service.seal.unsealed_keys()?;
+        let (node_tag, _) = opened.tags.tags_of_text(&opened.keyring, &subject::for_node(retired));
         let heading = AuditRecord {
-            resource: Some(opened.tags.tags_of_text(&opened.keyring, &subject::for_node(retired)).0),
+            resource: Some(node_tag),
             count: intents.len() as u64,
             ..AuditRecord::new(own, service.env.clock.now(), OutcomeCode::Ok)
         };
         let records = [heading].into_iter().chain(intents.iter().map(|intent| intent.to_closing_record(own)));
         service.audit_log.append_records(records).map_err(|_| UnavailableReason::AuditLogFull)?;
+
         tracing::info!(
             node = retired.0,
             changes = intents.len(),

@@ -61,16 +61,15 @@ impl AuditManager {
         let (_admission, read_view) = self.service.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.service.authorize::<TailAudit>(ctx.caller()?, Cluster, &read_view)?);
         drop(read_view);
+
         if req.cursor.is_some_and(|cursor| !cursor.may_belong_to_node(self.service.config.node)) {
             return Err(InvalidRequest::BadRequest(
                 "the page token comes from another node; send it to that node, or search again without it",
             )
             .into());
         }
-        let tags = match req.subjects.is_empty() {
-            true => None,
-            false => Some(self.tags_of_texts(&req.subjects)?),
-        };
+
+        let tags = if req.subjects.is_empty() { None } else { Some(self.tags_of_texts(&req.subjects)?) };
         let filter = RecordFilter { tags, ..req.filter };
         let query = RecordQuery { filter: &filter, tenant: None, merge_period_ms: req.merge_period_ms };
         let found = self
@@ -87,8 +86,10 @@ impl AuditManager {
         let (records, repeats) = if req.allows_repeats { split_off_repeats(records) } else { (records, Vec::new()) };
         let named_records =
             self.resolve_tags_and_attach_names(records.into_iter().map(Arc::new).collect()).await?.into();
+
         // The search may have taken long. The caller gets the names only if it may still read the log.
         ctx.bind_answer_to_read_view(&self.service.await_view_and_authorize_cluster_call::<TailAudit>(ctx).await?);
+
         let progress =
             Some(SearchProgress { node: self.service.config.node, records_scanned, next, repeats, log_start });
         Ok(AuditTailState {

@@ -34,14 +34,17 @@ impl AuditManager {
             TailRequest::Last { last, follow } => (last, follow),
             TailRequest::Search(search) => return self.search_audit(ctx, *search).await,
         };
+
         let (_admission, read_view) = self.service.admit_long_call_with_local_fallback(ctx).await?;
         drop(self.service.authorize::<TailAudit>(ctx.caller()?, Cluster, &read_view)?);
         drop(read_view);
+
         let newest = self.service.audit_log.position().next;
-        let records =
-            self.service.audit_log.in_memory_records_from(newest.saturating_sub(last.min(RECENT_RECORDS_MAX) as u64));
+        let first = newest.saturating_sub(last.min(RECENT_RECORDS_MAX) as u64);
+        let records = self.service.audit_log.in_memory_records_from(first);
         let next = records.last().map_or(newest, |record| record.number + 1);
         let follow = follow.then(|| self.service.audit_log.subscribe_to_newest_record_number());
+
         let records = self.resolve_tags_and_attach_names(records).await?.into();
         Ok(AuditTailState {
             records,
@@ -60,6 +63,7 @@ impl AuditManager {
         let read_view =
             self.service.local_view_if_no_quorum(limit.map(|limit| self.service.current_read_view(limit)))?;
         let _permit = self.service.authorize::<TailAudit>(caller, Cluster, &read_view)?;
+
         let records = self.service.audit_log.in_memory_records_from(next);
         match records.first() {
             Some(first) if first.number > next => Err(UnavailableReason::Behind.into()),

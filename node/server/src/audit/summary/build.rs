@@ -35,12 +35,18 @@ pub(super) fn summarize_file(
     let audit_file = FileIdentity::read(number, file)?;
     let too_short = || DiskFailed { operation: "reading a file", cause: "it ends too early".into() };
     let start = read_start_frame(file, None, key)?.ok_or_else(too_short)?;
+    let (start_position, start_byte) = start;
     let block_bytes = limits.block_bytes.max(audit_file.bytes.div_ceil(BLOCKS_MAX));
     let bytes_max = audit_file.bytes * limits.percent_of_file_max / 100;
-    let (mut reader, mut end) = (AuditLogReader::resume(key, start), start);
-    let (mut index, mut blocks, mut file_times) = (IndexBuilder::default(), Vec::new(), TimeSpan::EMPTY);
+
+    let mut reader = AuditLogReader::resume(key, start);
+    let mut end = start;
+    let mut index = IndexBuilder::default();
+    let mut blocks = Vec::new();
+    let mut file_times = TimeSpan::EMPTY;
     let mut merged = Some(MergedRecords::new(PERIODS_MS[0]));
-    for byte in (start.1..audit_file.bytes).step_by(block_bytes as usize) {
+
+    for byte in (start_byte..audit_file.bytes).step_by(block_bytes as usize) {
         let mut times = TimeSpan::EMPTY;
         let mut add_record = |record: AuditRecord| {
             times.include(record.time);
@@ -51,30 +57,46 @@ pub(super) fn summarize_file(
             }
         };
         reader.feed(&file.read_at(byte, block_bytes as usize)?, &mut add_record).map_err(AuditLogFailed::Broken)?;
+
         end = reader.resume_point().unwrap_or(end);
-        blocks.push(Block { end_byte: end.1, end_of_chain: (end.0.next, end.0.hash), times });
+        let (position, end_byte) = end;
+        blocks.push(Block { end_byte, end_of_chain: (position.next, position.hash), times });
+
         merged = merged.and_then(|merged| {
             let span_ms = file_times.latest.ms_since(file_times.earliest);
             let merged = lengthen_period_while(merged, |merged| span_ms / merged.period_ms() >= PERIODS_IN_FILE_MAX);
             shrink_to_fit(merged, |merged| merged.len() as u64 * MERGED_RECORD_BYTES_MIN <= bytes_max)
         });
     }
-    if end.1 != audit_file.bytes {
+
+    let (end_position, end_byte) = end;
+    if end_byte != audit_file.bytes {
         return Err(damage_at(end, AuditLogErrorKind::TornInside));
     }
+
     let mut block_table = Writer::default();
     block_table.list(&blocks);
     let mut sections =
         [index.encode(TermTable::Calls), index.encode(TermTable::Tags), block_table.into_bytes(), Vec::new()];
+
     let used_bytes = HEADER_BYTES_MAX + sections.iter().map(Vec::len).sum::<usize>();
     let fits = |merged: &MergedRecords| (used_bytes + merged.encode().len()) as u64 <= bytes_max;
     let mut period_ms = 0;
     if let Some(merged) = merged.and_then(|merged| shrink_to_fit(merged, fits)) {
         let [.., last_section] = &mut sections;
-        (*last_section, period_ms) = (merged.encode(), merged.period_ms().get());
+        *last_section = merged.encode();
+        period_ms = merged.period_ms().get();
     }
-    let (first_record, end_position, block_count) = (start.0.next, end.0, blocks.len());
-    Ok((Header { audit_file, first_record, end_position, block_count, times: file_times, period_ms }, sections))
+
+    let header = Header {
+        audit_file,
+        first_record: start_position.next,
+        end_position,
+        block_count: blocks.len(),
+        times: file_times,
+        period_ms,
+    };
+    Ok((header, sections))
 }
 
 /// None if the records do not fit even with the longest period. Few of them are alike then, so a reader gains little from them.

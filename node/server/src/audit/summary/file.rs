@@ -69,7 +69,8 @@ impl TimeSpan {
     pub const EMPTY: TimeSpan = TimeSpan { earliest: UnixMs(u64::MAX), latest: UnixMs(0) };
 
     pub fn include(&mut self, time: UnixMs) {
-        (self.earliest, self.latest) = (self.earliest.min(time), self.latest.max(time));
+        self.earliest = self.earliest.min(time);
+        self.latest = self.latest.max(time);
     }
 
     fn write(&self, w: &mut Writer) {
@@ -91,8 +92,11 @@ pub(super) struct Block {
 
 impl Canonical for Block {
     fn write(&self, w: &mut Writer) {
-        self.times.write(w.u64(self.end_byte).u64(self.end_of_chain.0).raw(&self.end_of_chain.1.0));
+        let (next, hash) = &self.end_of_chain;
+        w.u64(self.end_byte).u64(*next).raw(&hash.0);
+        self.times.write(w);
     }
+
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(Block { end_byte: r.u64()?, end_of_chain: (r.u64()?, Digest::read(r)?), times: TimeSpan::read(r)? })
     }
@@ -115,6 +119,7 @@ impl Canonical for Header {
         self.end_position.write(w);
         self.times.write(w.u32(self.block_count as u32).u64(self.period_ms));
     }
+
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown("an audit summary has an unknown format"));
@@ -136,18 +141,29 @@ pub(super) fn encode_summary(header: &Header, sections: &Sections, key: &Signing
     for section in sections {
         signed.u32(section.len() as u32).raw(&crypto::sha256(&[section]).0);
     }
+    let signature = crypto::sign(key, &[SIGNATURE_DOMAIN, signed.as_slice()].concat());
+
     let mut w = Writer::default();
-    crypto::sign(key, &[SIGNATURE_DOMAIN, signed.as_slice()].concat()).write(w.len_prefixed(signed.as_slice()));
-    sections.iter().for_each(|section| _ = w.raw(section));
+    signature.write(w.len_prefixed(signed.as_slice()));
+    for section in sections {
+        w.raw(section);
+    }
     w.into_bytes()
+}
+
+/// Where a section is in the summary file, and its hash.
+#[derive(Clone, Copy)]
+struct SectionEntry {
+    offset: u64,
+    length: usize,
+    hash: Digest,
 }
 
 /// A summary whose header the node has signed.
 pub(super) struct SummaryFile {
     file: Arc<dyn AppendFile>,
     pub header: Header,
-    /// The offset, length and hash of each section.
-    sections: Vec<(u64, usize, Digest)>,
+    sections: Vec<SectionEntry>,
     pub bytes_read: usize,
 }
 
@@ -155,18 +171,22 @@ impl SummaryFile {
     pub fn open(file: Arc<dyn AppendFile>, audit_file: FileIdentity, key: &VerifyingKey) -> Result<Self, Unusable> {
         let beginning = file.read_at(0, HEADER_BYTES_MAX)?;
         let mut r = Reader::new(&beginning);
-        let (signed, signature) = (r.len_prefixed(HEADER_BYTES_MAX)?, Signature::read(&mut r)?);
+        let signed = r.len_prefixed(HEADER_BYTES_MAX)?;
+        let signature = Signature::read(&mut r)?;
         if !crypto::verify(key, &[SIGNATURE_DOMAIN, signed].concat(), &signature) {
             return Err(Unusable);
         }
+
         let mut offset = (size_of::<u32>() + signed.len() + signature.0.len()) as u64;
         let mut r = Reader::new(signed);
-        let (header, mut sections) = (Header::read(&mut r)?, Vec::new());
+        let header = Header::read(&mut r)?;
+        let mut sections = Vec::new();
         while r.expect_end().is_err() {
             let length = r.u32()?;
-            sections.push((offset, length as usize, Digest::read(&mut r)?));
+            sections.push(SectionEntry { offset, length: length as usize, hash: Digest::read(&mut r)? });
             offset += u64::from(length);
         }
+
         if header.audit_file != audit_file || offset != file.len()? {
             return Err(Unusable);
         }
@@ -174,11 +194,11 @@ impl SummaryFile {
     }
 
     pub fn section_bytes(&self, section: Section) -> usize {
-        self.sections.get(section as usize).map_or(0, |(_, length, _)| *length)
+        self.sections.get(section as usize).map_or(0, |entry| entry.length)
     }
 
     pub fn read_section(&mut self, section: Section) -> Result<Vec<u8>, Unusable> {
-        let (offset, length, hash) = *self.sections.get(section as usize).ok_or(Unusable)?;
+        let SectionEntry { offset, length, hash } = *self.sections.get(section as usize).ok_or(Unusable)?;
         let bytes = self.file.read_at(offset, length)?;
         self.bytes_read += length;
         if crypto::sha256(&[&bytes]) == hash { Ok(bytes) } else { Err(Unusable) }

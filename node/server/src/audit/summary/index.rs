@@ -65,13 +65,17 @@ pub(super) fn conditions_of(query: &RecordQuery<'_>) -> Vec<(TermTable, Vec<Term
 
 /// For each of `block_count` blocks, whether it mentions one of the terms.
 pub(super) fn find_blocks(table: &[u8], terms: &[Term], block_count: usize) -> Result<Vec<bool>, Malformed> {
-    let (mut r, mut found) = (Reader::new(table), vec![false; block_count]);
+    let mut r = Reader::new(table);
+    let mut found = vec![false; block_count];
+
     while r.expect_end().is_err() {
-        let (term, entry_count) = (Term(r.u32()?), usize::from(r.u16()?));
-        let entries = r.raw(2 * entry_count)?;
+        let term = Term(r.u32()?);
+        let entry_count = usize::from(r.u16()?);
+        let entries = r.raw(size_of::<u16>() * entry_count)?;
         if !terms.contains(&term) {
             continue;
         }
+
         let mut previous = 0;
         for entry in entries.as_chunks().0.iter().copied().map(u16::from_be_bytes) {
             let last = usize::from(entry & !RUN_END);
@@ -100,17 +104,27 @@ impl IndexBuilder {
         });
         let refused = record.outcome.is_refusal().then_some(Term::REFUSED);
         let tenants = record.details.tenants.iter().flatten().map(Term::of_tenant);
+
         for term in [caller, refused, record.operation.map(Term::of_operation)].into_iter().flatten().chain(tenants) {
             self.calls.add(term, block);
         }
-        record.resource.iter().chain(&record.destination).for_each(|tag| self.tags.add(Term::of_tag(tag), block));
+        for tag in record.resource.iter().chain(&record.destination) {
+            self.tags.add(Term::of_tag(tag), block);
+        }
     }
 
     pub fn encode(&self, table: TermTable) -> Vec<u8> {
+        let TableBuilder(terms) = match table {
+            TermTable::Calls => &self.calls,
+            TermTable::Tags => &self.tags,
+        };
+
         let mut w = Writer::default();
-        for (term, entries) in if table == TermTable::Calls { &self.calls.0 } else { &self.tags.0 } {
+        for (term, entries) in terms {
             w.u32(term.0).u16(entries.len() as u16);
-            entries.iter().for_each(|entry| _ = w.u16(*entry));
+            for entry in entries {
+                w.u16(*entry);
+            }
         }
         w.into_bytes()
     }

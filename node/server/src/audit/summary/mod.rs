@@ -81,12 +81,15 @@ impl Summaries {
     fn compare_with_log_files(&self) -> Result<(), DiskFailed> {
         let names = self.disk.list_files()?;
         let numbers = |prefix| BTreeSet::from_iter(names.iter().filter_map(|name| parse_file_number(prefix, name)));
-        let (files, summaries) = (numbers(FILE_NAME_PREFIX), numbers(SUMMARY_NAME_PREFIX));
+        let files = numbers(FILE_NAME_PREFIX);
+        let summaries = numbers(SUMMARY_NAME_PREFIX);
+
         for number in files.difference(&summaries) {
             if let Some(file) = self.disk.open_existing_file(&file_name(*number))? {
                 self.request(*number, file.len()?);
             }
         }
+
         let missing = self.backlog.lock().files.len();
         if missing > 0 {
             tracing::info!(
@@ -94,7 +97,10 @@ impl Summaries {
                 "summarizing audit files, newest first; searches are slower until that is done"
             );
         }
-        summaries.difference(&files).for_each(|number| self.remove(*number));
+
+        for number in summaries.difference(&files) {
+            self.remove(*number);
+        }
         Ok(())
     }
 
@@ -128,6 +134,7 @@ impl Summaries {
             let Some(number) = backlog.files.last() else { return false };
             *number
         };
+
         if let Err(why) = self.build(number, key).await {
             let file = file_name(number);
             tracing::warn!(file, %why, "an audit file cannot be summarized; the next search of it tries again");
@@ -140,10 +147,15 @@ impl Summaries {
     async fn build(&self, number: u64, key: &SigningKey) -> Result<(), AuditLogFailed> {
         // Retention cannot remove the audit file while it is open here.
         let Some(audit_file) = self.disk.open_existing_file(&file_name(number))? else { return Ok(()) };
-        let (read_file, limits, public_key) = (audit_file.clone(), self.limits, key.public_key());
+
+        let read_file = audit_file.clone();
+        let limits = self.limits;
+        let public_key = key.public_key();
         let (header, sections) =
             runtime::run_blocking(move || build::summarize_file(number, &*read_file, limits, public_key)).await?;
-        let (disk, bytes) = (self.disk.clone(), file::encode_summary(&header, &sections, key));
+        let disk = self.disk.clone();
+        let bytes = file::encode_summary(&header, &sections, key);
+
         // The old summary may belong to another user. If a search has it open, it stays, and is emptied.
         self.remove(number);
         let write = move || {
@@ -168,10 +180,12 @@ impl Summaries {
         key: &VerifyingKey,
     ) -> Option<ScanPlan> {
         // A reader's end may lie inside a file that was finished later.
-        let is_rest_of_file = part.from.1 < part.end_byte && part.file.len() == Ok(part.end_byte);
+        let (_, from_byte) = part.from;
+        let is_rest_of_file = from_byte < part.end_byte && part.file.len() == Ok(part.end_byte);
         if !is_rest_of_file || !self.needs_summary(part.number, part.end_byte) {
             return None;
         }
+
         let plan = match self.disk.open_existing_file(&summary_name(part.number)) {
             Ok(Some(summary)) => plan_with_summary(summary, part, page, key),
             Ok(None) => {
@@ -180,6 +194,7 @@ impl Summaries {
             }
             Err(_) => Err(Unusable),
         };
+
         if plan.is_err() && self.request(part.number, part.end_byte) {
             tracing::warn!(
                 file = summary_name(part.number),

@@ -15,25 +15,34 @@ pub(super) fn find_ranges(
     from: ResumePoint,
     page: &mut ResultPage<'_>,
 ) -> Result<Vec<FrameRange>, Unusable> {
-    let (query, times) = (page.query, summary.header.times);
+    let query = page.query;
+    let times = summary.header.times;
     if !overlaps(query.filter, times) {
         return Ok(Vec::new());
     }
+
     let Header { audit_file, end_position, block_count, period_ms, first_record, .. } = summary.header;
-    let (conditions, is_within_times) = (conditions_of(&query), contains(query.filter, times));
+    let conditions = conditions_of(&query);
+    let is_within_times = contains(query.filter, times);
+
     let mut wanted = vec![true; block_count];
     for (table, terms) in &conditions {
         let section = if *table == TermTable::Calls { Section::CallTerms } else { Section::TagTerms };
         let found = find_blocks(&summary.read_section(section)?, terms, block_count)?;
-        wanted.iter_mut().zip(found).for_each(|(wanted, found)| *wanted &= found);
+        for (wanted, found) in wanted.iter_mut().zip(found) {
+            *wanted &= found;
+        }
         if !wanted.contains(&true) {
             return Ok(Vec::new());
         }
     }
+
     let wanted_count = wanted.iter().filter(|is_wanted| **is_wanted).count();
     let wanted_bytes = audit_file.bytes * wanted_count as u64 / block_count.max(1) as u64;
+
     // Merged records cover the whole file, and have only the time of their last record.
-    let may_use_merged = period_ms > 0 && is_within_times && from.0.next == first_record;
+    let (from_position, _) = from;
+    let may_use_merged = period_ms > 0 && is_within_times && from_position.next == first_record;
     if may_use_merged && wanted_bytes > summary.section_bytes(Section::MergedRecords) as u64 {
         let can_answer = fits_periods(&query, &summary.header);
         // A busy key and a busy caller are in every block, even if that caller never uses that key.
@@ -44,9 +53,11 @@ pub(super) fn find_ranges(
             }
         }
     }
+
     if wanted_count == block_count && is_within_times {
         return Ok(vec![FrameRange { from, end_byte: audit_file.bytes, end_position: Some(end_position) }]);
     }
+
     let blocks: Vec<Block> = Reader::new(&summary.read_section(Section::Blocks)?).list(block_count)?;
     let wanted =
         blocks.iter().zip(wanted).map(|(block, wanted)| (block, wanted && overlaps(query.filter, block.times)));
@@ -71,12 +82,16 @@ fn join_blocks<'a>(
     from: ResumePoint,
     end_of_file: AuditLogPosition,
 ) -> Vec<FrameRange> {
-    let (mut ranges, mut start) = (Vec::<FrameRange>::new(), from);
-    for (block, is_wanted) in blocks.filter(|(block, _)| block.end_byte > from.1) {
+    let (_, from_byte) = from;
+    let mut ranges: Vec<FrameRange> = Vec::new();
+    let mut start = from;
+
+    for (block, is_wanted) in blocks.filter(|(block, _)| block.end_byte > from_byte) {
         let (next, hash) = block.end_of_chain;
         let end = AuditLogPosition { next, hash, ..end_of_file };
         if is_wanted {
-            let joined = ranges.pop_if(|range| range.end_byte == start.1);
+            let (_, start_byte) = start;
+            let joined = ranges.pop_if(|range| range.end_byte == start_byte);
             let from = joined.map_or(start, |range| range.from);
             ranges.push(FrameRange { from, end_byte: block.end_byte, end_position: Some(end) });
         }
