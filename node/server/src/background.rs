@@ -47,12 +47,15 @@ const EXPIRY_STEP_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth) {
     let service = &unsealer.service;
     unsealer.audit.start_background_tasks();
+
     spawn_detached(complete_interrupted_audit_records(Arc::downgrade(&unsealer.audit)));
     spawn_detached(probe_cluster_loop(Arc::downgrade(service)));
     spawn_detached(maintain_lease_loop(Arc::downgrade(service)));
     spawn_detached(report_health_loop(Arc::downgrade(service), health));
+
     spawn_detached(bind_audit_log_and_static_unseal_loop(Arc::downgrade(unsealer)));
     spawn_detached(expire_requests_and_approvals_loop(Arc::downgrade(service)));
+
     spawn_detached(finish_resharing_loop(Arc::downgrade(unsealer)));
     spawn_detached(probe_hsm_loop(Arc::downgrade(unsealer)));
     spawn_detached(crate::unsealer::check_slots_loop(Arc::downgrade(unsealer)));
@@ -60,10 +63,12 @@ pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth)
     spawn_detached(merge_ceremonies_loop(Arc::downgrade(unsealer)));
     spawn_detached(maintain_barrier_terms_loop(Arc::downgrade(unsealer)));
     spawn_detached(raise_feature_level_loop(Arc::downgrade(&unsealer.membership)));
+
     spawn_detached(crate::key_schedule::rotate_and_destroy_due_keys_loop(Arc::downgrade(service)));
     spawn_detached(crate::key_schedule::finish_waiting_rotations_loop(Arc::downgrade(service)));
     spawn_detached(check_hsm_keys_loop(Arc::downgrade(service)));
     spawn_detached(store_last_use_loop(Arc::downgrade(service)));
+
     spawn_detached(watch_clock_and_cluster_time_loop(Arc::downgrade(service)));
     spawn_detached(tick_cluster_time_loop(Arc::downgrade(service)));
     spawn_detached(join_cluster_if_ticket_given(unsealer.membership.clone()));
@@ -81,11 +86,13 @@ async fn join_cluster_if_ticket_given(membership: Arc<Membership>) {
 async fn finish_resharing_loop(unsealer: Weak<Unsealer>) {
     let Some(agreed) = unsealer.upgrade().map(|unsealer| unsealer.reshare_agreed.clone()) else { return };
     let mut was_pending = false;
+
     loop {
         let notified = runtime::timeout(RESHARING_CHECK_EVERY, agreed.notified()).await.is_ok();
         let Some(unsealer) = unsealer.upgrade() else { return };
-        let (is_pending, is_leader) =
-            (unsealer.has_agreed_shares_to_activate(), unsealer.service.ledger.status().role == RaftRole::Leader);
+
+        let is_pending = unsealer.has_agreed_shares_to_activate();
+        let is_leader = unsealer.service.ledger.status().role == RaftRole::Leader;
         if is_pending
             && (notified || is_leader || was_pending)
             && let Err(why) = unsealer.activate_new_shares_if_agreed().await
@@ -93,6 +100,7 @@ async fn finish_resharing_loop(unsealer: Weak<Unsealer>) {
             tracing::warn!(%why, "new shares that all holders accepted could not replace the old ones yet; the node \
                                   tries again");
         }
+
         was_pending = is_pending;
     }
 }
@@ -162,11 +170,13 @@ impl Service {
     /// Stores one batch of key uses. Returns true if more uses may be pending.
     async fn store_batch_of_key_uses(&self) -> Result<bool, Error> {
         let (uses, txn) = {
-            let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+            let opened = self.seal.unsealed_keys()?;
+            let view = self.ledger.view();
             let uses = opened.key_cache.unstored_uses(USES_PER_TRANSACTION);
             if uses.is_empty() || view.feature_level() < FeatureLevel::KEY_LIFECYCLE {
                 return Ok(false);
             }
+
             let txn = decide::store_last_use_days(
                 &opened.txn_ctx(&view, self.env.clock.now()),
                 &uses,
@@ -174,31 +184,38 @@ impl Service {
             )?;
             (uses, txn)
         };
+
         if let Some(txn) = txn
             && !self.try_commit_once(txn).await?
         {
             return Ok(false);
         }
+
         self.seal.unsealed_keys()?.key_cache.mark_uses_stored(&uses);
         Ok(uses.len() == USES_PER_TRANSACTION)
     }
 
     /// Several nodes do this; one of them is accepted.
     async fn delete_expired_requests(&self) -> Result<(), Error> {
-        let (mut after, mut expired) = (None, Vec::new());
+        let mut after = None;
+        let mut expired = Vec::new();
         let is_small = buggify!("requests expire in small steps") || mutation!(FewRequestsExpire);
         let step_size = if is_small { 4 } else { REQUESTS_PER_EXPIRY_STEP };
+
         loop {
             let txn = {
-                let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+                let opened = self.seal.unsealed_keys()?;
+                let view = self.ledger.view();
                 let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
                 let found = decide::find_expired_requests(&txn_ctx, after, step_size);
                 after = found.next;
                 expired.extend(found.records);
+
                 let is_full = expired.len() >= step_size || after.is_none();
                 let batch = if is_full { std::mem::take(&mut expired) } else { Vec::new() };
                 decide::delete_expired_request_records(&txn_ctx, &batch, &mut entropy::new_drbg(&*self.env.entropy))
             };
+
             if let Some(txn) = txn {
                 self.try_commit_once(txn).await?;
             }
@@ -211,7 +228,8 @@ impl Service {
 
     async fn delete_expired_approvals(&self) -> Result<(), Error> {
         let approvals_txn = {
-            let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+            let opened = self.seal.unsealed_keys()?;
+            let view = self.ledger.view();
             let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
             decide::delete_expired_and_old_approvals(&txn_ctx, &mut entropy::new_drbg(&*self.env.entropy))?
         };
@@ -263,16 +281,19 @@ async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
     else {
         return;
     };
+
     loop {
         let now_open = *open.borrow_and_update();
         drop(usable.borrow_and_update());
         let Some(audit) = audit.upgrade() else { return };
+
         // A crash may have lost the newest part of the state, with its intents. The log still holds it.
         if now_open && audit.service.ledger.wait_for_read_index(CATCH_UP_WAIT).await.is_err() {
             drop(audit);
             runtime::sleep(CATCH_UP_WAIT).await;
             continue;
         }
+
         if now_open && is_ok_or_warn_of_leftover_intents(audit.resolve_leftover_intents().await) {
             return;
         }
@@ -295,19 +316,23 @@ async fn bind_audit_log_and_static_unseal_loop(unsealer: Weak<Unsealer>) {
     let Some(mut position) = unsealer.upgrade().map(|s| s.service.ledger.subscribe_to_applied_position()) else {
         return;
     };
+
     loop {
         position.borrow_and_update();
         let Some(unsealer) = unsealer.upgrade() else { return };
         let must_retry = unsealer.open_with_static_key_or_ask_for_retry().await;
+
         if let Some(lineage) = unsealer.service.ledger.lineage()
             && let Err(why) = unsealer.service.audit_log.bind_to_cluster(lineage)
         {
             tracing::error!(%why, "the audit log cannot be written");
         }
         drop(unsealer);
-        let changed = match must_retry {
-            true => runtime::timeout(STATIC_UNSEAL_RETRY_DELAY, position.changed()).await.unwrap_or(Ok(())),
-            false => position.changed().await,
+
+        let changed = if must_retry {
+            runtime::timeout(STATIC_UNSEAL_RETRY_DELAY, position.changed()).await.unwrap_or(Ok(()))
+        } else {
+            position.changed().await
         };
         if changed.is_err() {
             return;
@@ -327,6 +352,7 @@ impl Unsealer {
         {
             return false;
         }
+
         if let Err(why) = self.check_ready_to_open().await {
             tracing::warn!(%why, "the key file cannot open the node yet");
             return true;

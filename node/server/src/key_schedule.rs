@@ -35,14 +35,17 @@ const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// Scans the keys periodically, until the node is dropped.
 pub(crate) async fn rotate_and_destroy_due_keys_loop(service: Weak<Service>) {
     let Some(pause_max) = service.upgrade().map(|service| service.config.period_min) else { return };
-    let (mut pause, mut was_open) = (RETRY_DELAY, false);
+    let mut pause = RETRY_DELAY;
+    let mut was_open = false;
+
     loop {
         runtime::sleep(pause.min(pause_max)).await;
         let Some(service) = service.upgrade() else { return };
-        let result =
-            ScheduleScan { service: &service, may_destroy: was_open, clocks: None, second_region_revision: None }
-                .rotate_and_destroy_all_due()
-                .await;
+
+        let scan =
+            ScheduleScan { service: &service, may_destroy: was_open, clocks: None, second_region_revision: None };
+        let result = scan.rotate_and_destroy_all_due().await;
+
         was_open = result.is_ok() || (was_open && service.seal.is_open());
         pause = if result.is_ok() { SCAN_EVERY } else { RETRY_DELAY };
         if let Err(Error::Internal(why)) = result {
@@ -65,8 +68,12 @@ struct ScheduleScan<'a> {
 impl ScheduleScan<'_> {
     /// After a failure it changes nothing more, but goes on counting the keys that are overdue.
     async fn rotate_and_destroy_all_due(mut self) -> Result<(), Error> {
-        let (service, mut after, mut overdue, mut rotated) = (self.service, None, 0, Ok(true));
+        let service = self.service;
+        let mut after = None;
+        let mut overdue = 0;
+        let mut rotated = Ok(true);
         let mut unreadable = 0;
+
         while !service.ledger.is_restore_rehearsal() {
             let now = self.now_without_leap();
             let keys = decide::scan_keys_of_all_tenants(
@@ -74,6 +81,7 @@ impl ScheduleScan<'_> {
                 after,
                 KEYS_PER_STEP,
             );
+
             unreadable += keys.iter().filter(|(_, key)| key.is_err()).count() as i64;
             for key in keys.iter().filter_map(|(_, key)| key.as_ref().ok()) {
                 let is_due = key.is_rotation_due(now) || key.versions_due_for_destruction(now).next().is_some();
@@ -86,29 +94,39 @@ impl ScheduleScan<'_> {
                     // A fault of one key must not stop the others.
                     if let Err(Error::Internal(why)) = &rotated {
                         tracing::error!(key = %key.id, %why, "a key cannot be rotated or destroyed by schedule");
-                        (rotated, unreadable) = (Ok(false), unreadable + 1);
+                        rotated = Ok(false);
+                        unreadable += 1;
                     }
                 }
-                overdue += i64::from(rotated != Ok(true) && key.is_rotation_due(UnixMs(now.0.saturating_sub(DAY_MS))));
+
+                let day_ago = UnixMs(now.0.saturating_sub(DAY_MS));
+                if rotated != Ok(true) && key.is_rotation_due(day_ago) {
+                    overdue += 1;
+                }
             }
+
             if keys.len() < KEYS_PER_STEP {
                 break;
             }
             after = keys.last().map(|(record_key, _)| *record_key);
             runtime::sleep(STEP_PAUSE).await;
         }
+
         service.metrics.rotation_overdue.set(overdue);
         service.metrics.keys_unreadable.set(unreadable);
         if unreadable > 0 {
             tracing::error!(keys = unreadable, "the records of some keys cannot be read; the schedule skips them");
         }
+
         rotated?;
         self.delete_material_of_due_objects().await
     }
 
     /// Deletes the material of destroyed objects whose wait is over.
     async fn delete_material_of_due_objects(&mut self) -> Result<(), Error> {
-        let (service, mut after) = (self.service, None);
+        let service = self.service;
+        let mut after = None;
+
         while !service.ledger.is_restore_rehearsal() {
             let now = self.now_without_leap();
             let found = decide::scan_all_tenants_restorable_objects(
@@ -116,11 +134,13 @@ impl ScheduleScan<'_> {
                 after,
                 KEYS_PER_STEP,
             );
+
             for (record_key, _) in found.iter().filter(|(_, one)| one.is_none()) {
                 tracing::error!(record = ?record_key, "the record of a destroyed object cannot be read, so its material stays");
             }
             for due in found.iter().filter_map(|(_, one)| one.as_ref()).filter(|one| one.until <= now) {
-                let (clocks, path) = (self.cached_voter_clocks().await?, &due.object.path);
+                let clocks = self.cached_voter_clocks().await?;
+                let path = &due.object.path;
                 match self.postponed_destruction_time_text() {
                     None => commit_scheduled_change(service, ScheduledChange::Object(path), clocks).await?,
                     Some(when) => {
@@ -128,6 +148,7 @@ impl ScheduleScan<'_> {
                     }
                 }
             }
+
             if found.len() < KEYS_PER_STEP {
                 break;
             }
@@ -181,10 +202,11 @@ impl ScheduleScan<'_> {
     /// Destroys the key's due versions first, which makes room for a new version, and then rotates the key if that is
     /// due. Returns true if the key was rotated.
     async fn destroy_due_versions_and_rotate_if_due(&mut self, key: &KeyRecord) -> Result<bool, Error> {
-        let (mut clocks, service) = (self.cached_voter_clocks().await?, self.service);
-        for version in
-            key.versions_due_for_destruction(clocks.earliest.min(self.now_without_leap())).map(|version| version.number)
-        {
+        let mut clocks = self.cached_voter_clocks().await?;
+        let service = self.service;
+        let due_by = clocks.earliest.min(self.now_without_leap());
+
+        for version in key.versions_due_for_destruction(due_by).map(|version| version.number) {
             match self.postponed_destruction_time_text() {
                 None => commit_scheduled_change(service, ScheduledChange::Destruction(key, version), clocks).await?,
                 Some(when) => {
@@ -192,6 +214,7 @@ impl ScheduleScan<'_> {
                 }
             }
         }
+
         let own = service.clock_watch.read_and_detect_jump();
         if own.has_no_recent_jump() && key.is_rotation_too_far_ahead(clocks.latest) {
             commit_scheduled_change(service, ScheduledChange::Rescheduling(key), clocks).await?;
@@ -203,6 +226,7 @@ impl ScheduleScan<'_> {
                 ..clocks
             };
         }
+
         if !key.is_rotation_due(clocks.earliest) {
             return Ok(false);
         }
@@ -267,6 +291,7 @@ async fn commit_scheduled_change(
         ScheduledChange::Destruction(key, _) => (Operation::DestroyKeyVersion, key.name.to_string()),
         ScheduledChange::Object(path) => (Operation::DestroyObject, path.to_string()),
     };
+
     let ctx = begin_own_request(service, operation, subject)?;
     if let ScheduledChange::Destruction(_, number) = due {
         ctx.set_audit_details(vec![subject::for_key_version(Some(number))]);
@@ -275,6 +300,7 @@ async fn commit_scheduled_change(
         let update = UpdateKeyRequest { rotation_period_ms: Some(schedule.period_ms), ..Default::default() };
         ctx.set_audit_details(subject::for_key_update(&update));
     }
+
     let intent = ctx.build_intent_audit_record();
     let decided = match (decide_scheduled_change(service, due, clocks, &intent, None).await, due) {
         (Err(why), ScheduledChange::Rotation(key, _)) if why == NEEDS_RSA_KEY => {
@@ -284,6 +310,7 @@ async fn commit_scheduled_change(
         }
         (decided, _) => decided,
     };
+
     let Some(txn) = decided? else { return Ok(()) };
     commit_and_audit(service, ctx, txn, &intent).await
 }
@@ -311,15 +338,17 @@ async fn decide_scheduled_change(
     intent: &AuditRecord,
     rsa_key: Option<&SecretBytes>,
 ) -> Result<Option<Txn>, Error> {
-    let (read_view, clock) =
-        (service.await_read_view(ReadOptions::default()).await?, service.clock_watch.read_and_detect_jump());
+    let read_view = service.await_read_view(ReadOptions::default()).await?;
+    let clock = service.clock_watch.read_and_detect_jump();
     let txn_ctx = TxnContext {
         rsa_key,
         clock_confirmed: clock.confirmed,
         ..read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, clock.now)
     };
+
     let metadata = TxnMetadata { request: None, audit_record: Some(intent.to_bytes()) };
     let drbg = &mut entropy::new_drbg(&*service.env.entropy);
+
     let decision = match due {
         ScheduledChange::Object(path) => {
             return Ok(decide::delete_object_material_if_due(&txn_ctx, path, clocks, metadata, drbg)?);

@@ -36,11 +36,13 @@ impl LedgerEventObserver for LedgerObserver {
         let Some(unsealer) = self.unsealer() else { return };
         if let Ok(opened) = unsealer.service.seal.unsealed_keys() {
             // A new keyring comes with a new cache.
-            match changed.contains(&RecordKey::singleton(Table::Keyring)) {
-                true => opened.key_cache.clear(),
-                false => opened.key_cache.evict_changed(changed),
+            if changed.contains(&RecordKey::singleton(Table::Keyring)) {
+                opened.key_cache.clear();
+            } else {
+                opened.key_cache.evict_changed(changed);
             }
         }
+
         if changed.iter().any(|key| key.table == Table::ClusterConfig) {
             unsealer.seal_if_seal_epoch_advanced();
             unsealer.switch_to_newest_keyring_or_seal();
@@ -52,6 +54,7 @@ impl LedgerEventObserver for LedgerObserver {
         if let Ok(opened) = unsealer.service.seal.unsealed_keys() {
             opened.key_cache.clear();
         }
+
         unsealer.service.authorizer.clear_cache();
         unsealer.seal_if_seal_epoch_advanced();
         unsealer.switch_to_newest_keyring_or_seal();

@@ -96,6 +96,7 @@ impl Node {
         api::check_every_rpc_has_rule(DESCRIPTOR_SET).map_err(NodeStartFailed::Matrix)?;
         let clock_watch = ClockWatch::load(env.clock.clone(), env.disk.clone())
             .map_err(|why| NodeStartFailed::Ledger(LedgerFailed::Disk(why)))?;
+
         let (watcher, exit) = LedgerObserver::new();
         let ledger = Ledger::start(
             LedgerConfig {
@@ -111,6 +112,7 @@ impl Node {
         )
         .await
         .map_err(NodeStartFailed::Ledger)?;
+
         if ledger.disk_id().is_witness() && (config.hsm.is_some() || config.unseal.static_key().is_some()) {
             ledger.shutdown().await;
             return Err(NodeStartFailed::WitnessHasSlotKey);
@@ -123,6 +125,7 @@ impl Node {
             ledger.shutdown().await;
             return Err(NodeStartFailed::IdentityKeyMismatch);
         }
+
         // Open the audit log after the ledger has checked that the data folder belongs to this node: the audit log of
         // another node must not be changed, nor reported as broken.
         let audit_log =
@@ -133,6 +136,7 @@ impl Node {
                     return Err(NodeStartFailed::AuditLog(why));
                 }
             };
+
         let service = Arc::new(Service::new(ServiceParts {
             authorizer: Authorizer::new(config.founders.clone()),
             seal: Seal::new(ledger.clone()),
@@ -159,11 +163,13 @@ impl Node {
             env,
             ledger,
         }));
+
         let audit = AuditManager::new(service.clone());
         let membership = Membership::new(service.clone(), audit.clone());
         let unsealer = Unsealer::new(service.clone(), audit.clone(), membership.clone());
         watcher.set_unsealer(&unsealer);
         let health = GrpcHealth::new_with_data_plane_not_serving().await;
+
         // Logs a problem now, and not only when custodians have met: the node votes and stores data, but will refuse to be opened.
         let _ = audit.check_log_against_ledger_head(&service.ledger.view());
         service.set_own_address_announcement();
@@ -272,13 +278,13 @@ impl Node {
     pub fn metrics_text(&self) -> String {
         let service = &self.service;
         let clock = &service.env.clock;
-        service
-            .metrics
-            .uses_waiting
-            .set(service.seal.unsealed_keys().map_or(0, |opened| opened.key_cache.unstored_use_count() as i64));
+
+        let uses_waiting = service.seal.unsealed_keys().map_or(0, |opened| opened.key_cache.unstored_use_count());
+        service.metrics.uses_waiting.set(uses_waiting as i64);
         service.metrics.records_unreadable.set(service.count_unreadable_records() as i64);
         service.metrics.backups.update(service.read_backup_coverage());
         service.metrics.credentials.update(&service.sample_credential_metrics().unwrap_or_default(), clock.now());
+
         service.metrics.encode_text(&NodeMetricsSample {
             ledger: service.ledger.metrics(),
             open: service.seal.is_open(),
@@ -337,9 +343,11 @@ impl Node {
         if self.exit.borrow().is_none() {
             self.sign_audit_head_and_transfer_leadership().await;
         }
+
         self.service.audit_log.flush_flood_buffer();
         self.service.audit_log.write_refusal_totals();
         self.unsealer.end_ceremony_and_seal_on_request().await;
+
         if let Err(why) = self.service.audit_log.sync().await {
             tracing::error!(%why, "the audit log could not be synced");
         }

@@ -30,6 +30,7 @@ impl NodePeerHandler {
     fn dispatch(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
         let unsealer = self.0.clone();
         let service = unsealer.service.clone();
+
         // Nodes of the real cluster must learn nothing from a rehearsal, not even its generation.
         if service.ledger.is_restore_rehearsal() {
             return Box::pin(async { Err("this node only rehearses a restore".into()) });
@@ -38,6 +39,7 @@ impl NodePeerHandler {
         if frame.kind != FrameKind::Discovery && service.ledger.pending_mandate().is_some() {
             return Box::pin(async { Err("this node continues alone, by the custodians' mandate".into()) });
         }
+
         match frame.kind {
             FrameKind::Raft
             | FrameKind::Propose

@@ -71,13 +71,15 @@ impl UnsealedKeys {
             return Err(Error::Internal(InternalError("the root key is not the one that the cluster config names")));
         }
         check_records_match_config(config, view)?;
+
         let sealed = view.record(&RecordKey::singleton(Table::Keyring)).ok_or(BROKEN_KEYRING)?;
         let keyring = Keyring::open(&root, &config.lineage, &sealed.value).ok_or(BROKEN_KEYRING)?;
+
         let key = keyring.wrapping_keys_record_key();
         let record = view.record(&key).ok_or(BROKEN_BUCKETS)?;
         let value = keyring.open_record(&config.lineage, &key, &record.value).map_err(|_| BROKEN_BUCKETS)?;
         let wrapping_keys = WrappingKeys::open(value.expose(), &keyring, &config.lineage).ok_or(BROKEN_BUCKETS)?;
-        let (lineage, seal_epoch, keyring_record) = (config.lineage, config.seal_epoch, config.keyring);
+
         Ok(UnsealedKeys {
             root,
             keyring,
@@ -86,9 +88,9 @@ impl UnsealedKeys {
             credentials: CredentialCache::default(),
             tags: TagCache::default(),
             unreadable_records: Arc::default(),
-            lineage,
-            seal_epoch,
-            keyring_record,
+            lineage: config.lineage,
+            seal_epoch: config.seal_epoch,
+            keyring_record: config.keyring,
             keyring_version: sealed.version,
             wipe_notifier,
         })
@@ -112,6 +114,7 @@ impl UnsealedKeys {
     /// The context for decisions at one revision. `clock` is the time of this node's own clock.
     pub fn txn_ctx<'a>(&'a self, view: &'a LedgerView, clock: UnixMs) -> TxnContext<'a> {
         let position = view.applied_position();
+
         TxnContext {
             view,
             keyring: &self.keyring,
@@ -220,12 +223,14 @@ impl Seal {
     /// Opens the node with a root key and the state at `view`, after the known-answer tests. Has no effect if the node is open.
     pub fn open(&self, root: RootKey, view: &LedgerView) -> Result<(), Error> {
         run_known_answer_tests()?;
+
         let (sender, wiped) = watch::channel(());
         let opened = Arc::new(UnsealedKeys::decrypt_keyring_with_root_key(
             root,
             view,
             Arc::new(WipeNotifier { _open_as_long_as_held: sender }),
         )?);
+
         {
             let mut secrets = self.secrets.write();
             if secrets.opened.is_some() {
@@ -235,6 +240,7 @@ impl Seal {
             *secrets = SealSecrets { opened: Some(opened), wiped: Some(wiped), ..SealSecrets::default() };
             self.open.replace(true);
         }
+
         self.seal_again_if_seal_epoch_advanced()?;
         // The root key may have been replaced meanwhile, and this node may not have received the new one.
         self.switch_to_newest_keyring(&self.ledger.view()).inspect_err(|_| drop(self.seal_for_missing_root())).map(drop)
@@ -279,6 +285,7 @@ impl Seal {
         if config.keyring == old.keyring_record || config.seal_epoch != old.seal_epoch {
             return Ok(false);
         }
+
         let rotated = config.root != old.root.number();
         let before = RootKeyProver::new(&old.root, &old.lineage);
         let root = secrets.find_root_for_config(config).ok_or(Error::Unavailable(UnavailableReason::Sealed))?;
@@ -286,6 +293,7 @@ impl Seal {
         opened.unreadable_records = old.unreadable_records.clone();
         let opened = Arc::new(opened);
         self.ledger.set_txn_signer(Some(Arc::new(KeyringSigner(Arc::downgrade(&opened)))));
+
         // With an unchanged root key, a candidate for the next one may still be needed.
         if rotated {
             secrets.previous_root_proofs.insert(0, before);
@@ -317,7 +325,9 @@ impl Seal {
     pub fn seal_for_missing_root(&self) -> SealInProgress {
         let sealing = self.drop_keys(true);
         let missed = |secrets: &SealSecrets| secrets.last_root_proof.as_ref().map(|(holding, _)| holding.root_number());
-        let (secrets, number) = (Arc::downgrade(&self.secrets), missed(&self.secrets.read()));
+        let number = missed(&self.secrets.read());
+
+        let secrets = Arc::downgrade(&self.secrets);
         drop(runtime::spawn(async move {
             runtime::sleep(MISSED_ROOT_RETRY_WINDOW).await;
             if let Some(secrets) = secrets.upgrade() {
@@ -331,15 +341,18 @@ impl Seal {
         if mutation!(SealedStillAnswers) {
             return SealInProgress(None);
         }
+
         let mut secrets = self.secrets.write();
         self.ledger.set_txn_signer(None);
         let opened = secrets.opened.take();
         secrets.next_roots.clear();
         secrets.previous_root_proofs.clear();
+
         let had = opened.as_ref().map(|opened| (RootKeyProver::new(&opened.root, &opened.lineage), opened.seal_epoch));
         secrets.last_root_proof = had.or(secrets.last_root_proof.take()).filter(|_| keep_root_proof);
         self.open.replace(false);
         let wiped = secrets.wiped.clone();
+
         drop(secrets);
         drop(opened);
         SealInProgress(wiped)

@@ -52,6 +52,7 @@ impl SendTracker {
         if sends.responses + sends.stream_messages == 0 || (kind == SendKind::Response && sends.responses == 0) {
             sends.since = runtime::now();
         }
+
         *sends.pending_count_of_kind_mut(kind) += 1;
         SendGuard { tracker: self.clone(), kind }
     }

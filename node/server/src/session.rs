@@ -70,7 +70,9 @@ impl Session {
     pub async fn authenticate(&self, presented: PresentedCredential<'_>) -> Result<ClientConnection, Error> {
         self.service.check_token(&self.connection, presented).await.map_err(|failed| {
             let FailedAuthentication { error, credential } = failed;
-            if let (Error::Unauthenticated(Unauthenticated::Token(reason)), Some(credential)) = (&error, credential) {
+            if let Error::Unauthenticated(Unauthenticated::Token(reason)) = &error
+                && let Some(credential) = credential
+            {
                 self.refused_token.get_or_init(|| (credential, *reason));
             }
             error
@@ -133,7 +135,8 @@ impl Session {
 
     /// The tenants in which the caller has any right, by this node's own records. This authorizes nothing.
     pub fn tenants_in_grants(&self) -> Result<Vec<Segment>, ServiceError> {
-        let (view, opened) = (self.service.ledger.view(), self.service.seal.unsealed_keys()?);
+        let view = self.service.ledger.view();
+        let opened = self.service.seal.unsealed_keys()?;
         Ok(self.service.authorizer.rights_of(&self.caller()?, &view, Some(&opened))?.tenants_in_grants())
     }
 

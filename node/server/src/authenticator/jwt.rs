@@ -47,13 +47,18 @@ impl JwtValidity {
 pub(super) fn verify_signature<'a>(token: &str, issuers: &'a Issuers) -> Result<SignedJwt<'a>, TokenRefused> {
     let decode = |part: &str| BASE64URL_NOPAD.decode(part.as_bytes()).map_err(|_| TokenRefused::Malformed);
     let parse = |part: &str| serde_json::from_slice::<JsonObject>(&decode(part)?).map_err(|_| TokenRefused::Malformed);
+
     let (message, signature) = token.rsplit_once('.').ok_or(TokenRefused::Malformed)?;
     let (header, claims) = message.split_once('.').ok_or(TokenRefused::Malformed)?;
-    let (header, claims, signature) = (parse(header)?, parse(claims)?, decode(signature)?);
+    let header = parse(header)?;
+    let claims = parse(claims)?;
+    let signature = decode(signature)?;
+
     let key_id = text_member(&header, "kid");
     if key_id.is_empty() || header.contains_key("crit") || !claims.contains_key("exp") {
         return Err(TokenRefused::UnsupportedJwt);
     }
+
     let (issuer, key) = issuers.find_key(text_member(&claims, "iss"), key_id).ok_or(TokenRefused::Invalid)?;
     let is_signed = jws::verify(key, text_member(&header, "alg"), message.as_bytes(), &signature);
     if is_signed { Ok(SignedJwt { issuer, claims }) } else { Err(TokenRefused::Invalid) }
@@ -70,8 +75,11 @@ impl SignedJwt<'_> {
         let to_time = |seconds: &Value| seconds.as_f64().map(|seconds| UnixMs((seconds * 1e3) as u64));
         let time =
             |name| self.claims.get(name).map(|seconds| to_time(seconds).ok_or(TokenRefused::Malformed)).transpose();
-        let (expires, issued) = (time("exp")?.ok_or(TokenRefused::UnsupportedJwt)?, time("iat")?);
+
+        let expires = time("exp")?.ok_or(TokenRefused::UnsupportedJwt)?;
+        let issued = time("iat")?;
         let age_ms = self.issuer.age_ms_max.saturating_add(LEEWAY_MS);
+
         Ok(JwtValidity {
             // An `iat` in the future would get around the maximum age.
             not_before: UnixMs(time("nbf")?.max(issued).map_or(0, |start| start.0.saturating_sub(LEEWAY_MS))),
@@ -104,6 +112,7 @@ impl SignedJwt<'_> {
             all[one].subject.as_ref().zip(all[other].subject.as_ref()).is_some_and(|(a, b)| a.is_narrower_than(b))
         };
         let is_narrowest = |index: &usize| !matching.iter().any(|other| is_narrower(*other, *index));
+
         match matching.iter().copied().filter(is_narrowest).collect::<Vec<_>>()[..] {
             [] if all.is_empty() => Err((None, TokenRefused::UnknownSubject)),
             [] => Err(((0..all.len()).min_by_key(|index| missing[*index]), TokenRefused::OtherClaims)),
@@ -128,6 +137,7 @@ impl SignedJwt<'_> {
             }
             None => self.claims.get(name),
         };
+
         match claim {
             Some(Value::Array(members)) => is_nested && members.iter().any(is_wanted),
             claim => claim.is_some_and(is_wanted),

@@ -10,6 +10,10 @@ use data_encoding::BASE64URL_NOPAD;
 use serde_json::{Map, Value};
 
 const KEY_SET_BYTES_MAX: usize = 64 << 10;
+/// The first byte of an uncompressed point (SEC 1 §2.3.3).
+const UNCOMPRESSED_POINT: u8 = 4;
+const P256_COORDINATE_BYTES: usize = 32;
+const P384_COORDINATE_BYTES: usize = 48;
 
 pub struct KeySet {
     /// Sorted by id; at least one.
@@ -50,15 +54,19 @@ impl KeySet {
         if json.len() > KEY_SET_BYTES_MAX {
             return Err(InvalidRequest::FieldTooLong("keys", KEY_SET_BYTES_MAX));
         }
+
         let not_a_set =
             || bad_keys("must be a JSON Web Key Set: an object with a list `keys`, as at an issuer's `jwks_uri`");
         let set: Value = serde_json::from_str(json).map_err(|_| not_a_set())?;
         let listed = set.get("keys").and_then(Value::as_array).ok_or_else(not_a_set)?;
+
         // Not skipped: such a file is the issuer's secret, and its owner must learn that it was sent.
         if listed.iter().any(has_secret) {
             return Err(bad_keys("has a private or symmetric key: give only the public keys"));
         }
-        let (mut keys, mut skipped) = (Vec::<IssuerKey>::new(), Vec::new());
+
+        let mut keys: Vec<IssuerKey> = Vec::new();
+        let mut skipped = Vec::new();
         for (position, entry) in (1..).zip(listed) {
             let reason = match entry.as_object().ok_or(reason!("is not a JSON object")).and_then(parse_key) {
                 Err(reason) => reason,
@@ -72,9 +80,11 @@ impl KeySet {
                     continue;
                 }
             };
+
             let id = entry.get("kid").and_then(Value::as_str).filter(|id| IssuerKey::is_valid_id(id));
             skipped.push(SkippedKey { position, id: id.unwrap_or_default().to_owned(), reason });
         }
+
         if keys.is_empty() {
             return Err(bad_keys(skipped.last().map_or("has no signing key", |last| last.reason.refusal)));
         }
@@ -93,6 +103,7 @@ fn parse_key(jwk: &Map<String, Value>) -> Result<IssuerKey, SkipReason> {
     if !is_for_signatures(jwk) {
         return Err(reason!("is not for signing JWTs, by its `use` or `key_ops`"));
     }
+
     let key_type = match (text("kty"), text("crv")) {
         ("RSA", _) => IssuerKeyType::Rsa,
         ("EC", "P-256") => IssuerKeyType::P256,
@@ -103,6 +114,7 @@ fn parse_key(jwk: &Map<String, Value>) -> Result<IssuerKey, SkipReason> {
     if !IssuerKey::is_valid_id(text("kid")) {
         return Err(reason!("has no `kid` of 1 to 256 printable characters"));
     }
+
     // Against RFC 7518, some issuers pad their base64, put a zero byte before a number, or drop the first zeros of a coordinate.
     let bytes = |name| {
         let decoded = BASE64URL_NOPAD.decode(text(name).trim_end_matches('=').as_bytes());
@@ -111,14 +123,16 @@ fn parse_key(jwk: &Map<String, Value>) -> Result<IssuerKey, SkipReason> {
     let number = |name| bytes(name).map(|bytes| bytes.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
     let point = |width: usize| -> Result<Vec<u8>, SkipReason> {
         let pad = |number: Vec<u8>| [vec![0; width.saturating_sub(number.len())], number].concat();
-        Ok([vec![4], pad(number("x")?), pad(number("y")?)].concat())
+        Ok([vec![UNCOMPRESSED_POINT], pad(number("x")?), pad(number("y")?)].concat())
     };
+
     let (public, exponent) = match key_type {
         IssuerKeyType::Rsa => (number("n")?, number("e")?),
-        IssuerKeyType::P256 => (point(32)?, Vec::new()),
-        IssuerKeyType::P384 => (point(48)?, Vec::new()),
+        IssuerKeyType::P256 => (point(P256_COORDINATE_BYTES)?, Vec::new()),
+        IssuerKeyType::P384 => (point(P384_COORDINATE_BYTES)?, Vec::new()),
         IssuerKeyType::Ed25519 => (bytes("x")?, Vec::new()),
     };
+
     let key = IssuerKey { id: text("kid").to_owned(), key_type, algorithm: String::new(), public, exponent };
     key.validate().map_err(|_| reason!("is damaged, or is an RSA key outside 2,048 to 8,192 bits"))?;
     let key = IssuerKey { algorithm: text("alg").to_owned(), ..key };

@@ -123,13 +123,18 @@ pub(crate) struct Authenticator<'a> {
     pub now: UnixMs,
 }
 
-/// The credential that a token stands for, and the token's own end.
-type Proof = (Arc<OpenedCredential>, Option<UnixMs>);
+/// The credential that a token stands for.
+struct Proof {
+    opened: Arc<OpenedCredential>,
+    /// The token's own end.
+    token_end: Option<UnixMs>,
+    is_from_login: bool,
+}
 
 impl Authenticator<'_> {
     pub fn verify(&self, presented: PresentedCredential<'_>) -> Result<(Caller, VerifiedToken), FailedAuthentication> {
         let parse_id = |id: &str| id.parse::<CredentialId>().map_err(|_| TokenRefused::Invalid);
-        let ((opened, token_end), is_from_login) = match presented {
+        let Proof { opened, token_end, is_from_login } = match presented {
             PresentedCredential::Token([]) => return Err(TokenRefused::Missing.into()),
             PresentedCredential::Token(token) if token.len() > TOKEN_BYTES_MAX => {
                 return Err(TokenRefused::TooLong.into());
@@ -138,30 +143,32 @@ impl Authenticator<'_> {
                 let token = std::str::from_utf8(token).map_err(|_| TokenRefused::Malformed)?;
                 match OwnToken::parse(token) {
                     Some(OwnToken::AccessKey { id, secret }) => {
-                        (self.verify_access_key(id, |key| key.matches(secret))?, false)
+                        self.verify_access_key(id, |key| key.matches(secret))?
                     }
                     Some(OwnToken::Login { id, end, mac }) => {
-                        (self.verify_login(id, end, |key| key.verify_login_mac(end, mac))?, true)
+                        self.verify_login(id, end, |key| key.verify_login_mac(end, mac))?
                     }
-                    None => (self.verify_jwt(token)?, false),
+                    None => self.verify_jwt(token)?,
                 }
             }
             PresentedCredential::KeyPair { id, secret } => {
-                (self.verify_access_key(parse_id(id)?, |key| key.matches(secret))?, false)
+                self.verify_access_key(parse_id(id)?, |key| key.matches(secret))?
             }
             PresentedCredential::SigV4 { id, session_token: None, request } => {
-                (self.verify_access_key(parse_id(id)?, |key| key.verify_sigv4(&request))?, false)
+                self.verify_access_key(parse_id(id)?, |key| key.verify_sigv4(&request))?
             }
             PresentedCredential::SigV4 { id, session_token: Some(end), request } => {
                 let end = end.parse().map_err(|_| TokenRefused::Invalid)?;
                 let is_signed = |key: &CredentialSecret| key.derive_aws_session_secret(end).verify_sigv4(&request);
-                (self.verify_login(parse_id(id)?, end, is_signed)?, true)
+                self.verify_login(parse_id(id)?, end, is_signed)?
             }
         };
+
         let credential = opened.credential.clone();
         if credential.expires.is_some_and(|end| self.now >= end) {
             return Err(opened.refuse(TokenRefused::CredentialExpired));
         }
+
         self.record_use(&opened);
         let expires = token_end.into_iter().chain(credential.expires).min();
         Ok((opened.caller.clone(), VerifiedToken { credential, expires, is_from_login }))
@@ -175,7 +182,7 @@ impl Authenticator<'_> {
         let opened = self
             .open_credential(&id)?
             .filter(|opened| opened.credential.subject.is_none() && is_proven(&opened.secret));
-        Ok((opened.ok_or(TokenRefused::Invalid)?, None))
+        Ok(Proof { opened: opened.ok_or(TokenRefused::Invalid)?, token_end: None, is_from_login: false })
     }
 
     /// `end` is in seconds.
@@ -187,13 +194,14 @@ impl Authenticator<'_> {
     ) -> Result<Proof, FailedAuthentication> {
         let opened =
             self.open_credential(&id)?.filter(|opened| is_proven(&opened.secret)).ok_or(TokenRefused::Invalid)?;
+
         let end = UnixMs(end.saturating_mul(1_000));
         match end.ms_since(self.now) {
             0 => Err(opened.refuse(TokenRefused::Expired)),
             left_ms if left_ms > opened.credential.login_ms_max() + LEEWAY_MS => {
                 Err(opened.refuse(TokenRefused::NotYetValid))
             }
-            _ => Ok((opened, Some(end))),
+            _ => Ok(Proof { opened, token_end: Some(end), is_from_login: true }),
         }
     }
 
@@ -208,7 +216,7 @@ impl Authenticator<'_> {
             && let Some(opened) = self.open_credential(&accepted.id)?.filter(|opened| opened.caller == accepted.caller)
         {
             let end = accepted.validity.check(self.now).map_err(|reason| opened.refuse(reason))?;
-            return Ok((opened, Some(end)));
+            return Ok(Proof { opened, token_end: Some(end), is_from_login: false });
         }
 
         let issuers = self.open_issuers()?;
@@ -226,14 +234,17 @@ impl Authenticator<'_> {
         if jwts.len() >= CACHED_JWTS_MAX {
             jwts.clear();
         }
-        let (id, caller) = (opened.credential.id, opened.caller.clone());
+        let id = opened.credential.id;
+        let caller = opened.caller.clone();
         jwts.insert(digest, AcceptedJwt { message: message.into(), id, caller, credentials, validity });
-        Ok((opened, Some(end)))
+        Ok(Proof { opened, token_end: Some(end), is_from_login: false })
     }
 
     /// In the order of their slots. Deleting a credential leaves a gap, so all slots are read.
     fn open_credentials_of_subject(&self, signed: &SignedJwt<'_>) -> Result<Vec<Arc<OpenedCredential>>, Error> {
-        let (Ok(value), mut all) = (signed.subject_value(), Vec::new()) else { return Ok(Vec::new()) };
+        let Ok(value) = signed.subject_value() else { return Ok(Vec::new()) };
+
+        let mut all = Vec::new();
         for slot in 0..SUBJECT_SLOTS {
             let id = self.encrypted_records.keyring.credential_id_of_subject(&signed.issuer.name, &value, slot);
             all.extend(self.open_credential(&id)?.filter(|opened| opened.credential.subject.is_some()));
@@ -248,6 +259,7 @@ impl Authenticator<'_> {
             Some(_) => drop(self.cache.credentials.write().remove(id)),
             None => {}
         }
+
         let Some((record, version)) = decide::read_credential(&self.encrypted_records, self.view, id)? else {
             return Ok(None);
         };
@@ -257,8 +269,10 @@ impl Authenticator<'_> {
             (self.encrypted_records.keyring.credential_record_key(id), version),
             issuers.map(|key| (key, self.view.version(&key))),
         );
-        let (credential, secret) = (Arc::new(record.credential), record.secret);
+        let credential = Arc::new(record.credential);
+        let secret = record.secret;
         let opened = Arc::new(OpenedCredential { credential, secret, caller, last_used_day: AtomicU32::new(0) });
+
         let mut credentials = self.cache.credentials.write();
         if credentials.len() >= 2 * CREDENTIALS_MAX {
             credentials.clear();
@@ -268,11 +282,12 @@ impl Authenticator<'_> {
     }
 
     pub fn open_issuers(&self) -> Result<Arc<Issuers>, Error> {
-        let (version, (cached_version, cached)) =
-            (self.view.version(&Issuers::record_key()), self.cache.issuers.read().clone());
+        let version = self.view.version(&Issuers::record_key());
+        let (cached_version, cached) = self.cache.issuers.read().clone();
         if version == cached_version {
             return Ok(cached);
         }
+
         let issuers = Arc::new(decide::read_issuers(&self.encrypted_records, self.view)?);
         *self.cache.issuers.write() = (version, issuers.clone());
         Ok(issuers)

@@ -120,8 +120,10 @@ impl Authorizer {
         {
             return Ok(cached.rights.clone());
         }
+
         let encrypted_records = opened.map(UnsealedKeys::encrypted_record_reader);
         let rights = Rights::read(view, encrypted_records.as_ref(), caller)?;
+
         let mut cache = self.cache.write();
         // Pods get new keys often. If only one entry made room, most of the cache would hold keys that are gone.
         if cache.len() >= CACHED_RIGHTS_MAX {
@@ -145,6 +147,7 @@ impl CachedRights {
         if self.current_at_revision.load(Ordering::Relaxed) == revision || mutation!(RightsSeenOnce) {
             return true;
         }
+
         let current = self.rights.is_current(view);
         if current {
             self.current_at_revision.store(revision, Ordering::Relaxed);

@@ -133,11 +133,11 @@ impl KeyCache {
         if buggify!("the vault forgets everything") {
             return self.clear();
         }
+
         let mut index = self.index.write();
-        changed
-            .iter()
-            .filter(|record_key| record_key.table == Table::Key)
-            .for_each(|record_key| index.remove(record_key));
+        for record_key in changed.iter().filter(|record_key| record_key.table == Table::Key) {
+            index.remove(record_key);
+        }
     }
 
     /// Frees the keys on another thread: freeing a million keys takes longer than an election.
@@ -197,19 +197,21 @@ impl KeyCache {
         if let Some(key) = cached.filter(|key| view.version(&key.record_key) == key.version) {
             return Ok(key);
         }
+
         let (mut record, version) =
             decide::read_key(&opened.txn_ctx(view, UNUSED_TIME), name)?.ok_or(InvalidRequest::NotFound)?;
         record.versions.shrink_to_fit();
+
         let (audit_key, tag) = opened.keyring.audit_tag(name.to_string().as_bytes());
-        let (record_key, tag) = (opened.keyring.key_record_key(name), ResourceTag { key: audit_key, tag });
         let key = Arc::new(CachedKey {
-            record_key,
+            record_key: opened.keyring.key_record_key(name),
             version,
-            tag,
+            tag: ResourceTag { key: audit_key, tag },
             record,
             versions: Mutex::new(Vec::with_capacity(1)),
             salt_state: Mutex::default(),
         });
+
         self.index.write().insert(&key);
         Ok(key)
     }
@@ -226,6 +228,7 @@ impl KeyIndex {
             let record_key = neighbour.record_key;
             self.remove(&record_key);
         }
+
         self.by_record_key.insert(ByRecordKey(key.clone()));
         self.by_tag.insert(ByTag(key.clone()));
         self.by_name.insert(ByName(key.clone()));
@@ -247,18 +250,13 @@ impl CachedKey {
 
     /// The material of a version whose state was checked. Records the use.
     pub fn load_material_and_record_use(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<Material>, Error> {
-        let (mut version, today) = (
-            self.lock_or_load_version_material(access, number)?,
-            LastUse::day_number(access.view.applied_position().cluster_time),
-        );
+        let mut version = self.lock_or_load_version_material(access, number)?;
+        let today = LastUse::day_number(access.view.applied_position().cluster_time);
+
         if version.last_used_day < today {
             version.last_used_day = today;
-            access
-                .opened
-                .key_cache
-                .unstored_uses
-                .lock()
-                .insert((self.record.name.clone(), number, UseKind::Any), today);
+            let usage = (self.record.name.clone(), number, UseKind::Any);
+            access.opened.key_cache.unstored_uses.lock().insert(usage, today);
         }
         Ok(version.material.clone())
     }
@@ -299,6 +297,7 @@ impl CachedKey {
             OpenVersion { private: Some(private), .. } => return Ok(private.clone()),
             version => version.material.clone(),
         };
+
         // Without the lock: checking an RSA key takes milliseconds.
         let parsed = PrivateKey::parse(self.record.algorithm, material.secret()?);
         let private = Arc::new(parsed.ok_or(InternalError("the material of a key does not fit its algorithm"))?);
@@ -362,6 +361,7 @@ impl CachedKey {
                 OpenVersion { number, last_used_day: 0, last_old_signature_day: 0, material, private: None },
             );
         }
+
         Ok(MutexGuard::map(versions, |versions| &mut versions[at]))
     }
 }

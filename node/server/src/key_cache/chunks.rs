@@ -37,13 +37,16 @@ impl ChunkProcessor for StreamSealer {
     type RequiredAction = EncryptStream;
     const CHUNK_OPERATION: Operation = Operation::Encrypt;
     const CHUNK_BYTES: usize = CHUNK_BYTES;
+
     fn header(&self) -> &StreamHeader {
         self.header()
     }
+
     fn process_chunk(self, material: &Material, chunk: &SecretBytes) -> Result<(SecretBytes, Self), Error> {
         let (sealed, next) = self.seal_middle_chunk(material, chunk).map_err(chunk_encryption_error)?;
         Ok((SecretBytes::from_vec(sealed), next))
     }
+
     fn process_last_chunk(self, material: &Material, chunk: &SecretBytes) -> Result<SecretBytes, Error> {
         self.seal_last(material, chunk).map(SecretBytes::from_vec).map_err(chunk_encryption_error)
     }
@@ -64,12 +67,15 @@ impl ChunkProcessor for StreamOpener {
     type RequiredAction = DecryptStream;
     const CHUNK_OPERATION: Operation = Operation::Decrypt;
     const CHUNK_BYTES: usize = SEALED_CHUNK_BYTES;
+
     fn header(&self) -> &StreamHeader {
         self.header()
     }
+
     fn process_chunk(self, material: &Material, chunk: &SecretBytes) -> Result<(SecretBytes, Self), Error> {
         self.open_middle_chunk(material, chunk.expose()).map_err(undecryptable_error)
     }
+
     fn process_last_chunk(self, material: &Material, chunk: &SecretBytes) -> Result<SecretBytes, Error> {
         self.open_last(material, chunk.expose()).map_err(undecryptable_error)
     }
@@ -171,6 +177,7 @@ fn new_stream_opener(
     if Suite::detect(header) == Some(Suite::Message) {
         return Err(InvalidRequest::BadRequest("this ciphertext is a single message, not a stream; use Decrypt").into());
     }
+
     let header = StreamHeader::parse(header).map_err(|_| InvalidRequest::Undecryptable)?;
     let material = key_access.material_for_stream_header(name, header.header())?;
 
@@ -217,6 +224,7 @@ pub fn process_chunks<C: ChunkProcessor>(
         output.push(processed);
         processor = next;
     }
+
     let Some(last) = last else { return Ok((output, Some(processor))) };
     output.push(processor.process_last_chunk(&key.0, last)?);
     Ok((output, None))

@@ -88,6 +88,15 @@ pub struct EncryptOptions {
     pub oaep: OaepHash,
 }
 
+/// A ciphertext to encrypt again, and what is needed to decrypt it.
+pub struct ReEncryptSource<'a> {
+    pub ciphertext: &'a [u8],
+    /// For a ciphertext without a header. 0 for the primary version.
+    pub version: u32,
+    pub context: &'a EncryptionContext,
+    pub oaep: OaepHash,
+}
+
 /// # Errors
 /// If the key is absent or disabled, or the plaintext is longer than 64 KiB.
 pub fn encrypt(
@@ -166,15 +175,16 @@ pub fn generate_data_key(
 pub fn decrypt(
     key_access: &KeyAccess<'_>,
     permit: Permit<Decrypt>,
-    ciphertext: (&[u8], u32),
+    ciphertext: &[u8],
+    version: u32,
     context: &EncryptionContext,
     oaep: OaepHash,
 ) -> Result<DecryptOutput, Error> {
-    key_access.decrypt_message(permit.key_name(), ciphertext, context, oaep)
+    key_access.decrypt_message(permit.key_name(), ciphertext, version, context, oaep)
 }
 
 /// Decrypts with `from`'s key, and encrypts again with `to`'s key. The plaintext does not leave
-/// this function. `contexts`: the old one, and the new one. Without `to`, key and context stay the same.
+/// this function. Without `to`, key and context stay the same.
 ///
 /// # Errors
 /// Those of [`decrypt`] and of [`encrypt`].
@@ -182,22 +192,22 @@ pub fn re_encrypt(
     key_access: &KeyAccess<'_>,
     from: Permit<ReEncrypt>,
     to: Option<Permit<Encrypt>>,
-    ciphertext: (&[u8], u32),
-    contexts: (&EncryptionContext, &EncryptionContext),
-    old_oaep: OaepHash,
+    source: ReEncryptSource<'_>,
+    new_context: &EncryptionContext,
     options: EncryptOptions,
 ) -> Result<ReEncryptOutput, Error> {
-    let decrypted = key_access.decrypt_message(from.key_name(), ciphertext, contexts.0, old_oaep)?;
+    let decrypted =
+        key_access.decrypt_message(from.key_name(), source.ciphertext, source.version, source.context, source.oaep)?;
 
     // A blob stays a blob, because an AWS SDK may read it without naming the key.
     let destination = to.as_ref().map_or(from.key_name(), |to| to.key_name());
-    let stays_blob = aws::split_blob(ciphertext.0).is_some()
+    let stays_blob = aws::split_blob(source.ciphertext).is_some()
         && key_access.key_by_name(destination)?.record.algorithm == Algorithm::Aes256Gcm;
     let blob_key = stays_blob.then(|| destination.clone());
 
     let EncryptOutput { ciphertext, version } = match to {
-        Some(to) => encrypt(key_access, to, &decrypted.plaintext, contexts.1, options)?,
-        None => encrypt_message(key_access, from.key_name(), &decrypted.plaintext, contexts.0, options)?,
+        Some(to) => encrypt(key_access, to, &decrypted.plaintext, new_context, options)?,
+        None => encrypt_message(key_access, from.key_name(), &decrypted.plaintext, source.context, options)?,
     };
     let ciphertext = match blob_key {
         Some(name) => aws::wrap_ciphertext(&name, &ciphertext),
@@ -261,11 +271,13 @@ impl<'a> KeyAccess<'a> {
     fn decrypt_message(
         &self,
         name: &KeyName,
-        (ciphertext, version): (&[u8], u32),
+        ciphertext: &[u8],
+        version: u32,
         context: &EncryptionContext,
         oaep: OaepHash,
     ) -> Result<DecryptOutput, Error> {
         let key = self.key_for_purpose(name, Purpose::Encrypt)?;
+
         if key.record.algorithm != Algorithm::Aes256Gcm {
             check_context_fits(key.record.algorithm, context)?;
             let decrypt_with = |version| {
@@ -276,9 +288,11 @@ impl<'a> KeyAccess<'a> {
                 };
                 Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })
             };
+
             let decrypted = decrypt_with(self.version_for_bare_ciphertext(&key, version)?);
             return self.retry_with_prepared_version(&key, version, decrypted, decrypt_with);
         }
+
         if version != 0 {
             return Err(InvalidRequest::BadField(
                 "version",
@@ -299,6 +313,7 @@ impl<'a> KeyAccess<'a> {
             )
             .into());
         }
+
         let parsed = Ciphertext::parse(ciphertext).map_err(|_| InvalidRequest::Undecryptable)?;
         let header = parsed.header();
         let (version, material) = self.load_material_for_ciphertext(&key, header)?;

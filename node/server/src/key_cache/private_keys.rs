@@ -78,25 +78,28 @@ pub enum SigningState {
 pub fn sign_with_primary_version(
     access: &KeyAccess<'_>,
     permit: Permit<Sign>,
-    input: (&SignInput, SignatureScheme),
+    input: &SignInput,
+    scheme: SignatureScheme,
 ) -> Result<Signing, Error> {
-    sign(access, permit.key_name(), input, 0)
+    sign(access, permit.key_name(), input, scheme, 0)
 }
 
 pub fn sign_with_chosen_version(
     access: &KeyAccess<'_>,
     permit: Permit<SignVersion>,
-    input: (&SignInput, SignatureScheme),
+    input: &SignInput,
+    scheme: SignatureScheme,
     version: u32,
 ) -> Result<Signing, Error> {
-    sign(access, permit.key_name(), input, version)
+    sign(access, permit.key_name(), input, scheme, version)
 }
 
 /// For the items of a batch, which cannot wait for an HSM one by one.
 pub fn sign_without_hsm(
     access: &KeyAccess<'_>,
     permit: Permit<SignVersion>,
-    input: (&SignInput, SignatureScheme),
+    input: &SignInput,
+    scheme: SignatureScheme,
     version: u32,
     encoding: SignatureEncoding,
 ) -> Result<VersionedSignature, Error> {
@@ -108,7 +111,7 @@ pub fn sign_without_hsm(
         return Err(IN_HSM.into());
     }
 
-    let Signing { algorithm, version, state } = sign(access, permit.key_name(), input, version)?;
+    let Signing { algorithm, version, state } = sign(access, permit.key_name(), input, scheme, version)?;
     match state {
         SigningState::Signed(der) => Ok(VersionedSignature { signature: encoding.encode(algorithm, der)?, version }),
         SigningState::NeedsHsm(..) => Err(IN_HSM.into()),
@@ -119,15 +122,18 @@ pub fn sign_without_hsm(
 fn sign(
     access: &KeyAccess<'_>,
     name: &KeyName,
-    (input, scheme): (&SignInput, SignatureScheme),
+    input: &SignInput,
+    scheme: SignatureScheme,
     version: u32,
 ) -> Result<Signing, Error> {
     let key = access.key_for_purpose(name, Purpose::Sign)?;
     let algorithm = key.record.algorithm;
-    let version = match algorithm.is_transit() {
-        true => key.record.version_for_transit_output(version)?.number,
-        false => key.record.version_for_signing(if version == 0 { key.record.primary } else { version })?.number,
+    let version = if algorithm.is_transit() {
+        key.record.version_for_transit_output(version)?.number
+    } else {
+        key.record.version_for_signing(if version == 0 { key.record.primary } else { version })?.number
     };
+
     let state = if key.record.is_in_hsm() {
         let hsm_key = key.load_material_and_record_use(access, version)?.hsm_key()?;
         SigningState::NeedsHsm(name.clone(), Box::new(HsmSignRequest::new(hsm_key, algorithm, (input, scheme))?))
@@ -145,7 +151,8 @@ fn sign(
 pub fn verify(
     access: &KeyAccess<'_>,
     permit: Permit<Verify>,
-    (input, scheme): (&SignInput, SignatureScheme),
+    input: &SignInput,
+    scheme: SignatureScheme,
     signed: &VersionedSignature,
 ) -> Result<u32, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
@@ -203,14 +210,16 @@ pub fn build_jwks_of_usable_versions(
     let key = access.key_for_purpose(permit.key_name(), Purpose::PublicKey)?;
     let record = &key.record;
     let usable = record.versions.iter().rev().filter(|version| record.version_for_decryption(version.number).is_ok());
+
     let mut keys = Vec::new();
     for version in usable.filter(|version| may_publish(record, version.number)).take(KEY_SET_VERSIONS_MAX) {
-        let jwk =
-            jose::to_jwk(&record.name, version.number, record.algorithm, &key.load_public_key(access, version.number)?);
+        let public_key = key.load_public_key(access, version.number)?;
+        let jwk = jose::to_jwk(&record.name, version.number, record.algorithm, &public_key);
         keys.push(jwk.ok_or(InvalidRequest::FailedPrecondition(
             "the algorithm of this key has no JWK; ask for the public key in PEM",
         ))?);
     }
+
     if keys.is_empty() {
         // The reason why the primary version cannot be used.
         record.version_for_encryption()?;
@@ -233,10 +242,12 @@ pub fn unwrap_imported_key(
         Err(Error::InvalidRequest(_)) => return Err(bad_wrapping_key.into()),
         key => key?,
     };
+
     // A wrapped key does not name its version, and may have been wrapped before a rotation.
     let versions = key.record.versions.iter().rev().map(|version| version.number);
     let mut enabled = versions.filter(|number| key.record.version_for_decryption(*number).is_ok()).peekable();
     enabled.peek().ok_or(bad_wrapping_key)?;
+
     let mut encoded = Err("is damaged, or was wrapped for another wrapping key, or for a version that is not enabled");
     for number in enabled {
         if let Some(unwrapped) =
@@ -247,6 +258,7 @@ pub fn unwrap_imported_key(
             break;
         }
     }
+
     let secret = encoded.and_then(|encoded| key_encoding::decode(algorithm, &encoded));
     Ok(secret.map_err(|reason| InvalidRequest::BadField("wrapped_key", reason))?)
 }
@@ -266,9 +278,12 @@ pub fn export_key_version(
         material: key.record.version_for_decryption(number)?.material,
         check: None,
     };
-    let (algorithm, material) = (key.record.algorithm, key.load_material_and_record_use(access, number)?);
+
+    let algorithm = key.record.algorithm;
+    let material = key.load_material_and_record_use(access, number)?;
     let encoded = key_encoding::encode(algorithm, material.secret()?).filter(|_| material.context().exportable);
     let encoded = encoded.ok_or(InternalError("the material of this key cannot be exported"))?;
+
     Ok(ExportedKeyVersion {
         wrapped: recipient.wrap(&encoded, entropy::draw_fresh(access.entropy))?,
         algorithm,

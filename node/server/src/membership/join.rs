@@ -37,6 +37,7 @@ impl Membership {
     /// Joins the cluster of the ticket, and retries until that succeeds. Returns at once if the node belongs to a cluster already.
     pub(crate) async fn join_cluster_with_retries(&self, ticket: &JoinTicket) {
         let mut last_errors = BTreeMap::new();
+
         while self.service.ledger.lineage().is_none() {
             for seed in &ticket.seeds {
                 match self.join_via_seed(ticket, seed).await {
@@ -56,6 +57,7 @@ impl Membership {
                     }
                 }
             }
+
             runtime::sleep(RETRY_DELAY).await;
         }
     }

@@ -18,6 +18,7 @@ impl CoverageMetrics {
             registry.register(name, help, gauge.clone());
             gauge
         };
+
         CoverageMetrics {
             confirmed_revision: register(
                 "confirmed_backup_revision",

@@ -46,13 +46,16 @@ impl CredentialMetrics {
     }
 
     pub fn update(&self, sample: &CredentialMetricsSample, now: UnixMs) {
-        let (mut last_refreshes, seconds) = (self.last_refreshes.lock(), |time: UnixMs| time.0 as f64 / 1e3);
+        let seconds = |time: UnixMs| time.0 as f64 / 1e3;
+        let mut last_refreshes = self.last_refreshes.lock();
         last_refreshes.retain(|issuer, _| sample.refreshed_issuers.contains(issuer));
+
         self.refresh_times.clear();
         for issuer in &sample.refreshed_issuers {
             let time = *last_refreshes.entry(issuer.clone()).or_insert(now);
             self.refresh_times.get_or_create(&IssuerLabel { issuer: issuer.to_string() }).set(seconds(time));
         }
+
         *self.next_expiry.0.lock() = sample.next_expiry.map(seconds);
     }
 }

@@ -18,7 +18,8 @@ const BOUNDS_US: [u64; 16] = [
 
 /// Length of an array with the number of an [`Operation`] as its index.
 pub(super) const OPERATION_ARRAY_LEN: usize = {
-    let (mut most, mut i) = (0, 0);
+    let mut most = 0;
+    let mut i = 0;
     while i < Operation::ALL.len() {
         let number = Operation::ALL[i] as usize;
         most = if number > most { number } else { most };

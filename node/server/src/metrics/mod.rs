@@ -101,37 +101,42 @@ impl Metrics {
         // Without the prefix: this metric has the same name for every process.
         let help = "When the process started, by its clock, since 1970";
         all.register_with_unit("process_start_time", help, Unit::Seconds, process_start);
+
         let registry = all.sub_registry_with_prefix(PREFIX);
-        let (requests, durations) = (Family::default(), DurationHistograms::default());
+        let requests = Family::default();
+        let durations = DurationHistograms::default();
         let help = "Requests, and items of batches and streams, answered, by operation and outcome";
         registry.register("requests", help, requests.clone());
         let help = "From a request's arrival to its answer, for a stream to its opening, by operation";
         registry.register_with_unit("request_duration", help, Unit::Seconds, durations.clone());
+
         let help = "Nodes that this node has opened because they asked for the root key, without custodians";
         let peers_reopened = register_counter(registry, "peers_reopened", help);
+
         let help = "Keys whose rotation by schedule was more than a day late when this node last looked";
         let rotation_overdue = register_gauge(registry, "keys_rotation_overdue", help);
+
         let help = "Keys that the schedule skipped when this node last looked, as their records cannot be read";
         let keys_unreadable = register_gauge(registry, "keys_unreadable", help);
+
         let help =
             "Records that lists or the resealing have skipped since this node was opened, as they cannot be read";
         let records_unreadable = register_gauge(registry, "records_unreadable", help);
-        let uses_waiting = register_gauge(
-            registry,
-            "keys_last_use_waiting",
-            "Key versions whose first use of a day is not stored yet",
-        );
-        let objects_exported = Counter::default();
-        registry.register(
-            "objects_exported",
-            "Managed objects whose material was sent to a caller",
-            objects_exported.clone(),
-        );
-        let (raft, state) = (RaftMetrics::register(registry), StateMetrics::register(registry));
+
+        let help = "Key versions whose first use of a day is not stored yet";
+        let uses_waiting = register_gauge(registry, "keys_last_use_waiting", help);
+
+        let help = "Managed objects whose material was sent to a caller";
+        let objects_exported = register_counter(registry, "objects_exported", help);
+
+        let raft = RaftMetrics::register(registry);
+        let state = StateMetrics::register(registry);
         let credentials = CredentialMetrics::register(registry);
         let backups = backups::CoverageMetrics::register(registry);
+
         let help = "Keys whose new version waits for a backup or for the second region";
         let rotations_waiting = register_gauge(registry, "keys_rotation_waiting", help);
+
         let ok_counters = std::array::from_fn(|_| OnceLock::new());
         Metrics {
             registry: Mutex::new(all),
@@ -162,7 +167,8 @@ impl Metrics {
     }
 
     fn request_counter(&self, operation: Operation, outcome: OutcomeCode) -> Counter {
-        let (operation, outcome) = (operation.as_str(), outcome.to_string());
+        let operation = operation.as_str();
+        let outcome = outcome.to_string();
         self.requests.get_or_create_owned(&RequestLabels { operation, outcome })
     }
 

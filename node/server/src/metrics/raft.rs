@@ -36,9 +36,11 @@ impl RaftMetrics {
         let peers_lag = Family::default();
         let help = "Log entries that another member may lack; only the leader reports it";
         r.register("raft_peer_lag_entries", help, peers_lag.clone());
+
         let peers_lag_time = Family::default();
         let help = "Age of the oldest log entry that another member may lack; only the leader reports it";
         r.register_with_unit("raft_peer_lag", help, Unit::Seconds, peers_lag_time.clone());
+
         let leader_help = "The leader's number, as far as this node knows; 0 while it knows of none";
         let taken_help = "Snapshots that Raft has made of this node's state";
         let installed_help = "Snapshots of other nodes that have replaced this node's state";
@@ -46,6 +48,7 @@ impl RaftMetrics {
         let refused_help = "Received snapshots that were not valid";
         let disputes_help = "Times that a voter reported another state than this node's as of the same log entry";
         let blocked_help = "1 while old keys stay on this disk because it lacks room, or their removal has failed";
+
         RaftMetrics {
             is_leader: register_gauge(r, "raft_is_leader", "1 while this node leads"),
             is_voter: register_gauge(r, "raft_is_voter", "1 while this node votes, 0 on a learner"),
@@ -75,15 +78,18 @@ impl RaftMetrics {
         self.purged_index.set(to_gauge_value(sample.purged_index));
         self.applied_index.set(to_gauge_value(sample.applied_index));
         self.founded.set(i64::from(sample.initialized));
+
         // Filled again at each scrape, to leave out removed members, and all members when this node no longer leads.
         self.peers_lag.clear();
         for (node, lag) in &sample.peers_lag {
             self.peers_lag.get_or_create(&PeerLabel { peer: node.0 }).set(to_gauge_value(*lag));
         }
+
         self.peers_lag_time.clear();
         for (node, lag) in &sample.peers_lag_time {
             self.peers_lag_time.get_or_create(&PeerLabel { peer: node.0 }).set(lag.as_secs_f64());
         }
+
         self.snapshots_taken.inner().store(sample.snapshots_taken, Relaxed);
         self.snapshots_installed.inner().store(sample.snapshots_installed, Relaxed);
         self.snapshots_resumed.inner().store(sample.snapshots_resumed, Relaxed);

@@ -370,9 +370,8 @@ impl Unsealer {
     /// `HsmAway` if it fails for any slot: an incomplete list would mislead.
     pub(crate) async fn slots_unlockable_by_hsm(&self) -> Result<Vec<u32>, Error> {
         let _alone = self.auto_unseal.unlocking.lock().await;
-        let (Some(module), Some(lineage)) = (&self.service.config.hsm, self.service.ledger.lineage()) else {
-            return Ok(Vec::new());
-        };
+        let Some(module) = &self.service.config.hsm else { return Ok(Vec::new()) };
+        let Some(lineage) = self.service.ledger.lineage() else { return Ok(Vec::new()) };
 
         let mut unlocked = Vec::new();
         let all = decide::read_slots(&self.service.ledger.view())?;

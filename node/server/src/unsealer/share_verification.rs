@@ -87,6 +87,7 @@ impl Unsealer {
     /// Stores the transcript of a ceremony. This may have to wait for a quorum.
     pub(crate) async fn store_transcript_with_retries(unsealer: Weak<Self>, opening: Transcript) {
         let until = runtime::now() + TRANSCRIPT_RETRY_WINDOW;
+
         while let Some(me) = unsealer.upgrade() {
             match me.try_store_transcript(&opening).await {
                 Ok(true) => return,
@@ -103,6 +104,7 @@ impl Unsealer {
                     tracing::debug!(%why, ceremony = %opening.ceremony_id(), "the transcript of an opening waits")
                 }
             }
+
             drop(me);
             runtime::sleep(TRANSCRIPT_RETRY_DELAY).await;
         }

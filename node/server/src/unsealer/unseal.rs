@@ -343,6 +343,7 @@ impl Unsealer {
     /// Answers a peer that looks for a ceremony, or relays a share to this node's.
     pub(crate) async fn handle_peer_ceremony_find_or_offer(self: &Arc<Self>, body: Bytes) -> Result<Bytes, String> {
         let step = decode_body::<peer::CeremonyRequest>(body)?.step.ok_or("the frame is empty")?;
+
         let answer = match step {
             ceremony_request::Step::Find(_) => {
                 let hosted = self
@@ -356,6 +357,7 @@ impl Unsealer {
             }
             ceremony_request::Step::Offer(offer) => self.handle_relayed_offer(offer).await?,
         };
+
         Ok(peer::CeremonyResponse { step: Some(answer) }.encode_to_vec().into())
     }
 
@@ -461,6 +463,7 @@ fn progress_to_proto(progress: &CeremonyProgress) -> peer::Progress {
         time_ms: a.time.0,
         stays: a.no_forwarding,
     };
+
     peer::Progress {
         id: progress.id.0.to_vec().into(),
         host: progress.host.0,
@@ -485,6 +488,7 @@ fn progress_from_proto(message: &Option<peer::Progress>) -> Option<CeremonyProgr
             no_forwarding: a.stays,
         })
     };
+
     Some(CeremonyProgress {
         id: CeremonyId(message.id.as_ref().try_into().ok()?),
         host: NodeId(message.host),

@@ -134,7 +134,7 @@ impl KeyOperation for DecryptRequest {
 impl DecryptRequest {
     fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: OaepHash) -> Result<DecryptOutput, Error> {
         let permit = access.authorize::<Decrypt>(self.name.clone())?;
-        key_cache::decrypt(access.key_access()?, permit, (&self.ciphertext, self.version), &self.context, oaep)
+        key_cache::decrypt(access.key_access()?, permit, &self.ciphertext, self.version, &self.context, oaep)
     }
 }
 
@@ -181,9 +181,13 @@ impl ReEncryptRequest {
 
         let [old_oaep, new_oaep] = oaep;
         let options = EncryptOptions { version: self.new_version, oaep: new_oaep };
-        let source = (&self.ciphertext[..], self.version);
-        let contexts = (&self.context, new_context);
-        key_cache::re_encrypt(access.key_access()?, from, to, source, contexts, old_oaep, options)
+        let source = key_cache::ReEncryptSource {
+            ciphertext: &self.ciphertext,
+            version: self.version,
+            context: &self.context,
+            oaep: old_oaep,
+        };
+        key_cache::re_encrypt(access.key_access()?, from, to, source, new_context, options)
     }
 }
 

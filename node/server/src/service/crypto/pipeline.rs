@@ -290,6 +290,7 @@ fn execute_item(
             return Err(error.clone());
         }
     };
+
     ctx.bind_output_to_read_view(read_view, output.used_versions());
     Ok((output, read_view.revision()))
 }

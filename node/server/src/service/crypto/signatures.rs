@@ -50,8 +50,8 @@ impl KeyOperation for SignVersionRequest {
     }
     fn execute(&self, access: &CallerAccess<'_>) -> Result<VersionedSignature, Error> {
         let permit = access.authorize(self.sign.name.clone())?;
-        let input = (&self.sign.input, self.sign.scheme);
-        key_cache::sign_without_hsm(access.key_access()?, permit, input, self.version, self.format)
+        let SignRequest { input, scheme, .. } = &self.sign;
+        key_cache::sign_without_hsm(access.key_access()?, permit, input, *scheme, self.version, self.format)
     }
 }
 
@@ -72,7 +72,7 @@ impl Service {
         ctx.set_audited_key(&req.name);
         let signing = self.run_signing(ctx, req.read, SignatureEncoding::Der, move |access| {
             let permit = access.authorize(req.name.clone())?;
-            key_cache::sign_with_primary_version(access.key_access()?, permit, (&req.input, req.scheme))
+            key_cache::sign_with_primary_version(access.key_access()?, permit, &req.input, req.scheme)
         });
         signing.await
     }
@@ -87,7 +87,7 @@ impl Service {
 
         let signing = self.run_signing(ctx, sign.read, format, move |access| {
             let permit = access.authorize(sign.name.clone())?;
-            key_cache::sign_with_chosen_version(access.key_access()?, permit, (&sign.input, sign.scheme), version)
+            key_cache::sign_with_chosen_version(access.key_access()?, permit, &sign.input, sign.scheme, version)
         });
         signing.await
     }
@@ -135,7 +135,7 @@ impl Service {
         let names_version = signed.version != 0;
         let verified = self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
-            key_cache::verify(access.key_access()?, permit, (&req.input, req.scheme), &signed)
+            key_cache::verify(access.key_access()?, permit, &req.input, req.scheme, &signed)
         });
 
         match verified.await {

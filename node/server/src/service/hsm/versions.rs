@@ -87,6 +87,7 @@ enum ObjectUsage {
 impl Drop for NewObject<'_> {
     fn drop(&mut self) {
         let label = hsm_label(&self.id);
+
         match self.usage {
             ObjectUsage::Used => {}
             ObjectUsage::InDoubt => {

@@ -141,14 +141,18 @@ impl RequestContext {
     /// Shares one write to the file with other requests: a write costs as much as an encryption.
     async fn write_audit_records(&self, outcome: OutcomeCode) -> Result<(), AuditLogFailed> {
         let proposed = self.state.lock().proposed;
-        if let (Some((txn, _)), OutcomeCode::Unavailable(UnavailableKind::Unknown)) = (proposed, outcome) {
+        if let Some((txn, _)) = proposed
+            && outcome == OutcomeCode::Unavailable(UnavailableKind::Unknown)
+        {
             self.follow_in_doubt_txn(txn);
         }
 
         self.service.audit_log.write_rate_limited(self.build_audit_records(outcome), self.service.boottime()).await?;
 
         // An intent that is not resolved stays in the ledger, and is checked after the node's next start.
-        if let (Some((txn, _)), OutcomeCode::Ok) = (proposed, outcome) {
+        if let Some((txn, _)) = proposed
+            && outcome == OutcomeCode::Ok
+        {
             self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
         }
 
