@@ -220,7 +220,8 @@ impl NodeFiles {
     pub fn load_chain(&self) -> Result<Option<NewerChain>, StartFailed> {
         let genesis = self.pinned_genesis();
         let bytes = self.disk.read(Space::Node, CHAIN_KEY).map_err(StartFailed::Disk)?;
-        let (Some(genesis), Some(bytes)) = (genesis, bytes) else { return Ok(None) };
+        let Some(genesis) = genesis else { return Ok(None) };
+        let Some(bytes) = bytes else { return Ok(None) };
 
         let damaged = |why: &dyn std::fmt::Display| {
             StartFailed::Damaged(format!("the config chain that this node joined with is not valid: {why}"))

@@ -373,9 +373,8 @@ impl EntryApplier<'_> {
     /// True if Raft's membership, as of the previous entry, matches the voters of the next member list, or those that it names as the voters before.
     /// So Raft never needs a membership that the newest member list does not name.
     fn voters_fit_next_member_list(&self, txn: &Txn) -> bool {
-        let (Some(old), Some(chain)) = (self.machine.chain.member_list(), self.machine.chain.with_txn(txn)) else {
-            return true;
-        };
+        let Some(old) = self.machine.chain.member_list() else { return true };
+        let Some(chain) = self.machine.chain.with_txn(txn) else { return true };
         let Some(new) = chain.member_list().filter(|new| new.epoch != old.epoch) else { return true };
 
         self.machine.voter_sets.iter().all(|voters| new.is_current_or_previous_voter_set(voters))

@@ -213,7 +213,9 @@ struct StateLoader {
 
 /// Takes pages until none is left. Returns the slots and the hashes of their records.
 fn index_and_hash_records(pages: &Mutex<Pages<'_>>) -> Result<(NewSlots, StateHashes), LoadFailed> {
-    let (mut slots, mut hashes) = (NewSlots::default(), StateHashes::default());
+    let mut slots = NewSlots::default();
+    let mut hashes = StateHashes::default();
+
     loop {
         let Some(page) = pages.lock().next() else { return Ok((slots, hashes)) };
 
