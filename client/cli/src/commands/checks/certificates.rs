@@ -50,8 +50,8 @@ pub async fn check_certificates(
             result.findings.extend(people.into_iter().chain(recent));
         }
         Err(failure) => {
-            (result.all_clear, result.unchecked) =
-                ("No certificate of a node is due for renewal.".into(), Some(failure.message));
+            result.all_clear = "No certificate of a node is due for renewal.".into();
+            result.unchecked = Some(failure.message);
         }
     }
 
@@ -116,9 +116,11 @@ async fn find_expiring_callers(
             }
 
             let (first, last) = expiries.entry(record.caller).or_insert((time, time));
-            (*first, *last) = (time.min(*first), time.max(*last));
+            *first = time.min(*first);
+            *last = time.max(*last);
         }
     };
+
     let mut findings = Vec::new();
     let query = LogQuery::from(search).merged_within(WHOLE_PERIOD);
     if scan(client, query.clone(), CALLERS_TIME_MAX, &mut add_record).await?.is_none() {

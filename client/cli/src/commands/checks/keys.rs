@@ -32,9 +32,10 @@ pub async fn check_keys(
     let started = Instant::now();
     let mut scan = KeyScan::default();
     let read = async {
-        let tenants = match rights.may_read_cluster() {
-            true => list_all_tenants(client).await?,
-            false => Vec::from_iter(rights.administered_tenants()),
+        let tenants = if rights.may_read_cluster() {
+            list_all_tenants(client).await?
+        } else {
+            Vec::from_iter(rights.administered_tenants())
         };
         let cluster_rules = fetch_cluster_rules(client).await?;
         for tenant in tenants {

@@ -43,12 +43,11 @@ fn list_rule_rows(facts: &ClusterFacts, tenant: Option<&TenantInventory>) -> Vec
 fn policy_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let mut rows = list_rule_rows(facts, None);
 
-    let mut finding = match rows.is_empty() {
-        true => "The cluster has no rules for the periods or kinds of its keys.".to_owned(),
-        false => {
-            let rules = Vec::from_iter(rows.iter().map(|row| format!("{}: {}", row[1], row[2])));
-            format!("The nodes enforce these rules in every tenant. {}.", rules.join("; "))
-        }
+    let mut finding = if rows.is_empty() {
+        "The cluster has no rules for the periods or kinds of its keys.".to_owned()
+    } else {
+        let rules = Vec::from_iter(rows.iter().map(|row| format!("{}: {}", row[1], row[2])));
+        format!("The nodes enforce these rules in every tenant. {}.", rules.join("; "))
     };
 
     if facts.key_policy.rotate_after_backup {
