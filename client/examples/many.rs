@@ -22,7 +22,10 @@ const IN_FLIGHT_MAX: usize = 64;
 async fn main() -> Result<(), Box<dyn Error>> {
     let key = env::args().nth(1).ok_or("usage: many KEY-NAME")?;
     let client = shared::client_from_env()?;
-    let (started, mut in_flight, mut bytes) = (Instant::now(), VecDeque::new(), 0);
+
+    let started = Instant::now();
+    let mut in_flight = VecDeque::new();
+    let mut bytes = 0;
     for number in 0..MESSAGES {
         if in_flight.len() == IN_FLIGHT_MAX {
             bytes += await_oldest(&mut in_flight).await?;
@@ -32,6 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     while !in_flight.is_empty() {
         bytes += await_oldest(&mut in_flight).await?;
     }
+
     println!("{MESSAGES} messages, {bytes} bytes of ciphertext, in {:?}", started.elapsed());
     Ok(())
 }
@@ -40,7 +44,9 @@ type EncryptTask = JoinHandle<Result<usize, claviger_client::Error>>;
 
 fn spawn_encrypt(client: &Client, key: &str, number: usize) -> EncryptTask {
     // A clone shares connections, streams and the newest revision.
-    let (client, key) = (client.clone(), key.to_owned());
+    let client = client.clone();
+    let key = key.to_owned();
+
     tokio::spawn(async move {
         let sealed = client.encrypt(&key, format!("message {number}").into_bytes(), &[]).await?;
         Ok(sealed.ciphertext.len())

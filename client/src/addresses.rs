@@ -30,7 +30,7 @@ impl FailedAddresses {
     }
 }
 
-/// Returns the first connection that succeeds. If none does, a failed handshake says more than an address that is unreachable.
+/// Returns the first connection that succeeds. If none does, it reports a failed handshake rather than an unreachable address.
 pub(crate) async fn connect_to_any<T, Fut>(
     addresses: &[SocketAddr],
     connect: impl Fn(SocketAddr) -> Fut,
@@ -38,8 +38,10 @@ pub(crate) async fn connect_to_any<T, Fut>(
 where
     Fut: Future<Output = Result<T, ConnectFailed>>,
 {
-    let (mut waiting, mut attempts) = (addresses.iter().copied(), FuturesUnordered::new());
+    let mut waiting = addresses.iter().copied();
+    let mut attempts = FuturesUnordered::new();
     let mut failure = ConnectFailed::Unreachable("the name has no address".into());
+
     loop {
         attempts.extend(waiting.next().map(&connect));
         match timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {

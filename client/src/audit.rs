@@ -92,15 +92,18 @@ impl Client {
                 request.metadata_mut().insert(REPEATS_HEADER, 1_u32.into());
             }
             let mut answers = AuditClient::new(channel).tail_audit(allow_merging(request, period)).await?.into_inner();
-            let (mut full, mut repeats, mut searched) = (Vec::new(), Vec::new(), None);
+
+            let mut page = SearchPage::default();
             while let Some(answer) = answers.message().await? {
-                full.extend(answer.page);
-                repeats.extend(answer.repeats);
-                searched = answer.searched.or(searched);
+                page.full.extend(answer.page);
+                page.repeats.extend(answer.repeats);
+                page.searched = answer.searched.or(page.searched);
             }
-            Ok(Response::new((full, repeats, searched)))
+            Ok(Response::new(page))
         };
-        let (full, repeats, searched) = self.call_with_failover(rpc::TailAudit::RETRY, request, send).await?;
+
+        let SearchPage { full, repeats, searched } =
+            self.call_with_failover(rpc::TailAudit::RETRY, request, send).await?;
         Ok((AuditMatches::with_repeats(full, repeats)?, searched))
     }
 
@@ -119,10 +122,8 @@ impl Client {
         period: Option<Duration>,
     ) -> Result<AuditFeed, Error> {
         let send = |channel: Channel, request: tonic::Request<v1::ReadAuditRequest>| async move {
-            Ok(AuditClient::new(channel)
-                .read_audit(allow_merging(remove_deadline(request), period))
-                .await?
-                .map(AuditFeed))
+            let request = allow_merging(remove_deadline(request), period);
+            Ok(AuditClient::new(channel).read_audit(request).await?.map(AuditFeed))
         };
         self.call_with_failover(rpc::ReadAudit::RETRY, request, send).await
     }
@@ -131,6 +132,14 @@ impl Client {
     pub async fn audit_head(&self) -> Result<v1::GetAuditHeadResponse, Error> {
         self.call(rpc::GetAuditHead, v1::GetAuditHeadRequest {}).await
     }
+}
+
+/// The answers to one call of a search.
+#[derive(Default)]
+struct SearchPage {
+    full: Vec<v1::AuditPage>,
+    repeats: Vec<v1::AuditRepeats>,
+    searched: Option<v1::AuditSearched>,
 }
 
 fn allow_merging<T>(mut request: tonic::Request<T>, period: Option<Duration>) -> tonic::Request<T> {

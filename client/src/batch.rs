@@ -23,9 +23,11 @@ impl Client {
     /// Encrypts each item.
     pub async fn encrypt_batch(&self, requests: Vec<v1::EncryptRequest>) -> Result<Each<v1::EncryptResponse>, Error> {
         use batch_encrypt_result::Outcome;
+
         let item_count = requests.len();
         let request = v1::BatchEncryptRequest { requests, ..Default::default() };
         let batch_response = self.call(rpc::BatchEncrypt, request).await?;
+
         let to_item_result =
             |result: v1::BatchEncryptResult| match result.outcome.ok_or_else(unreadable_response_error)? {
                 Outcome::Response(response) => Ok(response),
@@ -37,9 +39,11 @@ impl Client {
     /// Decrypts each item.
     pub async fn decrypt_batch(&self, requests: Vec<v1::DecryptRequest>) -> Result<Each<v1::DecryptResponse>, Error> {
         use batch_decrypt_result::Outcome;
+
         let item_count = requests.len();
         let request = v1::BatchDecryptRequest { requests, ..Default::default() };
         let batch_response = self.call(rpc::BatchDecrypt, request).await?;
+
         let to_item_result =
             |result: v1::BatchDecryptResult| match result.outcome.ok_or_else(unreadable_response_error)? {
                 Outcome::Response(response) => Ok(response),
@@ -54,9 +58,11 @@ impl Client {
         requests: Vec<v1::ReEncryptRequest>,
     ) -> Result<Each<v1::ReEncryptResponse>, Error> {
         use batch_re_encrypt_result::Outcome;
+
         let item_count = requests.len();
         let request = v1::BatchReEncryptRequest { requests, ..Default::default() };
         let batch_response = self.call(rpc::BatchReEncrypt, request).await?;
+
         let to_item_result =
             |result: v1::BatchReEncryptResult| match result.outcome.ok_or_else(unreadable_response_error)? {
                 Outcome::Response(response) => Ok(response),
@@ -72,6 +78,7 @@ impl Client {
     /// HSM. Needs feature level 10.
     pub async fn sign_batch(&self, requests: Vec<v1::SignVersionRequest>) -> Result<Each<v1::SignResponse>, Error> {
         use batch_sign_result::Outcome;
+
         let to_item_result = |result: v1::BatchSignResult| match result.outcome.ok_or_else(unreadable_response_error)? {
             Outcome::Response(response) => Ok(response),
             Outcome::Error(error) => Err(Error::from_item_error(&error)),
@@ -91,6 +98,7 @@ impl Client {
 fn split_into_batches(requests: Vec<v1::SignVersionRequest>) -> Vec<Vec<v1::SignVersionRequest>> {
     let mut batches: Vec<Vec<v1::SignVersionRequest>> = Vec::new();
     let mut batch_bytes = 0;
+
     for request in requests {
         let item_bytes = request.encoded_len();
         match batches.last_mut() {
@@ -104,6 +112,7 @@ fn split_into_batches(requests: Vec<v1::SignVersionRequest>) -> Vec<Vec<v1::Sign
             }
         }
     }
+
     batches
 }
 

@@ -113,6 +113,7 @@ impl Client {
         let nodes: Vec<NodeChannel> = endpoints.as_slice().iter().cloned().map(NodeChannel::new).collect();
         let near = endpoints.near().len();
         let random_offset = usize::from(random_bytes::<1>()[0]);
+
         let shared = ClientState {
             endpoints,
             nodes,
@@ -260,9 +261,11 @@ impl Client {
         retry_policy: RetryPolicy,
         send: &SendAttempt<'_>,
     ) -> Result<AnyAnswer, Error> {
-        let choices = self.node_order();
-        let first = choices[0];
-        match self.race_attempts(RetryState::new(choices, deadline, retry_policy), retry_policy, send).await {
+        let node_order = self.node_order();
+        let first = node_order[0];
+        let retry = RetryState::new(node_order, deadline, retry_policy);
+
+        match self.race_attempts(retry, retry_policy, send).await {
             Ok((index, answer)) => {
                 self.record_preferred_node(first, index);
                 if answer.is_cut_off {
@@ -307,10 +310,13 @@ impl Client {
         limit: Duration,
         send: &SendAttempt<'_>,
     ) -> Result<AnyAnswer, AttemptFailure> {
-        let (node, sent) = (self.node_channel(index), Instant::now());
+        let node = self.node_channel(index);
+        let sent = Instant::now();
+
         let mut request = Request::new(());
         let node_limit = self.signing_ends_at.map_or(limit, |end| limit.max(end.saturating_duration_since(sent)));
         request.set_timeout(node_limit + Duration::from_millis(GRACE_MS));
+
         let token = self.current_token();
         if let Some(token) = &token {
             token.add_to(&mut request);
@@ -342,21 +348,23 @@ impl Client {
                 return Ok(answer);
             }
             Some(Err(status)) => match self.shared.token_file.as_ref().zip(token) {
-                Some((file, sent)) => {
+                Some((file, sent_token)) => {
                     // A node closes the connection after a refused token.
                     if status.code() == Code::Unauthenticated {
                         node.forget_connection(connection);
                     }
-                    classify_failure_with_token(&status, file, &sent)
+                    classify_failure_with_token(&status, file, &sent_token)
                 }
                 None => AttemptFailure::from_status(&status),
             },
             None => AttemptFailure::timed_out(),
         };
+
         if !outcome.is_connection_broken() {
             return Err(outcome);
         }
         node.forget_connection(connection);
+
         // A node that refuses our certificate has done nothing. Another node may accept it.
         let refused = connection.alert.get().and_then(|alert| {
             self.shared.tls.current().own.as_ref()?.denied_error_for_tls_alert(&node.endpoint, *alert)
@@ -371,7 +379,9 @@ impl Client {
         limit: Duration,
         retry_policy: RetryPolicy,
     ) -> Result<OpenChannel, AttemptFailure> {
-        let (node, limit) = (self.node_channel(index), limit.min(self.shared.connect_timeout));
+        let node = self.node_channel(index);
+        let limit = limit.min(self.shared.connect_timeout);
+
         let opened = match retry_policy {
             RetryPolicy::Always | RetryPolicy::Sequential => {
                 node.get_or_connect(&self.shared.tls, self.shared.connect_timeout, limit).await
@@ -404,7 +414,7 @@ impl Client {
         }
     }
 
-    /// For an answer of a cut-off node. A current node is better, even a far one.
+    /// Call this after a cut-off node has answered. A current node is better, even a far one.
     pub(crate) fn look_for_current_node(&self) {
         if self.only.is_none() {
             self.prefer_node_that_serves(0..self.shared.nodes.len());
@@ -418,6 +428,7 @@ impl Client {
             return;
         }
         *last_probe = Some(Instant::now());
+
         let near_node_serves = Arc::new(AtomicBool::new(false));
 
         for index in indexes {
@@ -436,14 +447,18 @@ impl Client {
         }
     }
 
-    /// A token may not ask for the cluster's status, and the health of a node before 0.3.0 ignores the quorum.
+    /// A caller with a token uses the health check, because it may not ask for the cluster's status. Other callers use
+    /// the status, because the health check of a node before 0.3.0 ignores the quorum.
     async fn ask_once_if_serving(&self, index: usize) -> bool {
-        let (limit, policy) = (self.deadline(), RetryPolicy::Always);
+        let limit = self.deadline();
+        let policy = RetryPolicy::Always;
+
         if self.shared.token_file.is_some() {
             let send = crate::cluster::check_health_with_current_data;
             let request = HealthCheckRequest { service: crypto_server::SERVICE_NAME.into() };
             return self.connect_and_send_once(index, limit, policy, &request, &send).await.unwrap_or(false);
         }
+
         let send = |channel, request| async move { ClusterClient::new(channel).get_cluster_status(request).await };
         let status = self.connect_and_send_once(index, limit, policy, &GetClusterStatusRequest {}, &send).await;
         status.is_ok_and(|status| is_node_serving(&status))
@@ -459,8 +474,10 @@ impl Client {
     /// After a call without any answer, the next one begins with the other region, which this call may have had no time
     /// to ask. Does nothing if another call has changed the region already.
     fn prefer_other_region(&self, first: usize) {
-        let (others, now) = (self.other_region_nodes(first), self.shared.preferred.load(Ordering::Relaxed));
-        if self.only.is_none() && !others.is_empty() && !others.contains(&now) {
+        let others = self.other_region_nodes(first);
+        let preferred = self.preferred_node();
+
+        if self.only.is_none() && !others.is_empty() && !others.contains(&preferred) {
             self.shared.preferred.store(others.start + self.shared.random_offset % others.len(), Ordering::Relaxed);
         }
     }
@@ -504,11 +521,16 @@ impl Client {
         if let Some(index) = self.only {
             return vec![index];
         }
-        let first = self.shared.preferred.load(Ordering::Relaxed);
-        let (ours, others) = (self.region_nodes(first), self.other_region_nodes(first));
-        let next = others.start + self.shared.random_offset % others.len().max(1);
-        let others = (next..others.end).chain(others.start..next);
-        (first..ours.end).chain(ours.start..first).chain(others).collect()
+
+        let first = self.preferred_node();
+        let ours = self.region_nodes(first);
+        let ours_in_order = (first..ours.end).chain(ours.start..first);
+
+        let others = self.other_region_nodes(first);
+        let first_other = others.start + self.shared.random_offset % others.len().max(1);
+        let others_in_order = (first_other..others.end).chain(others.start..first_other);
+
+        ours_in_order.chain(others_in_order).collect()
     }
 
     /// Read options that require at least the newest revision that this client has seen.
@@ -542,6 +564,7 @@ fn is_node_serving(status: &GetClusterStatusResponse) -> bool {
     if let Some(serving) = status.nodes.iter().find(|node| node.node == status.node).and_then(|node| node.serving) {
         return serving;
     }
+
     let is_open = status.nodes.iter().any(|node| node.node == status.node && node.state() == SealState::Open);
     let voters = || status.nodes.iter().filter(|node| node.votes);
     let unreachable = voters().filter(|node| !node.reachable).count();

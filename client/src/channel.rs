@@ -66,14 +66,19 @@ pub(crate) struct NodeChannel {
     newest: Mutex<Option<watch::Receiver<Option<DialResult>>>>,
     /// Since when all attempts to connect have got no reply. None while there is a connection.
     dialling_since: Arc<Mutex<Option<Instant>>>,
-    /// When the node last answered a call, and how long that call took.
-    last_answer: Mutex<Option<(Instant, Duration)>>,
+    last_answer: Mutex<Option<LastAnswer>>,
     failed_addresses: Mutex<FailedAddresses>,
     /// When new connections last led only to nodes that had refused.
     last_futile_search: Mutex<Option<Instant>>,
 }
 
 type DialResult = Result<OpenChannel, ConnectFailed>;
+
+#[derive(Clone, Copy)]
+struct LastAnswer {
+    at: Instant,
+    latency: Duration,
+}
 
 /// A connection. Its number shows whether it is still the current one.
 #[derive(Clone)]
@@ -105,15 +110,16 @@ impl NodeChannel {
     /// Records that a request, which left at `sent`, was answered just now.
     pub(crate) fn record_answer_latency(&self, sent: Instant) {
         let now = Instant::now();
-        *lock(&self.last_answer) = Some((now, now - sent));
+        *lock(&self.last_answer) = Some(LastAnswer { at: now, latency: now - sent });
     }
 
     /// The time at which the node counts as silent for a request that was sent at `sent`, unless it answers some call
     /// first.
     pub(crate) fn counts_as_silent_at(&self, sent: Instant) -> Instant {
-        let recent = lock(&self.last_answer).filter(|(answered, _)| sent.duration_since(*answered) < LATENCY_KEPT);
-        let (answered, took) = recent.unwrap_or((sent, Duration::ZERO));
-        sent.max(answered) + (2 * took).clamp(SILENCE_MIN, SILENCE_MAX)
+        let recent = lock(&self.last_answer).filter(|answer| sent.duration_since(answer.at) < LATENCY_KEPT);
+        let answer = recent.unwrap_or(LastAnswer { at: sent, latency: Duration::ZERO });
+
+        sent.max(answer.at) + (2 * answer.latency).clamp(SILENCE_MIN, SILENCE_MAX)
     }
 
     pub(crate) fn dialling_since(&self) -> Option<Instant> {
@@ -131,7 +137,10 @@ impl NodeChannel {
             let (joined, dialled) = self.join_or_start_dial(tls, connect);
             match wait_for_dial(dialled).await {
                 // Another call may have started this attempt long ago, so a failure is worth one new attempt.
-                Err(_) if joined => wait_for_dial(self.join_or_start_dial(tls, connect).1).await,
+                Err(_) if joined => {
+                    let (_, redialled) = self.join_or_start_dial(tls, connect);
+                    wait_for_dial(redialled).await
+                }
                 result => result,
             }
         };
@@ -176,10 +185,14 @@ impl NodeChannel {
         if let Some(dialled) = newest.as_ref().filter(|dialled| !has_dial_failed(dialled)) {
             return (true, dialled.clone());
         }
+
         let (sender, receiver) = watch::channel(None);
-        let (endpoint, failed, tls) = (self.endpoint.clone(), lock(&self.failed_addresses).clone(), tls.clone());
+        let endpoint = self.endpoint.clone();
+        let failed = lock(&self.failed_addresses).clone();
+        let tls = tls.clone();
         let dialling_since = self.dialling_since.clone();
         lock(&dialling_since).get_or_insert_with(Instant::now);
+
         tokio::spawn(async move {
             let result = timeout(connect, dial(&endpoint, failed, tls)).await.unwrap_or(Err(ConnectFailed::Late));
             if !matches!(result, Err(ConnectFailed::Late)) {
@@ -187,6 +200,7 @@ impl NodeChannel {
             }
             sender.send_replace(Some(result));
         });
+
         *newest = Some(receiver.clone());
         (false, receiver)
     }
@@ -222,16 +236,19 @@ async fn dial(endpoint: &Endpoint, failed: FailedAddresses, tls: Arc<ReloadingCr
     let resolved = lookup_host(endpoint.authority()).await.map_err(|e| ConnectFailed::Unreachable(e.to_string()))?;
     let mut addresses: Vec<SocketAddr> = resolved.collect();
     failed.sort(&mut addresses);
+
     let (address, stream) =
         connect_to_any(&addresses, |address| connect_tcp_and_tls(endpoint, address, tls.clone())).await?;
     let has_other_addresses = addresses.iter().any(|other| *other != address && other.is_ipv4() == address.is_ipv4());
-    let node_certificate =
-        stream.get_ref().1.peer_certificates().and_then(|chain| Some(Arc::from(&chain.first()?[..])));
+    let (_, session) = stream.get_ref();
+    let node_certificate = session.peer_certificates().and_then(|chain| Some(Arc::from(&chain.first()?[..])));
+
     let (stream, alert) = AlertRecordingStream::new(stream);
     let slot = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
     let connector = service_fn(move |_| future::ready(take_stream(&slot)));
     let channel = tonic_endpoint(endpoint)?.connect_with_connector(connector).await;
     let channel = channel.map_err(|_| ConnectFailed::Handshake("the node does not speak HTTP/2".into()))?;
+
     Ok(OpenChannel {
         number: next_channel_number(),
         opened: Instant::now(),
@@ -255,20 +272,18 @@ async fn connect_tcp_and_tls(
 ) -> Result<(SocketAddr, TlsStream<Socket>), ConnectFailed> {
     let unreachable = |e: io::Error| ConnectFailed::Unreachable(e.to_string());
     let recorder = CertificateRequestRecorder::attach(&mut tls);
-    let (connector, mut dropped) = (TlsConnector::from(tls), 0);
+    let connector = TlsConnector::from(tls);
+    let mut dropped = 0;
+
     let stream = loop {
         let tcp = TcpStream::connect(address).await.map_err(unreachable)?;
         tcp.set_nodelay(true).map_err(unreachable)?;
         match connector.connect(server_name(endpoint.authority()), Socket::new(tcp)).await {
-            Err(e)
-                if matches!(e.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
-                    && dropped < DROPPED_HANDSHAKES_MAX =>
-            {
-                dropped += 1
-            }
+            Err(e) if is_dropped_handshake(&e) && dropped < DROPPED_HANDSHAKES_MAX => dropped += 1,
             result => break result.map_err(|e| ConnectFailed::Handshake(describe_tls_error(&e)))?,
         }
     };
+
     if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
         return Err(ConnectFailed::Handshake("the other side does not speak HTTP/2".into()));
     }
@@ -276,18 +291,24 @@ async fn connect_tcp_and_tls(
         let reason = "this port requires a certificate; tokens work only at the port in `[tokens] grpc`";
         return Err(ConnectFailed::Handshake(reason.into()));
     }
+
     Ok((address, stream))
+}
+
+fn is_dropped_handshake(error: &io::Error) -> bool {
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
 /// The error of rustls, in words for operators.
 fn describe_tls_error(failure: &io::Error) -> String {
     let cause = failure.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(error)) = cause else { return failure.to_string() };
+
     match error {
         rustls::CertificateError::Other(refusal) => refusal.0.to_string(),
         rustls::CertificateError::UnknownIssuer
         | rustls::CertificateError::BadSignature
-        // If an authority of the same name has a key of another kind.
+        // The configured CA has the same name, but a key of another kind.
         | rustls::CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "its certificate is not from the configured CA".into()
         }
@@ -310,6 +331,7 @@ fn tonic_endpoint(endpoint: &Endpoint) -> Result<tonic::transport::Endpoint, Con
     // `http` only for tonic, which would otherwise add its own TLS to ours.
     let target = tonic::transport::Endpoint::from_shared(format!("http://{}", endpoint.authority()));
     let target = target.map_err(|_| ConnectFailed::Unreachable("the address is not a valid host and port".into()))?;
+
     Ok(target
         .origin(origin)
         .http2_keep_alive_interval(Duration::from_millis(KEEP_ALIVE_MS))

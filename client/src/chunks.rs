@@ -40,6 +40,7 @@ impl ChunkCipher {
         if header.len() != STREAM_HEADER_BYTES || !is_known_format(header) {
             return None;
         }
+
         Some(ChunkCipher {
             key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).ok()?),
             nonce_prefix: header.get(NONCE_PREFIX)?.try_into().ok()?,
@@ -57,6 +58,7 @@ impl ChunkCipher {
         mut to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
         to.write_all(header).await.map_err(StreamError::Write)?;
+
         let seal = |chunk: &mut [u8], last: bool, out: &mut Vec<u8>| {
             let (nonce, aad) = self.next_nonce_and_aad(last).ok_or(ChunkError)?;
             let tag = self.key.seal_in_place_separate_tag(nonce, aad, chunk).map_err(|_| ChunkError)?;
@@ -64,6 +66,7 @@ impl ChunkCipher {
             out.extend_from_slice(tag.as_ref());
             Ok(())
         };
+
         let written_bytes = transform_chunks(CHUNK_BYTES, seal, from, to).await?;
         Ok(StreamDone { version, written_bytes: written_bytes + header.len() as u64 })
     }
@@ -84,18 +87,21 @@ impl ChunkCipher {
             out.extend_from_slice(self.key.open_in_place(nonce, aad, chunk).map_err(|_| ChunkError)?);
             Ok(())
         };
+
         let written_bytes = transform_chunks(CHUNK_BYTES + TAG_BYTES, open, from, to).await?;
         Ok(StreamDone { version, written_bytes })
     }
 
-    /// The nonce of the next chunk: prefix 7, u32 number, u8 last.
+    /// The nonce of the next chunk is the 7-byte prefix, the chunk's number as a u32, and one byte that marks the last chunk.
     fn next_nonce_and_aad(&mut self, last: bool) -> Option<(Nonce, Aad<[u8; 32]>)> {
         let number = self.number?;
         self.number = number.checked_add(1);
+
         let mut nonce = [0; 12];
         nonce[..7].copy_from_slice(&self.nonce_prefix);
         nonce[7..11].copy_from_slice(&number.to_be_bytes());
         nonce[11] = u8::from(last);
+
         Some((Nonce::assume_unique_for_key(nonce), Aad::from(self.associated_data)))
     }
 }
@@ -107,35 +113,41 @@ async fn transform_chunks(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
 ) -> Result<u64, StreamError> {
-    let whole = chunk_bytes * CHUNKS_AT_ONCE;
+    let block_bytes = chunk_bytes * CHUNKS_AT_ONCE;
     // Neither buffer ever grows: a move would leave a copy of the plaintext behind.
-    let mut input = Zeroizing::new(Vec::with_capacity(whole + 1));
+    let mut input = Zeroizing::new(Vec::with_capacity(block_bytes + 1));
     let mut output = Zeroizing::new(Vec::with_capacity((CHUNK_BYTES + TAG_BYTES) * CHUNKS_AT_ONCE));
     let mut written_bytes = 0;
+
     loop {
-        // One byte more than is processed now shows whether the last chunk is among them.
-        fill_buffer(&mut from, &mut input, whole + 1).await.map_err(StreamError::Read)?;
-        let ends = input.len() <= whole;
-        let now = input.len().min(whole);
+        // Read one extra byte, to learn whether this block holds the last chunk.
+        fill_buffer(&mut from, &mut input, block_bytes + 1).await.map_err(StreamError::Read)?;
+        let is_last_block = input.len() <= block_bytes;
+        let block_end = input.len().min(block_bytes);
+
         output.clear();
         let mut at = 0;
-        while at < now || (ends && now == 0) {
-            let end = now.min(at + chunk_bytes);
-            let last = ends && end == now;
-            transform(&mut input[at..end], last, &mut output)
+        // An empty stream has one empty chunk.
+        while at < block_end || (is_last_block && block_end == 0) {
+            let chunk_end = block_end.min(at + chunk_bytes);
+            let is_last_chunk = is_last_block && chunk_end == block_end;
+            transform(&mut input[at..chunk_end], is_last_chunk, &mut output)
                 .map_err(|ChunkError| undecryptable_error(written_bytes))?;
-            at = end;
-            if last {
+            at = chunk_end;
+            if is_last_chunk {
                 break;
             }
         }
+
         to.write_all(&output).await.map_err(StreamError::Write)?;
         written_bytes += output.len() as u64;
-        if ends {
+        if is_last_block {
             to.flush().await.map_err(StreamError::Write)?;
             return Ok(written_bytes);
         }
-        input.copy_within(now.., 0);
+
+        // The extra byte begins the next block.
+        input.copy_within(block_end.., 0);
         input.truncate(1);
     }
 }

@@ -28,13 +28,25 @@ impl FromStr for Endpoint {
     fn from_str(s: &str) -> Result<Self, ConfigError> {
         let authority = s.strip_prefix("https://").unwrap_or(s);
         let (host, port) = authority.rsplit_once(':').ok_or(ConfigError::BadAddress)?;
-        let bracketed = host.starts_with('[') && host.ends_with(']');
-        let plain = host.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'));
-        let host_good =
-            (plain && !host.is_empty()) || (bracketed && host[1..host.len() - 1].parse::<std::net::Ipv6Addr>().is_ok());
-        let port_good = port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|p| p != 0);
-        if host_good && port_good { Ok(Endpoint { authority: authority.into() }) } else { Err(ConfigError::BadAddress) }
+
+        if is_valid_host(host) && is_valid_port(port) {
+            Ok(Endpoint { authority: authority.into() })
+        } else {
+            Err(ConfigError::BadAddress)
+        }
     }
+}
+
+/// A DNS name, an IPv4 address, or an IPv6 address in brackets.
+fn is_valid_host(host: &str) -> bool {
+    match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && host.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_')),
+    }
+}
+
+fn is_valid_port(port: &str) -> bool {
+    port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|number| number != 0)
 }
 
 impl fmt::Display for Endpoint {
@@ -106,6 +118,7 @@ impl TryFrom<Vec<Endpoint>> for Endpoints {
                 unique.push(endpoint);
             }
         }
+
         match unique.len() {
             0 => Err(ConfigError::NoAddress),
             near @ 1..=ENDPOINTS_MAX => Ok(Endpoints { all: unique, near }),
@@ -145,7 +158,8 @@ pub struct Config {
 impl Config {
     /// With a deadline of 10 seconds, 2 seconds to connect, and any trust domain.
     pub fn new(endpoints: Endpoints, files: Files) -> Self {
-        let (deadline, connect) = (Duration::from_millis(CALL_MS), Duration::from_millis(CONNECT_MS));
+        let deadline = Duration::from_millis(CALL_MS);
+        let connect = Duration::from_millis(CONNECT_MS);
         Config { endpoints, files, deadline, connect, domain: None }
     }
 }
@@ -172,7 +186,8 @@ pub struct TokenConfig {
 impl TokenConfig {
     /// With the defaults of [`Config::new`].
     pub fn new(endpoints: Endpoints, ca: impl Into<PathBuf>, token_file: impl Into<PathBuf>) -> Self {
-        let (deadline, connect) = (Duration::from_millis(CALL_MS), Duration::from_millis(CONNECT_MS));
+        let deadline = Duration::from_millis(CALL_MS);
+        let connect = Duration::from_millis(CONNECT_MS);
         TokenConfig { endpoints, ca: ca.into(), token_file: token_file.into(), deadline, connect, domain: None }
     }
 }

@@ -49,6 +49,7 @@ impl Client {
     ) -> Result<R::Response, Error> {
         let rpc = R::PATH.trim_start_matches('/').to_owned();
         let (time_ms, signature) = self.sign_confirmation_statement(signer, rpc, request.encode_to_vec()).await?;
+
         let signed = |channel, mut request: Request<R::Request>| {
             request.metadata_mut().insert("claviger-signature-time", time_ms.into());
             request.metadata_mut().insert_bin("claviger-signature-bin", MetadataValue::from_bytes(&signature));
@@ -61,6 +62,7 @@ impl Client {
     async fn seal_status_of_open_node(&self) -> Result<v1::GetSealStatusResponse, Error> {
         let send = |channel, request| async move {
             let status = self.send_unary::<rpc::GetSealStatus>(channel, request).await?;
+
             if status.get_ref().state() == v1::SealState::Open {
                 Ok(status)
             } else {
@@ -87,8 +89,11 @@ impl Client {
             self.identity(),
             hex::encode(digest(&SHA256, &request).as_ref()),
         );
+
         let signed = tokio::task::spawn_blocking(move || signer(&Unconfirmed { rpc, request, statement })).await;
         let refused = |message| Error::Refused { code: Code::FailedPrecondition, reason: UNCONFIRMED.into(), message };
-        Ok((time_ms, signed.map_err(|ended| refused(ended.to_string()))?.map_err(refused)?))
+
+        let signature = signed.map_err(|ended| refused(ended.to_string()))?.map_err(refused)?;
+        Ok((time_ms, signature))
     }
 }

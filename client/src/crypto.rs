@@ -20,7 +20,8 @@ impl Client {
         plaintext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<v1::EncryptResponse, Error> {
-        let (plaintext, context) = (plaintext.into(), to_context_pairs(context));
+        let plaintext = plaintext.into();
+        let context = to_context_pairs(context);
         self.encrypt_with(v1::EncryptRequest { name: name.into(), plaintext, context, read: None }).await
     }
 
@@ -37,7 +38,8 @@ impl Client {
         ciphertext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<v1::DecryptResponse, Error> {
-        let (ciphertext, context) = (ciphertext.into(), to_context_pairs(context));
+        let ciphertext = ciphertext.into();
+        let context = to_context_pairs(context);
         self.decrypt_with(v1::DecryptRequest { name: name.into(), ciphertext, context, ..Default::default() }).await
     }
 
@@ -54,7 +56,8 @@ impl Client {
         ciphertext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<v1::ReEncryptResponse, Error> {
-        let (ciphertext, context) = (ciphertext.into(), to_context_pairs(context));
+        let ciphertext = ciphertext.into();
+        let context = to_context_pairs(context);
         let request = v1::ReEncryptRequest { name: name.into(), ciphertext, context, ..Default::default() };
         self.re_encrypt_with(request).await
     }

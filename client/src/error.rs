@@ -154,13 +154,15 @@ fn write_which_nodes_are_in_state(
 ) -> fmt::Result {
     let last: BTreeMap<String, &str> =
         tried.iter().map(|one| (one.endpoint.to_string(), one.outcome.as_str())).collect();
-    let (these, others): (Vec<_>, Vec<_>) = last.into_iter().partition(|(_, outcome)| *outcome == message);
-    let these: Vec<String> = these.into_iter().map(|(node, _)| node).collect();
-    match &these[..] {
+    let (in_state, others): (Vec<_>, Vec<_>) = last.into_iter().partition(|(_, outcome)| *outcome == message);
+    let in_state: Vec<String> = in_state.into_iter().map(|(node, _)| node).collect();
+
+    match &in_state[..] {
         [] => return write!(f, "unavailable: {message}"),
         [one] => write!(f, "the node at {one} is {state}")?,
         several => write!(f, "the nodes at {} are {state}", several.join(", "))?,
     }
+
     let others: Vec<String> = others.iter().map(|(node, outcome)| format!("{node} ({outcome})")).collect();
     if others.is_empty() { Ok(()) } else { write!(f, ", and no other could answer: {}", others.join(", ")) }
 }
@@ -229,8 +231,8 @@ pub(crate) enum AttemptFailure {
 }
 
 impl AttemptFailure {
-    /// Classifies a status. One that tonic made itself has a source, which means that the connection broke; one from
-    /// the server has none.
+    /// Classifies a status. If it has a source, tonic made it because the connection broke. A status from the server
+    /// has no source.
     pub(crate) fn from_status(status: &Status) -> AttemptFailure {
         let broken = std::error::Error::source(status).is_some();
         let info = error_details::decode_error_info(status);
@@ -261,6 +263,7 @@ impl AttemptFailure {
 
     fn from_code_and_reason(code: Code, reason: String, message: String, broken: bool) -> AttemptFailure {
         let retryable = |why, message| AttemptFailure::Retryable { why, message, sent: true, broken };
+
         match code {
             // Waiting does not repair an HSM, and each repeat may be a failed login at it.
             Code::Unavailable if !broken && reason == "hsm_away" => {

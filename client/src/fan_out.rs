@@ -1,7 +1,7 @@
 //! Asks every node at once, without waiting long for silent ones.
 
 use crate::call::Client;
-use crate::channel::ConnectFailed;
+use crate::channel::{ConnectFailed, NodeChannel};
 use crate::config::Endpoint;
 use crate::error::{Error, Tried, Why};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -25,22 +25,19 @@ impl Client {
     where
         Fut: Future<Output = Result<T, Error>>,
     {
-        let (mut pending, mut outcomes) = (FuturesUnordered::new(), Vec::new());
-        for (index, (_, node)) in self.node_indexes().zip(self.each()) {
-            let (position, answer) = (outcomes.len(), call(node));
+        let mut pending = FuturesUnordered::new();
+        let mut asked = Vec::new();
+        for (index, (_, client)) in self.node_indexes().zip(self.each()) {
+            let position = asked.len();
+            let answer = call(client);
             pending.push(async move { (position, answer.await) });
-            outcomes.push((self.node_channel(index), None));
+            asked.push(AskedNode { channel: self.node_channel(index), outcome: None });
         }
+
+        // Set by the first answer.
         let mut ends: Option<Instant> = None;
         while !pending.is_empty() {
-            let until = ends.and_then(|ends| {
-                let awaited = outcomes.iter().filter(|(_, outcome)| outcome.is_none());
-                awaited
-                    .map(|(connection, _)| {
-                        connection.dialling_since().map_or(ends, |since| ends.min(since + DIAL_WAIT))
-                    })
-                    .max()
-            });
+            let until = ends.and_then(|ends| asked.iter().filter_map(|node| node.awaited_until(ends)).max());
             let next = match until {
                 None => pending.next().await,
                 Some(until) if until <= Instant::now() => break,
@@ -48,22 +45,43 @@ impl Client {
                 Some(until) => timeout_at(until, pending.next()).await.ok().flatten(),
             };
             let Some((position, outcome)) = next else { continue };
+
             if outcome.is_ok() && ends.is_none() {
                 ends = Some(Instant::now() + others_wait.min(self.deadline()));
             }
-            outcomes[position].1 = Some(outcome);
+            asked[position].outcome = Some(outcome);
         }
-        let finished = outcomes.into_iter().map(|(connection, outcome)| {
-            let late = || {
-                let (why, message) = match connection.dialling_since() {
-                    Some(_) => (Why::Unreachable, ConnectFailed::Late.to_string()),
-                    None => (Why::Deadline, "the node did not answer in time".to_owned()),
-                };
-                let tried = vec![Tried { endpoint: connection.endpoint.clone(), outcome: message.clone() }];
-                Error::Unavailable { why, message, tried }
-            };
-            (connection.endpoint.clone(), outcome.unwrap_or_else(|| Err(late())))
-        });
-        finished.collect()
+
+        asked.into_iter().map(AskedNode::finish).collect()
     }
+}
+
+struct AskedNode<'a, T> {
+    channel: &'a NodeChannel,
+    outcome: Option<Result<T, Error>>,
+}
+
+impl<T> AskedNode<'_, T> {
+    /// None if the node's call has ended.
+    fn awaited_until(&self, ends: Instant) -> Option<Instant> {
+        if self.outcome.is_some() {
+            return None;
+        }
+        Some(self.channel.dialling_since().map_or(ends, |since| ends.min(since + DIAL_WAIT)))
+    }
+
+    fn finish(self) -> (Endpoint, Result<T, Error>) {
+        let AskedNode { channel, outcome } = self;
+        (channel.endpoint.clone(), outcome.unwrap_or_else(|| Err(late_error(channel))))
+    }
+}
+
+fn late_error(channel: &NodeChannel) -> Error {
+    let (why, message) = match channel.dialling_since() {
+        Some(_) => (Why::Unreachable, ConnectFailed::Late.to_string()),
+        None => (Why::Deadline, "the node did not answer in time".to_owned()),
+    };
+
+    let tried = vec![Tried { endpoint: channel.endpoint.clone(), outcome: message.clone() }];
+    Error::Unavailable { why, message, tried }
 }

@@ -22,40 +22,54 @@ const NEXT_DIAL_DELAY: Duration = Duration::from_millis(100);
 /// Least time from the start of a call until a far node gets a request that a near node still has.
 const FAR_HEDGE_DELAY: Duration = Duration::from_secs(1);
 
+/// A request in flight.
+struct SentRequest {
+    /// The index of its node.
+    index: usize,
+    at: Instant,
+}
+
 impl Client {
-    /// Returns the first answer, with the index of its node. Attempts that are still in flight then are cancelled.
+    /// Returns the first answer, with the index of its node, and cancels the other attempts.
     pub(crate) async fn race_attempts(
         &self,
         mut retry: RetryState,
         retry_policy: RetryPolicy,
         send: &SendAttempt<'_>,
     ) -> Result<(usize, AnyAnswer), Error> {
-        let (mut dials, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
-        // Connections that wait for their turn, and the node and time of each request in flight.
-        let (mut connected, mut sent) = (VecDeque::<(usize, OpenChannel)>::new(), Vec::<(usize, Instant)>::new());
+        let mut dials = FuturesUnordered::new();
+        let mut requests = FuturesUnordered::new();
+        // Connections that wait for their turn.
+        let mut connected = VecDeque::<(usize, OpenChannel)>::new();
+        let mut sent = Vec::<SentRequest>::new();
         let began = Instant::now();
         let mut next_dial = began;
+
         loop {
+            // Decide when another node may get the request.
             let now = Instant::now();
             let mut wake = match sent.last() {
                 None => Some(now),
                 Some(_) if retry_policy != RetryPolicy::Always => None,
-                Some(&(index, at)) => {
+                Some(&SentRequest { index, at }) => {
                     let silent = self.node_channel(index).counts_as_silent_at(at);
                     let goes_far = !self.is_far(index) && retry.peek_next_node().is_some_and(|next| self.is_far(next));
                     Some(if goes_far && connected.is_empty() { silent.max(began + FAR_HEDGE_DELAY) } else { silent })
                 }
             };
+
+            // If that time has come, send on a waiting connection, or dial the next node.
             if wake.is_some_and(|at| at <= now) {
                 if let Some((index, connection)) = connected.pop_front() {
                     let has_other_addresses = connection.has_other_addresses && !self.is_pinned_to_node();
                     let limit = retry.attempt_timeout(has_other_addresses);
-                    sent.push((index, now));
+                    sent.push(SentRequest { index, at: now });
                     requests.push(async move {
                         (index, self.send_to_endpoint(index, connection, limit, retry_policy, send).await)
                     });
                     continue;
                 }
+
                 wake = Some(next_dial);
                 if dials.is_empty() || next_dial <= now {
                     match retry.next_step() {
@@ -72,6 +86,7 @@ impl Client {
                     }
                 }
             }
+
             let (index, attempt) = tokio::select! {
                 biased;
                 Some((index, outcome)) = requests.next() => match outcome {
@@ -87,7 +102,8 @@ impl Client {
                 },
                 () = sleep_until_or_for_ever(wake) => continue,
             };
-            sent.retain(|(other, _)| *other != index);
+
+            sent.retain(|request| request.index != index);
             if attempt.is_connection_broken() {
                 self.prefer_next_node(index);
             }

@@ -26,14 +26,16 @@ pub(crate) async fn wait_for_end_of_attempt(
 ) {
     let mut health = HealthClient::new(connection.channel.clone());
     let mut denials = 0;
-    // Only this node may have lost its HSM. So it counts as silent for the last quarter, and another node is asked beside it.
+    // Perhaps only this node has lost its HSM. So it counts as silent for the last quarter, and another node is asked too.
     let patience_end = call_end - call_end.saturating_duration_since(Instant::now()) / 4;
 
     while denials < DENIALS_MAX && Instant::now() + ASK_EVERY < attempt_end {
         sleep(ASK_EVERY).await;
 
         let mut request = Request::new(HealthCheckRequest { service: WAITS_FOR_HSM.into() });
-        token.iter().for_each(|token| token.add_to(&mut request));
+        if let Some(token) = token {
+            token.add_to(&mut request);
+        }
         let asked_at = Instant::now();
 
         match timeout_at(attempt_end, health.check(request)).await {
@@ -46,5 +48,6 @@ pub(crate) async fn wait_for_end_of_attempt(
             _ => denials += 1,
         }
     }
+
     sleep_until(attempt_end).await;
 }

@@ -54,6 +54,7 @@ impl OwnCertificate {
             | AlertDescription::AccessDenied => format!("it answers {alert:?}"),
             _ => return None,
         };
+
         let message = format!("{node} does not accept your certificate {}: {reason}", self.file.display());
         Some(Error::Denied { message })
     }
@@ -63,18 +64,24 @@ impl OwnCertificate {
         let Some(IssuerAndValidity { from, until, .. }) = &self.info else {
             return "it has expired, or is not valid yet".into();
         };
+
         let now = SystemTime::now();
-        let what = match () {
-            () if now > *until => "it has expired",
-            () if now < *from => "it is not valid yet",
-            () => "it has expired, or is not valid yet, by that node's clock",
+        let what = if now > *until {
+            "it has expired"
+        } else if now < *from {
+            "it is not valid yet"
+        } else {
+            "it has expired, or is not valid yet, by that node's clock"
         };
-        let (from, until, now) = (format_rfc3339(from), format_rfc3339(until), format_rfc3339(&now));
+
+        let from = format_rfc3339(from);
+        let until = format_rfc3339(until);
+        let now = format_rfc3339(&now);
         format!("{what}; it is valid from {from} to {until}, and this machine's clock says {now}")
     }
 }
 
-/// Formats a time as RFC 3339 does.
+/// In whole seconds.
 fn format_rfc3339(time: &SystemTime) -> String {
     Timestamp { nanos: 0, ..Timestamp::from(*time) }.to_string()
 }

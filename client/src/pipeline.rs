@@ -58,16 +58,17 @@ pub enum PipelineDone {
 }
 
 /// Both ends of a new stream.
-pub(crate) struct PipelineHalves(
-    pub(crate) mpsc::Sender<v1::PipelineRequest>,
-    pub(crate) Streaming<v1::PipelineResponse>,
-);
+pub(crate) struct PipelineHalves {
+    pub(crate) frames: mpsc::Sender<v1::PipelineRequest>,
+    pub(crate) answers: Streaming<v1::PipelineResponse>,
+}
 
 impl Client {
     /// Opens a stream to a node that answers. The deadline applies only to opening it. A broken stream is not resumed:
     /// you can send the items without an answer again, on a new stream.
     pub async fn pipeline(&self) -> Result<Pipeline, Error> {
-        let PipelineHalves(frames, answers) = self.call_with_failover(rpc::Pipeline::RETRY, (), open_pipeline).await?;
+        let PipelineHalves { frames, answers } =
+            self.call_with_failover(rpc::Pipeline::RETRY, (), open_pipeline).await?;
         let asks = PipelineAsks { client: self.clone(), frames };
         Ok(Pipeline { asks, answers: PipelineAnswers { client: self.clone(), answers } })
     }
@@ -75,10 +76,11 @@ impl Client {
 
 /// Opens a stream. The server gets no deadline, because the stream may stay open for long.
 pub(crate) async fn open_pipeline(channel: Channel, request: Request<()>) -> Result<Response<PipelineHalves>, Status> {
-    let (asks, frames) = mpsc::channel(ITEMS_WAITING_MAX);
-    let answers =
-        CryptoClient::new(channel).pipeline(new_request_with_token_of(&request, ReceiverStream::new(frames))).await?;
-    Ok(answers.map(|answers| PipelineHalves(asks, answers)))
+    let (frames, waiting) = mpsc::channel(ITEMS_WAITING_MAX);
+    let stream = new_request_with_token_of(&request, ReceiverStream::new(waiting));
+
+    let answers = CryptoClient::new(channel).pipeline(stream).await?;
+    Ok(answers.map(|answers| PipelineHalves { frames, answers }))
 }
 
 impl PipelineAsks {
@@ -90,8 +92,10 @@ impl PipelineAsks {
         plaintext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<(), Error> {
-        let (plaintext, context) = (plaintext.into(), to_context_pairs(context));
+        let plaintext = plaintext.into();
+        let context = to_context_pairs(context);
         let read = self.client.read_options_with_seen_revision(None);
+
         self.send(id, Ask::Encrypt(v1::EncryptRequest { name: name.into(), plaintext, context, read })).await
     }
 
@@ -103,10 +107,12 @@ impl PipelineAsks {
         ciphertext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<(), Error> {
-        let (ciphertext, context) = (ciphertext.into(), to_context_pairs(context));
+        let ciphertext = ciphertext.into();
+        let context = to_context_pairs(context);
         let read = self.client.read_options_with_seen_revision(None);
-        self.send(id, Ask::Decrypt(v1::DecryptRequest { name: name.into(), ciphertext, context, read, version: 0 }))
-            .await
+
+        let request = v1::DecryptRequest { name: name.into(), ciphertext, context, read, version: 0 };
+        self.send(id, Ask::Decrypt(request)).await
     }
 
     /// As [`Client::re_encrypt_with`].
@@ -150,6 +156,7 @@ impl PipelineAnswers {
             Outcome::ReEncrypt(one) => (one.revision, PipelineDone::ReEncrypted(one)),
             Outcome::Error(error) => return Err(Error::from_item_error(&error)),
         };
+
         self.client.observe_revision(revision);
         Ok(done)
     }

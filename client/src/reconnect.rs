@@ -21,10 +21,12 @@ impl Client {
         retry_policy: RetryPolicy,
         send: &SendAttempt<'_>,
     ) -> Result<AnyAnswer, AttemptFailure> {
-        let (end, mut refusing) = (Instant::now() + limit, Vec::new());
+        let end = Instant::now() + limit;
+        let mut refusing = Vec::new();
         // With several endpoints, the next one is the better guess.
         let is_best_guess = self.node_indexes().len() == 1 || connection.has_other_addresses;
         let mut reconnects_left = if is_best_guess { RECONNECTS_MAX } else { 1 };
+
         loop {
             let limit = end.saturating_duration_since(Instant::now());
             let outcome = self.send_on_connection(index, &connection, limit, send).await;
@@ -32,6 +34,7 @@ impl Client {
                 Err(AttemptFailure::Retryable { why, broken: false, .. }) if !self.is_pinned_to_node() => *why,
                 _ => return outcome,
             };
+
             match why {
                 // The node has done nothing, so every call may go on.
                 Why::Sealed | Why::NotFounded | Why::Leaving => refusing.push(connection),
@@ -42,6 +45,7 @@ impl Client {
                 }
                 Why::Overloaded | Why::Deadline | Why::Unreachable | Why::Unknown => return outcome,
             }
+
             match Box::pin(self.connect_to_other_node(index, &refusing, &mut reconnects_left, end, retry_policy)).await
             {
                 Some(other) => connection = other,
@@ -58,23 +62,27 @@ impl Client {
         end: Instant,
         retry_policy: RetryPolicy,
     ) -> Option<OpenChannel> {
-        let (endpoint, mut connection) = (self.node_channel(index), refusing.last()?.clone());
+        let endpoint = self.node_channel(index);
+        let mut connection = refusing.last()?.clone();
         // At the port for tokens, all nodes may have the same certificate.
         let may_share_certificate = self.current_token().is_some();
+
         while *reconnects_left > 0 {
             *reconnects_left -= 1;
             if endpoint.is_search_paused() {
                 return None;
             }
+
             endpoint.forget_connection(&connection);
             let limit = end.saturating_duration_since(Instant::now());
             connection = self.connection_for_attempt(index, limit, retry_policy).await.ok()?;
-            if may_share_certificate
-                || refusing.iter().all(|refused| refused.node_certificate != connection.node_certificate)
-            {
+
+            let is_other_node = refusing.iter().all(|refused| refused.node_certificate != connection.node_certificate);
+            if may_share_certificate || is_other_node {
                 return Some(connection);
             }
         }
+
         endpoint.pause_search();
         None
     }

@@ -37,6 +37,7 @@ impl ReloadingCredentials {
         if known.has_same_certificates_as_files(&self.files) {
             return known;
         }
+
         let Ok(new) = load_credentials(&self.files, self.domain.as_deref()) else { return known };
         let new = Arc::new(new);
         *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = new.clone();

@@ -80,13 +80,16 @@ impl RetryState {
         if is_useless || self.deadline <= now {
             return if self.in_flight.is_empty() { self.give_up() } else { RetryStep::Wait(None) };
         }
+
         if self.peek_next_node().is_none() {
             self.paused_until = Some(self.deadline.min(now + self.next_backoff()));
-            (self.step, self.is_worth_retrying) = (0, false);
+            self.step = 0;
+            self.is_worth_retrying = false;
         }
         if self.paused_until.is_some_and(|until| now < until) {
             return RetryStep::Wait(self.paused_until);
         }
+
         while let Some(&index) = self.node_order.get(self.step) {
             self.step += 1;
             if !self.in_flight.contains(&index) {
@@ -123,12 +126,14 @@ impl RetryState {
             }
             AttemptFailure::Retryable { why, message, sent, broken } => (why, message, sent, broken),
         };
+
         self.record_attempt_and_best_cause(endpoint, why, &message);
         if why == Why::NoQuorum {
             self.no_quorum_since.get_or_insert_with(Instant::now);
         }
         self.is_worth_retrying |=
             broken || matches!(why, Why::NoQuorum | Why::Overloaded | Why::Deadline | Why::Unknown | Why::Other);
+
         // A node that is sealed, belongs to no cluster or is the one to be removed has done nothing.
         let done_nothing = !broken && matches!(why, Why::Sealed | Why::NotFounded | Why::Leaving);
         if sent && !done_nothing && self.retry_policy == RetryPolicy::OnlyIfUnsent {
@@ -145,6 +150,7 @@ impl RetryState {
         if self.retry_policy == RetryPolicy::OnlyIfUnsent || !has_others {
             return left;
         }
+
         let least = Duration::from_millis(ATTEMPT_MS_MIN).min(self.total_timeout / 2);
         left.min(least.max(self.total_timeout / 3))
     }
@@ -153,7 +159,7 @@ impl RetryState {
     fn next_backoff(&mut self) -> Duration {
         let half = Duration::from_millis(self.pause_ms) / 2;
         self.pause_ms = (self.pause_ms * 2).min(PAUSE_MS_MAX);
-        half + half * u32::from(random_bytes::<1>()[0]) / 255
+        half + half * u32::from(random_bytes::<1>()[0]) / u32::from(u8::MAX)
     }
 
     fn record_attempt_and_best_cause(&mut self, endpoint: &Endpoint, why: Why, message: &str) {
@@ -161,11 +167,12 @@ impl RetryState {
             self.tried.remove(0);
         }
         self.tried.push(Tried { endpoint: endpoint.clone(), outcome: message.to_owned() });
+
         // If no other node is known, no later cause says more.
         let is_conclusive = why == Why::Leaving && self.node_order.len() == 1;
-        if is_conclusive
-            || self.best_cause.as_ref().is_none_or(|(known, _)| cause_priority(why) >= cause_priority(*known))
-        {
+        let says_as_much =
+            self.best_cause.as_ref().is_none_or(|(known, _)| cause_priority(why) >= cause_priority(*known));
+        if is_conclusive || says_as_much {
             self.best_cause = Some((why, message.to_owned()));
         }
     }
@@ -176,6 +183,7 @@ impl RetryState {
         if let Some(error) = self.fallback_error.take().filter(|_| !says_more) {
             return RetryStep::GiveUp(error);
         }
+
         let (why, message) =
             self.best_cause.take().unwrap_or((Why::Deadline, "the deadline had passed already".into()));
         RetryStep::GiveUp(Error::Unavailable { why, message, tried: std::mem::take(&mut self.tried) })

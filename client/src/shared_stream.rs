@@ -1,10 +1,9 @@
 //! One `Pipeline` stream that the calls of a client share while many are in flight.
 //!
 //! A call that uses a key goes on this stream if [`STREAM_CALLS_MIN`] or more such calls are in flight in its client.
-//! If the stream is not open, it is opened in the background, and no call waits for that. A call is sent as a call of its
-//! own if the stream's node falls silent, if it has no answer after a third of its time, or if another node may answer
-//! it. So no call fails because of the stream, and a node that does not know `Pipeline` simply gets single
-//! calls.
+//! If the stream is not open, it is opened in the background, and no call waits for that. A call is sent again as a unary
+//! call if the stream's node stops responding, if a third of the deadline has passed, or if another node may answer it.
+//! So no call fails because of the stream, and a node that does not know `Pipeline` gets only unary calls.
 
 use crate::call::Client;
 use crate::error::{AttemptFailure, Error};
@@ -28,7 +27,7 @@ const STREAM_CALLS_MAX: usize = 256;
 const BAD_REQUEST: &str = "bad_request";
 /// Pause before a stream that ended or could not be opened is opened again, in milliseconds.
 const PAUSE_MS: u64 = 1_000;
-/// The same after a node has refused it, as one does that does not know `Pipeline`.
+/// The same after a node has refused the stream, for example because it does not know `Pipeline`.
 const REFUSED_PAUSE_MS: u64 = 60_000;
 
 /// An RPC that uses a key, and can go on a stream.
@@ -103,6 +102,7 @@ impl Client {
         {
             return answer;
         }
+
         self.call_unchanged::<R>(ends.saturating_duration_since(Instant::now()), R::RETRY, request).await
     }
 
@@ -125,6 +125,7 @@ impl Client {
             Some(outcome) => R::from_outcome(outcome).map(Ok),
             None => None,
         };
+
         match &answer {
             Some(Ok(answer)) => {
                 self.node_channel(open_stream.index).record_answer_latency(sent);
@@ -150,6 +151,7 @@ impl Client {
     ) -> Option<Outcome> {
         let ends = sent + self.deadline() / 3;
         let mut outcome = std::pin::pin!(stream.send_and_wait(request));
+
         loop {
             let has_others = self.node_indexes().len() > 1;
             let until =
@@ -166,7 +168,9 @@ impl Client {
 
     /// The shared stream, if it is open. If it is closed and its pause is over, opens it in the background.
     fn stream_if_open_else_schedule_reopen(&self) -> Option<Arc<OpenSharedStream>> {
-        let (now, token) = (Instant::now(), self.current_token());
+        let now = Instant::now();
+        let token = self.current_token();
+
         let mut state = self.shared_stream().lock_state();
         match &*state {
             SharedStreamState::Open(open_stream)
@@ -183,16 +187,19 @@ impl Client {
                 tokio::spawn(self.clone().open_shared_stream());
             }
         }
+
         None
     }
 
     /// Opens it to the node that answered last.
     async fn open_shared_stream(self) {
-        let (index, token) = (self.preferred_node(), self.current_token());
+        let index = self.preferred_node();
+        let token = self.current_token();
         let opened =
             self.connect_and_send_once(index, self.deadline(), rpc::Pipeline::RETRY, &(), &open_pipeline).await;
+
         *self.shared_stream().lock_state() = match opened {
-            Ok(PipelineHalves(frames, answers)) => {
+            Ok(PipelineHalves { frames, answers }) => {
                 SharedStreamState::Open(OpenSharedStream::start_response_reader(index, token, frames, answers))
             }
             Err(AttemptFailure::Final(_)) => closed_for_ms(REFUSED_PAUSE_MS),
@@ -250,6 +257,7 @@ impl OpenSharedStream {
             calls: Mutex::default(),
             is_cut_off: false.into(),
         });
+
         tokio::spawn(ResponseReader(waiting.clone()).dispatch_responses_to_callers(answers));
         Arc::new(OpenSharedStream { index, token, frames, waiting })
     }
@@ -269,7 +277,9 @@ impl PendingCalls {
         if calls.ended {
             return None;
         }
-        let (id, (sender, receiver)) = (calls.next, oneshot::channel());
+
+        let id = calls.next;
+        let (sender, receiver) = oneshot::channel();
         calls.next += 1;
         calls.by_id.insert(id, sender);
         Some((PendingCallGuard { waiting: self, id }, receiver))

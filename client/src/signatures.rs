@@ -31,7 +31,8 @@ impl Client {
         data: impl Into<Bytes>,
         signature: impl Into<Bytes>,
     ) -> Result<v1::VerifyResponse, Error> {
-        let (data, signature) = (Some(data.into()), signature.into());
+        let data = Some(data.into());
+        let signature = signature.into();
         self.verify_with(v1::VerifyRequest { name: name.into(), data, signature, version, ..Default::default() }).await
     }
 
@@ -78,7 +79,8 @@ impl Client {
     }
 }
 
-/// A signature in the form that JWTs have (RFC 7518 §3.4). Only those of ECDSA change. `None` if such a one is not in DER.
+/// Converts a signature to the form that JWTs have (RFC 7518 §3.4). Only ECDSA signatures change. Returns `None` if an ECDSA
+/// signature is not in DER.
 pub fn jws_signature(algorithm: v1::Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
     let width = match algorithm {
         v1::Algorithm::EcSignP256Sha256 | v1::Algorithm::EcSignSecp256k1Sha256 => 32,
@@ -86,8 +88,10 @@ pub fn jws_signature(algorithm: v1::Algorithm, signature: &[u8]) -> Option<Vec<u
         v1::Algorithm::EcSignP521Sha512 => 66,
         _ => return Some(signature.to_vec()),
     };
+
     let ([], sequence) = x509_parser::der_parser::parse_der(signature).ok()? else { return None };
     let [r, s] = &sequence.as_sequence().ok()?[..] else { return None };
+
     let mut fixed = Vec::with_capacity(2 * width);
     for number in [r.as_slice().ok()?, s.as_slice().ok()?] {
         let digits = number.strip_prefix(&[0]).unwrap_or(number);

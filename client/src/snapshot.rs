@@ -49,6 +49,7 @@ impl Client {
     pub async fn confirm_snapshot(&self, lineage: &[u8; 32]) -> Result<bool, Error> {
         let mut request = v1::ConfirmSnapshotRequest::default();
         request.lineage = Bytes::copy_from_slice(lineage);
+
         match self.call(rpc::ConfirmSnapshot, request).await {
             Ok(_) => Ok(true),
             Err(Error::Refused { code: Code::Unimplemented | Code::FailedPrecondition, .. }) => Ok(false),
@@ -79,6 +80,7 @@ impl Client {
         request.lineage = Bytes::copy_from_slice(lineage);
         request.point = Some(point);
         request.set_problem(problem);
+
         if !self.call(rpc::ConfirmSnapshot, request.clone()).await?.recorded {
             // That node is sealed, but another one may be open.
             self.ask_each(OTHER_NODES_WAIT, |node| {
@@ -87,6 +89,7 @@ impl Client {
             })
             .await;
         }
+
         Ok(true)
     }
 
@@ -119,6 +122,7 @@ impl Client {
                 upload_snapshot(channel, pieces).await
             }
         };
+
         self.call_with_deadline(RESTORE_WAIT, rpc::RestoreSnapshot::RETRY, (), send).await
     }
 }
@@ -133,6 +137,7 @@ async fn upload_snapshot(
     let mut client = ClusterClient::new(channel);
     let mut answer = Box::pin(client.restore_snapshot(ReceiverStream::new(waiting)));
     let mut sending = pin!(send_pieces(pieces, frames));
+
     tokio::select! {
         biased;
         answer = &mut answer => answer,

@@ -36,9 +36,12 @@ impl AsyncWrite for Socket {
         if let [only] = slices {
             return self.poll_write(cx, only);
         }
+
         let Socket { stream, joined } = self.get_mut();
         joined.clear();
-        slices.iter().for_each(|slice| joined.extend_from_slice(slice));
+        for slice in slices {
+            joined.extend_from_slice(slice);
+        }
         Pin::new(stream).poll_write(cx, joined)
     }
 

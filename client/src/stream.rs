@@ -86,6 +86,7 @@ impl Client {
         let Some(key) = self.request_message_key(name, context).await.map_err(StreamError::NotBegun)? else {
             return self.encrypt_at_node(name, context, from, to).await;
         };
+
         let cipher = ChunkCipher::new(&key.header, &key.message_key, &key.associated_data);
         let cipher = cipher.ok_or_else(|| StreamError::NotBegun(unknown_format_error()))?;
         cipher.encrypt_stream_with_header(&key.header, key.version, from, to).await
@@ -109,6 +110,7 @@ impl Client {
                 revision,
             }));
         }
+
         let request =
             v1::GenerateMessageKeyRequest { name: request.name, context: request.context, read: request.read };
         self.call_if_implemented(rpc::GenerateMessageKey, request).await
@@ -126,8 +128,7 @@ impl Client {
             context: to_context_pairs(context),
             min_revision: self.floor().min_revision(),
         };
-        let part = Some(to_seal::Part::Start(start));
-        let request = v1::EncryptStreamRequest { part };
+        let request = v1::EncryptStreamRequest { part: Some(to_seal::Part::Start(start)) };
         let open = |channel, request: Request<v1::EncryptStreamRequest>| async move {
             open_with_first_frame(
                 request,
@@ -135,10 +136,11 @@ impl Client {
             )
             .await
         };
-        let ends =
+
+        let halves =
             self.call_with_failover(rpc::EncryptStream::RETRY, request, open).await.map_err(StreamError::NotBegun)?;
         let frame = |bytes| v1::EncryptStreamRequest { part: Some(to_seal::Part::Plaintext(bytes)) };
-        self.send_input_and_write_output(ends, frame, from, to).await
+        self.send_input_and_write_output(halves, frame, from, to).await
     }
 
     /// Decrypts the output of [`Client::encrypt_stream`] into `to`, with the same key and context.
@@ -162,18 +164,19 @@ impl Client {
             header: header.clone(),
             read: None,
         };
-        // A node may know newer formats, and says best what is wrong with others.
-        let key = match is_known_format(&header) {
-            true => self.call_if_implemented(rpc::OpenMessageKey, request).await.map_err(StreamError::NotBegun)?,
-            false => None,
+
+        // Leave other formats to a node: it may know newer ones, and it explains best what is wrong.
+        let key = if is_known_format(&header) {
+            self.call_if_implemented(rpc::OpenMessageKey, request).await.map_err(StreamError::NotBegun)?
+        } else {
+            None
         };
         if let Some(key) = key {
             let cipher = ChunkCipher::new(&header, &key.message_key, &key.associated_data);
-            return cipher
-                .ok_or_else(|| StreamError::NotBegun(unknown_format_error()))?
-                .decrypt_stream_after_header(key.version, from, to)
-                .await;
+            let cipher = cipher.ok_or_else(|| StreamError::NotBegun(unknown_format_error()))?;
+            return cipher.decrypt_stream_after_header(key.version, from, to).await;
         }
+
         let start = v1::DecryptStreamStart { name, context, header, min_revision: self.floor().min_revision() };
         let request = v1::DecryptStreamRequest { part: Some(to_open::Part::Start(start)) };
         let open = |channel, request: Request<v1::DecryptStreamRequest>| async move {
@@ -183,10 +186,11 @@ impl Client {
             )
             .await
         };
-        let ends =
+
+        let halves =
             self.call_with_failover(rpc::DecryptStream::RETRY, request, open).await.map_err(StreamError::NotBegun)?;
         let frame = |bytes| v1::DecryptStreamRequest { part: Some(to_open::Part::Ciphertext(bytes)) };
-        self.send_input_and_write_output(ends, frame, from, to).await
+        self.send_input_and_write_output(halves, frame, from, to).await
     }
 
     /// Sends all of `from`, and writes all answers at the same time.
@@ -200,12 +204,14 @@ impl Client {
         let mut progress = StreamProgress { version: 0, written_bytes: 0 };
         let mut receiving = Box::pin(self.write_responses_to_output(answers, to, &mut progress));
         let mut sending = Box::pin(send_input(from, frames, frame));
+
         let sent = tokio::select! {
             biased;
             // The stream ended before the node had received everything: it refused, or it is not a node of ours.
             result = &mut receiving => return result.and_then(|_| Err(ended_early_error())),
             sent = &mut sending => sent,
         };
+
         if let Err(InputReadError { cause, frames }) = sent {
             // Drop the receiving half first, to cancel the call. Otherwise the node would mistake the partial input for
             // a complete one.
@@ -228,6 +234,7 @@ impl Client {
             let answer =
                 answers.message().await.map_err(|status| midway(AttemptFailure::from_status(&status).into_error()))?;
             let Some(answer) = answer else { break };
+
             let bytes = match answer.into_part().ok_or_else(|| midway(unknown_format_error()))? {
                 ResponsePart::Started { version, revision, header } => {
                     self.observe_revision(revision);
@@ -236,16 +243,17 @@ impl Client {
                 }
                 ResponsePart::Bytes(bytes) => bytes,
             };
+
             to.write_all(&bytes).await.map_err(StreamError::Write)?;
             progress.written_bytes += bytes.len() as u64;
         }
+
         to.flush().await.map_err(StreamError::Write)?;
         let StreamProgress { version, written_bytes } = *progress;
         Ok(StreamDone { version, written_bytes })
     }
 }
 
-/// The progress of a stream.
 struct StreamProgress {
     version: u32,
     written_bytes: u64,
@@ -300,6 +308,7 @@ where
     let (frames, waiting) = mpsc::channel(PIECES_WAITING_MAX);
     let stream = new_request_with_token_of(&request, ReceiverStream::new(waiting));
     frames.try_send(request.into_inner()).map_err(|_| Status::internal("there is room for the first"))?;
+
     let answers = call(stream).await?;
     Ok(answers.map(|answers| StreamHalves { frames, answers }))
 }

@@ -71,8 +71,15 @@ pub(crate) struct ClientCredentials {
     /// The only URI in the caller's certificate. Empty without a certificate.
     pub(crate) identity: String,
     pub(crate) own: Option<OwnCertificate>,
-    /// The certificates that were read: the caller's chain, and the authorities.
-    read: [Vec<CertificateDer<'static>>; 2],
+    read: Certificates,
+}
+
+/// The certificates in the files.
+#[derive(Clone, PartialEq)]
+struct Certificates {
+    /// The caller's chain. Empty if the caller has a token.
+    chain: Vec<CertificateDer<'static>>,
+    authorities: Vec<CertificateDer<'static>>,
 }
 
 impl ClientCredentials {
@@ -95,18 +102,21 @@ impl ClientCredentials {
     }
 }
 
-fn read_chain_and_authorities(files: &TlsFiles) -> Result<[Vec<CertificateDer<'static>>; 2], ConfigError> {
+fn read_chain_and_authorities(files: &TlsFiles) -> Result<Certificates, ConfigError> {
     Ok(match files {
-        TlsFiles::Mutual(files) => [read_certificates(&files.cert)?, read_certificates(&files.ca)?],
-        TlsFiles::Authorities(ca) => [Vec::new(), read_certificates(ca)?],
+        TlsFiles::Mutual(files) => {
+            Certificates { chain: read_certificates(&files.cert)?, authorities: read_certificates(&files.ca)? }
+        }
+        TlsFiles::Authorities(ca) => Certificates { chain: Vec::new(), authorities: read_certificates(ca)? },
     })
 }
 
 /// Reads the files, and makes the configuration of every handshake.
 pub(crate) fn load_credentials(files: &TlsFiles, domain: Option<&str>) -> Result<ClientCredentials, ConfigError> {
     let read = read_chain_and_authorities(files)?;
-    let [chain, authorities] = read.clone();
+    let Certificates { chain, authorities } = read.clone();
     let (TlsFiles::Mutual(Files { ca, .. }) | TlsFiles::Authorities(ca)) = files;
+
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = NodeVerifier {
         roots: root_store(ca, authorities)?,
@@ -119,23 +129,33 @@ pub(crate) fn load_credentials(files: &TlsFiles, domain: Option<&str>) -> Result
         .expect("aws-lc-rs speaks TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
+
     let (mut config, identity, own) = match files {
         TlsFiles::Authorities(_) => (builder.with_no_client_auth(), String::new(), None),
         TlsFiles::Mutual(files) => {
-            let identity = single_uri(&chain[0]).map_err(|_| match is_authority(&chain[0]) {
-                true => ConfigError::Unreadable(files.cert.clone(), AUTHORITY_FIRST.into()),
-                false => ConfigError::NoIdentity(files.cert.clone()),
-            })?;
+            let identity = read_own_identity(&files.cert, &chain[0])?;
             let own = OwnCertificate::new(files.cert.clone(), &chain[0]);
-            let config = builder.with_client_auth_cert(chain, read_private_key(&files.key)?);
-            (config.map_err(|_| ConfigError::KeyMismatch(files.key.clone()))?, identity, Some(own))
+            let config = builder
+                .with_client_auth_cert(chain, read_private_key(&files.key)?)
+                .map_err(|_| ConfigError::KeyMismatch(files.key.clone()))?;
+            (config, identity, Some(own))
         }
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
+
     Ok(ClientCredentials { config: Arc::new(config), identity, own, read })
 }
 
-/// Notes whether a node asks a caller with a token for a certificate. Its port for certificates always does, that for tokens never.
+fn read_own_identity(path: &Path, certificate: &CertificateDer<'_>) -> Result<String, ConfigError> {
+    match single_uri(certificate) {
+        Ok(uri) => Ok(uri),
+        Err(_) if is_authority(certificate) => Err(ConfigError::Unreadable(path.into(), AUTHORITY_FIRST.into())),
+        Err(_) => Err(ConfigError::NoIdentity(path.into())),
+    }
+}
+
+/// Notes whether a node asks a caller with a token for a certificate. The port for certificates always asks, and the port for
+/// tokens never does.
 #[derive(Debug, Default)]
 pub(crate) struct CertificateRequestRecorder {
     was_asked: AtomicBool,
@@ -186,6 +206,7 @@ fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> 
     if is_accessible_to_other_users(path, &metadata) {
         return Err(ConfigError::KeyTooOpen(path.into()));
     }
+
     pem_file::parse_private_key(&read_pem_file(path)?).map_err(|wanted| ConfigError::NotPem(path.into(), wanted))
 }
 
@@ -195,6 +216,7 @@ fn read_pem_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
     if length > PEM_BYTES_MAX {
         return Err(unreadable("longer than any certificate or key".into()));
     }
+
     let bytes = fs::read(path).map_err(|e| unreadable(e.to_string()))?;
     Ok(claviger_host::utf16::decode_if_marked(&bytes).map_or(bytes, String::into_bytes))
 }
@@ -217,6 +239,7 @@ fn single_uri(der: &CertificateDer<'_>) -> Result<String, Refusal> {
 fn parse_node_identity(uri: &str) -> Result<NodeIdentity, Refusal> {
     let parts: Vec<&str> = uri.strip_prefix("spiffe://").ok_or(Refusal::NotANode)?.split('/').collect();
     let [domain, "claviger", "node", number] = parts[..] else { return Err(Refusal::NotANode) };
+
     let node: u64 = number.parse().map_err(|_| Refusal::NotANode)?;
     if domain.is_empty() || node.to_string() != number {
         return Err(Refusal::NotANode);
@@ -255,6 +278,7 @@ impl ServerCertVerifier for NodeVerifier {
         let certificate = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, intermediates, now, algorithms)?;
+
         let has_no_uri =
             || CertificateFields::from_der(end_entity).is_some_and(|fields| fields.uris().next().is_none());
         if self.accepts_host_names && has_no_uri() {

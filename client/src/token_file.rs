@@ -19,6 +19,7 @@ const FILE_BYTES_MAX: usize = TOKEN_BYTES_MAX + 64;
 const REREAD_AFTER: Duration = Duration::from_secs(1);
 
 const AUTHORIZATION: &str = "authorization";
+const UTF8_BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The value of the header `authorization`.
 #[derive(Clone, PartialEq)]
@@ -46,8 +47,15 @@ pub(crate) fn remove_deadline<T>(request: Request<T>) -> Request<T> {
 
 pub(crate) struct TokenFile {
     path: PathBuf,
-    /// The last good token, and when the file was last tried.
-    newest: Mutex<(BearerToken, Instant)>,
+    newest: Mutex<NewestToken>,
+}
+
+#[derive(Clone)]
+struct NewestToken {
+    /// The last good token.
+    token: BearerToken,
+    /// When the file was last tried.
+    tried_at: Instant,
 }
 
 impl TokenFile {
@@ -58,7 +66,9 @@ impl TokenFile {
             let reason = "its name looks like a token: save the token in a file, and name that file";
             return Err(ConfigError::Unreadable("the token file".into(), reason.into()));
         }
-        Ok(TokenFile { path: path.into(), newest: Mutex::new((read_token(path)?, Instant::now())) })
+
+        let newest = NewestToken { token: read_token(path)?, tried_at: Instant::now() };
+        Ok(TokenFile { path: path.into(), newest: Mutex::new(newest) })
     }
 
     pub(crate) fn copy(&self) -> Self {
@@ -68,25 +78,27 @@ impl TokenFile {
     /// While the file cannot be used, as in the middle of its replacement, the old token stays in use.
     pub(crate) fn current(&self) -> BearerToken {
         let newest = self.lock();
-        if newest.1.elapsed() < REREAD_AFTER {
-            return newest.0.clone();
+        if newest.tried_at.elapsed() < REREAD_AFTER {
+            return newest.token.clone();
         }
-        let old = newest.0.clone();
+
+        let old = newest.token.clone();
         drop(newest);
         self.reread().unwrap_or(old)
     }
 
     pub(crate) fn reread(&self) -> Result<BearerToken, ConfigError> {
         let mut newest = self.lock();
-        newest.1 = Instant::now();
+        newest.tried_at = Instant::now();
+
         // A pipe can be read only once.
         if fs::metadata(&self.path).ok().is_none_or(|metadata| metadata.is_file()) {
-            newest.0 = read_token(&self.path)?;
+            newest.token = read_token(&self.path)?;
         }
-        Ok(newest.0.clone())
+        Ok(newest.token.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, (BearerToken, Instant)> {
+    fn lock(&self) -> MutexGuard<'_, NewestToken> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -94,15 +106,18 @@ impl TokenFile {
 fn read_token(path: &Path) -> Result<BearerToken, ConfigError> {
     let unreadable = |reason: &str| ConfigError::Unreadable(path.into(), reason.into());
     let io_error = |error: std::io::Error| unreadable(&error.to_string());
+
     let file = File::open(path).map_err(io_error)?;
     let metadata = file.metadata().map_err(io_error)?;
     let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX + 1));
     file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(io_error)?;
+
     let token = parse_token(&bytes).map_err(unreadable)?;
-    // Not for the other forms, which soon expire: Kubernetes mounts its JWTs with mode 0644.
+    // Only access keys must be private. Other tokens expire soon, and Kubernetes mounts its JWTs with mode 0644.
     if is_access_key(token) && metadata.is_file() && is_accessible_to_other_users(path, &metadata) {
         return Err(unreadable(&format!("other users can read this access key; {}", claviger_host::os::MAKE_PRIVATE)));
     }
+
     let header = Zeroizing::new([&b"Bearer "[..], token].concat());
     let mut value = AsciiMetadataValue::try_from(&header[..]).map_err(|_| unreadable("holds no token"))?;
     value.set_sensitive(true);
@@ -116,7 +131,7 @@ fn is_access_key(token: &[u8]) -> bool {
 
 /// Errors never quote the file.
 fn parse_token(file: &[u8]) -> Result<&[u8], &'static str> {
-    let token = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file).trim_ascii();
+    let token = file.strip_prefix(UTF8_BYTE_ORDER_MARK).unwrap_or(file).trim_ascii();
     match token {
         [] => Err("is empty: there is no token in it"),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("is UTF-16 text: save the token as UTF-8"),
@@ -166,7 +181,7 @@ mod tests {
         point_at("first");
         let file = TokenFile::load(&link).unwrap();
         let a_second_later = || {
-            file.lock().1 -= REREAD_AFTER;
+            file.lock().tried_at -= REREAD_AFTER;
             file.current().0
         };
         point_at("second");

@@ -69,13 +69,15 @@ impl Client {
         mut request: Request<R::Request>,
     ) -> Result<Response<R::Response>, Status> {
         let is_read = self.add_seen_revision::<R>(request.get_mut());
+
         let mut grpc = Grpc::new(channel);
         if R::PATH.starts_with("/claviger.v1.Seal/") || R::PATH == rpc::ListApprovals::PATH {
             grpc = grpc.max_decoding_message_size(PROOF_BYTES_MAX);
         }
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+
         let response = grpc.unary(request, PathAndQuery::from_static(R::PATH), ProstCodec::default()).await;
-        // A cut-off node never refuses for good.
+        // A cut-off node never sends a final refusal, so this node is current.
         let response = response.inspect_err(|status| {
             if is_read && matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied | Code::NotFound) {
                 self.floor().record_read_at_current_node();

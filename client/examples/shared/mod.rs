@@ -13,11 +13,14 @@ pub fn client_from_env() -> Result<Client, Box<dyn Error>> {
         if is_set("CLAVIGER_CERT") {
             return Err("both CLAVIGER_TOKEN_FILE and CLAVIGER_CERT are set: unset one".into());
         }
-        let (ca, token_file) = (required_env_var("CLAVIGER_CA")?, required_env_var("CLAVIGER_TOKEN_FILE")?);
+
+        let ca = required_env_var("CLAVIGER_CA")?;
+        let token_file = required_env_var("CLAVIGER_TOKEN_FILE")?;
         let mut config = TokenConfig::new(required_env_var("CLAVIGER_ADDR")?.parse()?, ca, token_file);
         config.deadline = Duration::from_millis(CALL_MS);
         return Ok(Client::with_token(&config)?);
     }
+
     let files = Files {
         ca: required_env_var("CLAVIGER_CA")?.into(),
         cert: required_env_var("CLAVIGER_CERT")?.into(),
