@@ -92,6 +92,7 @@ pub fn stream_snapshot(client: &Client) -> impl Stream<Item = Result<Bytes, Back
             Some(pieces) => pieces,
             None => client.save_snapshot().await?,
         };
+
         let silent = |_| BackupFailure::new("the snapshot", "the node stopped sending it").with_hint(STATUS_HINT);
         let piece = timeout(SNAPSHOT_IDLE_TIMEOUT, pieces.next()).await.map_err(silent)??;
         Ok(piece.map(|piece| (piece, Some(pieces))))
@@ -135,21 +136,23 @@ pub async fn fetch_and_verify(
 ) -> Result<Lineage, BackupFailure> {
     let damaged = match copy_and_verify_snapshot(destination.download_backup(name).await?, copy).await? {
         Ok(snapshot) => {
-            return check_lineage(&destination.display_path(name), &snapshot, lineage)
-                .map(|()| snapshot.header.lineage);
+            check_lineage(&destination.display_path(name), &snapshot, lineage)?;
+            return Ok(snapshot.header.lineage);
         }
         Err(SnapshotFileError::Newer) => {
             return Err(BackupFailure::new(destination.display_path(name), SnapshotFileError::Newer));
         }
         Err(broken) => BackupFailure::new(destination.display_path(name), broken),
     };
+
     let Ok(backups) = destination.list().await else {
         return Err(damaged.with_hint("`claviger-backup list` shows older backups"));
     };
-    Err(damaged.with_hint(match backups.iter().rfind(|other| other.name < *name) {
+    let hint = match backups.iter().rfind(|other| other.name < *name) {
         Some(before) => format!("fetch the backup before it, which may lack the newest keys: {}", before.name),
         None => "there is no older backup here; `claviger-backup list` shows all".to_owned(),
-    }))
+    };
+    Err(damaged.with_hint(hint))
 }
 
 fn check_lineage(
@@ -160,6 +163,7 @@ fn check_lineage(
     if lineage.is_none_or(|lineage| lineage.matches(&snapshot.header.lineage)) {
         return Ok(());
     }
+
     let found = format!("it belongs to another cluster, whose lineage is {}", snapshot.header.lineage);
     Err(BackupFailure::new(place, found).with_hint("check --lineage, and that the program asks the right cluster"))
 }
@@ -196,7 +200,9 @@ pub async fn store_verify_and_prune(
         && old.has_lost_changes(destination, &name, &spool).await?
     {
         destination.mark_lost_changes(&old.name).await?;
-        with_lost_changes.extend(before.contains(&old.name).then_some(old.name));
+        if before.contains(&old.name) {
+            with_lost_changes.insert(old.name);
+        }
     }
 
     let later = before.iter().filter(|other| other.generation_and_revision() > name.generation_and_revision());
@@ -298,10 +304,11 @@ async fn verify_uploaded_backup(
         let counted = pieces.inspect(|piece| bytes += piece.as_ref().map_or(0, |piece| piece.len() as u64));
         copy_and_verify_snapshot(counted, std::io::sink()).await
     };
+
     let verified = match read_result.await {
         Ok(verified) => verified,
         Err(failure) => {
-            // It stays: it is probably good, and may be the only backup of the newest keys.
+            // Keep it: it is probably good, and may be the only backup of the newest keys.
             destination.mark_unchecked(name).await.ok(); // only the first failure is reported
             return Err(BackupFailure {
                 message: format!("uploaded and kept, but not read back: {}", failure.message),
@@ -309,6 +316,7 @@ async fn verify_uploaded_backup(
             });
         }
     };
+
     let reason = match verified {
         Ok(stored) if stored.progress.digest == sent.progress.digest => return Ok(bytes),
         // A second program has saved the same revision in the same second, and may have confirmed it already.
@@ -321,16 +329,14 @@ async fn verify_uploaded_backup(
         Ok(_) => "it holds another snapshot".to_owned(),
         Err(broken) => broken.to_string(),
     };
-    let next = match destination.delete(name, false).await {
+
+    let hint = match destination.delete(name, false).await {
         Ok(()) => "it was deleted there; if it happens again, do not trust that storage",
         Err(_) => {
             destination.mark_unchecked(name).await.ok();
             "delete it there, because it is not a valid backup"
         }
     };
-    Err(BackupFailure::new(
-        destination.display_path(name),
-        format!("the stored copy differs from the upload: {reason}"),
-    )
-    .with_hint(next))
+    let cause = format!("the stored copy differs from the upload: {reason}");
+    Err(BackupFailure::new(destination.display_path(name), cause).with_hint(hint))
 }

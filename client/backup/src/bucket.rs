@@ -83,6 +83,7 @@ impl Bucket {
                     .with_hint("for an S3-compatible service, use s3://BUCKET/FOLDER and set AWS_ENDPOINT_URL"));
             }
         };
+
         let is_complete = |group: &&[&str]| group.iter().all(|name| settings.contains_key(*name));
         if !instance_identity && !credentials.iter().any(is_complete) {
             let groups: Vec<String> = credentials.iter().map(|group| group.join(" with ")).collect();
@@ -91,16 +92,18 @@ impl Bucket {
                 groups.join(", or ")
             )));
         }
+
         validate_settings(&settings)?;
         Ok(Bucket { cloud, folder, url, settings })
     }
 
-    /// A client that sends up to `upload_bytes` at once; to S3 with a checksum if `checksum`. Does not connect yet.
+    /// A client that sends up to `upload_bytes` at once. With `checksum`, its uploads to S3 carry a checksum. Does not connect yet.
     pub fn new_client(&self, upload_bytes: u64, checksum: bool) -> Result<Arc<dyn BucketClient>, BackupFailure> {
         // The read timeout runs from the start of a request, so it must cover the upload. TCP notices a dead link sooner.
         let wait = REQUEST_TIME_MAX.min(IDLE_TIMEOUT + Duration::from_secs(upload_bytes / UPLOAD_BYTES_PER_SECOND));
         let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(wait);
         let retry = RetryConfig { max_retries: RETRIES, ..RetryConfig::default() };
+
         macro_rules! build {
             ($builder:expr) => {{
                 let mut builder = $builder.with_url(self.url.as_str()).with_client_options(options).with_retry(retry);
@@ -111,6 +114,7 @@ impl Bucket {
                 Ok(Arc::new(builder.build().map_err(|e| storage_failure(&self.url, &e))?))
             }};
         }
+
         match self.cloud {
             Cloud::Amazon if checksum => build!(AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256)),
             Cloud::Amazon => build!(AmazonS3Builder::new()),
@@ -125,10 +129,12 @@ impl Bucket {
             Err(object_store::Error::InvalidPath { .. }) => {}
             listed => return listed.map(|listed| listed.objects),
         }
+
         // One name with a control character fails a whole listing. So ask only for names that start as a year does.
         // This is the second choice because a policy may allow the folder as the only prefix.
         let prefix = self.folder.clone().join("20");
-        let (mut objects, mut page_token) = (Vec::new(), None);
+        let mut objects = Vec::new();
+        let mut page_token = None;
         loop {
             let options = PaginatedListOptions { delimiter: Some("/".into()), page_token, ..Default::default() };
             let page = client.list_paginated(Some(prefix.as_ref()), options).await?;
@@ -157,18 +163,21 @@ fn validate_settings(settings: &BTreeMap<String, String>) -> Result<(), BackupFa
             return Err(BackupFailure::new(name, "has a line break or another control character in it")
                 .with_hint("set it to the value alone, on one line"));
         }
+
         if URL_SUFFIXES.iter().any(|end| name.ends_with(end)) && !name.contains("_USE_") && !is_http_url(value) {
             return Err(BackupFailure::new(name, "is not a URL that starts with https:// or http://")
                 .with_hint("write it as https://HOST or https://HOST:PORT, without quotes"));
         }
+
         if name.ends_with("_REGION") && !has_endpoint && !value.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
             return Err(BackupFailure::new(name, "is not the name of a region")
                 .with_hint("write it as eu-central-1, without quotes"));
         }
     }
+
     let token_file = settings.get(TOKEN_FILE).filter(|_| !settings.contains_key("AWS_ACCESS_KEY_ID"));
-    if token_file.and_then(|file| std::fs::read(file).ok()).is_some_and(|token| token.iter().any(u8::is_ascii_control))
-    {
+    let token = token_file.and_then(|file| std::fs::read(file).ok());
+    if token.is_some_and(|token| token.iter().any(u8::is_ascii_control)) {
         return Err(BackupFailure::new(TOKEN_FILE, "the token in this file has a line end")
             .with_hint("write it with `printf %s`"));
     }

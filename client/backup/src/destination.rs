@@ -78,6 +78,7 @@ impl Destination {
             let path = url.to_file_path().map_err(|()| BackupFailure::new(to, "must have the form file:///PATH"))?;
             return Destination::open_folder(to, path);
         }
+
         let bucket = Box::new(Bucket::new(url, environment, instance_identity)?);
         let client = bucket.new_client(0, false)?;
         Ok(Destination {
@@ -105,6 +106,7 @@ impl Destination {
     /// Fails if a folder has vanished since it was opened: `object_store` would make it again, on the wrong disk.
     fn check_folder_mounted(&self) -> Result<(), BackupFailure> {
         let DestinationKind::Folder { path, device } = &self.kind else { return Ok(()) };
+
         // A disk that was mounted again may have another number, but it has the file of earlier backups.
         if device_id(&self.given, path)? != *device && !path.join(PEERS).exists() {
             return Err(BackupFailure::new(&self.given, "is now on another disk, which has no backups")
@@ -158,6 +160,7 @@ impl Destination {
             let has_lost_changes = files.contains_key(&name.lost_changes_marker());
             Some(StoredBackup { name, bytes: *bytes, unchecked, has_lost_changes })
         };
+
         let mut backups: Vec<StoredBackup> = files.iter().filter_map(backup).collect();
         backups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(backups)
@@ -171,6 +174,7 @@ impl Destination {
             let is_ours = name.split_once('#').is_some_and(|(name, number)| {
                 number.parse::<u32>().is_ok() && (name == PEERS || name.parse::<BackupName>().is_ok())
             });
+
             let age = file.modified().ok().and_then(|time| time.elapsed().ok());
             if is_ours && age.is_some_and(|age| age > ABANDONED_AFTER) {
                 fs::remove_file(path.join(name)).ok(); // the next backup tries again
@@ -182,6 +186,7 @@ impl Destination {
     pub async fn upload_backup(&self, name: &BackupName, file: &File) -> Result<bool, BackupFailure> {
         let bytes = file.metadata().map_err(|e| BackupFailure::new("the snapshot on this host", e))?.len();
         let put = self.upload_with_checksum_fallback(&name.to_string(), file, bytes).await?;
+
         self.uploaded_backups.update(|count| count + 1);
         Ok(!self.hides_versioning() && put.version.is_some_and(|version| version != "null"))
     }
@@ -207,11 +212,13 @@ impl Destination {
         let DestinationKind::Bucket { bucket, .. } = &self.kind else {
             return self.put_whole_or_in_parts(&*self.store, name, file, bytes).await;
         };
+
         let at_once = bytes.min((PART_BYTES * PARTS_AT_ONCE) as u64);
         let refuses_checksum = |failure: &BackupFailure| {
             let cause = failure.message.trim_start_matches(&self.display_path(name)).to_ascii_lowercase();
             bucket.cloud == Cloud::Amazon && CHECKSUM_REFUSALS.iter().any(|word| cause.contains(word))
         };
+
         match self.put_whole_or_in_parts(&*bucket.new_client(at_once, true)?, name, &mut file, bytes).await {
             Err(failure) if refuses_checksum(&failure) => {
                 self.put_whole_or_in_parts(&*bucket.new_client(at_once, false)?, name, file, bytes).await
@@ -230,15 +237,18 @@ impl Destination {
         let failed = |e: object_store::Error| storage_failure(self.display_path(name), &e);
         let read_error = |e: io::Error| BackupFailure::new("the snapshot on this host", e);
         file.rewind().map_err(read_error)?;
+
         let mut next_part = || {
             let mut part = Vec::new();
             (&mut file).take(PART_BYTES as u64).read_to_end(&mut part).map(|_| part).map_err(read_error)
         };
+
         let path = self.folder.clone().join(name);
         if bytes <= PART_BYTES as u64 {
             // A single request leaves no parts in a bucket if this host crashes.
             return store.put(&path, next_part()?.into()).await.map_err(failed);
         }
+
         let upload = store.put_multipart(&path).await.map_err(failed)?;
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
         loop {

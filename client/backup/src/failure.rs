@@ -28,7 +28,10 @@ impl BackupFailure {
 impl fmt::Display for BackupFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "claviger-backup: {}", self.message)?;
-        self.hint.iter().try_for_each(|hint| write!(f, "\n  next: {hint}"))
+        if let Some(hint) = &self.hint {
+            write!(f, "\n  next: {hint}")?;
+        }
+        Ok(())
     }
 }
 
@@ -61,6 +64,7 @@ impl From<Error> for BackupFailure {
             }
             Error::Refused { .. } | Error::Broken { .. } => "the log of the node that answered says more",
         };
+
         BackupFailure { message: error.to_string(), hint: None }.with_hint(hint)
     }
 }
@@ -85,12 +89,15 @@ pub fn storage_failure(place: impl fmt::Display, error: &(dyn std::error::Error 
     while let Some(source) = cause.source() {
         cause = source;
     }
+
     let mut text = cause.to_string();
     if let Some(object_store::Error::InvalidPath { source }) = error.downcast_ref() {
         text = source.to_string().replace(char::is_control, "?"); // only this error has the name of the object
     }
+
     let xml_text = |tag: &str| {
-        text.split_once(&format!("<{tag}>"))?.1.split_once(&format!("</{tag}>")).map(|(content, _)| content)
+        let (_, rest) = text.split_once(&format!("<{tag}>"))?;
+        rest.split_once(&format!("</{tag}>")).map(|(content, _)| content)
     };
     let code = xml_text("Code").unwrap_or_default();
     let message = match (code, xml_text("Message")) {
@@ -98,6 +105,7 @@ pub fn storage_failure(place: impl fmt::Display, error: &(dyn std::error::Error 
         (code, None) => code.to_owned(),
         (code, Some(message)) => format!("{code}: {message}"),
     };
+
     let hint = HINTS.iter().find(|(words, _)| words.iter().any(|word| text.contains(word)));
     BackupFailure::new(place, message)
         .with_hint(hint.map_or("check --to and the network connection, then try again", |(_, hint)| hint))

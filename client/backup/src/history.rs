@@ -25,7 +25,8 @@ pub enum EarlierBackups {
 pub async fn find_sign_of_earlier_backups(
     client: &Client,
     destination: &Destination,
-    (metrics, to): (Option<&Path>, &str),
+    metrics: Option<&Path>,
+    to: &str,
 ) -> EarlierBackups {
     if let Some(file) = metrics.filter(|file| BackupMetrics::has_success_in_file(file, to)) {
         return EarlierBackups::Gone(format!("{} records one", file.display()));
@@ -33,6 +34,7 @@ pub async fn find_sign_of_earlier_backups(
     if destination.get_peers().await.is_some() {
         return EarlierBackups::Gone("only their peers.toml is left".into());
     }
+
     tokio::time::timeout(SEARCH_WAIT, search_audit_logs(client)).await.unwrap_or(EarlierBackups::Unknown)
 }
 
@@ -40,9 +42,11 @@ pub async fn find_sign_of_earlier_backups(
 async fn search_audit_logs(client: &Client) -> EarlierBackups {
     // Without any node the backup fails next, with a better message.
     let Ok(status) = client.cluster_status().await else { return EarlierBackups::NotFound };
-    let (operation, done) = match status.feature_level >= FeatureLevel::SNAPSHOT_CONFIRMATIONS.0 {
-        true => (Operation::ConfirmSnapshot, "stored a backup"),
-        false => (Operation::SaveSnapshot, "fetched a snapshot"),
+
+    let (operation, done) = if status.feature_level >= FeatureLevel::SNAPSHOT_CONFIRMATIONS.0 {
+        (Operation::ConfirmSnapshot, "stored a backup")
+    } else {
+        (Operation::SaveSnapshot, "fetched a snapshot")
     };
     let search = v1::AuditSearch {
         since: SystemTime::now().checked_sub(SEARCHED_PERIOD).map(Into::into),
@@ -50,20 +54,8 @@ async fn search_audit_logs(client: &Client) -> EarlierBackups {
         operations: vec![operation.as_str().into()],
         ..Default::default()
     };
-    let answers = client.ask_each(SEARCH_WAIT / 2, |node| {
-        let mut search = search.clone();
-        async move {
-            loop {
-                let (records, searched) = node.search_audit(search.clone()).await?;
-                let is_found = records.iter().any(|record| record.outcome == "ok");
-                search.page_token = searched.map(|searched| searched.next_page_token).unwrap_or_default();
-                if is_found || search.page_token.is_empty() {
-                    return Ok(is_found);
-                }
-            }
-        }
-    });
-    let answers = answers.await;
+
+    let answers = client.ask_each(SEARCH_WAIT / 2, |node| has_successful_call(node, search.clone())).await;
     if answers.iter().any(|(_, found)| matches!(found, Ok(true))) {
         let sign = format!("the audit log shows that this identity has {done} before");
         EarlierBackups::Gone(format!("{sign}. Ignore this if the destination is new"))
@@ -71,5 +63,18 @@ async fn search_audit_logs(client: &Client) -> EarlierBackups {
         EarlierBackups::NotFound
     } else {
         EarlierBackups::Unknown
+    }
+}
+
+/// Searches one node's audit log, page by page.
+async fn has_successful_call(node: Client, mut search: v1::AuditSearch) -> Result<bool, claviger_client::Error> {
+    loop {
+        let (records, searched) = node.search_audit(search.clone()).await?;
+        let is_found = records.iter().any(|record| record.outcome == "ok");
+
+        search.page_token = searched.map(|searched| searched.next_page_token).unwrap_or_default();
+        if is_found || search.page_token.is_empty() {
+            return Ok(is_found);
+        }
     }
 }

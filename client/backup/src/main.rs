@@ -51,6 +51,7 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::from(usage.use_stderr()));
         }
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime
         .map_err(|e| BackupFailure::new("this host", e))
@@ -111,11 +112,10 @@ fn open_destination(location: &BackupLocation) -> Result<Destination, BackupFail
     let to_utf8 = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };
-    Destination::open(
-        &location.to,
-        &std::env::vars_os().filter_map(to_utf8).collect::<Vec<_>>(),
-        location.instance_identity,
-    )
+
+    let environment: Vec<_> = std::env::vars_os().filter_map(to_utf8).collect();
+
+    Destination::open(&location.to, &environment, location.instance_identity)
 }
 
 /// Makes backups until a signal ends the program. A running backup is finished first.
@@ -124,6 +124,7 @@ async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
         return Err(BackupFailure::new("--changes-only", "makes no backup with --copies-per-hour 0")
             .with_hint("remove one of the two"));
     }
+
     let destination = open_destination(&args.backup.place)?;
     let every = args.backup.every;
 
@@ -179,7 +180,8 @@ async fn wait_for_first_backup(destination: &Destination, every: Duration) -> Du
 
 /// Copies a backup into a file, which appears only when it is complete and checked.
 async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
-    let (destination, out) = (open_destination(&args.place)?, &args.out);
+    let destination = open_destination(&args.place)?;
+    let out = &args.out;
     let name = match &args.name[..] {
         "latest" => latest_backup_unless_went_back(&destination, &args.place.to).await?,
         name => name
@@ -189,12 +191,14 @@ async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
     if out.symlink_metadata().is_ok() {
         return Err(BackupFailure::new(out.display(), "exists already").with_hint("choose another place"));
     }
+
     let failed = |e: std::io::Error| BackupFailure::new(out.display(), e);
     let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty());
     let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(".".as_ref())).map_err(failed)?;
     backup::fetch_and_verify(&destination, &name, args.lineage.as_ref(), &mut file).await?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist_noclobber(out).map_err(|e| failed(e.error))?;
+
     print_line(&format!("{}: {name}, checked", out.display()));
     if let Some(peers) = destination.get_peers().await {
         print_line(&format!(

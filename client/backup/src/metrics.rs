@@ -20,25 +20,55 @@ pub struct BackupMetrics {
     interval: u64,
 }
 
+struct Metric<'a> {
+    name: &'static str,
+    /// Prometheus's metric type.
+    kind: &'static str,
+    help: &'static str,
+    value: &'a mut u64,
+}
+
+impl<'a> Metric<'a> {
+    fn gauge(name: &'static str, help: &'static str, value: &'a mut u64) -> Self {
+        Metric { name, kind: "gauge", help, value }
+    }
+
+    fn counter(name: &'static str, help: &'static str, value: &'a mut u64) -> Self {
+        Metric { name, kind: "counter", help, value }
+    }
+}
+
 impl BackupMetrics {
-    /// Name, type, description and value of each metric.
-    fn rows(&mut self) -> [(&'static str, &'static str, &'static str, &mut u64); 8] {
-        let gone_help = "When a backup last found that all earlier ones were gone; 0 for never";
-        let help = "When the newest good backup was made";
+    fn rows(&mut self) -> [Metric<'_>; 8] {
         [
-            ("claviger_backup_last_success_timestamp_seconds", "gauge", help, &mut self.last_success),
-            ("claviger_backup_last_success_bytes", "gauge", "Its length", &mut self.bytes),
-            ("claviger_backup_last_success_revision", "gauge", "The revision of the state in it", &mut self.revision),
-            ("claviger_backup_failures_total", "counter", "Backups that failed", &mut self.failures),
-            ("claviger_backup_undeleted", "gauge", "Old backups whose deletion failed last time", &mut self.undeleted),
-            (
+            Metric::gauge(
+                "claviger_backup_last_success_timestamp_seconds",
+                "When the newest good backup was made",
+                &mut self.last_success,
+            ),
+            Metric::gauge("claviger_backup_last_success_bytes", "Its length", &mut self.bytes),
+            Metric::gauge(
+                "claviger_backup_last_success_revision",
+                "The revision of the state in it",
+                &mut self.revision,
+            ),
+            Metric::counter("claviger_backup_failures_total", "Backups that failed", &mut self.failures),
+            Metric::gauge(
+                "claviger_backup_undeleted",
+                "Old backups whose deletion failed last time",
+                &mut self.undeleted,
+            ),
+            Metric::gauge(
                 "claviger_backup_went_back",
-                "gauge",
                 "1 if a backup holds changes that the cluster lacks",
                 &mut self.went_back,
             ),
-            ("claviger_backup_gone_timestamp_seconds", "gauge", gone_help, &mut self.found_gone),
-            ("claviger_backup_interval_seconds", "gauge", "How often a backup should be made", &mut self.interval),
+            Metric::gauge(
+                "claviger_backup_gone_timestamp_seconds",
+                "When a backup last found that all earlier ones were gone; 0 for never",
+                &mut self.found_gone,
+            ),
+            Metric::gauge("claviger_backup_interval_seconds", "How often a backup should be made", &mut self.interval),
         ]
     }
 
@@ -57,12 +87,14 @@ impl BackupMetrics {
     ) -> Result<(), BackupFailure> {
         let before = fs::read_to_string(file).unwrap_or_default();
         let mut metrics = BackupMetrics::parse(&before);
+
         metrics.interval = interval.as_secs();
         match result {
             Err(_) => metrics.failures += 1,
             Ok(backup) => {
-                (metrics.last_success, metrics.bytes, metrics.revision) =
-                    (backup.name.seconds, backup.bytes, backup.name.revision);
+                metrics.last_success = backup.name.seconds;
+                metrics.bytes = backup.bytes;
+                metrics.revision = backup.name.revision;
                 if !backup.name.on_change {
                     metrics.undeleted = backup.undeleted.len() as u64;
                 }
@@ -72,6 +104,7 @@ impl BackupMetrics {
                 }
             }
         }
+
         // The collector reads every file that ends in .prom, even a half-written one.
         let new = file.with_extension("new");
         fs::write(&new, metrics.render(to))
@@ -81,7 +114,7 @@ impl BackupMetrics {
 
     fn parse(text: &str) -> BackupMetrics {
         let mut metrics = BackupMetrics::default();
-        for (name, _, _, value) in metrics.rows() {
+        for Metric { name, value, .. } in metrics.rows() {
             let line = text.lines().find(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with('{')));
             *value = line.and_then(|line| line.rsplit_once(' ')?.1.parse().ok()).unwrap_or(0);
         }
@@ -89,8 +122,10 @@ impl BackupMetrics {
     }
 
     fn render(mut self, to: &str) -> String {
-        let (mut text, label) = (String::new(), destination_label(to));
-        for (name, kind, help, value) in self.rows() {
+        let label = destination_label(to);
+
+        let mut text = String::new();
+        for Metric { name, kind, help, value } in self.rows() {
             let _ = writeln!(text, "# HELP {name} {help}.\n# TYPE {name} {kind}\n{name}{label} {value}"); // a string accepts all
         }
         text
@@ -153,7 +188,8 @@ mod tests {
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `claviger_backup_")?.split_once("` | "));
         let listed: BTreeSet<_> = rows.map(|(name, rest)| (name, rest.split(' ').next().unwrap_or_default())).collect();
         let mut metrics = BackupMetrics::default();
-        let exported = metrics.rows().map(|(name, kind, ..)| (name.strip_prefix("claviger_backup_").unwrap(), kind));
+        let exported =
+            metrics.rows().map(|Metric { name, kind, .. }| (name.strip_prefix("claviger_backup_").unwrap(), kind));
         assert_eq!(listed, BTreeSet::from(exported));
     }
 }

@@ -55,9 +55,10 @@ pub async fn make_and_report_backup(
     reason: BackupReason,
 ) -> Result<Backup, BackupFailure> {
     let backup = make_backup(args, destination, client, reason).await;
-    if let Some(file) = &args.metrics {
-        BackupMetrics::record_outcome_in_file(file, &args.place.to, args.every, backup.as_ref())
-            .unwrap_or_else(|failure| print_failure(&failure));
+    if let Some(file) = &args.metrics
+        && let Err(failure) = BackupMetrics::record_outcome_in_file(file, &args.place.to, args.every, backup.as_ref())
+    {
+        print_failure(&failure);
     }
 
     let backup = backup?;
@@ -109,7 +110,7 @@ pub fn describe_lost_changes(destination: &Destination, name: &BackupName) -> Ba
 /// Only warns: a new backup in the wrong place is better than none.
 async fn warn_if_earlier_backups_are_gone(args: &BackupArgs, client: &Client, destination: &Destination) -> bool {
     let to = args.place.to.as_str();
-    let earlier = history::find_sign_of_earlier_backups(client, destination, (args.metrics.as_deref(), to)).await;
+    let earlier = history::find_sign_of_earlier_backups(client, destination, args.metrics.as_deref(), to).await;
     let warning = match &earlier {
         EarlierBackups::NotFound => return false,
         EarlierBackups::Gone(sign) => format!("warning: all earlier backups are gone; {sign}"),
@@ -117,6 +118,7 @@ async fn warn_if_earlier_backups_are_gone(args: &BackupArgs, client: &Client, de
             "warning: there are no earlier backups here. Ignore this if the destination is new".to_owned()
         }
     };
+
     print_failure(
         &BackupFailure::new(to, warning).with_hint("check that the disk is mounted, or who has deleted the backups"),
     );

@@ -86,6 +86,7 @@ impl<'a> ChangeWatcher<'a> {
             was_recorded: recorded,
             confirmation: AttemptBackoff::default(),
         });
+
         self.retry = AttemptBackoff::default();
         self.last_report = None;
         self.has_last_backup_failed = false;
@@ -150,6 +151,7 @@ impl<'a> ChangeWatcher<'a> {
         else {
             return;
         };
+
         match backup::fetch_and_verify(self.destination, &name, self.args.backup.lineage.as_ref(), std::io::sink())
             .await
         {
