@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 /// 1.3.101.112, in DER.
 const ED25519_OID: &[u8] = &[6, 3, 0x2b, 0x65, 0x70];
+const DER_INTEGER: u8 = 2;
+const DER_OCTET_STRING: u8 = 4;
 
 #[derive(Clone)]
 pub enum Object {
@@ -85,10 +87,10 @@ fn key_attribute(key: &KeyVersion, public_key: Option<&PublicKey>, attribute: CK
         (CKA_EC_PARAMS, KeyKind::Ec(curve)) => curve.oid.to_vec(),
         (CKA_EC_PARAMS, KeyKind::Ed25519) => ED25519_OID.to_vec(),
         // An octet string for Ed25519 too, because GnuTLS refuses the bare bytes.
-        (CKA_EC_POINT, KeyKind::Ec(_) | KeyKind::Ed25519) => encode_der(4, &public_key?.raw),
+        (CKA_EC_POINT, KeyKind::Ec(_) | KeyKind::Ed25519) => encode_der(DER_OCTET_STRING, &public_key?.raw),
         (CKA_MODULUS_BITS, KeyKind::Rsa { bits, .. }) => number(bits as CK_ULONG),
-        (CKA_MODULUS, _) => public_key?.rsa.as_ref()?.0.clone(),
-        (CKA_PUBLIC_EXPONENT, _) => public_key?.rsa.as_ref()?.1.clone(),
+        (CKA_MODULUS, _) => public_key?.rsa.as_ref()?.modulus.clone(),
+        (CKA_PUBLIC_EXPONENT, _) => public_key?.rsa.as_ref()?.exponent.clone(),
         _ => return None,
     })
 }
@@ -120,7 +122,7 @@ fn certificate_attribute(certificate: &Certificate, has_key: bool, attribute: CK
         CKA_TRUSTED => flag(false),
         CKA_SUBJECT => certificate.subject.clone(),
         CKA_ISSUER => certificate.issuer.clone(),
-        CKA_SERIAL_NUMBER => encode_der(2, &certificate.serial),
+        CKA_SERIAL_NUMBER => encode_der(DER_INTEGER, &certificate.serial),
         CKA_VALUE => certificate.der.clone(),
         CKA_URL | CKA_HASH_OF_SUBJECT_PUBLIC_KEY | CKA_HASH_OF_ISSUER_PUBLIC_KEY => Vec::new(),
         _ => return None,

@@ -23,6 +23,7 @@ const LIST_AGE_MAX: Duration = Duration::from_secs(2);
 /// The same for a search that names a known label or ID. Some programs repeat such a search for every signature.
 const LIST_AGE_MAX_FOR_KNOWN_KEY: Duration = Duration::from_secs(60);
 const SLOW_FAILURE: Duration = Duration::from_secs(1);
+const LIST_PAGE_KEYS: u32 = 256;
 
 /// The attributes that an object must have.
 pub type Template = [(CK_ATTRIBUTE_TYPE, Vec<u8>)];
@@ -86,17 +87,19 @@ impl Catalog {
     pub fn search(&self, token: Token, template: &Template) -> Result<Vec<CK_OBJECT_HANDLE>> {
         // Through p11-kit, unrelated programs search for secret keys, trust objects and certificates. That needs no node.
         let may_find_certificates = self.settings.certificates.is_some() && allows_class(template, CKO_CERTIFICATE);
-        if !(may_find_certificates || allows_class(template, CKO_PRIVATE_KEY) || allows_class(template, CKO_PUBLIC_KEY))
-        {
+        let may_find_keys = allows_class(template, CKO_PRIVATE_KEY) || allows_class(template, CKO_PUBLIC_KEY);
+        if !may_find_certificates && !may_find_keys {
             return Ok(Vec::new());
         }
+
         let age = lock(&self.state).listed_at.map_or(Duration::MAX, |at| at.elapsed());
-        if age < LIST_AGE_MAX || (age < LIST_AGE_MAX_FOR_KNOWN_KEY && template.iter().any(names_key)) {
+        if age < LIST_AGE_MAX || (age < LIST_AGE_MAX_FOR_KNOWN_KEY && has_label_or_id(template)) {
             let found = self.search_listing(token, template)?;
             if age < LIST_AGE_MAX || !found.is_empty() {
                 return Ok(found);
             }
         }
+
         self.renew_listing()?;
         self.search_listing(token, template)
     }
@@ -106,38 +109,45 @@ impl Catalog {
         let may_find_certificates = !listing.certificates.is_empty() && allows_class(template, CKO_CERTIFICATE);
         let needs_public_keys =
             may_find_certificates || template.iter().any(|(attribute, _)| needs_public_key(*attribute));
+        let names_key = has_label_or_id(template);
+
         let mut found = Vec::new();
         for version in listing.versions.iter().filter(|version| Token::for_key(version.kind) == token) {
-            let mut objects = vec![Object::PrivateKey(version.clone())];
-            if !matches(&objects[0], None, template.iter().filter(|wanted| names_key(wanted))) {
+            let private_key = Object::PrivateKey(version.clone());
+            if !matches(&private_key, None, template.iter().filter(|(attribute, _)| is_label_or_id(*attribute))) {
                 continue;
             }
-            if template.iter().any(names_key) {
+            if names_key {
                 self.warn_if_unusable(version);
             }
+
             let public_key = if needs_public_keys && version.can_sign {
                 self.skip_if_refused(self.public_key(version))?
             } else {
                 None
             };
+
             // A disabled version keeps its private key, so that using it logs the reason. OpenSSH and Java must not offer it.
+            let mut objects = vec![private_key];
             // ssh-agent exits when it meets a secp256k1 key, so only a search that names such a key finds it.
-            if version.can_sign
-                && (version.algorithm != v1::Algorithm::EcSignSecp256k1Sha256 || template.iter().any(names_key))
-            {
+            let is_hidden = version.algorithm == v1::Algorithm::EcSignSecp256k1Sha256 && !names_key;
+            if version.can_sign && !is_hidden {
                 let certificate =
                     public_key.as_ref().and_then(|key| listing.certificates.iter().find(|one| one.certifies(key)));
                 objects.push(Object::PublicKey(version.clone()));
                 objects.extend(certificate.map(|one| Object::Certificate(one.clone(), Some(version.clone()))));
             }
+
             found.extend(objects.into_iter().filter(|object| matches(object, public_key.as_deref(), template.iter())));
         }
+
         // Java builds a chain with searches by subject. In other searches, OpenSSH would take a CA's certificate for a key.
         if found.is_empty() && template.iter().any(|(attribute, _)| *attribute == CKA_SUBJECT) {
             let issuers =
                 listing.certificates.iter().filter(|one| one.is_ca).map(|one| Object::Certificate(one.clone(), None));
             found.extend(issuers.filter(|object| matches(object, None, template.iter())));
         }
+
         let mut state = lock(&self.state);
         Ok(found.into_iter().map(|object| state.register(object)).collect())
     }
@@ -154,6 +164,7 @@ impl Catalog {
         if let Some(known) = lock(&self.state).public_keys.get(&version.id) {
             return Ok(known.clone());
         }
+
         let fetched = Arc::new(self.cluster.get_public_key(version)?);
         lock(&self.state).public_keys.insert(version.id.clone(), fetched.clone());
         Ok(fetched)
@@ -177,6 +188,7 @@ impl Catalog {
         {
             return Err(error.clone());
         }
+
         let started_at = Instant::now();
         let versions = match self.list_versions() {
             Err(error) if has_list && error.code == CKR_DEVICE_ERROR => {
@@ -190,26 +202,30 @@ impl Catalog {
             }
             result => result?,
         };
+
         let certificates = self.settings.certificates.iter().flat_map(|folder| read_certificates(folder, &self.log));
         let listing = Arc::new(Listing { versions, certificates: certificates.collect() });
+
         let mut state = lock(&self.state);
-        (state.listing, state.listed_at) = (listing, Some(Instant::now()));
+        state.listing = listing;
+        state.listed_at = Some(Instant::now());
         Ok(())
     }
 
     fn list_versions(&self) -> Result<Vec<Arc<KeyVersion>>> {
-        let mut versions = Vec::new();
         let Some(names) = &self.settings.keys else { return self.list_tenant() };
+
+        let mut versions = Vec::new();
         for name in names {
             let Some(key) = self.skip_if_refused(self.cluster.get_key(name))? else { continue };
             let found = KeyVersion::list(&key);
             if found.is_empty() {
                 self.log.warn(format!("{name} has no ECDSA, Ed25519 or RSA version that signs; remove it from `keys`"));
             }
-            found
-                .iter()
-                .filter(|version| version.number == key.primary_version)
-                .for_each(|one| self.warn_if_unusable(one));
+            for primary in found.iter().filter(|version| version.number == key.primary_version) {
+                self.warn_if_unusable(primary);
+            }
+
             versions.extend(found.into_iter().map(Arc::new));
         }
         Ok(versions)
@@ -217,8 +233,10 @@ impl Catalog {
 
     fn list_tenant(&self) -> Result<Vec<Arc<KeyVersion>>> {
         let parent = format!("tenants/{}", self.settings.tenant);
-        let mut request = v1::ListKeysRequest { parent: parent.clone(), page_size: 256, ..Default::default() };
+        let mut request =
+            v1::ListKeysRequest { parent: parent.clone(), page_size: LIST_PAGE_KEYS, ..Default::default() };
         let mut versions = Vec::new();
+
         loop {
             let page = self.cluster.list_keys(request.clone())?;
             versions.extend(page.keys.iter().flat_map(KeyVersion::list).map(Arc::new));
@@ -231,11 +249,13 @@ impl Catalog {
             if page.unreadable_keys > 0 {
                 self.log.warn(format!("a node cannot decrypt some keys of {parent}; run `claviger doctor`"));
             }
+
             if page.next_page_token.is_empty() {
                 break;
             }
             request.page_token = page.next_page_token;
         }
+
         if versions.is_empty() {
             self.log
                 .warn(format!("this program sees no signing key in {parent}; check `tenant`, and its right `sign`"));
@@ -259,8 +279,12 @@ fn allows_class(template: &Template, class: CK_OBJECT_CLASS) -> bool {
     template.iter().all(|(attribute, value)| *attribute != CKA_CLASS || *value == number(class))
 }
 
-fn names_key((attribute, _): &(CK_ATTRIBUTE_TYPE, Vec<u8>)) -> bool {
-    matches!(*attribute, CKA_LABEL | CKA_ID)
+fn has_label_or_id(template: &Template) -> bool {
+    template.iter().any(|(attribute, _)| is_label_or_id(*attribute))
+}
+
+fn is_label_or_id(attribute: CK_ATTRIBUTE_TYPE) -> bool {
+    matches!(attribute, CKA_LABEL | CKA_ID)
 }
 
 fn matches<'a>(

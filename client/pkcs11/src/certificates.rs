@@ -52,6 +52,7 @@ pub fn read_certificates(folder: &Path, log: &Log) -> Vec<Arc<Certificate>> {
             Err(why) => log.warn(format!("skipped {}: {why}; replace or remove the file", path.display())),
         }
     }
+
     let now = ASN1Time::now().timestamp();
     let rank = |one: &Certificate| ((one.not_before..=one.not_after).contains(&now), one.not_before, one.not_after);
     all.sort_by(|a, b| (rank(b), &b.der).cmp(&(rank(a), &a.der)));
@@ -71,6 +72,7 @@ pub fn parse_file(bytes: &[u8]) -> Result<Vec<Certificate>, String> {
     if let Some(certificate) = Certificate::from_der(bytes) {
         return Ok(vec![certificate]);
     }
+
     let parsed: Option<Vec<Certificate>> =
         pem_file::parse_certificates(bytes).and_then(|all| all.iter().map(|der| Certificate::from_der(der)).collect());
     match parsed {

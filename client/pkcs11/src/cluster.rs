@@ -61,6 +61,7 @@ fn build_client(connection: &Connection) -> std::result::Result<Client, ClientEr
 impl BlockingClient {
     fn new(connection: &Connection) -> std::result::Result<Self, ClientError> {
         let client = build_client(connection)?;
+
         // Only a name lookup starts a thread. That thread must not stay, or it could receive the program's signals.
         let runtime = Builder::new_current_thread().enable_all().thread_keep_alive(Duration::ZERO).build();
         let runtime = runtime.map_err(|cause| ClientError::Unavailable {
@@ -68,6 +69,7 @@ impl BlockingClient {
             message: format!("this process cannot open a connection: {cause}"),
             tried: Vec::new(),
         })?;
+
         Ok(BlockingClient { client, runtime: Some(runtime) })
     }
 
@@ -80,7 +82,9 @@ impl BlockingClient {
 impl Drop for BlockingClient {
     /// Does not wait for a name lookup, which may hang.
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
@@ -91,8 +95,11 @@ fn is_thread_exiting() -> bool {
 
 impl RemoteCluster {
     pub fn new(settings: &Settings) -> Self {
-        let (connection, allow_stale_ms) = (settings.connection.clone(), settings.allow_stale_ms);
-        RemoteCluster { connection, allow_stale_ms, client: Mutex::new(None) }
+        RemoteCluster {
+            connection: settings.connection.clone(),
+            allow_stale_ms: settings.allow_stale_ms,
+            client: Mutex::new(None),
+        }
     }
 
     fn client(&self) -> std::result::Result<Arc<BlockingClient>, ClientError> {
@@ -103,6 +110,7 @@ impl RemoteCluster {
             Some((idle, _)) => connect().unwrap_or(idle),
             None => connect()?,
         };
+
         *known = Some((client.clone(), SystemTime::now()));
         Ok(client)
     }
@@ -114,6 +122,7 @@ impl RemoteCluster {
         if !is_thread_exiting() {
             return self.client()?.run(call);
         }
+
         // With its own runtime: if a signal handler has called `exit`, the interrupted call still holds the shared one.
         let result =
             std::thread::scope(|scope| scope.spawn(|| BlockingClient::new(&self.connection)?.run(call)).join());
@@ -138,6 +147,7 @@ impl Cluster for RemoteCluster {
         let action = format!("get the public key of {}", key.label);
         let answer = self.call(|client| async move { client.get_public_key(&key.name, key.number).await });
         let pem = answer.map_err(|error| explain(&action, &key.name, error))?.pem;
+
         PublicKey::from_pem(&pem)
             .ok_or_else(|| Error::new(CKR_DEVICE_ERROR, format!("cannot {action}: it is malformed")))
     }
@@ -147,7 +157,7 @@ impl Cluster for RemoteCluster {
         let answer = self.call(|client| async move {
             if allow_stale_ms > 0 {
                 let mut stale = request.clone();
-                stale.0.read = Some(v1::ReadOptions { min_revision: 0, allow_stale_ms });
+                stale.message.read = Some(v1::ReadOptions { min_revision: 0, allow_stale_ms });
                 match request_signature(&client, stale).await {
                     // The node may not know yet that the key was enabled, or that the right was granted.
                     Err(ClientError::Refused { .. } | ClientError::Denied { .. }) => {}
@@ -156,6 +166,7 @@ impl Cluster for RemoteCluster {
             }
             request_signature(&client, request).await
         });
+
         Ok(answer.map_err(|error| explain(&format!("sign with {}", key.label), &key.name, error))?.signature.to_vec())
     }
 
@@ -168,7 +179,7 @@ impl Cluster for RemoteCluster {
 
 async fn request_signature(
     client: &Client,
-    (request, scheme): SignRequest,
+    SignRequest { message: request, scheme }: SignRequest,
 ) -> std::result::Result<v1::SignResponse, ClientError> {
     match scheme {
         None => client.sign_version(request).await,
@@ -206,5 +217,6 @@ fn explain(action: &str, name: &str, error: ClientError) -> Error {
                 .into(),
         ),
     };
+
     Error::new(code, format!("cannot {action}: {error}; {remedy}"))
 }

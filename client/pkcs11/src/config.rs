@@ -64,7 +64,9 @@ pub fn load_settings(environment: Environment) -> Result<Option<Settings>> {
     let Some(path) = find_file(environment) else { return Ok(None) };
     // Daemons change their working directory later.
     let path = std::path::absolute(&path).unwrap_or(path);
-    let settings = String::from_utf8(read_regular_file(&path, FILE_BYTES_MAX).map_err(|why| file_error(&path, why))?)
+
+    let bytes = read_regular_file(&path, FILE_BYTES_MAX).map_err(|why| file_error(&path, why))?;
+    let settings = String::from_utf8(bytes)
         .map_err(|_| "the file is not UTF-8 text; save it as UTF-8".to_owned())
         .and_then(|text| parse_settings(&text, path.parent().unwrap_or(&path), environment));
     settings.map(Some).map_err(|why| file_error(&path, why))
@@ -78,6 +80,7 @@ fn find_file(environment: Environment) -> Option<PathBuf> {
     let variable = |name: &str| {
         env::var_os(name).filter(|value| environment == Environment::Trusted && !value.is_empty()).map(PathBuf::from)
     };
+
     let users_folder = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
     let defaults = users_folder.map(|folder| folder.join("claviger/pkcs11.toml")).into_iter();
     variable("CLAVIGER_PKCS11_CONFIG").or_else(|| defaults.chain([SYSTEM_FILE.into()]).find(|path| path.exists()))
@@ -103,6 +106,7 @@ pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> st
             .ok_or_else(|| format!("{given}: HOME is not set; write the full path")),
         Environment::Untrusted => Ok(folder.join(given)),
     };
+
     let addr = file.addr.as_str().map_or_else(|| file.addr.to_string(), str::to_owned);
     let endpoints: Endpoints = addr.parse().map_err(|cause| format!("`addr`: {cause}"))?;
     let deadline = match file.deadline_ms {
@@ -113,24 +117,29 @@ pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> st
     if file.allow_stale_ms > STALE_MS_MAX {
         return Err(format!("`allow_stale_ms` must be between 0 and {STALE_MS_MAX}"));
     }
+
     let connection = match (file.cert, file.key_file, file.token_file) {
         (Some(cert), Some(key), None) => {
             let files = Files { ca: resolve(file.ca)?, cert: resolve(cert)?, key: resolve(key)? };
             let mut config = Config::new(endpoints, files);
-            (config.domain, config.deadline) = (file.domain, deadline.unwrap_or(config.deadline));
+            config.domain = file.domain;
+            config.deadline = deadline.unwrap_or(config.deadline);
             Connection::Certificate(config)
         }
         (None, None, Some(token_file)) => {
             let mut config = TokenConfig::new(endpoints, resolve(file.ca)?, resolve(token_file)?);
-            (config.domain, config.deadline) = (file.domain, deadline.unwrap_or(config.deadline));
+            config.domain = file.domain;
+            config.deadline = deadline.unwrap_or(config.deadline);
             Connection::Token(config)
         }
         _ => return Err("set either both `cert` and `key_file`, or only `token_file`".into()),
     };
+
     let tenant = file.tenant.as_deref().map_or("default", |name| name.strip_prefix("tenants/").unwrap_or(name));
     if !is_name(tenant) {
         return Err(format!("`tenant`: {tenant:?} is not the name of a tenant"));
     }
+
     Ok(Settings {
         connection,
         allow_stale_ms: file.allow_stale_ms,
@@ -147,7 +156,9 @@ fn is_secret(text: &str) -> bool {
 
 /// Returns full names, each once.
 fn parse_key_names(names: &[String], tenant: &str) -> std::result::Result<Vec<String>, String> {
-    let (prefix, mut full_names) = (format!("tenants/{tenant}/keys/"), Vec::new());
+    let prefix = format!("tenants/{tenant}/keys/");
+
+    let mut full_names = Vec::new();
     for name in names {
         let short = name.strip_prefix(&prefix).unwrap_or(name);
         if !is_name(short) {
@@ -155,11 +166,13 @@ fn parse_key_names(names: &[String], tenant: &str) -> std::result::Result<Vec<St
                 "`keys`: {name:?} is not a key name in tenant {tenant}; leave out versions and patterns"
             ));
         }
+
         let full = format!("{prefix}{short}");
         if !full_names.contains(&full) {
             full_names.push(full);
         }
     }
+
     if full_names.is_empty() { Err("`keys` is empty; remove it to use all keys".into()) } else { Ok(full_names) }
 }
 

@@ -45,10 +45,12 @@ fn guard(call: impl FnOnce() -> Result<()>) -> CK_RV {
     if HAS_PANICKED.load(Ordering::Relaxed) {
         return CKR_GENERAL_ERROR;
     }
+
     // A cancelled thread would unwind through `catch_unwind`, and that aborts the process.
     let mut cancel_state = 0;
     // SAFETY: the pointer is to a local variable.
     unsafe { pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &mut cancel_state) };
+
     let run = || call().inspect_err(process::report).map_or_else(|error| error.code, |()| CKR_OK);
     let code = run_on_own_stack(|| {
         catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
@@ -56,6 +58,7 @@ fn guard(call: impl FnOnce() -> Result<()>) -> CK_RV {
             CKR_GENERAL_ERROR
         })
     });
+
     // SAFETY: as above.
     unsafe { pthread_setcancelstate(cancel_state, &mut cancel_state) };
     code.unwrap_or(CKR_HOST_MEMORY)
@@ -82,8 +85,10 @@ unsafe fn write_value<T>(pointer: *mut T, value: T) -> Result<()> {
 
 /// Writes a list of variable length. Without a buffer, the program only asks for the length (§5.2).
 unsafe fn write_list<T: Copy>(items: &[T], buffer: *mut T, count: *mut CK_ULONG) -> Result<()> {
-    let capacity = if check(count).map(|_| buffer.is_null())? { None } else { Some(count.read() as usize) };
+    check(count)?;
+    let capacity = if buffer.is_null() { None } else { Some(count.read() as usize) };
     count.write(items.len() as CK_ULONG);
+
     match capacity {
         Some(capacity) if capacity < items.len() => return Err(CKR_BUFFER_TOO_SMALL.into()),
         Some(_) => check(buffer)?.copy_from_nonoverlapping(items.as_ptr(), items.len()),
@@ -102,6 +107,7 @@ unsafe extern "C" fn initialize(arguments: *mut c_void) -> CK_RV {
                 return Err(CKR_ARGUMENTS_BAD.into());
             }
         }
+
         let is_privileged = libc::getauxval(libc::AT_SECURE) != 0;
         without_fork(|| process::initialize(if is_privileged { Environment::Untrusted } else { Environment::Trusted }))
     })
@@ -190,9 +196,12 @@ unsafe extern "C" fn get_attribute_value(
         read_slice(template, count, TEMPLATE_ATTRIBUTES_MAX)?;
         // The lengths may be uninitialized, so only the types are read.
         let wanted: Vec<_> = (0..count as usize).map(|at| (*template.add(at)).type_).collect();
+
         let mut result = Ok(());
         for (at, value) in module.attributes(session, object, &wanted)?.into_iter().enumerate() {
-            let (buffer, length) = ((*template.add(at)).pValue.cast(), &raw mut (*template.add(at)).ulValueLen);
+            let attribute = template.add(at);
+            let buffer = (*attribute).pValue.cast();
+            let length = &raw mut (*attribute).ulValueLen;
             if let Err(error) = value.map_err(Into::into).and_then(|value| write_list(&value, buffer, length)) {
                 length.write(CK_UNAVAILABLE_INFORMATION);
                 result = Err(error);
@@ -208,11 +217,14 @@ unsafe extern "C" fn find_objects_init(
     count: CK_ULONG,
 ) -> CK_RV {
     guard(|| {
-        let (module, mut wanted) = (process::module()?, Vec::new());
+        let module = process::module()?;
+
+        let mut wanted = Vec::new();
         for attribute in read_slice(template, count, TEMPLATE_ATTRIBUTES_MAX)? {
             let value = read_slice(attribute.pValue.cast::<u8>(), attribute.ulValueLen, ATTRIBUTE_BYTES_MAX)?;
             wanted.push((attribute.type_, value.to_vec()));
         }
+
         module.start_search(session, &wanted)
     })
 }
@@ -224,7 +236,10 @@ unsafe extern "C" fn find_objects(
     count: *mut CK_ULONG,
 ) -> CK_RV {
     guard(|| {
-        let (module, objects, count) = (process::module()?, check(objects)?, check(count)?);
+        let module = process::module()?;
+        let objects = check(objects)?;
+        let count = check(count)?;
+
         let found = module.continue_search(session, count_max as usize)?;
         objects.copy_from_nonoverlapping(found.as_ptr(), found.len());
         write_value(count, found.len() as CK_ULONG)
@@ -284,8 +299,10 @@ unsafe extern "C" fn sign(
 ) -> CK_RV {
     guard(|| {
         let module = process::module()?;
-        let (operation, length) = (module.take_operation(session, Purpose::Sign)?, check(length)?);
+        let operation = module.take_operation(session, Purpose::Sign)?;
+        let length = check(length)?;
         let capacity = if signature.is_null() { 0 } else { length.read() as usize };
+
         match module.finish_signing(session, operation, read_slice(data, data_length, DATA_BYTES_MAX)?, capacity)? {
             SignResult::Signature(bytes) => write_list(&bytes, signature, length),
             SignResult::Length(needed) => {

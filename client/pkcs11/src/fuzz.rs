@@ -6,7 +6,7 @@ use crate::certificates::parse_file;
 use crate::cluster::Cluster;
 use crate::config::{Environment, parse_settings};
 use crate::error::Result;
-use crate::key::{KeyKind, KeyVersion, PublicKey};
+use crate::key::{KeyKind, KeyVersion, PublicKey, RsaNumbers};
 use crate::mechanism::{Family, HASHES, MECHANISMS};
 use crate::module::{Module, Purpose, SignResult};
 use crate::sign::SignRequest;
@@ -182,11 +182,12 @@ impl Cluster for CheckingCluster {
     }
 
     fn get_public_key(&self, key: &KeyVersion) -> Result<PublicKey> {
-        let rsa = matches!(key.kind, KeyKind::Rsa { .. }).then(|| (vec![0xff; 256], vec![1, 0, 1]));
+        let rsa = matches!(key.kind, KeyKind::Rsa { .. })
+            .then(|| RsaNumbers { modulus: vec![0xff; 256], exponent: vec![1, 0, 1] });
         Ok(PublicKey { info: key.id.clone(), raw: vec![4; key.kind.signature_bytes()], rsa })
     }
 
-    fn sign(&self, key: &KeyVersion, (request, scheme): SignRequest) -> Result<Vec<u8>> {
+    fn sign(&self, key: &KeyVersion, SignRequest { message: request, scheme }: SignRequest) -> Result<Vec<u8>> {
         let digest_bytes = request.digest.as_ref().map(|digest| digest.len());
         let hash = match key.kind {
             KeyKind::Rsa { scheme: Some((_, hash)), .. } => Some(hash),

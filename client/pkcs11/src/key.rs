@@ -118,6 +118,7 @@ impl KeyVersion {
     pub fn list(key: &v1::Key) -> Vec<KeyVersion> {
         let Some(kind) = KeyKind::from_algorithm(key.algorithm()) else { return Vec::new() };
         let short_name = key.name.rsplit('/').next().unwrap_or_default();
+
         let is_listed = |version: &&v1::KeyVersion| {
             version.number <= key.primary_version && version.state() != KeyVersionState::Destroyed
         };
@@ -135,6 +136,7 @@ impl KeyVersion {
                 || key.hsm_objects.iter().any(|one| one.version == version.number && one.attached),
             is_exportable: key.exportable,
         };
+
         key.versions.iter().filter(is_listed).map(convert).collect()
     }
 
@@ -149,17 +151,25 @@ pub struct PublicKey {
     pub info: Vec<u8>,
     /// The key without its algorithm. For a curve, this is the point.
     pub raw: Vec<u8>,
-    /// The modulus and the exponent, without leading zeros.
-    pub rsa: Option<(Vec<u8>, Vec<u8>)>,
+    pub rsa: Option<RsaNumbers>,
+}
+
+/// Big-endian, without leading zeros.
+pub struct RsaNumbers {
+    pub modulus: Vec<u8>,
+    pub exponent: Vec<u8>,
 }
 
 impl PublicKey {
     pub fn from_pem(pem: &str) -> Option<PublicKey> {
         let der = SubjectPublicKeyInfoDer::from_pem_slice(pem.as_bytes()).ok()?;
         let (_, info) = SubjectPublicKeyInfo::from_der(&der).ok()?;
+
         let unsigned = |number: &[u8]| number.iter().copied().skip_while(|byte| *byte == 0).collect();
         let rsa = match info.parsed() {
-            Ok(x509_parser::public_key::PublicKey::RSA(key)) => Some((unsigned(key.modulus), unsigned(key.exponent))),
+            Ok(x509_parser::public_key::PublicKey::RSA(key)) => {
+                Some(RsaNumbers { modulus: unsigned(key.modulus), exponent: unsigned(key.exponent) })
+            }
             _ => None,
         };
         Some(PublicKey { info: der.to_vec(), raw: info.subject_public_key.data.to_vec(), rsa })

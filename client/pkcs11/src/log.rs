@@ -28,7 +28,9 @@ impl Log {
     }
 
     pub fn report(&self, error: &Error) {
-        error.message.iter().for_each(|message| self.write(message));
+        if let Some(message) = &error.message {
+            self.write(message);
+        }
     }
 
     /// Logs a problem that every search would find again, but only once.
@@ -44,6 +46,7 @@ impl Log {
         let printable = message.chars().map(|character| if character.is_control() { ' ' } else { character });
         let message: String = printable.take(MESSAGE_CHARS_MAX).collect();
         let Some(path) = &self.file else { return write_to_standard_error(&message) };
+
         match OpenOptions::new().append(true).create(true).mode(0o640).custom_flags(O_NONBLOCK).open(path) {
             Ok(file) => {
                 let time = humantime::format_rfc3339_seconds(SystemTime::now());

@@ -66,6 +66,7 @@ impl Module {
         if flags & CKF_SERIAL_SESSION == 0 {
             return Err(CKR_SESSION_PARALLEL_NOT_SUPPORTED.into());
         }
+
         let mut sessions = lock(&self.sessions);
         if sessions.open.len() == SESSIONS_MAX {
             return Err(Error::new(
@@ -73,7 +74,9 @@ impl Module {
                 format!("{SESSIONS_MAX} sessions are open; the program must close some"),
             ));
         }
-        let (handle, flags) = (new_handle(), flags & (CKF_SERIAL_SESSION | CKF_RW_SESSION));
+
+        let handle = new_handle();
+        let flags = flags & (CKF_SERIAL_SESSION | CKF_RW_SESSION);
         sessions.open.insert(handle, Session { token, flags, found: None, signing: None, verifying: None });
         Ok(handle)
     }
@@ -100,7 +103,10 @@ impl Module {
 
     pub fn session_info(&self, handle: CK_SESSION_HANDLE) -> Result<CK_SESSION_INFO> {
         let (token, flags) = self.with_session(handle, |session| Ok((session.token, session.flags)))?;
-        let state = match (flags & CKF_RW_SESSION != 0, lock(&self.sessions).logged_in.contains(&token)) {
+        let is_writable = flags & CKF_RW_SESSION != 0;
+        let is_logged_in = lock(&self.sessions).logged_in.contains(&token);
+
+        let state = match (is_writable, is_logged_in) {
             (false, false) => CKS_RO_PUBLIC_SESSION,
             (false, true) => CKS_RO_USER_FUNCTIONS,
             (true, false) => CKS_RW_PUBLIC_SESSION,
@@ -140,6 +146,7 @@ impl Module {
             Some(_) => Err(CKR_OPERATION_ACTIVE.into()),
             None => Ok(session.token),
         })?;
+
         let found = self.catalog.search(token, template)?;
         self.with_session(handle, |session| {
             session.found = Some(found.into());
@@ -226,8 +233,10 @@ impl Module {
         if capacity < length {
             return self.keep_operation(handle, Purpose::Sign, operation).map(|()| SignResult::Length(length));
         }
+
         operation.update(last_part)?;
         let signature = self.catalog.cluster.sign(&key, operation.into_request()?)?;
+
         if signature.len() != length {
             let why =
                 format!("cannot sign with {}: a node sent {} bytes instead of {length}", key.label, signature.len());

@@ -53,6 +53,7 @@ pub fn initialize(environment: Environment) -> Result<()> {
     if *is_initialized {
         return Err(CKR_CRYPTOKI_ALREADY_INITIALIZED.into());
     }
+
     if process.module.get().is_none() {
         let connect = |settings: &Settings| Box::new(RemoteCluster::new(settings));
         // A child does not read the file again: nginx clears the environment of its workers.
@@ -65,6 +66,7 @@ pub fn initialize(environment: Environment) -> Result<()> {
             process.module.get_or_init(|| Module::new(catalog));
         }
     }
+
     *is_initialized = true;
     Ok(())
 }
@@ -83,8 +85,11 @@ pub fn finalize() -> Result<()> {
     if !std::mem::take(&mut *is_initialized) {
         return Err(CKR_CRYPTOKI_NOT_INITIALIZED.into());
     }
+
     if let Some(module) = process.module.get() {
-        Token::ALL.into_iter().for_each(|token| module.close_all_sessions(token));
+        for token in Token::ALL {
+            module.close_all_sessions(token);
+        }
         module.catalog.cluster.disconnect();
     }
     Ok(())

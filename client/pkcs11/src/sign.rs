@@ -16,8 +16,12 @@ pub struct SignOperation {
     input: Input,
 }
 
-/// The scheme is None if the key's default scheme serves. Nodes at feature level 7 can then sign too.
-pub type SignRequest = (SignVersionRequest, Option<SignatureScheme>);
+#[derive(Clone)]
+pub struct SignRequest {
+    pub message: SignVersionRequest,
+    /// None if the key's default scheme serves. Nodes at feature level 7 can then sign too.
+    pub scheme: Option<SignatureScheme>,
+}
 
 enum Padding {
     None,
@@ -39,6 +43,7 @@ impl SignOperation {
         let Some(mechanism) = MECHANISMS.iter().find(|known| known.id == mechanism && key.kind.allows(known)) else {
             return Err(refuse_scheme(&key, CKR_MECHANISM_INVALID, &format!("mechanism {mechanism:#x}")));
         };
+
         let padding = match (mechanism.family, key.kind) {
             (Family::RsaPss, KeyKind::Rsa { bits, .. }) => parse_pss_parameter(&key, bits, mechanism, parameter)?,
             (Family::RsaPkcs1, _) if parameter.is_empty() => Padding::Pkcs1,
@@ -46,6 +51,7 @@ impl SignOperation {
             (Family::Eddsa, _) if is_pure_eddsa(parameter) => Padding::None,
             _ => return Err(refuse(&key, CKR_MECHANISM_PARAM_INVALID, "this mechanism takes no parameter")),
         };
+
         let input = match mechanism.hash {
             Some(hash) => Input::Hashed(hash, Box::new(digest::Context::new(hash.algorithm))),
             None => Input::Collected(Vec::new()),
@@ -72,18 +78,21 @@ impl SignOperation {
             Input::Hashed(hash, context) => (context.finish().as_ref().to_vec(), Some(hash)),
         };
         let mut request = SignVersionRequest { name: key.name.clone(), version: key.number, ..Default::default() };
+
         if matches!(key.kind, KeyKind::Ed25519) {
             request.data = Some(input.into());
-            return Ok((request, None));
+            return Ok(SignRequest { message: request, scheme: None });
         }
+
         if input.is_empty() {
             return Err(refuse(key, CKR_DATA_LEN_RANGE, "the digest is empty"));
         }
         if let KeyKind::Ec(curve) = key.kind {
             request.digest = Some(fit_digest(key, curve, &input)?.into());
             request.set_format(SignatureFormat::Jws);
-            return Ok((request, None));
+            return Ok(SignRequest { message: request, scheme: None });
         }
+
         let (padding, (hash, digest), salt) = match (self.padding, hashed_with) {
             (Padding::Pss(hash, salt), _) => (SignaturePadding::Pss, (hash, &input[..]), salt),
             (_, Some(hash)) => (SignaturePadding::Pkcs1, (hash, &input[..]), SaltLength::Unspecified),
@@ -92,13 +101,15 @@ impl SignOperation {
         if digest.len() != hash.digest_bytes() {
             return Err(refuse(key, CKR_DATA_LEN_RANGE, &format!("the input is not a {} digest", hash.name)));
         }
+
         request.digest = Some(digest.to_vec().into());
         let scheme = message!(SignatureScheme {
             padding: padding.into(),
             hash: hash.in_request.into(),
             salt_length: salt.into()
         });
-        Ok((request, matches!(key.kind, KeyKind::Rsa { scheme: None, .. }).then_some(scheme)))
+        let has_all_schemes = matches!(key.kind, KeyKind::Rsa { scheme: None, .. });
+        Ok(SignRequest { message: request, scheme: has_all_schemes.then_some(scheme) })
     }
 }
 
@@ -117,6 +128,7 @@ fn parse_digest_info<'a>(key: &KeyVersion, input: &'a [u8]) -> Result<(&'static 
         let digest = input.strip_prefix(&hash.digest_info_prefix()[..])?;
         (digest.len() == hash.digest_bytes()).then_some((hash, digest))
     };
+
     let why = "the input is not a DigestInfo of SHA-256, SHA-384 or SHA-512; make the program use one of these hashes";
     let (hash, digest) = HASHES.into_iter().find_map(parse).ok_or_else(|| refuse(key, CKR_DATA_INVALID, why))?;
     check_hash(key, hash)?;
@@ -124,21 +136,22 @@ fn parse_digest_info<'a>(key: &KeyVersion, input: &'a [u8]) -> Result<(&'static 
 }
 
 fn parse_pss_parameter(key: &KeyVersion, bits: usize, mechanism: &Mechanism, parameter: &[u8]) -> Result<Padding> {
-    let (numbers, rest) = parameter.as_chunks();
-    let (&[hash, mgf, salt_bytes], []) = (numbers, rest) else {
+    let (&[hash, mgf, salt_bytes], []) = parameter.as_chunks() else {
         return Err(refuse(key, CKR_MECHANISM_PARAM_INVALID, "PSS needs a CK_RSA_PKCS_PSS_PARAMS"));
     };
     let [hash, mgf, salt_bytes] = [hash, mgf, salt_bytes].map(CK_ULONG::from_ne_bytes);
+
     let fits = |known: &&Hash| known.in_pss == (hash, mgf) && mechanism.hash.is_none_or(|own| own == *known);
     let why = "PSS needs the same hash for the message and for MGF1: SHA-256, SHA-384 or SHA-512";
     let hash = HASHES.into_iter().find(fits).ok_or_else(|| refuse(key, CKR_MECHANISM_PARAM_INVALID, why))?;
     check_hash(key, hash)?;
+
     let has_all_schemes = matches!(key.kind, KeyKind::Rsa { scheme: None, .. });
+    // RFC 8017 §9.1.1
+    let salt_bytes_max = bits / 8 - hash.digest_bytes() - 2;
     match salt_bytes as usize {
         length if length == hash.digest_bytes() => Ok(Padding::Pss(hash, SaltLength::Digest)),
-        length if length == bits / 8 - hash.digest_bytes() - 2 && has_all_schemes => {
-            Ok(Padding::Pss(hash, SaltLength::Max))
-        }
+        length if length == salt_bytes_max && has_all_schemes => Ok(Padding::Pss(hash, SaltLength::Max)),
         length => {
             let remedy = "use a salt as long as the digest, in OpenSSL with rsa_pss_saltlen:digest";
             Err(refuse(key, CKR_MECHANISM_PARAM_INVALID, &format!("the PSS salt has {length} bytes; {remedy}")))

@@ -15,7 +15,7 @@ pub fn verify(kind: KeyKind, public_key: &PublicKey, request: &SignRequest, sign
         return Err(CKR_SIGNATURE_LEN_RANGE.into());
     }
 
-    let (request, scheme) = request;
+    let SignRequest { message: request, scheme } = request;
     let digest = request.digest.as_deref().unwrap_or_default();
     let hash = HASHES.into_iter().find(|hash| hash.digest_bytes() == digest.len());
 
