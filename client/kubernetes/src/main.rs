@@ -63,20 +63,31 @@ fn parse_context_pair(text: &str) -> Result<(String, String), &'static str> {
 async fn main() -> ExitCode {
     let cli = Cli::from_arg_matches(&variables::ignore_empty(Cli::command()).get_matches())
         .unwrap_or_else(|usage| usage.exit());
-    serve_until_signal(cli).await.inspect_err(|error| log(error)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+
+    match serve_until_signal(cli).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            log(error);
+            ExitCode::FAILURE
+        }
+    }
 }
 
 async fn serve_until_signal(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
     EncryptionContext::new(&cli.context)?;
     let files = Files { ca: cli.tls_ca, cert: cli.tls_cert, key: cli.tls_key };
-    let client =
-        Client::new(&Config { deadline: DEADLINE, connect: CONNECT_TIMEOUT, ..Config::new(cli.addr.parse()?, files) })?;
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let config = Config { deadline: DEADLINE, connect: CONNECT_TIMEOUT, ..Config::new(cli.addr.parse()?, files) };
+    let client = Client::new(&config)?;
+
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     // SIGHUP would end a process without a handler. Each new connection reads renewed certificates anyway.
     let _hangup = signal(SignalKind::hangup())?;
+
     let listener =
         socket::bind_private_socket(&cli.socket).map_err(|error| format!("{}: {error}", cli.socket.display()))?;
     log(format_args!("serving {} on {}", cli.key, cli.socket.display()));
+
     let plugin = Plugin { client, key: cli.key.to_string(), context: cli.context };
     // No call changes anything, and kube-apiserver repeats one that is cut off.
     tokio::select! {

@@ -13,6 +13,8 @@ mod v2 {
 }
 
 const NOT_AES: &str = "the key is not an AES key";
+/// A longer `uid` is cut in the log.
+const UID_CHARS_MAX: usize = 64;
 
 pub struct Plugin {
     pub client: Client,
@@ -33,6 +35,7 @@ impl Plugin {
         let is_enabled = |version: &v1::KeyVersion| {
             matches!(version.state(), v1::KeyVersionState::Enabled | v1::KeyVersionState::Unspecified)
         };
+
         if key.algorithm() != v1::Algorithm::Aes256Gcm {
             return Err(NOT_AES.into());
         }
@@ -45,6 +48,7 @@ impl Plugin {
                 self.key
             ));
         }
+
         Ok(format_key_id(&key.id, key.primary_version))
     }
 }
@@ -52,11 +56,13 @@ impl Plugin {
 #[tonic::async_trait]
 impl KeyManagementService for Plugin {
     async fn status(&self, _: Request<v2::StatusRequest>) -> Result<Response<v2::StatusResponse>, Status> {
-        let (healthz, key_id) =
-            match self.current_key_id().await.inspect_err(|error| log(format_args!("Status: {error}"))) {
-                Ok(key_id) => ("ok".into(), key_id),
-                Err(error) => (error, String::new()),
-            };
+        let (healthz, key_id) = match self.current_key_id().await {
+            Ok(key_id) => ("ok".into(), key_id),
+            Err(error) => {
+                log(format_args!("Status: {error}"));
+                (error, String::new())
+            }
+        };
         Ok(Response::new(v2::StatusResponse { version: "v2".into(), healthz, key_id }))
     }
 
@@ -65,11 +71,10 @@ impl KeyManagementService for Plugin {
         if request.plaintext.len() > PLAINTEXT_BYTES_MAX {
             return Err(Status::invalid_argument("the plaintext has more than 64 KiB"));
         }
-        let encrypted = log_and_map_error(
-            "Encrypt",
-            &request.uid,
-            self.client.encrypt(&self.key, request.plaintext, &self.context).await,
-        )?;
+
+        let answer = self.client.encrypt(&self.key, request.plaintext, &self.context).await;
+        let encrypted = log_and_map_error("Encrypt", &request.uid, answer)?;
+
         let header =
             *Ciphertext::parse(&encrypted.ciphertext).map_err(|_| Status::failed_precondition(NOT_AES))?.header();
         Ok(Response::new(v2::EncryptResponse {
@@ -81,11 +86,9 @@ impl KeyManagementService for Plugin {
     /// The ciphertext names its version itself, so `key_id` is not needed.
     async fn decrypt(&self, request: Request<v2::DecryptRequest>) -> Result<Response<v2::DecryptResponse>, Status> {
         let request = request.into_inner();
-        let decrypted = log_and_map_error(
-            "Decrypt",
-            &request.uid,
-            self.client.decrypt(&self.key, request.ciphertext, &self.context).await,
-        )?;
+        let answer = self.client.decrypt(&self.key, request.ciphertext, &self.context).await;
+        let decrypted = log_and_map_error("Decrypt", &request.uid, answer)?;
+
         Ok(Response::new(v2::DecryptResponse { plaintext: decrypted.plaintext.into() }))
     }
 }
@@ -96,8 +99,9 @@ fn format_key_id(key: &[u8], version: u32) -> String {
 
 /// Logs the outcome of a call under the `uid` that the apiserver also logs, and turns an error into a gRPC status.
 fn log_and_map_error<T>(call: &str, uid: &str, answer: Result<T, Error>) -> Result<T, Status> {
-    let uid: String = uid.chars().take(64).collect();
+    let uid: String = uid.chars().take(UID_CHARS_MAX).collect();
     log(format_args!("{call} uid={uid:?}: {}", answer.as_ref().map_or_else(Error::to_string, |_| "ok".into())));
+
     answer.map_err(|error| {
         let code = match &error {
             Error::Refused { code, .. } => *code,

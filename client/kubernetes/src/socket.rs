@@ -13,8 +13,12 @@ pub fn bind_private_socket(path: &Path) -> io::Result<UnixListener> {
     if path.as_os_str().as_encoded_bytes().starts_with(b"unix:") {
         return Err(io::Error::other("name the file without unix://"));
     }
+
     umask(Mode::from_raw_mode(0o077));
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(folder) = path.parent() {
+        fs::create_dir_all(folder)?;
+    }
+
     if let Ok(found) = path.symlink_metadata() {
         if !found.file_type().is_socket() {
             return Err(io::Error::other("exists and is not a socket"));
@@ -25,6 +29,7 @@ pub fn bind_private_socket(path: &Path) -> io::Result<UnixListener> {
             Err(e) => return Err(e),
         }
     }
+
     umask(Mode::from_raw_mode(0o177));
     UnixListener::bind(path)
 }

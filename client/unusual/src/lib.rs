@@ -137,9 +137,11 @@ impl Usage {
                 entry_or_default(&mut self.callers, caller).refusals.add(hour, calls)
             }
             UsageEvent::RightsChanged { identity } => {
-                _ = entry_or_default(&mut self.callers, identity).rights_changed.insert(hour / 24)
+                entry_or_default(&mut self.callers, identity).rights_changed.insert(hour / 24);
             }
-            UsageEvent::KeyCreated { key } => _ = self.keys_created.insert(key.to_owned(), hour / 24),
+            UsageEvent::KeyCreated { key } => {
+                self.keys_created.insert(key.to_owned(), hour / 24);
+            }
             UsageEvent::Other => {}
         }
     }
@@ -173,6 +175,7 @@ impl Usage {
                     most_before,
                 }));
             };
+
             for (day, most) in usage.refusals.days_with_history_peak(from) {
                 let most = most.unwrap_or_default();
                 let limit = most.saturating_mul(limits.factor).max(limits.refusals_min);
@@ -200,16 +203,18 @@ impl Usage {
         all
     }
 
-    /// True if the key is new, or the rights of the caller or of a pattern above it, and the caller did not use the key before. A
-    /// change of rights does not excuse the keys that a caller has used for long.
+    /// True if the caller did not use the key before, and either the key or a right is new. A right may be granted to the caller
+    /// or to a pattern above it. A change of rights does not excuse the keys that a caller has used for long.
     fn is_use_excused_by_new_key_or_right(&self, caller: &str, key: &str, counts: &HourlyCounts, day: Day) -> bool {
         let week = day.saturating_sub(LEARNING_DAYS)..=day;
+
         let patterns =
             caller.match_indices('/').filter_map(|(at, _)| self.callers.get(&format!("{}/*", &caller[..at])));
         let changed = patterns
             .chain(self.callers.get(caller))
             .any(|grantee| grantee.rights_changed.range(week.clone()).next().is_some())
             || self.keys_created.get(key).is_some_and(|created| week.contains(created));
+
         changed && counts.0.range(day.saturating_sub(HISTORY_DAYS) * 24..week.start() * 24).next().is_none()
     }
 
@@ -218,6 +223,7 @@ impl Usage {
     pub fn drop_counts_not_needed_from_day(&mut self, day: Day) {
         let oldest = day.saturating_sub(HISTORY_DAYS);
         self.keys_created.retain(|_, created| *created >= oldest);
+
         self.callers.retain(|_, caller| {
             caller.rights_changed.retain(|changed| *changed >= oldest);
             caller.keys.retain(|_, counts| counts.keep_only_peaks_of_earlier_days(oldest, day));

@@ -1,6 +1,6 @@
 //! Our rules, and two simpler rivals.
 
-use crate::usage::{SCORED, SimulatedCaller};
+use crate::usage::{REFUSALS, SCORED, SimulatedCaller, WEEK_HOURS};
 use claviger_unusual::{Limits, Rule, Usage, UsageEvent};
 use std::collections::BTreeMap;
 
@@ -21,32 +21,31 @@ pub type Alarms = BTreeMap<(usize, usize), (usize, Rule)>;
 
 impl Detector {
     pub fn first_alarm_of_each_day(self, caller: &SimulatedCaller) -> Alarms {
+        if let Detector::Ours(limits) = self {
+            return alarms_by_our_rules(&limits, caller);
+        }
+
         let limit = |series: usize, hour: usize| match self {
             Detector::Ours(_) => unreachable!("it has code of its own"),
             Detector::Fixed { decryptions, refusals } => {
-                if series == 0 {
+                if series == REFUSALS {
                     refusals
                 } else {
                     decryptions
                 }
             }
             Detector::Deviations(limits) => {
-                let weeks = [1, 2, 3, 4].map(|week| caller.series[series][hour - week * 168] as f64);
+                let weeks = [1, 2, 3, 4].map(|week| caller.series[series][hour - week * WEEK_HOURS] as f64);
                 let mean = weeks.iter().sum::<f64>() / 4.0;
                 let deviation = (weeks.iter().map(|count| (count - mean).powi(2)).sum::<f64>() / 3.0).sqrt();
-                ((mean + 3.0 * deviation) as u64).max(if series == 0 {
-                    limits.refusals_min
-                } else {
-                    limits.decryptions_min
-                })
+                let minimum = if series == REFUSALS { limits.refusals_min } else { limits.decryptions_min };
+                ((mean + 3.0 * deviation) as u64).max(minimum)
             }
         };
-        if let Detector::Ours(limits) = self {
-            return alarms_by_our_rules(&limits, caller);
-        }
+
         let mut alarms = Alarms::new();
         for (series, counts) in caller.series.iter().enumerate() {
-            let rule = if series == 0 { Rule::ManyRefusals } else { Rule::ManyDecryptions };
+            let rule = if series == REFUSALS { Rule::ManyRefusals } else { Rule::ManyDecryptions };
             for hour in SCORED.filter(|hour| counts[*hour] > limit(series, *hour)) {
                 alarms.entry((series, hour / 24)).or_insert((hour, rule));
             }
@@ -58,26 +57,29 @@ impl Detector {
 fn alarms_by_our_rules(limits: &Limits, caller: &SimulatedCaller) -> Alarms {
     let mut usage = Usage::default();
     usage.record_event(0, UsageEvent::Other);
-    caller
-        .rights_changed
-        .iter()
-        .for_each(|day| usage.record_event(*day as u32 * 24, UsageEvent::RightsChanged { identity: "" }));
+    for day in &caller.rights_changed {
+        usage.record_event(*day as u32 * 24, UsageEvent::RightsChanged { identity: "" });
+    }
+
     for (series, counts) in caller.series.iter().enumerate() {
         let key = &series.to_string();
         for (hour, count) in (0..).zip(counts).filter(|(_, count)| **count > 0) {
             match series {
-                0 => usage.record_event(hour, UsageEvent::Refused { caller: "", calls: *count }),
+                REFUSALS => usage.record_event(hour, UsageEvent::Refused { caller: "", calls: *count }),
                 _ => usage.record_event(hour, UsageEvent::Used { caller: "", key, decryptions: *count }),
             }
         }
     }
+
     let mut alarms = Alarms::new();
     for finding in usage.find_unusual_use(limits, SCORED.start as u32) {
-        let (series, hour) = (finding.key.and_then(|key| key.parse().ok()).unwrap_or(0), finding.hour as usize);
-        let alarm = alarms.entry((series, hour / 24)).or_insert((hour, finding.rule));
+        let series = finding.key.and_then(|key| key.parse().ok()).unwrap_or(REFUSALS);
+        let hour = finding.hour as usize;
+
+        let (_, rule) = alarms.entry((series, hour / 24)).or_insert((hour, finding.rule));
         // Whatever the volume, a first use would have raised this day's alarm.
         if finding.rule == Rule::FirstUse {
-            alarm.1 = Rule::FirstUse;
+            *rule = Rule::FirstUse;
         }
     }
     alarms

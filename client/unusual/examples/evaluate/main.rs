@@ -8,7 +8,7 @@ use claviger_unusual::{LIMITS, Limits, Rule};
 use detector::Detector;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
-use usage::{Abuse, PlantedAbuse, SCORED, UsagePrng, generate_callers_of_organization};
+use usage::{Abuse, PlantedAbuse, SCORED, UsagePrng, WEEK_HOURS, generate_callers_of_organization};
 
 const DEVELOPMENT: RangeInclusive<u64> = 1..=200;
 /// Do not tune on these seeds. After a change of the rules or of the usage, take the next 400.
@@ -34,14 +34,15 @@ fn score_detector(detector: Detector, seeds: RangeInclusive<u64>) -> Score {
     for seed in seeds {
         let mut prng = UsagePrng::new(seed);
         let callers = generate_callers_of_organization(&mut prng);
+
         let alarms = callers.iter().flat_map(|caller| detector.first_alarm_of_each_day(caller).into_values());
         score.false_alarms.push(alarms.map(|(_, rule)| rule).collect());
+
         for (delays, abuse) in score.delays.iter_mut().zip(Abuse::ALL) {
-            delays.extend(
-                (0..PLANTED).map(|_| {
-                    minutes_until_abuse_is_detected(detector, abuse.plant_in_random_caller(&callers, &mut prng))
-                }),
-            );
+            for _ in 0..PLANTED {
+                let planted = abuse.plant_in_random_caller(&callers, &mut prng);
+                delays.push(minutes_until_abuse_is_detected(detector, planted));
+            }
         }
     }
     score
@@ -49,15 +50,15 @@ fn score_detector(detector: Detector, seeds: RangeInclusive<u64>) -> Score {
 
 /// Minutes from the start of an abuse to its alarm. An alarm does not count if that day would have had one anyway.
 fn minutes_until_abuse_is_detected(detector: Detector, mut planted: PlantedAbuse<'_>) -> Option<usize> {
-    let (series, anyway) = (planted.series, detector.first_alarm_of_each_day(planted.clean));
+    let series = planted.series;
+    let anyway = detector.first_alarm_of_each_day(planted.clean);
     let first = |planted: &PlantedAbuse<'_>| {
-        let new = detector
-            .first_alarm_of_each_day(&planted.abused)
-            .into_iter()
-            .filter(|(day, _)| day.0 == series && !anyway.contains_key(day));
+        let alarms = detector.first_alarm_of_each_day(&planted.abused).into_iter();
+        let new = alarms.filter(|(day, _)| day.0 == series && !anyway.contains_key(day));
         new.map(|(_, (hour, _))| hour).find(|hour| planted.hours.contains(hour))
     };
     let hour = first(&planted)?;
+
     // The calls of that hour come at an even pace.
     let whole = planted.abused.series[series][hour];
     let minutes = (RUN_EVERY..=60).step_by(RUN_EVERY).find(|minutes| {
@@ -70,7 +71,8 @@ fn minutes_until_abuse_is_detected(detector: Detector, mut planted: PlantedAbuse
 /// The mean, and half the width of its 95 % interval.
 fn mean_and_confidence_margin(values: impl Iterator<Item = f64>) -> (f64, f64) {
     let values: Vec<f64> = values.collect();
-    let (count, mean) = (values.len() as f64, values.iter().sum::<f64>() / values.len() as f64);
+    let count = values.len() as f64;
+    let mean = values.iter().sum::<f64>() / count;
     let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0);
     (mean, 1.96 * (variance / count).sqrt())
 }
@@ -86,13 +88,14 @@ impl Score {
     fn weekly_false_alarms(&self, rule: Option<Rule>) -> (f64, f64) {
         let of_one = |alarms: &Vec<Rule>| alarms.iter().filter(|one| rule.is_none_or(|rule| rule == **one)).count();
         mean_and_confidence_margin(
-            self.false_alarms.iter().map(|alarms| of_one(alarms) as f64 * 168.0 / SCORED.len() as f64),
+            self.false_alarms.iter().map(|alarms| of_one(alarms) as f64 * WEEK_HOURS as f64 / SCORED.len() as f64),
         )
     }
 
     fn format_detection_cell(&self, abuse: usize) -> String {
         let mut delays: Vec<usize> = self.delays[abuse].iter().flatten().copied().collect();
         delays.sort_unstable();
+
         let (found, interval) = self.detection_rate(abuse);
         match delays.get(delays.len() / 2) {
             None => "0 %".to_owned(),
@@ -112,18 +115,16 @@ const RULES: [(&str, Option<Rule>); 4] = [
 fn print_detector_comparison_table(out: &mut impl Write) -> io::Result<()> {
     let scores = [Detector::Ours(LIMITS), FIXED, Detector::Deviations(LIMITS)]
         .map(|detector| score_detector(detector, HELD_OUT));
+
     writeln!(
         out,
         "| a stolen certificate is used for | these rules | a fixed limit | mean and 3 deviations |\n|---|---|---|---|"
     )?;
     for (number, abuse) in Abuse::ALL.iter().enumerate() {
-        writeln!(
-            out,
-            "| {} | {} |",
-            abuse.title(),
-            scores.each_ref().map(|score| score.format_detection_cell(number)).join(" | ")
-        )?;
+        let cells = scores.each_ref().map(|score| score.format_detection_cell(number));
+        writeln!(out, "| {} | {} |", abuse.title(), cells.join(" | "))?;
     }
+
     for (title, rule) in RULES {
         let cells = scores
             .each_ref()
@@ -142,6 +143,7 @@ fn print_tuning_results(out: &mut impl Write) -> io::Result<()> {
             Detector::Ours(Limits { factor, decryptions_min, refusals_min, ..LIMITS })
         })
     });
+
     let fixed = [
         (100_000, 50),
         (200_000, 100),
@@ -152,14 +154,12 @@ fn print_tuning_results(out: &mut impl Write) -> io::Result<()> {
         (1_000_000, 1_000),
     ];
     let fixed = fixed.map(|(decryptions, refusals)| Detector::Fixed { decryptions, refusals });
+
     for detector in ours.into_iter().flatten().chain(fixed) {
         let score = score_detector(detector, DEVELOPMENT);
         let found: Vec<f64> = (0..Abuse::ALL.len()).map(|abuse| score.detection_rate(abuse).0).collect();
-        writeln!(
-            out,
-            "{detector:?}: found {found:.1?} %; false alarms {:.2?}",
-            RULES.map(|(_, rule)| score.weekly_false_alarms(rule).0)
-        )?;
+        let false_alarms = RULES.map(|(_, rule)| score.weekly_false_alarms(rule).0);
+        writeln!(out, "{detector:?}: found {found:.1?} %; false alarms {false_alarms:.2?}")?;
     }
     Ok(())
 }

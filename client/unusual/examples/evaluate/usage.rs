@@ -6,6 +6,9 @@ use std::ops::Range;
 
 pub const CALLERS: usize = 100;
 pub const DAYS: usize = 63;
+pub const WEEK_HOURS: usize = 7 * 24;
+/// The position of the refused calls in [`SimulatedCaller::series`].
+pub const REFUSALS: usize = 0;
 /// The hours in which alarms count: four weeks, after five weeks of history.
 pub const SCORED: Range<usize> = 35 * 24..DAYS * 24;
 /// Callers below this number work every day, and get the abuse.
@@ -56,8 +59,10 @@ pub fn generate_callers_of_organization(prng: &mut UsagePrng) -> Vec<SimulatedCa
 
 fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
     let mut rights_changed: Vec<usize> = (0..DAYS).filter(|_| prng.true_with_probability(1.0 / 90.0)).collect();
-    let (shift, launch, quarter) =
-        (prng.random_index_in(0..24), prng.random_index_in(10..DAYS), prng.random_index_in(0..91));
+    let shift = prng.random_index_in(0..24);
+    let launch = prng.random_index_in(10..DAYS);
+    let quarter = prng.random_index_in(0..91);
+
     let office = |hour: usize| match ((hour + shift) / 24 % 7, (hour + shift) % 24) {
         (0..5, 8..18) => 1.0,
         _ => 0.1,
@@ -72,37 +77,48 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
         // New services reach their load in three days.
         _ => office(hour) * (hour.saturating_sub(launch * 24) as f64 / 72.0).min(1.0),
     };
+
     if number >= 95 {
         rights_changed.push(launch - prng.random_index_in(0..10));
     }
-    let (peak, growth) = (prng.log_uniform(30.0, 100_000.0), prng.uniform(1.0, 1.01));
+
+    let peak = prng.log_uniform(30.0, 100_000.0);
+    let growth = prng.uniform(1.0, 1.01);
     // Three in ten fill a cache at each restart, every ten days or so.
     let cache = if number < 75 && prng.true_with_probability(0.3) { peak * prng.uniform(1.0, 6.0) } else { 0.0 };
     let failing = if prng.true_with_probability(0.2) { 0.001 } else { 0.0 };
-    let (mut load, mut refused) = (Vec::new(), Vec::new());
+
+    let mut load = Vec::new();
+    let mut refused = Vec::new();
     for day in 0..DAYS {
         let today = peak * growth.powi(day as i32) * prng.log_normal(0.2);
         load.extend((day * 24..day * 24 + 24).map(|hour| today * shape(hour) * prng.log_normal(0.15)));
         refused.extend(load[day * 24..].iter().map(|calls| (calls * failing) as u64));
+
         if prng.true_with_probability(0.1) {
             load[day * 24 + prng.random_index_in(0..24)] += cache * prng.log_normal(0.1);
         }
+
         // A storm of retries once a year. Every third one is caused by a wrong setting, and its calls are refused.
         if number < REGULAR && prng.true_with_probability(1.0 / 365.0) {
-            let (start, times, is_refused) =
-                (day * 24 + prng.random_index_in(0..22), prng.uniform(2.0, 5.0), prng.true_with_probability(1.0 / 3.0));
+            let start = day * 24 + prng.random_index_in(0..22);
+            let times = prng.uniform(2.0, 5.0);
+            let is_refused = prng.true_with_probability(1.0 / 3.0);
             for hour in start..start + prng.random_index_in(1..4) {
                 if is_refused { refused[hour] += (load[hour] * times) as u64 } else { load[hour] *= times }
             }
         }
     }
+
     let shares = &[1.0, 0.3, 0.05][..if number < REGULAR { prng.random_index_in(1..4) } else { 1 }];
     let keys = shares.iter().map(|share| load.iter().map(|calls| (calls * share).round() as u64).collect());
     let mut series: Vec<Vec<u64>> = [refused].into_iter().chain(keys).collect();
+
     // One in twenty reads from an archive about once a month.
     if number < REGULAR && prng.true_with_probability(0.05) {
         series.push((0..DAYS * 24).map(|_| 20 * u64::from(prng.true_with_probability(1.0 / 720.0))).collect());
     }
+
     SimulatedCaller { series, rights_changed }
 }
 
@@ -144,14 +160,17 @@ impl Abuse {
         let mut peaks: Vec<u64> =
             clean.series[1][..SCORED.start].chunks(24).filter_map(|day| day.iter().copied().max()).collect();
         peaks.sort_unstable();
-        let (usual, mut abused) = (peaks[peaks.len() / 2], clean.clone());
+        let usual = peaks[peaks.len() / 2];
+        let mut abused = clean.clone();
+
         let (series, length) = match self {
             Abuse::Bulk(_) => (1, 2),
             Abuse::Slow => (1, 14 * 24),
             Abuse::OtherKey => (clean.series.len(), 1),
-            Abuse::Probing => (0, 1),
+            Abuse::Probing => (REFUSALS, 1),
         };
         abused.series.resize(clean.series.len().max(series + 1), vec![0; DAYS * 24]);
+
         let start = prng.random_index_in(SCORED.start..SCORED.end - length);
         for count in &mut abused.series[series][start..start + length] {
             *count = match self {
@@ -161,6 +180,7 @@ impl Abuse {
                 Abuse::Probing => *count + 300,
             };
         }
+
         PlantedAbuse { clean, abused, series, hours: start..start + length }
     }
 }
