@@ -54,15 +54,19 @@ func (n *node) dialAny(ctx context.Context, files *tlsFiles) (*grpc.ClientConn, 
 	if err != nil {
 		return nil, "", connectError(err)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	type result struct {
 		conn   *grpc.ClientConn
 		remote string
 		err    *Error
 	}
-	results, returned := make(chan result), make(chan struct{})
+	results := make(chan result)
+	returned := make(chan struct{})
 	defer close(returned)
+
 	dial := func(remote string) {
 		conn, err := n.dial(ctx, remote, files)
 		select {
@@ -73,6 +77,7 @@ func (n *node) dialAny(ctx context.Context, files *tlsFiles) (*grpc.ClientConn, 
 			}
 		}
 	}
+
 	var failures []*Error
 	for next := 0; len(failures) < len(remotes); next++ {
 		if next < len(remotes) {
@@ -98,7 +103,8 @@ func joinDialErrors(failures []*Error) *Error {
 		if failure.Kind == ErrDenied {
 			return failure
 		}
-		messages, isTimeout = append(messages, failure.Message), isTimeout || failure.isDialTimeout
+		messages = append(messages, failure.Message)
+		isTimeout = isTimeout || failure.isDialTimeout
 	}
 	slices.Sort(messages)
 	joined := newError(codes.Unavailable, ErrUnreachable, strings.Join(slices.Compact(messages), ", "))

@@ -106,6 +106,7 @@ func sendInParts[Request proto.Message, T any](requests []Request, send func([]R
 			results = append(results, Result[T]{Err: newError(codes.InvalidArgument, "too_long", message)})
 			continue
 		}
+
 		part, err := send(rest[:count])
 		if err != nil {
 			return nil, err
@@ -115,6 +116,7 @@ func sendInParts[Request proto.Message, T any](requests []Request, send func([]R
 		}
 		results = append(results, part...)
 	}
+
 	return results, nil
 }
 

@@ -67,8 +67,10 @@ type call struct {
 // run returns the first answer, or the error of the whole call. The first attempt runs on the caller's goroutine, which saves the
 // growth of a new stack; race gets a goroutine only if that attempt is slow.
 func (c *call) run(sendFirst sendFunc) (outcome, error) {
-	c.outcomes, c.round = make(chan outcome, len(c.order)+silentConnectionsMax), c.order[1:]
+	c.outcomes = make(chan outcome, len(c.order)+silentConnectionsMax)
+	c.round = c.order[1:]
 	ctx, first := c.begin(c.order[0])
+
 	var result outcome
 	var err error
 	raced := make(chan struct{})
@@ -79,11 +81,13 @@ func (c *call) run(sendFirst sendFunc) (outcome, error) {
 			p.cancel()
 		}
 	}
+
 	timer := time.AfterFunc(hedgeDelay, race)
 	c.outcomes <- first.attempt(ctx, sendFirst)
 	if timer.Stop() {
 		race()
 	}
+
 	<-raced
 	return result, err
 }
@@ -91,7 +95,9 @@ func (c *call) run(sendFirst sendFunc) (outcome, error) {
 // begin limits the time for one node, so that a hanging one leaves time for the others. A very short time is not divided:
 // its parts could be too short for every node.
 func (c *call) begin(n *node) (context.Context, *connection) {
-	now, deadline, whole := time.Now(), c.deadline, c.deadline.Sub(c.beganAt)
+	now := time.Now()
+	deadline := c.deadline
+	whole := c.deadline.Sub(c.beganAt)
 	if share := now.Add(max(min(attemptMin, whole/2), whole/3, hedgeDelay)); c.policy != onlyIfUnsent && len(c.order) > 1 && share.Before(deadline) {
 		deadline = share
 	}
@@ -106,7 +112,8 @@ func (c *call) isPending(n *node) bool {
 }
 
 func (c *call) race() (outcome, error) {
-	pause, pausedUntil := pauseMin, time.Time{}
+	pause := pauseMin
+	pausedUntil := time.Time{}
 	for {
 		var wake <-chan time.Time
 		var canceled <-chan struct{}
@@ -115,8 +122,10 @@ func (c *call) race() (outcome, error) {
 			lacksQuorum := !c.noQuorumSince.IsZero() && time.Since(c.noQuorumSince) >= noQuorumMax
 			if len(c.round) == 0 && c.isWorthRetry && !lacksQuorum {
 				// The pause is random, so that clients that failed together do not repeat together.
-				c.round, c.isWorthRetry = slices.DeleteFunc(slices.Clone(c.order), c.isPending), false
-				pausedUntil, pause = time.Now().Add(min(pause/2+rand.N(pause/2), time.Until(c.deadline))), min(2*pause, pauseMax)
+				c.round = slices.DeleteFunc(slices.Clone(c.order), c.isPending)
+				c.isWorthRetry = false
+				pausedUntil = time.Now().Add(min(pause/2+rand.N(pause/2), time.Until(c.deadline)))
+				pause = min(2*pause, pauseMax)
 			}
 			if hasTime && len(c.round) > 0 && (len(c.pending) == 0 || c.policy == hedged) {
 				wait := max(time.Until(pausedUntil), c.timeUntilHedge())
@@ -126,13 +135,15 @@ func (c *call) race() (outcome, error) {
 					go func() { c.outcomes <- connection.attempt(ctx, c.send) }()
 					continue
 				}
-				wake, canceled = time.After(wait), c.ctx.Done()
+				wake = time.After(wait)
+				canceled = c.ctx.Done()
 			} else if len(c.pending) == 0 {
 				return outcome{}, c.giveUp()
 			} else if hasTime && c.policy == hedged && c.mayLeaveSilentConnection() && c.isPending(c.order[0]) {
 				wake = time.After(c.abandonSilentAttempt())
 			}
 		}
+
 		select {
 		case <-wake:
 		case <-canceled:
@@ -140,6 +151,7 @@ func (c *call) race() (outcome, error) {
 			i := slices.IndexFunc(c.pending, func(p pendingAttempt) bool { return p.connection == o.connection })
 			c.pending[i].cancel()
 			c.pending = slices.Delete(c.pending, i, i+1)
+
 			if o.err == nil {
 				return o, nil
 			}
@@ -207,8 +219,10 @@ func (c *call) recordFailure(o outcome) error {
 	case c.policy == onlyIfUnsent && o.wasSent:
 		return o.err
 	}
+
 	if c.cause == nil {
-		c.lastFailures, c.redials = map[*node]string{}, map[*node]int{}
+		c.lastFailures = map[*node]string{}
+		c.redials = map[*node]int{}
 	}
 	if c.cause == nil || rank(o.err.Reason) >= rank(c.cause.Reason) {
 		c.cause = o.err
@@ -219,6 +233,7 @@ func (c *call) recordFailure(o outcome) error {
 	c.lastFailures[o.node] = o.err.Message
 	// Waiting is useless if every node is sealed, not initialized or unreachable.
 	c.isWorthRetry = c.isWorthRetry || o.wasSent || o.isBroken
+
 	switch {
 	case c.isPending(o.node) || slices.Contains(c.round, o.node): // a newer attempt has taken over
 	case o.shouldRedial && c.redials[o.node] < o.node.reconnectBudget():
@@ -238,13 +253,16 @@ func (c *call) giveUp() error {
 	case c.localRefusal != nil && (c.cause == nil || rank(c.cause.Reason) <= rank(ErrDeadline)):
 		return c.localRefusal
 	}
+
 	var failures []string
 	for _, n := range c.order {
 		if message, ok := c.lastFailures[n]; ok {
 			failures = append(failures, n.address+": "+message)
 		}
 	}
+
 	err := *c.cause
-	err.Message, err.isLate = strings.Join(failures, "; "), !time.Now().Before(c.deadline)
+	err.Message = strings.Join(failures, "; ")
+	err.isLate = !time.Now().Before(c.deadline)
 	return &err
 }

@@ -61,6 +61,7 @@ func NewWithDialOptions(config Config, options ...grpc.DialOption) (*Client, err
 	if err := cmp.Or(err, config.validate()); err != nil {
 		return nil, err
 	}
+
 	files := &reloading[tlsFiles]{
 		paths: []string{config.CAFile, config.CertFile, config.KeyFile},
 		load:  func() (*tlsFiles, error) { return loadTLSFiles(config) },
@@ -68,6 +69,7 @@ func NewWithDialOptions(config Config, options ...grpc.DialOption) (*Client, err
 	if _, err := files.get(0); err != nil {
 		return nil, err
 	}
+
 	var token *reloading[string]
 	if path := config.TokenFile; path != "" {
 		token = &reloading[string]{paths: []string{path}, load: func() (*string, error) { return loadToken(path) }}
@@ -75,9 +77,12 @@ func NewWithDialOptions(config Config, options ...grpc.DialOption) (*Client, err
 			return nil, err
 		}
 	}
+
 	c := &Client{deadline: cmp.Or(config.Deadline, defaultDeadline), tenant: fullTenantName(cmp.Or(config.Tenant, "default"))}
 	c.closed, c.close = context.WithCancel(context.Background())
-	c.crypto, c.keys = pb.NewCryptoClient(c), pb.NewKeysClient(c)
+	c.crypto = pb.NewCryptoClient(c)
+	c.keys = pb.NewKeysClient(c)
+
 	// The order is random, so that many clients spread over the nodes.
 	for _, i := range rand.Perm(len(addresses)) {
 		n := &node{
@@ -90,6 +95,7 @@ func NewWithDialOptions(config Config, options ...grpc.DialOption) (*Client, err
 			c.near = append(c.near, n)
 		}
 	}
+
 	c.prefer(c.near[0])
 	return c, nil
 }
@@ -120,7 +126,8 @@ func (c *Client) fullKeyName(key string) string {
 }
 
 func (c *Client) prefer(n *node) {
-	ours, others := c.near, c.far
+	ours := c.near
+	others := c.far
 	if n.isFar {
 		ours, others = others, ours
 	}
@@ -138,11 +145,13 @@ func (c *Client) skip(n *node) {
 // callWithFailover sends a request until a node answers, no node can answer, or the deadline has passed. Only the first attempt
 // is sure to have ended when it returns, so that one has a function of its own.
 func (c *Client) callWithFailover(ctx context.Context, policy retryPolicy, sendFirst, send sendFunc) (any, error) {
-	now, order := time.Now(), c.order.Load()
+	now := time.Now()
+	order := c.order.Load()
 	deadline := now.Add(c.deadline)
 	if given, ok := ctx.Deadline(); ok && given.Before(deadline) {
 		deadline = given
 	}
+
 	switch {
 	case c.closed.Err() != nil:
 		return nil, configError("the client is closed")
@@ -151,8 +160,10 @@ func (c *Client) callWithFailover(ctx context.Context, policy retryPolicy, sendF
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	}
+
 	first := (*order)[0]
 	result, err := (&call{ctx: ctx, policy: policy, send: send, order: *order, beganAt: now, deadline: deadline}).run(sendFirst)
+
 	switch {
 	case err != nil && c.closed.Err() != nil:
 		return nil, configError("the client was closed during the call; a change may have been made")
@@ -175,10 +186,12 @@ func (c *Client) callWithFailover(ctx context.Context, policy retryPolicy, sendF
 
 // preferNodeThatServes looks for a current node in the background, so that a silent node does not delay calls.
 func (c *Client) preferNodeThatServes(regions ...[]*node) {
-	due, next := c.nextProbe.Load(), time.Now().Add(nearProbeInterval)
+	due := c.nextProbe.Load()
+	next := time.Now().Add(nearProbeInterval)
 	if due != nil && time.Now().Before(*due) || !c.nextProbe.CompareAndSwap(due, &next) {
 		return
 	}
+
 	check := func(ctx context.Context, c *connection) (any, error) {
 		var headers metadata.MD
 		request := &grpc_health_v1.HealthCheckRequest{Service: pb.Crypto_ServiceDesc.ServiceName}
@@ -188,11 +201,13 @@ func (c *Client) preferNodeThatServes(regions ...[]*node) {
 		}
 		return health.GetStatus(), err
 	}
+
 	var nearNodeServes atomic.Bool
 	for _, n := range slices.Concat(regions...) {
 		go func() {
 			ctx, cancel := context.WithTimeout(c.closed, nearProbeInterval)
 			defer cancel()
+
 			connection := n.acquire(false)
 			switch connection.attempt(ctx, check).answer {
 			case grpc_health_v1.HealthCheckResponse_SERVING:

@@ -49,6 +49,7 @@ func ConfigFromEnv() (Config, error) {
 		TokenFile: pathFromEnv("CLAVIGER_TOKEN_FILE"),
 		Tenant:    os.Getenv("CLAVIGER_TENANT"),
 	}
+
 	if text := os.Getenv("CLAVIGER_DEADLINE_MS"); text != "" {
 		ms, err := strconv.Atoi(text)
 		if err != nil || ms < 1 || ms > deadlineMsMax {

@@ -63,6 +63,7 @@ func readFile(path string) (content []byte, isTooOpen bool, err error) {
 		return nil, false, configError("%v", err)
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err == nil {
 		content, err = io.ReadAll(io.LimitReader(file, fileBytesMax+1))
@@ -75,6 +76,7 @@ func readFile(path string) (content []byte, isTooOpen bool, err error) {
 	case bytes.HasPrefix(content, []byte("\xff\xfe")) || bytes.HasPrefix(content, []byte("\xfe\xff")):
 		return nil, false, configError("%s is UTF-16 text: save it as UTF-8", path)
 	}
+
 	return bytes.TrimPrefix(content, []byte("\ufeff")), info.Mode().IsRegular() && isAccessibleToOthers(path, info), nil
 }
 
@@ -89,6 +91,7 @@ func readCertificates(path string) (certificates []*x509.Certificate, content []
 	if content, _, err = readPEM(path); err != nil {
 		return nil, nil, err
 	}
+
 	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type == "CERTIFICATE" {
 			certificate, err := x509.ParseCertificate(block.Bytes)
@@ -98,6 +101,7 @@ func readCertificates(path string) (certificates []*x509.Certificate, content []
 			certificates = append(certificates, certificate)
 		}
 	}
+
 	// pem.Decode skips a damaged block in silence.
 	if len(certificates) == 0 || len(certificates) != bytes.Count(content, []byte("-----BEGIN CERTIFICATE-----")) {
 		return nil, nil, configError("%s holds no certificate in PEM, or a damaged one", path)
@@ -115,14 +119,17 @@ func loadTLSFiles(config Config) (*tlsFiles, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	files := &tlsFiles{roots: newCertPool(authorities)}
 	if config.TokenFile != "" {
 		return files, nil
 	}
+
 	chain, chainPEM, err := readCertificates(config.CertFile)
 	if err != nil {
 		return nil, err
 	}
+
 	keyPEM, isTooOpen, err := readPEM(config.KeyFile)
 	switch {
 	case err != nil:
@@ -136,11 +143,14 @@ func loadTLSFiles(config Config) (*tlsFiles, error) {
 	case bytes.Contains(keyPEM, []byte("BEGIN ENCRYPTED")) || bytes.Contains(keyPEM, []byte("4,ENCRYPTED")):
 		return nil, configError("%s has a passphrase: save the private key without one", config.KeyFile)
 	}
+
 	own, err := tls.X509KeyPair(chainPEM, keyPEM)
 	if err != nil {
 		return nil, configError("%s does not hold the private key of %s: %v", config.KeyFile, config.CertFile, err)
 	}
-	own.Leaf, files.own = chain[0], &own
+
+	own.Leaf = chain[0]
+	files.own = &own
 	return files, nil
 }
 
@@ -173,5 +183,6 @@ func loadToken(path string) (*string, error) {
 	case isTooOpen && strings.HasPrefix(token, "claviger_") && strings.Count(token, "_") == 2:
 		return nil, configError("%s: other users can read this access key; %s", path, tooOpenAdvice)
 	}
+
 	return &token, nil
 }

@@ -45,6 +45,7 @@ func verifyNode(chain []*x509.Certificate, files *tlsFiles, host, domain string)
 		}
 		return fmt.Errorf("its certificate is refused: %w", err)
 	}
+
 	switch {
 	case leaf.IsCA:
 		return errors.New("its certificate is a CA certificate")
@@ -53,6 +54,7 @@ func verifyNode(chain []*x509.Certificate, files *tlsFiles, host, domain string)
 	case len(leaf.URIs) != 1:
 		return errors.New("its certificate must have exactly one URI")
 	}
+
 	switch parts := nodeURIPattern.FindStringSubmatch(leaf.URIs[0].String()); {
 	case parts == nil:
 		return errors.New("its certificate is not a node's")
@@ -66,6 +68,7 @@ func verifyNode(chain []*x509.Certificate, files *tlsFiles, host, domain string)
 func (n *node) dial(ctx context.Context, remote string, files *tlsFiles) (*grpc.ClientConn, *Error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
+
 	host, _, _ := net.SplitHostPort(n.address)
 	dialer := tls.Dialer{Config: &tls.Config{
 		ServerName:         host,
@@ -80,10 +83,12 @@ func (n *node) dial(ctx context.Context, remote string, files *tlsFiles) (*grpc.
 			return files.own, nil
 		},
 	}}
+
 	raw, err := dialer.DialContext(ctx, "tcp", remote)
 	if err != nil {
 		return nil, connectError(err)
 	}
+
 	socket := &alertRecorder{Conn: raw}
 	var isTaken atomic.Bool
 	required := []grpc.DialOption{
@@ -96,6 +101,7 @@ func (n *node) dial(ctx context.Context, remote string, files *tlsFiles) (*grpc.
 		grpc.WithTransportCredentials(insecure.NewCredentials()), // the socket has TLS already
 		grpc.WithDisableRetry(),
 	}
+
 	conn, err := grpc.NewClient("passthrough:///"+n.address, slices.Concat(defaultDialOptions, n.dialOptions, required)...)
 	if err == nil {
 		if err = awaitReady(ctx, conn); err == nil {
@@ -104,10 +110,13 @@ func (n *node) dial(ctx context.Context, remote string, files *tlsFiles) (*grpc.
 		conn.Close()
 	}
 	socket.Close()
+
 	if files.own == nil {
 		return nil, connectError(err)
 	}
-	own, now := files.own.Leaf, time.Now()
+
+	own := files.own.Leaf
+	now := time.Now()
 	if alert := socket.alert.Load(); alert != nil {
 		err = alert.Err
 	} else if now.After(own.NotBefore) && now.Before(own.NotAfter) { // otherwise the alert was lost

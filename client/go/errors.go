@@ -103,9 +103,12 @@ func newError(code codes.Code, reason Reason, message string) *Error {
 		codes.Unimplemented, codes.ResourceExhausted:
 		e.Kind = ErrRefused
 	}
+
 	if code == codes.ResourceExhausted && (reason == "" || reason == ErrOverloaded) {
-		e.Kind, e.Reason = ErrUnavailable, ErrOverloaded
+		e.Kind = ErrUnavailable
+		e.Reason = ErrOverloaded
 	}
+
 	e.Message = strings.TrimPrefix(strings.TrimPrefix(message, string(e.Kind)+": "), "not authenticated: ")
 	return e
 }

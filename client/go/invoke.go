@@ -23,7 +23,8 @@ var _ grpc.ClientConnInterface = (*Client)(nil)
 // methods. A change gets a request_id unless it has one. The caller's request is not modified.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, options ...grpc.CallOption) error {
 	// An attempt that has lost a race may still read its request after this function has returned.
-	request, response := proto.Clone(args.(proto.Message)), reply.(proto.Message)
+	request := proto.Clone(args.(proto.Message))
+	response := reply.(proto.Message)
 	message := request.ProtoReflect()
 	if !message.IsValid() {
 		return newError(codes.InvalidArgument, reasonBadRequest, "the request is nil")
@@ -117,6 +118,7 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 				c.skip(connection.node)
 			}
 		})
+
 		headers, _ := metadata.FromOutgoingContext(attempt)
 		stream, err := connection.conn.NewStream(metadata.NewOutgoingContext(ctx, headers), desc, method, append(slices.Clip(options), leave)...)
 		if err == nil {
@@ -125,6 +127,7 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 		}
 		return stream, err
 	}
+
 	// Attempts must not overlap, because the stream of the slower one would stay open.
 	stream, err := c.callWithFailover(ctx, min(choosePolicy(method, nil), sequential), open, open)
 	if err != nil {

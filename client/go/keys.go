@@ -80,11 +80,13 @@ func (c *Client) ListKeys(ctx context.Context, tenant string) iter.Seq2[*pb.Key,
 				yield(nil, err)
 				return
 			}
+
 			for _, key := range page.Keys {
 				if !yield(key, nil) {
 					return
 				}
 			}
+
 			if request.PageToken = page.NextPageToken; len(request.PageToken) == 0 {
 				return
 			}

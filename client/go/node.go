@@ -80,10 +80,12 @@ func (n *node) acquire(mustBeNew bool) *connection {
 		if n.current != nil {
 			n.current.release()
 		}
+
 		ctx, cancel := context.WithCancel(n.closed)
 		c := &connection{node: n, close: cancel, dialed: make(chan struct{})}
 		c.users.Store(1)
 		n.current = c
+
 		go func() {
 			defer close(c.dialed)
 			c.files, _ = n.tls.get(0)
@@ -92,6 +94,7 @@ func (n *node) acquire(mustBeNew bool) *connection {
 			}
 		}()
 	}
+
 	n.current.users.Add(1)
 	return n.current
 }
@@ -128,14 +131,18 @@ type outcome struct {
 // attempt sends a request once, gives up the connection if its node cannot answer, and releases the connection.
 func (c *connection) attempt(ctx context.Context, send sendFunc) outcome {
 	defer c.release()
-	n, beganAt := c.node, time.Now()
+	n := c.node
+	beganAt := time.Now()
 	o := n.sendOnce(ctx, c, send)
 	o.connection = c
+
 	switch {
 	case o.err == nil:
 		n.mu.Lock()
 		now := time.Now()
-		n.answeredAt, c.answeredAt, n.canceledWait = now, now, 0
+		n.answeredAt = now
+		c.answeredAt = now
+		n.canceledWait = 0
 		n.mu.Unlock()
 	case ctx.Err() == context.Canceled:
 		// A dial has its own timeout, and may be about to reach another address.
@@ -156,9 +163,11 @@ func (n *node) sendOnce(ctx context.Context, c *connection, send sendFunc) outco
 			return outcome{node: n, err: connectError(ctx.Err())}
 		}
 	}
+
 	if c.err != nil {
 		return outcome{node: n, err: c.err, isLocal: c.err.Kind == ErrDenied}
 	}
+
 	var token *string
 	if n.token != nil {
 		token, _ = n.token.get(tokenRereadAfter)
@@ -167,10 +176,12 @@ func (n *node) sendOnce(ctx context.Context, c *connection, send sendFunc) outco
 		headers.Set("authorization", "Bearer "+*token)
 		ctx = metadata.NewOutgoingContext(ctx, headers)
 	}
+
 	answer, err := send(ctx, c)
 	if err == nil {
 		return outcome{node: n, answer: answer}
 	}
+
 	failure := n.classify(ctx, c, token, status.Convert(err))
 	// A node closes the connection after a refused token.
 	if failure.isBroken || status.Code(err) == codes.Unauthenticated {
@@ -183,10 +194,12 @@ func (n *node) classify(ctx context.Context, c *connection, token *string, s *st
 	info := errorInfo(s)
 	o := outcome{node: n, err: newError(s.Code(), Reason(info.GetReason()), s.Message())}
 	o.err.status = s
+
 	switch {
 	case o.err.Kind == ErrDenied:
 		if isReplaced, err := n.areCredentialsReplaced(c, token); isReplaced {
-			o.err, o.isBroken = newError(codes.Unavailable, "", o.err.Message), true
+			o.err = newError(codes.Unavailable, "", o.err.Message)
+			o.isBroken = true
 		} else if err != nil {
 			o.err.Message += fmt.Sprintf("; these are earlier credentials, because their file cannot be used now (%v)", err)
 		}
@@ -194,15 +207,20 @@ func (n *node) classify(ctx context.Context, c *connection, token *string, s *st
 		_, o.isLocal = info.Metadata["revision"] // the node never had a revision that the client has seen
 		o.wasSent = o.err.Reason != ErrSealed && o.err.Reason != reasonNotFounded && o.err.Reason != reasonLeaving
 	case s.Code() == codes.Unimplemented && token != nil:
-		o.err, o.isLocal = newError(codes.PermissionDenied, "denied", "this call needs a certificate, not a token"), true
+		o.err = newError(codes.PermissionDenied, "denied", "this call needs a certificate, not a token")
+		o.isLocal = true
 	case s.Code() == codes.Unimplemented:
-		o.err.Message, o.isLocal = cmp.Or(s.Message(), unknownCallMessage), true
+		o.err.Message = cmp.Or(s.Message(), unknownCallMessage)
+		o.isLocal = true
 	case s.Code() == codes.DeadlineExceeded || s.Code() == codes.Canceled:
 		// After a timeout the connection may hang together with its node. One canceled attempt says too little about it.
-		o.err, o.wasSent = newError(codes.DeadlineExceeded, ErrDeadline, "the node did not answer in time"), true
+		o.err = newError(codes.DeadlineExceeded, ErrDeadline, "the node did not answer in time")
+		o.wasSent = true
 		o.isBroken = ctx.Err() != context.Canceled && !n.isAnswering()
 	case s.Code() == codes.Unavailable || o.err.Kind == ErrBroken && !c.isReady():
-		o.err, o.wasSent, o.isBroken = newError(codes.Unavailable, ErrUnreachable, "the connection broke"), true, true
+		o.err = newError(codes.Unavailable, ErrUnreachable, "the connection broke")
+		o.wasSent = true
+		o.isBroken = true
 	default:
 		o.wasSent = true
 	}

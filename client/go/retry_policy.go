@@ -49,6 +49,7 @@ func choosePolicy(method string, request proto.Message) retryPolicy {
 	if creation, ok := request.(*pb.CreateKeyRequest); ok && strings.Contains(creation.GetAlgorithm().String(), "RSA") {
 		return sequential // it takes seconds, which a second node would spend as well
 	}
+
 	switch declaredPolicies[method] {
 	case pb.RetryPolicy_RETRY_POLICY_ALWAYS:
 		return hedged

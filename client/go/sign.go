@@ -61,6 +61,7 @@ func (c *Client) SignJWTWithHeaders(ctx context.Context, key string, claims any,
 			return "", newError(codes.InvalidArgument, reasonBadRequest, fmt.Sprintf("the header %q cannot be set: remove it, or build the token with SignJWS", name))
 		}
 	}
+
 	payload, err := json.Marshal(claims)
 	if err != nil {
 		return "", newError(codes.InvalidArgument, reasonBadRequest, "the claims cannot be encoded: "+err.Error())
@@ -68,10 +69,12 @@ func (c *Client) SignJWTWithHeaders(ctx context.Context, key string, claims any,
 	if payload[0] != '{' {
 		return "", newError(codes.InvalidArgument, reasonBadRequest, "the claims must be a map or a struct")
 	}
+
 	public, scheme, err := c.getSigningKey(ctx, key, 0)
 	if err != nil {
 		return "", err
 	}
+
 	kid := fmt.Sprintf("%s/versions/%d", c.fullKeyName(key), public.Version)
 	parameters := map[string]any{"alg": scheme.jwa, "kid": kid, "typ": "JWT"}
 	maps.Copy(parameters, headers)
@@ -79,6 +82,7 @@ func (c *Client) SignJWTWithHeaders(ctx context.Context, key string, claims any,
 	if err != nil {
 		return "", newError(codes.InvalidArgument, reasonBadRequest, "the headers cannot be encoded: "+err.Error())
 	}
+
 	encode := base64.RawURLEncoding.EncodeToString
 	input := encode(header) + "." + encode(payload)
 	signed, err := c.SignJWS(ctx, key, public.Version, []byte(input))

@@ -32,16 +32,19 @@ func (c *Client) NewSigner(ctx context.Context, key string, version uint32) (cry
 	if err != nil {
 		return nil, err
 	}
+
 	block, _ := pem.Decode([]byte(response.Pem))
 	if block == nil {
 		return nil, unreadableAnswer()
 	}
+
 	var public crypto.PublicKey
 	if response.Algorithm == pb.Algorithm_ALGORITHM_EC_SIGN_SECP256K1_SHA256 {
 		public = PKIXPublicKey(block.Bytes)
 	} else if public, err = x509.ParsePKIXPublicKey(block.Bytes); err != nil {
 		return nil, unreadableAnswer()
 	}
+
 	return &signer{c.crypto, c.fullKeyName(key), response.Version, response.Algorithm, scheme, public}, nil
 }
 
@@ -72,7 +75,8 @@ func (s *signer) Sign(_ io.Reader, digest []byte, options crypto.SignerOpts) ([]
 	}
 	request := &pb.SignVersionRequest{Name: s.key, Version: s.version, Digest: digest}
 	if s.scheme.hash == 0 {
-		request.Data, request.Digest = present(digest), nil
+		request.Data = present(digest)
+		request.Digest = nil
 	}
 	if scheme != nil {
 		response, err := s.stub.SignWithOptions(context.Background(), &pb.SignWithOptionsRequest{Request: request, Scheme: scheme})
@@ -109,6 +113,7 @@ func (s *signer) convertOptions(options crypto.SignerOpts) (*pb.SignatureScheme,
 	if options == nil || signatureHashes[options.HashFunc()] == pb.SignatureHash_SIGNATURE_HASH_UNSPECIFIED {
 		return nil, s.refuse("signs with SHA-256, SHA-384 or SHA-512: name one of them in the options")
 	}
+
 	scheme := &pb.SignatureScheme{Hash: signatureHashes[options.HashFunc()]}
 	public, isRSA := s.public.(*rsa.PublicKey)
 	pss, isPSS := options.(*rsa.PSSOptions)
@@ -128,6 +133,7 @@ func (s *signer) convertOptions(options crypto.SignerOpts) (*pb.SignatureScheme,
 	case isPSS:
 		return nil, s.refuse("is not an RSA key: pass a crypto.Hash instead of rsa.PSSOptions")
 	}
+
 	return scheme, nil
 }
 

@@ -24,7 +24,8 @@ const (
 	// The longest output of Encrypt.
 	messageBytesMax = headerBytes + 65_536 + tagBytes
 	// Byte 5 of a header.
-	suiteMessage, suiteStream = 1, 2
+	suiteMessage = 1
+	suiteStream  = 2
 )
 
 // NewEncryptingReader returns the ciphertext of all of plaintext, in constant memory. A node gives a key for this one ciphertext;
@@ -58,6 +59,7 @@ func (c *Client) NewDecryptingReader(ctx context.Context, key string, ciphertext
 	if err != nil {
 		return nil, err
 	}
+
 	if isHeader(header[:n], suiteMessage) {
 		return c.decryptMessage(ctx, key, io.MultiReader(bytes.NewReader(header), ciphertext), ec)
 	}
@@ -65,6 +67,7 @@ func (c *Client) NewDecryptingReader(ctx context.Context, key string, ciphertext
 		return nil, newError(codes.InvalidArgument, ErrUndecryptable,
 			"the input does not begin with the header of a ciphertext: it is cut, in Base64, or of another format")
 	}
+
 	answer, err := c.crypto.OpenMessageKey(ctx, &pb.OpenMessageKeyRequest{Name: c.fullKeyName(key), Context: ec.pairs(), Header: header})
 	if err != nil {
 		return nil, err
@@ -117,6 +120,7 @@ func newChunkReader(ctx context.Context, source io.Reader, header []byte, key me
 	if !isHeader(header, suiteStream) || len(key.GetMessageKey()) != 32 || len(key.GetAssociatedData()) != 32 {
 		return nil, unreadableAnswer()
 	}
+
 	block, err := aes.NewCipher(key.GetMessageKey())
 	if err != nil {
 		return nil, err
@@ -125,10 +129,13 @@ func newChunkReader(ctx context.Context, source io.Reader, header []byte, key me
 	if r.aead, err = cipher.NewGCM(block); err != nil {
 		return nil, err
 	}
+
 	copy(r.nonce[:], header[68:75])
-	r.input, r.output = make([]byte, chunkBytes+tagBytes+1), make([]byte, 0, chunkBytes+tagBytes)
+	r.input = make([]byte, chunkBytes+tagBytes+1)
+	r.output = make([]byte, 0, chunkBytes+tagBytes)
 	if isSealing {
-		r.input, r.unread = r.input[:chunkBytes+1], header
+		r.input = r.input[:chunkBytes+1]
+		r.unread = header
 	}
 	return r, nil
 }
@@ -153,7 +160,8 @@ func (r *chunkReader) WriteTo(w io.Writer) (written int64, err error) {
 	for {
 		if len(r.unread) > 0 {
 			n, err := w.Write(r.unread)
-			written, r.unread = written+int64(n), r.unread[n:]
+			written += int64(n)
+			r.unread = r.unread[n:]
 			if err == nil && len(r.unread) > 0 {
 				err = io.ErrShortWrite
 			}
@@ -161,6 +169,7 @@ func (r *chunkReader) WriteTo(w io.Writer) (written int64, err error) {
 				return written, err
 			}
 		}
+
 		if r.err == io.EOF {
 			return written, nil
 		} else if r.err != nil {
@@ -178,17 +187,22 @@ func (r *chunkReader) nextChunk() (chunk []byte, err error) {
 	if r.number > math.MaxUint32 {
 		return nil, newError(codes.InvalidArgument, "too_long", "a stream has at most 256 TiB")
 	}
+
 	kept := int(min(r.number, 1)) // the byte behind the previous chunk
 	n, err := fill(r.source, r.input[kept:])
 	if err != nil {
 		return nil, err
 	}
+
 	size := len(r.input) - 1
-	input, isLast := r.input[:min(kept+n, size)], kept+n <= size
+	input := r.input[:min(kept+n, size)]
+	isLast := kept+n <= size
+
 	binary.BigEndian.PutUint32(r.nonce[7:], uint32(r.number))
 	if isLast {
 		r.nonce[11] = 1
 	}
+
 	if r.isSealing {
 		chunk = r.aead.Seal(r.output, r.nonce[:], input, r.associatedData)
 	} else if chunk, err = r.aead.Open(r.output, r.nonce[:], input, r.associatedData); err != nil || len(chunk) == 0 && r.number > 0 {
@@ -196,6 +210,7 @@ func (r *chunkReader) nextChunk() (chunk []byte, err error) {
 		return nil, newError(codes.InvalidArgument, ErrUndecryptable, fmt.Sprintf(
 			"the ciphertext is damaged, cut, or of another context: it fails after %d bytes of plaintext", r.number*chunkBytes))
 	}
+
 	r.input[0] = r.input[size]
 	r.number++
 	if isLast {

@@ -43,8 +43,10 @@ func startProcess(t testing.TB, folder string) (address string) {
 	t.Helper()
 	var log bytes.Buffer
 	command := exec.Command("clavigerd", "dev", "--data", folder, "--listen", "127.0.0.1:0")
-	command.Stderr, command.WaitDelay = &log, time.Second
+	command.Stderr = &log
+	command.WaitDelay = time.Second
 	killWithParent(command)
+
 	banner, err := command.StdoutPipe()
 	if err == nil {
 		err = command.Start()
@@ -52,12 +54,14 @@ func startProcess(t testing.TB, folder string) (address string) {
 	if err != nil {
 		t.Fatalf("clavigertest: %v; install clavigerd, and add its folder to PATH", err)
 	}
+
 	stop := func() error {
 		command.Process.Kill()
 		return command.Wait()
 	}
 	timeout := time.AfterFunc(startTimeout, func() { banner.Close() })
 	defer timeout.Stop()
+
 	// The node prints its address after it has opened.
 	for lines := bufio.NewScanner(banner); lines.Scan(); {
 		if _, address, ok := strings.Cut(lines.Text(), "export CLAVIGER_ADDR="); ok {
@@ -66,6 +70,7 @@ func startProcess(t testing.TB, folder string) (address string) {
 			return address
 		}
 	}
+
 	err = stop()
 	t.Fatalf("clavigertest: `clavigerd dev` exited, or did not start within %v (%v):\n%s", startTimeout, err, &log)
 	return ""

@@ -44,6 +44,7 @@ func compile(root string) (*pluginpb.CodeGeneratorRequest, error) {
 	if len(paths) == 0 {
 		return nil, fmt.Errorf("%s has no .proto files", root)
 	}
+
 	request := &pluginpb.CodeGeneratorRequest{}
 	options := []string{"module=" + module}
 	for _, path := range paths {
@@ -52,11 +53,13 @@ func compile(root string) (*pluginpb.CodeGeneratorRequest, error) {
 		options = append(options, "M"+name+"="+module+"/clavigerv1;clavigerv1")
 	}
 	request.Parameter = proto.String(strings.Join(options, ","))
+
 	compiler := protocompile.Compiler{
 		Resolver:       protocompile.WithStandardImports(&protocompile.SourceResolver{ImportPaths: []string{root}}),
 		SourceInfoMode: protocompile.SourceInfoStandard,
 	}
 	files, err := compiler.Compile(context.Background(), request.FileToGenerate...)
+
 	added := map[string]bool{}
 	var addAfterImports func(protoreflect.FileDescriptor)
 	addAfterImports = func(file protoreflect.FileDescriptor) {
@@ -83,12 +86,15 @@ func run(plugin string, request *pluginpb.CodeGeneratorRequest) error {
 	if err != nil {
 		return err
 	}
+
 	command := exec.Command("go", "run", plugin)
-	command.Stdin, command.Stderr = bytes.NewReader(input), os.Stderr
+	command.Stdin = bytes.NewReader(input)
+	command.Stderr = os.Stderr
 	output, err := command.Output()
 	if err != nil {
 		return err
 	}
+
 	var response pluginpb.CodeGeneratorResponse
 	if err := proto.Unmarshal(output, &response); err != nil {
 		return err
@@ -96,6 +102,7 @@ func run(plugin string, request *pluginpb.CodeGeneratorRequest) error {
 	if response.Error != nil {
 		return errors.New(response.GetError())
 	}
+
 	for _, file := range response.File {
 		if err := os.WriteFile(file.GetName(), []byte(file.GetContent()), 0o644); err != nil {
 			return err

@@ -64,7 +64,8 @@ def split_batch(items: Iterable[Message]) -> Iterator[tuple[list[Message], int]]
         item_bytes = item.ByteSize()
         if part and (len(part) == BATCH_ITEMS_MAX or part_bytes + item_bytes > BATCH_BYTES_MAX):
             yield part, part_bytes
-            part, part_bytes = [], 0
+            part = []
+            part_bytes = 0
         part.append(item)
         part_bytes += item_bytes
     if part:

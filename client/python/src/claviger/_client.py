@@ -203,6 +203,7 @@ class AsyncClient:
         headers = headers or {}
         if reserved := sorted(headers.keys() & {"alg", "kid", "b64"}):
             raise RefusedError(f"the JWT header {reserved[0]!r} cannot be set: remove it from headers", "bad_request")
+
         request = keys.GetPublicKeySetRequest(name=self._full_name(name))
         timed = self._start_timeout()
         key_set = await timed._call(request, keys.GetPublicKeySetResponse)
@@ -210,9 +211,11 @@ class AsyncClient:
         algorithm = _jws_algorithm(next((key for key in json.loads(key_set.jwks)["keys"] if key["kid"] == kid), {}))
         if algorithm is None:
             raise RefusedError(f"{kid} is not an enabled version of a key that signs JWTs", "bad_request")
+
         header = {"alg": algorithm, "kid": kid, "typ": "JWT", **headers}
         parts = [{label: value for label, value in header.items() if value is not None}, dict(claims)]
         data = ".".join(_base64url(json.dumps(part, separators=(",", ":"), allow_nan=False).encode()) for part in parts)
+
         signed = await timed.sign(name, data.encode(), version=key_set.primary_version, jws=True)
         return f"{data}.{_base64url(signed.signature)}"
 
@@ -248,6 +251,7 @@ class AsyncClient:
         algorithms = [known.removeprefix("ALGORITHM_") for known in keys.Algorithm.keys()]
         if (algorithm := algorithm.upper().removeprefix("ALGORITHM_")) not in algorithms:
             raise RefusedError(f"{algorithm!r} is none of the algorithms {', '.join(algorithms[1:])}", "bad_request")
+
         request = keys.CreateKeyRequest(
             name=self._full_name(name),
             algorithm=f"ALGORITHM_{algorithm}",
@@ -257,6 +261,7 @@ class AsyncClient:
         )
         if rotation_period is not None:
             request.rotation_period.FromTimedelta(rotation_period)
+
         return (await self._call(request, keys.CreateKeyResponse)).key
 
     async def get_key(self, name: str) -> keys.Key:
@@ -316,6 +321,7 @@ class AsyncClient:
                 raise
             older = crypto.GenerateMessageKeyRequest(name=self._full_name(name))  # for nodes of 0.2.0
             key = await self._call(_with_context(older, context), crypto.GenerateMessageKeyResponse)
+
         cipher = ChunkCipher(key.header, key.message_key, key.associated_data, encrypts=True)
         await self._copy(cipher, source, destination)
         return key.version

@@ -30,7 +30,9 @@ FIRST_DIAL_DELAY = 0.3  # until a second node is dialled beside a silent one
 NEXT_DIAL_DELAY = 0.1  # until each further one is
 FIRST_ATTEMPT = 1.0  # until a silent node is left, if there are others
 SILENCE_BEFORE_CANCEL = 0.05  # a call that is cancelled sooner says nothing about its node
-BACKOFF_MIN, BACKOFF_MAX = 0.02, 0.25  # between two rounds through the nodes
+# The pause between two rounds through the nodes.
+BACKOFF_MIN = 0.02
+BACKOFF_MAX = 0.25
 NO_QUORUM_PATIENCE = 2.5  # the first node to report a missing quorum has waited for an election already
 NEAR_PROBE_INTERVAL = 10.0
 
@@ -72,7 +74,8 @@ class Cluster:
     """Sends calls to the nodes, and keeps the newest revision in their answers. Threads may share it."""
 
     def __init__(self, config: Config, transport: Transport) -> None:
-        self._config, self._transport = config, transport
+        self._config = config
+        self._transport = transport
         self._credentials = Credentials(config)
         self._pool = ConnectionPool(config, self._credentials, transport)
         self._preferred = self._pool.endpoints[0]
@@ -104,7 +107,9 @@ class Cluster:
 
     async def call(self, request: Any, response_type: Any, options: CallOptions) -> Any:
         """Sends `request` until a node answers, no node can answer, or the deadline has passed."""
-        first, loop, began = self._preferred, self._transport.current_loop(), monotonic()
+        first = self._preferred
+        loop = self._transport.current_loop()
+        began = monotonic()
         try:
             return await self._ask_nodes(request, response_type, options)
         except BaseException as error:
@@ -115,7 +120,9 @@ class Cluster:
 
     async def _leave_silent_node(self, endpoint: Endpoint, loop: Loop, since: float) -> None:
         """A caller whose own timeout is shorter than an attempt must leave a silent node too."""
-        endpoints, connection = self._pool.endpoints, endpoint.connections.get(loop)
+        endpoints = self._pool.endpoints
+        connection = endpoint.connections.get(loop)
+
         if connection and connection.answered_at > since:
             return
         if self._preferred is endpoint:
@@ -129,24 +136,34 @@ class Cluster:
         A node that was silent gets it again only after a new handshake, so a paused node costs one attempt.
         """
         self._pool.reset_after_fork()
-        method, now, deadline = find_method(request.DESCRIPTOR), monotonic(), self._config.deadline
+        method = find_method(request.DESCRIPTOR)
+        now = monotonic()
+        deadline = self._config.deadline
         if options.timeout is not None:
             deadline = options.timeout - (now - (options.began or now))
         if now >= self._credentials.reread_at:
             self._credentials.reread()
+
         if method.has_request_id and not request.request_id:
             request.request_id = os.urandom(16)
         read = request.read if method.has_read else request.request.read if method.has_inner_read else None
         own_min_revision = 0 if read is None else read.min_revision
         limit = deadline / 3 if method.is_slow(request) else min(FIRST_ATTEMPT, deadline / 3)
 
-        first, end = self._preferred, now + deadline
-        waiting, queued = [first], [first]  # nearly all calls end at the first node, and need no order
+        first = self._preferred
+        end = now + deadline
+        # Nearly all calls end at the first node, and need no order.
+        waiting = [first]
+        queued = [first]
         left: list[Endpoint] = []  # their nodes refused, and a new connection may reach another node
         searches = 0
         dials: dict[Dial, Endpoint] = {}
         errors: dict[Endpoint, Error] = {}
-        next_dial, patience_ends, backoff, may_pass = now, end, BACKOFF_MIN, False
+        next_dial = now
+        patience_ends = end
+        backoff = BACKOFF_MIN
+        may_pass = False
+
         while (now := monotonic()) < end:
             if self._is_closed:
                 raise ConfigError("the client is closed")
@@ -154,12 +171,14 @@ class Cluster:
                 waiting = [node for node in self._order(first) if node not in queued]
                 queued += waiting
             if dials and (dial := next((dial for dial in dials if dial.done()), None)):
-                node, target = dials.pop(dial), dial.result()
+                node = dials.pop(dial)
+                target = dial.result()
                 if target is None:
                     dials[self._pool.dial(node)] = node
                     continue
                 if isinstance(target, Error):
-                    errors[node], next_dial = target, now
+                    errors[node] = target
+                    next_dial = now
                     continue
                 connection = await self._pool.connect(node, target)
             elif waiting and now >= next_dial:
@@ -173,11 +192,14 @@ class Cluster:
                     continue
                 connection = kept
             elif not waiting and left and searches < RECONNECTS_MAX:
-                waiting, left, searches = left, [], searches + 1
+                waiting = left
+                left = []
+                searches += 1
                 continue
             elif not waiting and may_pass and now < patience_ends:
                 waiting = [node for node in self._order(first) if node not in dials.values()]
-                next_dial, may_pass = now + random.uniform(backoff / 2, backoff), False
+                next_dial = now + random.uniform(backoff / 2, backoff)
+                may_pass = False
                 backoff = min(2 * backoff, BACKOFF_MAX)
                 continue
             elif waiting or dials:
@@ -201,12 +223,15 @@ class Cluster:
                 if (node.is_far or node.is_cut_off) and now >= self._next_probe:
                     self._prefer_node_that_serves(may_be_far=node.is_cut_off)
                 return outcome
+
             reason = outcome.error.reason
             if not method.is_repeatable and outcome.may_pass and outcome.was_sent:
                 raise outcome.error
             if node not in errors or reason != "deadline" or _priority(errors[node]) == 0:
                 errors[node] = outcome.error
-            may_pass, next_dial = may_pass or outcome.may_pass, now
+            may_pass = may_pass or outcome.may_pass
+            next_dial = now
+
             if reason == "deadline":
                 limit = max(2 * limit, deadline / 3)  # the call may be slow at every node
             elif reason == "no_quorum":
@@ -232,7 +257,8 @@ class Cluster:
         options: CallOptions,
     ) -> Any:
         """Asks one node once. Returns its response or a `_Failure`, and raises errors that are final."""
-        metadata, sent = self._credentials.metadata, monotonic()
+        metadata = self._credentials.metadata
+        sent = monotonic()
         headers = (*(metadata or ()), ("x-request-id", options.request_id)) if options.request_id else metadata
         if not self._pool.begin_call(connection):
             return _Failure(UnavailableError("the connection broke", "unreachable"), True, was_sent=False)

@@ -35,6 +35,7 @@ class Config:
         parse_addresses(self.addr)
         if not self.ca:
             raise ConfigError("no authority is named: set CLAVIGER_CA to the file with its certificate")
+
         if self.token_file and (self.cert or self.key_file):
             raise ConfigError(
                 "both a certificate and a token are configured: "
@@ -42,6 +43,7 @@ class Config:
             )
         if not self.token_file and not (self.cert and self.key_file):
             raise ConfigError("set both CLAVIGER_CERT and CLAVIGER_KEY_FILE, or else CLAVIGER_TOKEN_FILE")
+
         if not 0 < self.deadline <= DEADLINE_SECONDS_MAX:
             raise ConfigError("the deadline must be above 0 and at most 600 s; CLAVIGER_DEADLINE_MS is in milliseconds")
 
@@ -51,6 +53,7 @@ class Config:
         deadline_ms = env.get("CLAVIGER_DEADLINE_MS", "").strip() or "10000"
         if not re.fullmatch("[0-9]{1,9}", deadline_ms):
             raise ConfigError("CLAVIGER_DEADLINE_MS must be a number of milliseconds, from 1 to 600000")
+
         return cls(
             addr=env.get("CLAVIGER_ADDR", ""),
             ca=env.get("CLAVIGER_CA", ""),

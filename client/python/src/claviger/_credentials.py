@@ -31,6 +31,7 @@ class Certificates:
         self.own: x509.Certificate | None = None
         self.chain: bytes | None = None
         self.key: bytes | None = None
+
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.context.minimum_version = ssl.TLSVersion.TLSv1_3
         self.context.check_hostname = False  # a node is known by its URI
@@ -39,9 +40,11 @@ class Certificates:
         self.context.load_verify_locations(cadata=to_pem(_parse_certificates(config.ca, files[0])).decode())
         if not (config.cert and config.key_file):
             return
+
         chain = _parse_certificates(config.cert, files[1])
         if len(alternative_names(chain[0], x509.UniformResourceIdentifier)) != 1:
             raise ConfigError(f"{config.cert}: its first certificate must name the caller in exactly one URI")
+
         _check_private(config.key_file, "private key")
         try:
             key = serialization.load_pem_private_key(files[2], password=None)
@@ -49,11 +52,14 @@ class Certificates:
             raise ConfigError(f"{config.key_file} holds no private key in PEM, or one with a password") from None
         if key.public_key() != chain[0].public_key():
             raise ConfigError(f"{config.key_file} is not the key of the certificate {config.cert}")
+
         try:
             self.context.load_cert_chain(os.path.expanduser(config.cert), os.path.expanduser(config.key_file), "")
         except OSError as cause:
             raise ConfigError(f"TLS cannot use {config.cert} with {config.key_file}: {cause}") from None
-        self.own, self.chain = chain[0], to_pem(chain)
+
+        self.own = chain[0]
+        self.chain = to_pem(chain)
         self.key = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
@@ -110,6 +116,7 @@ def _read_file(path: StrPath) -> bytes:
         if re.match(r"claviger_CLAV|eyJ|.*-----BEGIN ", str(path), re.DOTALL):
             raise ConfigError("a file's name looks like a token or PEM: save it in a file, and name that") from None
         raise ConfigError(f"{path}: {cause.strerror}") from None
+
     if len(data) > FILE_BYTES_MAX:
         raise ConfigError(f"{path} is longer than any certificate, key or token")
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
@@ -154,6 +161,7 @@ def _read_token(path: StrPath) -> Metadata:
     ):
         if is_wrong:
             raise ConfigError(f"{path} {problem}")
+
     # Only access keys: other tokens soon expire, and Kubernetes mounts its JWTs with mode 0644.
     if token.startswith(b"claviger_") and token.count(b"_") == 2:
         _check_private(path, "access key")

@@ -72,7 +72,9 @@ class ConnectionPool:
     """Opens and closes connections. Threads and event loops may share it."""
 
     def __init__(self, config: Config, credentials: Credentials, transport: Transport) -> None:
-        self._domain, self._credentials, self._transport = config.domain, credentials, transport
+        self._domain = config.domain
+        self._credentials = credentials
+        self._transport = transport
         near, far = parse_addresses(config.addr)
         # This list only grows. An endpoint whose IP address has left the DNS gets the next new one.
         self.endpoints = [Endpoint(address, False) for address in random.SystemRandom().sample(near, len(near))]
@@ -122,7 +124,9 @@ class ConnectionPool:
             if connection.is_retired:
                 return
             del endpoint.connections[connection.loop]
-            connection.is_retired, endpoint.needs_check, is_idle = True, needs_check, connection.calls == 0
+            connection.is_retired = True
+            endpoint.needs_check = needs_check
+            is_idle = connection.calls == 0
         if is_idle:
             await self._transport.close(connection.channel)
 
@@ -149,7 +153,8 @@ class ConnectionPool:
             self.lock = threading.Lock()
             for endpoint in self.endpoints:
                 self._inherited += endpoint.connections.values()
-                endpoint.connections, endpoint.dial = {}, None
+                endpoint.connections = {}
+                endpoint.dial = None
             self._pid = os.getpid()
 
     def _find_target(self, endpoint: Endpoint) -> Target | Error | None:
@@ -175,7 +180,8 @@ class ConnectionPool:
             return bool(unused)
 
     def _check(self, endpoint: Endpoint, ip: str) -> Target:
-        known, certificates = endpoint.target, self._credentials.certificates
+        known = endpoint.target
+        certificates = self._credentials.certificates
         if known and not endpoint.needs_check and known.ip == ip and known.certificates is certificates:
             return known
         retries = RECONNECTS_MAX if self._has_one_address else 0  # else another address is the better guess

@@ -76,12 +76,14 @@ class ConfigError(Error):
 
 def _from_status(code: grpc.StatusCode, reason: str, message: str) -> Error:
     message = re.sub("^(refused|denied|not authenticated|unavailable|broken): ", "", message)
+
     if code.name in ("PERMISSION_DENIED", "UNAUTHENTICATED"):
         return DeniedError(message, reason or "denied")
     if code.name == "RESOURCE_EXHAUSTED" and reason in ("", "overloaded"):
         return UnavailableError(message, "overloaded")
     if code.name == "RESOURCE_EXHAUSTED" or code.name in _REFUSALS:
         return RefusedError(message, reason)
+
     if code.name == "UNIMPLEMENTED":
         return RefusedError(
             "the node does not know this call: upgrade it; a port for tokens has only some calls", "unimplemented"
@@ -90,6 +92,7 @@ def _from_status(code: grpc.StatusCode, reason: str, message: str) -> Error:
         return UnavailableError("the node did not answer in time", "deadline")
     if code.name == "UNAVAILABLE" and reason:
         return UnavailableError(message, reason)
+
     # Nodes always give a reason. grpcio makes these statuses itself when a connection or a stream breaks.
     if not reason and (code.name in ("UNAVAILABLE", "CANCELLED", "UNKNOWN") or "RST_STREAM" in message):
         return UnavailableError(f"the connection failed: {message}", "unreachable")

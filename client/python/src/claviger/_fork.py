@@ -21,7 +21,8 @@ except importlib.metadata.PackageNotFoundError:  # a bundled program
     _needs_variable = True
 _was_set_too_late = False
 if _needs_variable and not os.environ.get(_VARIABLE):
-    os.environ[_VARIABLE], _was_set_too_late = "1", "grpc" in sys.modules
+    os.environ[_VARIABLE] = "1"
+    _was_set_too_late = "grpc" in sys.modules
 
 import grpc  # noqa: E402
 
@@ -66,9 +67,11 @@ def check_fork_support(was_forked_in_call: bool) -> None:
     # 1.60 hangs, and 1.86 is known to work.
     if was_forked_in_call and version < [1, 86]:
         raise ConfigError("this process was forked during a call: fork earlier, or use grpcio 1.86 or later")
+
     _grpc_users.add(os.getpid())
     if len(_grpc_users) == 1:
         return
+
     if os.environ.get(_VARIABLE, "").lower() in ("0", "false", "no"):
         raise ConfigError(
             f"this process was forked after a call, and {_VARIABLE} is off: "

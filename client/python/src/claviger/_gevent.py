@@ -30,7 +30,8 @@ def is_gevent_active() -> bool:
 def use_native_locks() -> Iterator[None]:
     """For making a channel. Native threads will share its lock, and they deadlock on a lock of gevent."""
     with _replacing_locks:
-        patched, vars(threading)["RLock"] = threading.RLock, NativeLock
+        patched = threading.RLock
+        vars(threading)["RLock"] = NativeLock
         try:
             yield
         finally:

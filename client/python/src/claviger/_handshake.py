@@ -73,6 +73,7 @@ class Target:
             ("grpc.http2.ping_timeout_ms", 2000),
             ("grpc.http2.max_pings_without_data", 0),
         ]
+
         credentials = grpc.ssl_channel_credentials(to_pem(self.pinned), files.key, files.chain)
         host = f"[{self.ip}]" if ":" in self.ip else self.ip
         return f"dns:///{host}:{self.port}", credentials, options
@@ -92,7 +93,9 @@ def check_node(
 ) -> Target:
     """Raises an `Error` unless a node listens at this IP address of `address` and accepts the caller's certificate."""
     name, first = _shake_hands(address, ip, certificates, domain, CONNECT_SECONDS)
-    seen, failures = [first], 0
+    seen = [first]
+    failures = 0
+
     # The last channel may have failed because a load balancer led it to another node. Check those too.
     while previous and len(seen) < PINNED_CERTIFICATES_MAX and failures < SURVEY_FAILURES_MAX:
         try:
@@ -101,6 +104,7 @@ def check_node(
             seen.append(other)
         except Error:
             failures += 1
+
     if previous and previous.certificates is certificates:  # else their authority may have been removed
         seen += [known for known in previous.pinned if known not in seen]
     return Target(ip, _split_address(address)[1], certificates, name, tuple(seen[:PINNED_CERTIFICATES_MAX]))
@@ -120,11 +124,14 @@ def _shake_hands(
     try:
         with socket.create_connection((ip, port), seconds) as tcp:
             # `wrap_socket` fails if gevent has patched `ssl` after the context was made.
-            incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+            incoming = ssl.MemoryBIO()
+            outgoing = ssl.MemoryBIO()
             tls = certificates.context.wrap_bio(incoming, outgoing, server_hostname=host)
             _complete(tls.do_handshake, tcp, incoming, outgoing)
+
             theirs = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"")
             name = _choose_server_name(host, theirs, domain, has_token=certificates.own is None)
+
             # In TLS 1.3 a node judges our certificate after the handshake has ended for us. Its first bytes tell.
             tls.write(_HTTP2_PREFACE)
             if not _complete(tls.read, tcp, incoming, outgoing):
@@ -154,16 +161,19 @@ def _choose_server_name(host: str, theirs: x509.Certificate, domain: str | None,
     uris = alternative_names(theirs, x509.UniformResourceIdentifier)
     hosts = [name.lower() for name in alternative_names(theirs, x509.DNSName, x509.IPAddress)]
     host = host.lower().removesuffix(".")
+
     if not uris and has_token and domain is None:  # an ordinary server's certificate, from `[tls.tokens]`
         if host not in hosts and "*." + host.partition(".")[2] not in hosts:
             problem = f"its certificate is for {', '.join(hosts) or 'no host'}, not for the host in CLAVIGER_ADDR"
             raise UnavailableError(problem, "unreachable")
         return host
+
     node = re.fullmatch("spiffe://([^/]+)/claviger/node/(0|[1-9][0-9]*)", uris[0]) if len(uris) == 1 else None
     if not node:
         raise UnavailableError("its certificate is not a node's", "unreachable")
     if domain not in (None, node[1]):
         raise UnavailableError("its certificate belongs to another trust domain", "unreachable")
+
     if not hosts:
         raise ConfigError(
             "grpcio needs a DNS name or an IP address in the node's certificate: "
@@ -176,6 +186,7 @@ def _explain(cause: Exception, own: x509.Certificate | None) -> Error:
     if isinstance(cause, ssl.SSLCertVerificationError):
         problem = f"its certificate is not from the configured CA, or is not valid now: {cause.verify_message}"
         return UnavailableError(problem, "unreachable")
+
     alert = str(getattr(cause, "reason", "")).partition("_ALERT_")[2].lower().replace("_", " ")
     if alert == "certificate required" and not own:
         problem = "this port requires a certificate; tokens work only at the port in `[tokens] grpc`"
@@ -186,4 +197,5 @@ def _explain(cause: Exception, own: x509.Certificate | None) -> Error:
             f"and it is valid from {own.not_valid_before_utc} to {own.not_valid_after_utc}",
             "denied",
         )
+
     return UnavailableError(f"cannot connect: {cause}", "unreachable")

@@ -41,6 +41,7 @@ class Method:
 def find_method(message: Any) -> Method:
     """The method whose request has this descriptor."""
     file: Any = FileDescriptorProto.FromString(message.file.serialized_pb)  # protobuf 4 shows streams only in this form
+
     for service in file.service:
         for method in service.method:
             is_unary = not (method.client_streaming or method.server_streaming)
@@ -54,4 +55,5 @@ def find_method(message: Any) -> Method:
                     has_request_id="request_id" in message.fields_by_name,
                     retry_policy=method.options.Extensions[common.retry],
                 )
+
     raise TypeError(f"{message.full_name} is not the request of a unary call")

@@ -35,7 +35,9 @@ class ChunkCipher:
     def __init__(self, header: bytes, key: bytes, associated_data: bytes, *, encrypts: bool) -> None:
         if len(header) != HEADER_BYTES or not header.startswith(_FORMATS) or len(key) != 32:
             raise BrokenError("this release of the client cannot read the node's answer", "broken")
-        self._aead, self._associated_data, self._encrypts = AESGCM(key), associated_data, encrypts
+        self._aead = AESGCM(key)
+        self._associated_data = associated_data
+        self._encrypts = encrypts
         self._header = header
         self._number = 0
         self._ahead: bytes | None = None
@@ -47,6 +49,7 @@ class ChunkCipher:
             self._ahead = read_up_to(source, size)
             if self._encrypts:
                 write_all(destination, self._header)
+
         for _ in range(CHUNKS_AT_ONCE):
             chunk = self._ahead
             # Only the next read shows whether a full chunk is the last one.
@@ -59,8 +62,10 @@ class ChunkCipher:
     def _transform(self, chunk: bytes, is_last: bool) -> bytes:
         if self._number == CHUNKS_MAX:
             raise RefusedError("a stream holds at most 256 TiB", "too_long")
+
         nonce = self._header[68:75] + self._number.to_bytes(4, "big") + bytes([is_last])
         self._number += 1
+
         if self._encrypts:
             return self._aead.encrypt(nonce, chunk, self._associated_data)
         if len(chunk) > TAG_BYTES or self._number == 1:  # only an empty plaintext has an empty chunk
@@ -118,10 +123,12 @@ def replace_on_success(path: StrPath) -> Iterator[BinaryIO]:
     path = os.path.realpath(path)
     if os.path.exists(path) and not os.path.isfile(path):
         raise OSError(f"{path} is not a regular file: open it, and use encrypt_stream or decrypt_stream")
+
     try:
         descriptor, temporary = tempfile.mkstemp(dir=os.path.dirname(path), prefix=".claviger-")
     except OSError as cause:
         raise OSError(cause.errno, cause.strerror, os.path.dirname(path)) from None
+
     try:
         with open(descriptor, "wb") as file:
             yield file

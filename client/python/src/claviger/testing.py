@@ -36,8 +36,10 @@ def start_dev_node(program: StrPath = "clavigerd", *, timeout: float = 60) -> It
     """
     if (path := shutil.which(program)) is None:
         raise ConfigError(f"cannot find {program}: put it on PATH, or pass its path to start_dev_node")
+
     with tempfile.TemporaryDirectory(prefix="claviger-") as folder:
-        data, log = Path(folder, "data"), Path(folder, "log")
+        data = Path(folder, "data")
+        log = Path(folder, "log")
         command: list[StrPath] = [path, "dev", "--data", data, "--listen", "127.0.0.1:0"]
         with (
             log.open("wb") as stderr,
@@ -47,7 +49,9 @@ def start_dev_node(program: StrPath = "clavigerd", *, timeout: float = 60) -> It
                 if not _wait_for_banner(process, timeout):
                     ending = log.read_text(errors="replace")[-2000:].strip()
                     raise ConfigError(f"`{path} dev` exited, or was not ready within {timeout} s; its log: {ending}")
-                admin_env, app_env = _read_variables(data / "env"), _read_variables(data / "env-app")
+
+                admin_env = _read_variables(data / "env")
+                app_env = _read_variables(data / "env-app")
                 yield DevNode(Config.from_env(admin_env), Config.from_env(app_env), app_env)
             finally:
                 process.kill()
