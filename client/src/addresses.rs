@@ -1,6 +1,6 @@
 //! Chooses among the addresses of one DNS name, which may belong to several nodes.
 
-use crate::channel::ConnectFailed;
+use crate::error::ConnectFailed;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Many messages in one call: the batches of `claviger.v1.Crypto`.
 
 use crate::call::Client;
-use crate::error::Error;
+use crate::error::{Error, unreadable_response_error};
 use claviger_proto::v1::{
     self, batch_decrypt_result, batch_encrypt_result, batch_re_encrypt_result, batch_sign_result,
 };
@@ -119,9 +119,4 @@ fn split_into_batches(requests: Vec<v1::SignVersionRequest>) -> Vec<Vec<v1::Sign
 /// Fails if an answer is missing: callers match answers and items by their order.
 fn check_result_count<T>(item_count: usize, results: Each<T>) -> Result<Each<T>, Error> {
     if results.len() == item_count { Ok(results) } else { Err(unreadable_response_error()) }
-}
-
-/// The error for an answer that this release cannot read.
-pub(crate) fn unreadable_response_error() -> Error {
-    Error::Broken { message: "this release of the client cannot read the node's answer".into() }
 }

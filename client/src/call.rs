@@ -3,10 +3,11 @@
 use crate::attempt::{AnyAnswer, SendAttempt, erase_types};
 use crate::channel::{NodeChannel, OpenChannel};
 use crate::config::{Config, Endpoint, Endpoints, TokenConfig};
-use crate::confirmation::{ConfirmationSigner, Unconfirmed};
 use crate::error::{AttemptFailure, Error, Why};
 use crate::error_details;
+use crate::health::{check_health_with_current_data, is_node_serving};
 use crate::hsm_wait::wait_for_end_of_attempt;
+use crate::random::random_bytes;
 use crate::renewal::ReloadingCredentials;
 use crate::retry_state::RetryState;
 use crate::revision_floor::RevisionFloor;
@@ -14,8 +15,7 @@ use crate::shared_stream::SharedStream;
 use crate::tls::TlsFiles;
 use crate::token_file::{BearerToken, TokenFile};
 use claviger_proto::v1::{
-    GetClusterStatusRequest, GetClusterStatusResponse, ReadOptions, RetryPolicy, SealState,
-    cluster_client::ClusterClient, crypto_server,
+    GetClusterStatusRequest, ReadOptions, RetryPolicy, cluster_client::ClusterClient, crypto_server,
 };
 use std::future::Future;
 use std::ops::Range;
@@ -70,6 +70,21 @@ struct ClientState {
     random_offset: usize,
     shared_stream: SharedStream,
 }
+
+/// A call that the cluster makes only after the caller has confirmed it with a security key.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Unconfirmed {
+    /// The RPC, such as `claviger.v1.Keys/EnableKey`.
+    pub rpc: String,
+    /// Its request in protobuf, to show to the person.
+    pub request: Vec<u8>,
+    /// The text to sign. It names the cluster, the caller, the RPC, the digest of the request, and the time.
+    pub statement: String,
+}
+
+/// See [`Client::with_security_key`].
+pub(crate) type ConfirmationSigner = Arc<dyn Fn(&Unconfirmed) -> Result<Vec<u8>, String> + Send + Sync>;
 
 impl Client {
     /// Reads the files, but does not connect yet. The files are read again before each new connection, so a renewed
@@ -454,7 +469,7 @@ impl Client {
         let policy = RetryPolicy::Always;
 
         if self.shared.token_file.is_some() {
-            let send = crate::cluster::check_health_with_current_data;
+            let send = check_health_with_current_data;
             let request = HealthCheckRequest { service: crypto_server::SERVICE_NAME.into() };
             return self.connect_and_send_once(index, limit, policy, &request, &send).await.unwrap_or(false);
         }
@@ -556,25 +571,4 @@ fn classify_failure_with_token(status: &Status, file: &TokenFile, sent: &BearerT
         }
         other => other,
     }
-}
-
-/// Whether the node that sent this status can answer calls that use a key. A node before 0.3.0 does not say so: it must be open,
-/// and reach a majority of the voters.
-fn is_node_serving(status: &GetClusterStatusResponse) -> bool {
-    if let Some(serving) = status.nodes.iter().find(|node| node.node == status.node).and_then(|node| node.serving) {
-        return serving;
-    }
-
-    let is_open = status.nodes.iter().any(|node| node.node == status.node && node.state() == SealState::Open);
-    let voters = || status.nodes.iter().filter(|node| node.votes);
-    let unreachable = voters().filter(|node| !node.reachable).count();
-    is_open && (unreachable == 0 || 2 * unreachable < voters().count())
-}
-
-/// `N` random bytes from the TLS provider's generator.
-pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    let generator = rustls::crypto::aws_lc_rs::default_provider().secure_random;
-    generator.fill(&mut bytes).expect("the system has randomness");
-    bytes
 }

@@ -2,6 +2,7 @@
 
 use crate::addresses::{FailedAddresses, connect_to_any};
 use crate::config::Endpoint;
+use crate::error::ConnectFailed;
 use crate::renewal::ReloadingCredentials;
 use crate::socket::Socket;
 use crate::tls::CertificateRequestRecorder;
@@ -11,7 +12,7 @@ use rustls::pki_types::ServerName;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::{fmt, future, io, time::Duration};
+use std::{future, io, time::Duration};
 use tokio::time::{Instant, timeout};
 use tokio::{net::TcpStream, net::lookup_host, sync::watch};
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -34,29 +35,6 @@ const LATENCY_KEPT: Duration = Duration::from_secs(3);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 /// A load balancer accepts a connection, and closes it if the chosen node is down. So the client tries again this often.
 const DROPPED_HANDSHAKES_MAX: usize = 3;
-
-/// Why there is no connection to a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConnectFailed {
-    /// The address does not answer.
-    Unreachable(String),
-    /// The handshake failed: the other side is not a node of this cluster, or it does not accept our certificate.
-    Handshake(String),
-    /// Connecting took too long.
-    Late,
-}
-
-impl fmt::Display for ConnectFailed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConnectFailed::Unreachable(reason) => write!(f, "cannot be reached: {reason}"),
-            ConnectFailed::Handshake(reason) => write!(f, "the TLS handshake failed: {reason}"),
-            ConnectFailed::Late => f.write_str("timed out while connecting"),
-        }
-    }
-}
-
-impl std::error::Error for ConnectFailed {}
 
 /// A node, and the connection to it.
 pub(crate) struct NodeChannel {

@@ -2,13 +2,15 @@
 //! `claviger.v1.Crypto/EncryptStream`.
 
 use crate::error::Error;
-use crate::stream::{STREAM_HEADER_BYTES, StreamDone, StreamError};
+use crate::stream_outcome::{StreamDone, StreamError};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tonic::Code;
 use zeroize::Zeroizing;
 
+/// Length of the header before the chunks of an encrypted stream, in bytes.
+pub const STREAM_HEADER_BYTES: usize = 112;
 /// Plaintext of every chunk but the last, in bytes.
 const CHUNK_BYTES: usize = 65_536;
 const TAG_BYTES: usize = 16;

@@ -1,13 +1,12 @@
 //! Status and members of the cluster: `claviger.v1.Cluster`.
 
-use crate::attempt::is_from_cut_off_node;
 use crate::call::Client;
 use crate::error::Error;
+use crate::health::check_health_with_current_data;
 use claviger_proto::headers;
 use claviger_proto::v1::RetryPolicy;
 use claviger_proto::{rpc, v1};
 use std::time::Duration;
-use tonic::{Request, Response, Status, transport::Channel};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
 /// Longest wait for the other nodes after the first one has answered.
@@ -125,13 +124,4 @@ impl Client {
     pub async fn retire_member(&self, node: u64) -> Result<v1::RetireMemberResponse, Error> {
         self.call(rpc::RetireMember, v1::RetireMemberRequest { node, ..Default::default() }).await
     }
-}
-
-pub(crate) async fn check_health_with_current_data(
-    channel: Channel,
-    request: Request<HealthCheckRequest>,
-) -> Result<Response<bool>, Status> {
-    let health = HealthClient::new(channel).check(request).await?;
-    let is_current = !is_from_cut_off_node(&health);
-    Ok(health.map(|health| is_current && health.status() == ServingStatus::Serving))
 }

@@ -1,6 +1,5 @@
 //! Configuration of a client: the addresses of the nodes, the files for mutual TLS or of a token, and the time limits.
 
-use crate::error::ConfigError;
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
 /// Default of [`Config::deadline`], in milliseconds.
@@ -191,6 +190,49 @@ impl TokenConfig {
         TokenConfig { endpoints, ca: ca.into(), token_file: token_file.into(), deadline, connect, domain: None }
     }
 }
+
+/// What is wrong with the caller's configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConfigError {
+    /// There is no address.
+    NoAddress,
+    /// There are more than 64 addresses.
+    TooManyAddresses,
+    /// An address is not `host:port`.
+    BadAddress,
+    /// A file cannot be read: its path, and the reason.
+    Unreadable(PathBuf, String),
+    /// Other users can read this private key.
+    KeyTooOpen(PathBuf),
+    /// A file does not contain what it should: its path, and what was expected.
+    NotPem(PathBuf, &'static str),
+    /// The key does not belong to the certificate, or TLS 1.3 does not support its kind.
+    KeyMismatch(PathBuf),
+    /// The caller's certificate has no URI, or more than one.
+    NoIdentity(PathBuf),
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ConfigError::NoAddress => f.write_str("no node address is set"),
+            ConfigError::TooManyAddresses => f.write_str("more than 64 node addresses are set"),
+            ConfigError::BadAddress => f.write_str("an address is not host:port"),
+            ConfigError::Unreadable(path, why) => write!(f, "{}: {why}", path.display()),
+            ConfigError::KeyTooOpen(path) => {
+                let next = claviger_host::os::MAKE_PRIVATE;
+                write!(f, "{}: other users can read this private key; {next}", path.display())
+            }
+            ConfigError::NotPem(path, wanted) => write!(f, "{}: holds no {wanted} in PEM", path.display()),
+            ConfigError::KeyMismatch(path) => write!(f, "{}: is not the key of the certificate", path.display()),
+            ConfigError::NoIdentity(path) => {
+                write!(f, "{}: must name its owner in exactly one URI", path.display())
+            }
+        }
+    }
+}
+
+impl std::error::Error for ConfigError {}
 
 #[cfg(test)]
 mod tests {

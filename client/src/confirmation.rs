@@ -1,33 +1,17 @@
 //! Confirms dangerous calls with a security key, when the cluster asks for that.
 
-use crate::call::Client;
+use crate::call::{Client, ConfirmationSigner, Unconfirmed};
 use crate::error::Error;
 use aws_lc_rs::digest::{SHA256, digest};
 use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1;
 use prost::Message;
-use std::sync::Arc;
 use std::time::SystemTime;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 /// The reason with which a node asks for a confirmation.
 const UNCONFIRMED: &str = "unconfirmed";
-
-/// A call that the cluster makes only after the caller has confirmed it with a security key.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Unconfirmed {
-    /// The RPC, such as `claviger.v1.Keys/EnableKey`.
-    pub rpc: String,
-    /// Its request in protobuf, to show to the person.
-    pub request: Vec<u8>,
-    /// The text to sign. It names the cluster, the caller, the RPC, the digest of the request, and the time.
-    pub statement: String,
-}
-
-/// See [`Client::with_security_key`].
-pub(crate) type ConfirmationSigner = Arc<dyn Fn(&Unconfirmed) -> Result<Vec<u8>, String> + Send + Sync>;
 
 impl Client {
     /// Makes a call, and makes it again with a signature if the node asks for one. The client names the RPC in the statement, and

@@ -1,9 +1,10 @@
 //! Why a call failed, sorted by who must act next.
 
+use crate::config::{ConfigError, Endpoint};
 use crate::error_cause::{APPROVAL_REQUEST, Class, Detail, attach_metadata, classify};
-use crate::{channel::ConnectFailed, config::Endpoint, error_details};
+use crate::error_details;
 use claviger_proto::v1;
-use std::{collections::BTreeMap, fmt, path::PathBuf};
+use std::{collections::BTreeMap, fmt};
 use tonic::{Code, Status};
 
 /// Why a call failed. The variant says who must act next, and [`Error::detail`] names the exact cause.
@@ -75,49 +76,6 @@ pub struct Tried {
     /// Its outcome, for people.
     pub outcome: String,
 }
-
-/// What is wrong with the caller's configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConfigError {
-    /// There is no address.
-    NoAddress,
-    /// There are more than 64 addresses.
-    TooManyAddresses,
-    /// An address is not `host:port`.
-    BadAddress,
-    /// A file cannot be read: its path, and the reason.
-    Unreadable(PathBuf, String),
-    /// Other users can read this private key.
-    KeyTooOpen(PathBuf),
-    /// A file does not contain what it should: its path, and what was expected.
-    NotPem(PathBuf, &'static str),
-    /// The key does not belong to the certificate, or TLS 1.3 does not support its kind.
-    KeyMismatch(PathBuf),
-    /// The caller's certificate has no URI, or more than one.
-    NoIdentity(PathBuf),
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigError::NoAddress => f.write_str("no node address is set"),
-            ConfigError::TooManyAddresses => f.write_str("more than 64 node addresses are set"),
-            ConfigError::BadAddress => f.write_str("an address is not host:port"),
-            ConfigError::Unreadable(path, why) => write!(f, "{}: {why}", path.display()),
-            ConfigError::KeyTooOpen(path) => {
-                let next = claviger_host::os::MAKE_PRIVATE;
-                write!(f, "{}: other users can read this private key; {next}", path.display())
-            }
-            ConfigError::NotPem(path, wanted) => write!(f, "{}: holds no {wanted} in PEM", path.display()),
-            ConfigError::KeyMismatch(path) => write!(f, "{}: is not the key of the certificate", path.display()),
-            ConfigError::NoIdentity(path) => {
-                write!(f, "{}: must name its owner in exactly one URI", path.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 impl From<ConfigError> for Error {
     fn from(cause: ConfigError) -> Self {
@@ -213,6 +171,29 @@ impl fmt::Display for Why {
         })
     }
 }
+
+/// Why there is no connection to a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConnectFailed {
+    /// The address does not answer.
+    Unreachable(String),
+    /// The handshake failed: the other side is not a node of this cluster, or it does not accept our certificate.
+    Handshake(String),
+    /// Connecting took too long.
+    Late,
+}
+
+impl fmt::Display for ConnectFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ConnectFailed::Unreachable(reason) => write!(f, "cannot be reached: {reason}"),
+            ConnectFailed::Handshake(reason) => write!(f, "the TLS handshake failed: {reason}"),
+            ConnectFailed::Late => f.write_str("timed out while connecting"),
+        }
+    }
+}
+
+impl std::error::Error for ConnectFailed {}
 
 /// A node adds this metadata (`google.rpc.ErrorInfo.metadata`) when it refuses a call because it never had the
 /// requested revision.
@@ -324,6 +305,11 @@ impl Error {
     pub(crate) fn from_item_error(item: &v1::ItemError) -> Error {
         AttemptFailure::from_item_error(item).into_error()
     }
+}
+
+/// The error for an answer that this release cannot read.
+pub(crate) fn unreadable_response_error() -> Error {
+    Error::Broken { message: "this release of the client cannot read the node's answer".into() }
 }
 
 /// The server's message without the error class in front of it, which the variant shows already.

@@ -1,9 +1,9 @@
 //! Asks every node at once, without waiting long for silent ones.
 
 use crate::call::Client;
-use crate::channel::{ConnectFailed, NodeChannel};
+use crate::channel::NodeChannel;
 use crate::config::Endpoint;
-use crate::error::{Error, Tried, Why};
+use crate::error::{ConnectFailed, Error, Tried, Why};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::future::Future;
 use std::time::Duration;

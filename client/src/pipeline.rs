@@ -1,20 +1,14 @@
 //! Many messages on one stream: `claviger.v1.Crypto/Pipeline`.
 
-use crate::batch::unreadable_response_error;
 use crate::call::Client;
 use crate::crypto::to_context_pairs;
-use crate::error::{AttemptFailure, Error, Why};
-use crate::token_file::new_request_with_token_of;
+use crate::error::{AttemptFailure, Error, Why, unreadable_response_error};
+use crate::pipeline_halves::{PipelineHalves, open_pipeline};
 use bytes::Bytes;
 use claviger_proto::rpc::{self, Rpc};
-use claviger_proto::v1::crypto_client::CryptoClient;
 use claviger_proto::v1::{self, pipeline_request::Ask, pipeline_response::Outcome};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming, transport::Channel};
-
-/// Most items that wait here until the connection accepts them.
-const ITEMS_WAITING_MAX: usize = 64;
+use tonic::Streaming;
 
 /// An open stream to one node. Use both halves at the same time: if you do not read the answers, sending stops after a
 /// while.
@@ -57,12 +51,6 @@ pub enum PipelineDone {
     ReEncrypted(v1::ReEncryptResponse),
 }
 
-/// Both ends of a new stream.
-pub(crate) struct PipelineHalves {
-    pub(crate) frames: mpsc::Sender<v1::PipelineRequest>,
-    pub(crate) answers: Streaming<v1::PipelineResponse>,
-}
-
 impl Client {
     /// Opens a stream to a node that answers. The deadline applies only to opening it. A broken stream is not resumed:
     /// you can send the items without an answer again, on a new stream.
@@ -72,15 +60,6 @@ impl Client {
         let asks = PipelineAsks { client: self.clone(), frames };
         Ok(Pipeline { asks, answers: PipelineAnswers { client: self.clone(), answers } })
     }
-}
-
-/// Opens a stream. The server gets no deadline, because the stream may stay open for long.
-pub(crate) async fn open_pipeline(channel: Channel, request: Request<()>) -> Result<Response<PipelineHalves>, Status> {
-    let (frames, waiting) = mpsc::channel(ITEMS_WAITING_MAX);
-    let stream = new_request_with_token_of(&request, ReceiverStream::new(waiting));
-
-    let answers = CryptoClient::new(channel).pipeline(stream).await?;
-    Ok(answers.map(|answers| PipelineHalves { frames, answers }))
 }
 
 impl PipelineAsks {

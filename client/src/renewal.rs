@@ -1,6 +1,6 @@
 //! The caller's current certificate. Its files can be replaced while the program runs.
 
-use crate::error::ConfigError;
+use crate::config::ConfigError;
 use crate::tls::{ClientCredentials, TlsFiles, load_credentials};
 use std::sync::{Arc, Mutex, PoisonError};
 

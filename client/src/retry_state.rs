@@ -1,8 +1,8 @@
 //! The state of one logical call: which node to ask next, for how long, and when to give up.
 
-use crate::call::random_bytes;
 use crate::config::Endpoint;
 use crate::error::{AttemptFailure, Error, Tried, Why};
+use crate::random::random_bytes;
 use claviger_proto::v1::RetryPolicy;
 use std::time::Duration;
 use tokio::time::Instant;

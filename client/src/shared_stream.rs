@@ -7,7 +7,7 @@
 
 use crate::call::Client;
 use crate::error::{AttemptFailure, Error};
-use crate::pipeline::{PipelineHalves, open_pipeline};
+use crate::pipeline_halves::{PipelineHalves, open_pipeline};
 use crate::token_file::BearerToken;
 use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1::{self, pipeline_request::Ask, pipeline_response::Outcome};

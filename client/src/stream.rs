@@ -1,9 +1,10 @@
 //! Files and pipes of any size: encrypted here with a message key (`chunks.rs`), or by nodes of older releases.
 
 use crate::call::Client;
-use crate::chunks::{ChunkCipher, is_known_format};
+use crate::chunks::{ChunkCipher, STREAM_HEADER_BYTES, is_known_format};
 use crate::crypto::to_context_pairs;
 use crate::error::{AttemptFailure, Error};
+use crate::stream_outcome::{StreamDone, StreamError};
 use crate::token_file::new_request_with_token_of;
 use bytes::{Bytes, BytesMut};
 use claviger_proto::rpc::{self, Rpc};
@@ -13,58 +14,16 @@ use claviger_proto::v1::{
     encrypt_stream_response as sealed,
 };
 use std::future::Future;
-use std::{fmt, io};
+use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Length of the header before the chunks of an encrypted stream, in bytes.
-pub const STREAM_HEADER_BYTES: usize = 112;
 /// Most bytes in one frame.
 const PIECE_BYTES: usize = 65_536;
 /// Most frames that wait here until the connection accepts them.
 const PIECES_WAITING_MAX: usize = 4;
-
-/// A complete stream: all of it was verified and written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamDone {
-    /// The key version that encrypted it.
-    pub version: u32,
-    /// Bytes that were written.
-    pub written_bytes: u64,
-}
-
-/// Why a stream is not complete. What was written is of no use, and must not be taken for the whole.
-#[derive(Debug)]
-pub enum StreamError {
-    /// The stream was not opened, and nothing was written.
-    NotBegun(Error),
-    /// The stream broke off. It is neither resumed nor repeated: start again at the beginning of the input.
-    Midway {
-        /// The cause.
-        error: Error,
-        /// Bytes that were written before.
-        written_bytes: u64,
-    },
-    /// The input could not be read.
-    Read(io::Error),
-    /// The output could not be written.
-    Write(io::Error),
-}
-
-impl fmt::Display for StreamError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StreamError::NotBegun(error) => error.fmt(f),
-            StreamError::Midway { error, written_bytes } => write!(f, "after {written_bytes} bytes: {error}"),
-            StreamError::Read(cause) => write!(f, "the input: {cause}"),
-            StreamError::Write(cause) => write!(f, "the output: {cause}"),
-        }
-    }
-}
-
-impl std::error::Error for StreamError {}
 
 /// Streams process plaintexts of any size in constant memory. The deadline applies only to opening a stream. Later, the
 /// connection notices when a node no longer answers.

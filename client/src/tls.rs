@@ -3,8 +3,7 @@
 //! A node is identified by the only URI in its certificate, `spiffe://<domain>/claviger/node/<number>`, not by a DNS
 //! name: its address proves nothing. Only a port for tokens may show an ordinary server's certificate instead.
 
-use crate::config::Files;
-use crate::error::ConfigError;
+use crate::config::{ConfigError, Files};
 use crate::own_certificate::OwnCertificate;
 use claviger_host::pem_file;
 use claviger_host::private_file::is_accessible_to_other_users;

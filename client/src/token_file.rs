@@ -1,6 +1,6 @@
 //! The caller's token. Its file can be replaced while the program runs.
 
-use crate::error::ConfigError;
+use crate::config::ConfigError;
 use claviger_host::private_file::is_accessible_to_other_users;
 use std::fs::{self, File};
 use std::io::Read;
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn token_follows_a_swapped_link_and_outlasts_a_missing_file() {
-        let folder = std::env::temp_dir().join(hex::encode(crate::call::random_bytes::<8>()));
+        let folder = std::env::temp_dir().join(hex::encode(crate::random::random_bytes::<8>()));
         fs::create_dir(&folder).unwrap();
         let (link, point_at) = (folder.join("token"), |token: &str| {
             fs::write(folder.join(token), token).unwrap();

@@ -1,8 +1,9 @@
 //! Sends any unary RPC as the `.proto` files declare it.
 
 use crate::attempt::is_from_cut_off_node;
-use crate::call::{Client, random_bytes};
+use crate::call::Client;
 use crate::error::Error;
+use crate::random::random_bytes;
 use bytes::Bytes;
 use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1::RetryPolicy;
