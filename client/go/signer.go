@@ -73,11 +73,13 @@ func (s *signer) Sign(_ io.Reader, digest []byte, options crypto.SignerOpts) ([]
 	if err != nil {
 		return nil, err
 	}
+
 	request := &pb.SignVersionRequest{Name: s.key, Version: s.version, Digest: digest}
 	if s.scheme.hash == 0 {
 		request.Data = present(digest)
 		request.Digest = nil
 	}
+
 	if scheme != nil {
 		response, err := s.stub.SignWithOptions(context.Background(), &pb.SignWithOptionsRequest{Request: request, Scheme: scheme})
 		return response.GetSignature(), err

@@ -60,6 +60,7 @@ def split_batch(items: Iterable[Message]) -> Iterator[tuple[list[Message], int]]
     """
     part: list[Message] = []
     part_bytes = 0
+
     for item in items:
         item_bytes = item.ByteSize()
         if part and (len(part) == BATCH_ITEMS_MAX or part_bytes + item_bytes > BATCH_BYTES_MAX):
@@ -68,5 +69,6 @@ def split_batch(items: Iterable[Message]) -> Iterator[tuple[list[Message], int]]
             part_bytes = 0
         part.append(item)
         part_bytes += item_bytes
+
     if part:
         yield part, part_bytes

@@ -184,6 +184,7 @@ class ConnectionPool:
         certificates = self._credentials.certificates
         if known and not endpoint.needs_check and known.ip == ip and known.certificates is certificates:
             return known
+
         retries = RECONNECTS_MAX if self._has_one_address else 0  # else another address is the better guess
         while True:
             try:
