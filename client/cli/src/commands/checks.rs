@@ -35,7 +35,8 @@ use std::time::Duration;
 /// Runs these checks concurrently. A check stops reading keys or audit records after `time_limit`.
 pub async fn run_checks(
     kinds: &[CheckKind],
-    (client, settings): (&Client, &CliSettings),
+    client: &Client,
+    settings: &CliSettings,
     status: &GatheredStatus,
     time_limit: Duration,
 ) -> Vec<(CheckKind, CheckResult)> {

@@ -80,7 +80,7 @@ async fn examine_cluster(
     }
 
     let kinds = Vec::from_iter(CheckKind::value_variants().iter().copied().filter(|kind| !args.skip.contains(kind)));
-    let results = run_checks(&kinds, (&client, settings), &status, CHECK_TIME_MAX).await;
+    let results = run_checks(&kinds, &client, settings, &status, CHECK_TIME_MAX).await;
     let mut findings: Vec<_> =
         results.iter().flat_map(|(kind, result)| result.findings.iter().map(|one| (*kind, one))).collect();
     findings.sort_by_key(|(_, finding)| finding.severity);

@@ -1,7 +1,7 @@
 //! `claviger operator`: initializes, opens, seals and watches the cluster.
 
 use crate::clock;
-use crate::commands::custody::custodian::CustodianFiles;
+use crate::commands::custody::custodian_files::CustodianFiles;
 use crate::commands::custody::rollback_check::RollbackArgs;
 use crate::commands::custody::{key_slots, offer_share, prove_share, recovery, reshare, transcripts};
 use crate::commands::status::{self, GatheredStatus};

@@ -20,7 +20,7 @@ fn needs_attention(finding: &CheckFinding) -> bool {
 }
 
 pub async fn render_checks(client: &Client, settings: &CliSettings, status: &GatheredStatus) -> Markup {
-    let mut all = run_checks(CheckKind::value_variants(), (client, settings), status, CHECK_TIME_MAX).await;
+    let mut all = run_checks(CheckKind::value_variants(), client, settings, status, CHECK_TIME_MAX).await;
     all.sort_by_key(|(_, result)| {
         (result.findings.is_empty(), result.findings.first().map(|worst| (worst.severity, !needs_attention(worst))))
     });

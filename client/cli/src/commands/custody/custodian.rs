@@ -1,7 +1,6 @@
 //! `claviger custodian`: commands for the holder of a share.
 
 use crate::backup_status::BackupGap;
-pub use crate::commands::custody::custodian_files::CustodianFiles;
 use crate::commands::custody::custodian_files::{self, DecryptedShare, ShareFileArgs};
 use crate::commands::custody::offer_share::OfferOptions;
 use crate::commands::custody::recovery::ConsentOptions;
