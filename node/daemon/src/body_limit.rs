@@ -104,12 +104,14 @@ impl BodyLimit {
     fn count_bytes_against_budget(&mut self, bytes: usize) -> Result<(), Status> {
         self.bytes += bytes;
         if self.bytes >= self.next_part {
-            (self.next_part, self.part_deadline) = (self.bytes + PART_BYTES, None);
+            self.next_part = self.bytes + PART_BYTES;
+            self.part_deadline = None;
         }
-        match self.bytes <= SHORT_BYTES || self.reservation.grow_to_and_check_fit(self.bytes) {
-            true => Ok(()),
-            false => Err(Status::resource_exhausted("this node is receiving too many long messages; try again")),
+
+        if self.bytes > SHORT_BYTES && !self.reservation.grow_to_and_check_fit(self.bytes) {
+            return Err(Status::resource_exhausted("this node is receiving too many long messages; try again"));
         }
+        Ok(())
     }
 
     fn poll_part_deadline(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
@@ -122,6 +124,7 @@ impl BodyLimit {
 impl Body for BodyLimit {
     type Data = Bytes;
     type Error = Status;
+
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match Pin::new(&mut self.body).poll_frame(cx) {
             Poll::Pending => self.poll_part_deadline(cx).map(|late| Some(Err(late))),
@@ -132,9 +135,11 @@ impl Body for BodyLimit {
             end @ Poll::Ready(_) => end,
         }
     }
+
     fn is_end_stream(&self) -> bool {
         self.body.is_end_stream()
     }
+
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }

@@ -21,7 +21,8 @@ impl Clock for MachineClock {
 
 /// A time before the epoch becomes the epoch.
 fn timespec_to_duration(at: Timespec) -> Duration {
-    let (seconds, nanos) = (u64::try_from(at.tv_sec), u32::try_from(at.tv_nsec));
+    let seconds = u64::try_from(at.tv_sec);
+    let nanos = u32::try_from(at.tv_nsec);
     Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0))
 }
 

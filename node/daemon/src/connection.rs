@@ -77,12 +77,14 @@ impl<I> AcceptedConnection<I> {
             Proof::Certificate(certificate) => certificate,
             Proof::Token(watch) => return watch.close_reason(&*config.close_reason),
         };
+
         if config.clock.now() > certificate.expires_at {
             return Some("the certificate of this connection has expired");
         }
         if !certificate.chain.is_still_trusted() {
             return Some("the CA of this connection's certificate is no longer trusted");
         }
+
         if certificate.since.elapsed() <= Duration::from_millis(CLOSE_GRACE_MS) {
             return None;
         }
@@ -115,11 +117,13 @@ impl<I: Unpin> AsyncRead for AcceptedConnection<I> {
         if let Some(reason) = this.close_reason() {
             return Poll::Ready(Err(io::Error::other(reason)));
         }
+
         let Proof::Token(watch) = &mut this.proof else { return Pin::new(&mut this.stream).poll_read(cx, buf) };
         watch.check_not_evicted(cx)?;
         if !watch.may_read() {
             return Poll::Pending;
         }
+
         let before = buf.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buf);
         watch.count_read_bytes(buf.filled().len() - before);
@@ -135,14 +139,17 @@ impl<I: Unpin> AsyncWrite for AcceptedConnection<I> {
         }
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_not_evicted(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
+
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_not_evicted(cx)?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
+
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -156,6 +163,7 @@ impl<I: Unpin> AsyncWrite for AcceptedConnection<I> {
         }
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
+
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }

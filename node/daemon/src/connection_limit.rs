@@ -63,6 +63,7 @@ impl ConnectionLimit {
         }
         *logged_at = Some(Instant::now());
         drop(logged_at);
+
         let reason = match reached {
             LimitReached::Total => "limits.connections is reached",
             LimitReached::NoRights => "the last eighth of limits.connections is kept for callers with rights",

@@ -51,17 +51,22 @@ pub async fn wait_until_gone_unless_only_voter(node: &Node, disk: Arc<RocksDisk>
     let mut logged = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
+
         // On a thread of its own: a disk that hangs delays this check, but no other task.
         let looking = disk.clone();
-        if tokio::task::spawn_blocking(move || looking.is_folder_still_at_its_path()).await.unwrap_or(true) {
+        let check = tokio::task::spawn_blocking(move || looking.is_folder_still_at_its_path());
+        if check.await.unwrap_or(true) {
             continue;
         }
+
         let gone = FolderGone { folder: disk.path().to_owned() };
         if !is_only_voter(node) {
             tracing::error!(error = %gone, "the node cannot continue, and ends");
             return gone;
         }
-        if !std::mem::replace(&mut logged, true) {
+
+        if !logged {
+            logged = true;
             tracing::error!(
                 folder = %gone.folder.display(),
                 "the data folder is gone, and this node has the only copy of the keys: do not stop it; save them now with `claviger \

@@ -113,8 +113,15 @@ impl DevFolder {
             uses: UseSet::from_uses(&[GrantUse::Encrypt, GrantUse::Decrypt, GrantUse::Sign, GrantUse::Verify]),
         };
         let grants = vec![GrantRecord { grantee: parse_identity(APP).into(), grants: vec![all] }];
-        let (administrators, custodians) = (vec![parse_identity(ME)], Vec::new());
-        InitRequest { threshold: 0, custodians, administrators, grants, allow_unproven_shares: false, approvals: None }
+
+        InitRequest {
+            threshold: 0,
+            custodians: Vec::new(),
+            administrators: vec![parse_identity(ME)],
+            grants,
+            allow_unproven_shares: false,
+            approvals: None,
+        }
     }
 
     /// Ok if initialization failed because the node was initialized before.
@@ -130,9 +137,11 @@ impl DevFolder {
     /// Prints a warning, and how to try the node. The lines for the shell are also written to `env` and `env-app` in
     /// the folder.
     pub fn write_env_files_and_print_banner(&self, clients: SocketAddr, metrics: SocketAddr) -> Result<(), BoxError> {
-        let (me, app) = (self.shell_exports(clients, "me")?, self.shell_exports(clients, "app")?);
+        let me = self.shell_exports(clients, "me")?;
+        let app = self.shell_exports(clients, "app")?;
         fs::write(self.folder.join("env"), &me)?;
         fs::write(self.folder.join("env-app"), &app)?;
+
         let banner = format!(
             "\n\
              ==============================================================================\n\
@@ -185,10 +194,12 @@ fn shell_quote(path: &Path) -> Result<String, BoxError> {
 fn create_or_verify_dev_folder_marker(folder: &Path) -> Result<(), BoxError> {
     let made = fs::DirBuilder::new().mode(0o700).recursive(true).create(folder);
     made.map_err(|e| format!("{}: {e}", folder.display()))?;
+
     let marker = folder.join(MARKER);
     // A container engine creates a missing folder for a mount as root.
     let not_ours =
         |e: io::Error| format!("{}: {e}; the node's user must be able to write this folder", folder.display());
+
     match fs::read_to_string(&marker) {
         Ok(text) if text == MARKER_TEXT => return Ok(()),
         Err(e) if e.kind() == io::ErrorKind::NotFound && fs::read_dir(folder)?.next().is_none() => {}
@@ -198,30 +209,34 @@ fn create_or_verify_dev_folder_marker(folder: &Path) -> Result<(), BoxError> {
             return Err(format!("{}: {what}", folder.display()).into());
         }
     }
+
     Ok(write_private_file(&marker, MARKER_TEXT).map_err(not_ours)?)
 }
 
 /// Creates slot key, authorities and certificates. The folder `tls` exists only once all of them do.
 fn create_keys_and_certificates(folder: &Path) -> Result<(), BoxError> {
     write_private_file(&folder.join("slot.key"), &generate_slot_key())?;
+
     let tls = folder.join("tls.new");
     if tls.exists() {
         fs::remove_dir_all(&tls)?;
     }
     fs::DirBuilder::new().mode(0o700).create(&tls)?;
+
     // Peers need Ed25519 keys. Callers use many TLS libraries, and some of them do not accept Ed25519.
     let callers = DevAuthority::new("callers", &PKCS_ECDSA_P256_SHA256)?;
     let peers = DevAuthority::new("peers", &PKCS_ED25519)?;
     write_private_file(&tls.join("callers-ca.pem"), &callers.pem)?;
     write_private_file(&tls.join("peers-ca.pem"), &peers.pem)?;
-    let callers_of = |uri, name| (&callers, uri, name);
-    for (authority, uri, name) in
-        [callers_of(NODE, "server"), (&peers, NODE, "peer"), callers_of(ME, "me"), callers_of(APP, "app")]
-    {
+
+    let certificates =
+        [(&callers, NODE, "server"), (&peers, NODE, "peer"), (&callers, ME, "me"), (&callers, APP, "app")];
+    for (authority, uri, name) in certificates {
         let (cert, key) = authority.issue_certificate(uri)?;
         write_private_file(&tls.join(format!("{name}.pem")), &cert)?;
         write_private_file(&tls.join(format!("{name}.key")), &key)?;
     }
+
     Ok(fs::rename(&tls, folder.join("tls"))?)
 }
 
@@ -234,8 +249,7 @@ fn generate_slot_key() -> Zeroizing<String> {
 }
 
 fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
-    let file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
-    let mut file = file?;
+    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }
@@ -253,6 +267,7 @@ impl DevAuthority {
         params.distinguished_name.push(DnType::CommonName, format!("Claviger development: {name}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+
         let key = KeyPair::generate_for(algorithm)?;
         let pem = params.self_signed(&key)?.pem();
         Ok(DevAuthority { pem, issuer: Issuer::new(params, key), algorithm })
@@ -260,6 +275,7 @@ impl DevAuthority {
 
     fn issue_certificate(&self, uri: &str) -> Result<(String, Zeroizing<String>), rcgen::Error> {
         let key = KeyPair::generate_for(self.algorithm)?;
+
         // Only the node's certificate gets the names of this machine: another holder of them could pose as the node.
         // Our own tools do not check these names, but other clients do.
         let names = if uri == NODE { &LOCAL_HOST_NAMES[..] } else { &[] };
@@ -269,6 +285,7 @@ impl DevAuthority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         // Python 3.13 refuses a certificate without it.
         params.use_authority_key_identifier_extension = true;
+
         Ok((params.signed_by(&key, &self.issuer)?.pem(), Zeroizing::new(key.serialize_pem())))
     }
 }
@@ -278,6 +295,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
     let files = |ca: &str, cert: &str, key: &str| TlsFiles { ca: file(ca), cert: file(cert), key: file(key) };
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let name = |text: &str| text.parse::<Segment>();
+
     Ok(DaemonConfig {
         file: None,
         node: NodeSection {

@@ -51,8 +51,13 @@ struct ThreadRng {
 
 impl ThreadRng {
     fn unseeded() -> Self {
-        let (key, buffer) = ([0; KEY_BYTES], [0; BUFFER_BYTES]);
-        ThreadRng { key, buffer, unused: BUFFER_BYTES, drawn_bytes: 0, seeded_at: None }
+        ThreadRng {
+            key: [0; KEY_BYTES],
+            buffer: [0; BUFFER_BYTES],
+            unused: BUFFER_BYTES,
+            drawn_bytes: 0,
+            seeded_at: None,
+        }
     }
 
     fn fill(&mut self, out: &mut [u8]) {
@@ -74,10 +79,15 @@ impl ThreadRng {
     fn reseed(&mut self, now: i64) {
         let mut fresh = [0; KEY_BYTES];
         fill_from_getrandom(&mut fresh);
-        self.key.iter_mut().zip(&fresh).for_each(|(k, f)| *k ^= f);
+        for (key_byte, fresh_byte) in self.key.iter_mut().zip(&fresh) {
+            *key_byte ^= fresh_byte;
+        }
         fresh.zeroize();
+
         self.buffer.zeroize();
-        (self.unused, self.drawn_bytes, self.seeded_at) = (BUFFER_BYTES, 0, Some(now));
+        self.unused = BUFFER_BYTES;
+        self.drawn_bytes = 0;
+        self.seeded_at = Some(now);
     }
 
     fn take_and_wipe_buffered_bytes(&mut self, out: &mut [u8]) {
@@ -86,6 +96,7 @@ impl ThreadRng {
             if self.unused == BUFFER_BYTES {
                 with_wiped_stack(StackUse::Small, || self.replace_key_and_refill_buffer());
             }
+
             let n = (out.len() - done).min(BUFFER_BYTES - self.unused);
             let source = &mut self.buffer[self.unused..self.unused + n];
             out[done..done + n].copy_from_slice(source);

@@ -18,6 +18,7 @@ pub fn harden_process() -> io::Result<()> {
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     set_no_new_privs(true)?;
+
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, maximum: files.maximum })?;
     Ok(())
@@ -61,6 +62,7 @@ fn lock_memory() -> io::Result<()> {
         Some(_) if exempt => {}
         Some(bytes) => return Err(io::Error::other(format!("only {bytes} bytes of memory may be locked"))),
     }
+
     // With `ONFAULT`, pages that are never touched take no memory.
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
 }

@@ -47,7 +47,9 @@ pub fn check_key_matches(
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Ok(())),
         found => found?,
     };
-    let (wanted, same_node) = (format_identity_line(identity), format!("node {} ed25519 ", identity.claimed_id));
+
+    let wanted = format_identity_line(identity);
+    let same_node = format!("node {} ed25519 ", identity.claimed_id);
     if found.starts_with(same_node.as_bytes()) && found.len() == wanted.len() && found != wanted.as_bytes() {
         return Ok(Err(IdentityKeyMismatch {
             key_file: config.tls_peers.key.clone(),
@@ -60,15 +62,18 @@ pub fn check_key_matches(
 /// The number of the node that last started in the data folder, if the file can be read.
 pub fn read_node_number(config: &DaemonConfig) -> Option<u64> {
     let line = fs::read_to_string(identity_file_path(config)).ok()?;
-    line.strip_prefix("node ")?.split_once(' ')?.0.parse().ok()
+    let (number, _) = line.strip_prefix("node ")?.split_once(' ')?;
+    number.parse().ok()
 }
 
 /// Writes the file after a good start. The node runs without it too.
 pub fn save_node_public_key(config: &DaemonConfig, identity: &PeerCertificate) {
-    let (path, line) = (identity_file_path(config), format_identity_line(identity));
+    let path = identity_file_path(config);
+    let line = format_identity_line(identity);
     if fs::read(&path).is_ok_and(|found| found == line.as_bytes()) {
         return;
     }
+
     // Renamed, so that a power cut cannot leave a line that looks whole and holds another key.
     let new = path.with_extension("new");
     let written =

@@ -133,19 +133,24 @@ where
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        let (path, from) = (request.uri().path(), request.extensions().get::<ClientConnection>());
-        let streams = REQUEST_STREAMS.contains(&path);
+        let path = request.uri().path();
+        let is_request_stream = REQUEST_STREAMS.contains(&path);
         let sent = if RESPONSE_STREAMS.contains(&path) { SendKind::Stream } else { SendKind::Response };
-        let stranger = || (Holder::of_key(Digest([0; 32])), Arc::default());
-        let (holder, unread) = from.map_or_else(stranger, |from| (from.to_holder(), from.send_tracker().clone()));
+
+        let (holder, unread) = match request.extensions().get::<ClientConnection>() {
+            Some(from) => (from.to_holder(), from.send_tracker().clone()),
+            None => (Holder::of_key(Digest([0; 32])), Arc::default()),
+        };
         let Some(permit) = self.limit.try_acquire_for_path(path, &holder) else {
             return ready(Ok(too_many_requests_response())).right_future();
         };
+
         let message = Arc::new(self.limit.new_byte_reservation(holder.clone()));
         let answer = ByteReservation::new(holder, self.limit.answers.clone());
-        let request = match streams {
-            true => request,
-            false => request.map(|body| tonic::body::Body::new(BodyLimit::new(body, message.clone()))),
+        let request = if is_request_stream {
+            request
+        } else {
+            request.map(|body| tonic::body::Body::new(BodyLimit::new(body, message.clone())))
         };
 
         let turn = self.limit.pacer.turn_for(permit.share.load());

@@ -69,8 +69,14 @@ impl LastRun {
 
 impl KeyProgram {
     pub fn new(settings: ProgramSection, time_limit: Duration, entropy: Arc<dyn Entropy>) -> KeyProgram {
-        let (running, last_run, slot_key) = Default::default();
-        KeyProgram(Arc::new(Shared { settings, time_limit, entropy, running, last_run, slot_key }))
+        KeyProgram(Arc::new(Shared {
+            settings,
+            time_limit,
+            entropy,
+            running: tokio::sync::Mutex::new(()),
+            last_run: Mutex::new(None),
+            slot_key: Mutex::new(None),
+        }))
     }
 
     /// Runs the program twice.
@@ -93,6 +99,7 @@ impl KeyProgram {
             let hint = self.0.settings.shell_line_hint().map(|hint| format!("; {hint}")).unwrap_or_default();
             HsmFailed::Unavailable(format!("the program `{}` {why}{hint}", self.0.settings.program))
         });
+
         self.record_run(key.as_ref().map(key_id).map_err(Clone::clone));
         key
     }
@@ -110,15 +117,18 @@ impl KeyProgram {
 
     fn record_run(&self, result: Result<KeyId, HsmFailed>) {
         let mut last_run = self.0.last_run.lock();
-        if let (Some(LastRun { result: Ok(before), .. }), Ok(now)) = (&*last_run, &result)
+        if let Some(LastRun { result: Ok(before), .. }) = &*last_run
+            && let Ok(now) = &result
             && before != now
         {
             tracing::warn!(
                 "the program of [hsm] prints another key than before; a slot opens only with the key that made it"
             );
         }
+
         let retried = last_run.as_ref().filter(|last| last.needs_retry());
-        let retry_after = retried.map_or(RETRY_AFTER.0, |last| RETRY_AFTER.1.min(last.retry_after * 2));
+        let (first_pause, longest_pause) = RETRY_AFTER;
+        let retry_after = retried.map_or(first_pause, |last| longest_pause.min(last.retry_after * 2));
         let lock_failures = last_run.as_ref().filter(|_| result.is_err()).map_or(0, |last| last.lock_failures);
         *last_run =
             Some(LastRun { result, ended: Instant::now(), is_other_key_wanted: false, retry_after, lock_failures });
@@ -127,8 +137,13 @@ impl KeyProgram {
     /// True if the program last printed another key. A probe then runs it again soon.
     fn note_if_other_key_is_wanted(&self, wanted: &KeyId) -> bool {
         let mut last_run = self.0.last_run.lock();
-        let other = last_run.as_mut().filter(|last| last.result.as_ref().is_ok_and(|printed| printed != wanted));
-        other.map(|last| last.is_other_key_wanted = true).is_some()
+        let Some(last) = last_run.as_mut() else { return false };
+
+        let is_other = last.result.as_ref().is_ok_and(|printed| printed != wanted);
+        if is_other {
+            last.is_other_key_wanted = true;
+        }
+        is_other
     }
 }
 
@@ -137,7 +152,9 @@ impl Hsm for KeyProgram {
         let program = self.clone();
         Box::pin(async move {
             program.limit_runs_of_failing_program()?;
-            let (key, ctx) = (program.fetch_key().await?, KdfContext::new().len_prefixed(&context));
+            let key = program.fetch_key().await?;
+
+            let ctx = KdfContext::new().len_prefixed(&context);
             let salt = draw_fresh(&*program.0.entropy);
             let sealed = kdf::seal_with_single_use_key(&key, label::SLOT_LOCK, &ctx, secret.expose(), salt);
             Ok([NodeHsm::LOCKED_BY_PROGRAM, &key_id(&key), &sealed].concat())
@@ -152,9 +169,12 @@ impl Hsm for KeyProgram {
             if program.note_if_other_key_is_wanted(wanted) {
                 return Err(HsmFailed::CannotDecrypt);
             }
-            let (key, ctx) = (program.fetch_key().await?, KdfContext::new().len_prefixed(&context));
+
+            let key = program.fetch_key().await?;
+            let ctx = KdfContext::new().len_prefixed(&context);
             let secret = kdf::open_with_single_use_key(&key, label::SLOT_LOCK, &ctx, sealed);
             let secret = secret.filter(|_| key_id(&key) == *wanted).ok_or(HsmFailed::CannotDecrypt)?;
+
             *program.0.slot_key.lock() = Some(*wanted);
             Ok(secret)
         })
@@ -163,11 +183,13 @@ impl Hsm for KeyProgram {
     fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>> {
         let program = self.clone();
         let known = self.0.last_run.lock().as_ref().filter(|last| !last.is_outdated()).map(|last| last.result.clone());
+
         Box::pin(async move {
             match known {
                 Some(result) => result.map(drop)?,
                 None => program.fetch_key().await.map(drop)?,
             }
+
             let slot_key = *program.0.slot_key.lock();
             if slot_key.is_some_and(|wanted| program.note_if_other_key_is_wanted(&wanted)) {
                 let why = "the program prints a key that does not unlock the node's slot; put the old wrapped key \

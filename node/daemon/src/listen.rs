@@ -141,6 +141,7 @@ where
     let server = configure_grpc_server(&listener_config.limits);
     let (connections, accepting) = spawn_tls_accept_loop(listener, listener_config, stop.clone());
     let incoming = ReceiverStream::new(connections).map(Ok::<_, io::Error>);
+
     let served = server
         .layer(in_flight)
         .layer(tower::layer::layer_fn(GrpcOnly))
@@ -205,6 +206,7 @@ impl<S: tower::Service<Request, Response = Response>> tower::Service<Request> fo
         if request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
             return Either::Left(self.0.call(request));
         }
+
         let text = if request.method() == Method::HEAD { "" } else { ADVICE };
         let mut response = Response::new(tonic::body::Body::new(Full::new(Bytes::from(text))));
         *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
@@ -224,6 +226,7 @@ async fn run_accept_loop<I: ToHolder + Send + Sync + 'static>(
     let warnings = Arc::new(ExpiryWarnings::default());
     let mut handshakes = EvictOldest::default();
     let mut stopped = std::pin::pin!(wait_for_stop(stop));
+
     loop {
         tokio::select! {
             biased;
@@ -259,16 +262,16 @@ async fn handshake_and_admit<I: ToHolder>(
     warnings: Arc<ExpiryWarnings>,
     accepted_tx: mpsc::Sender<AcceptedConnection<I>>,
 ) {
-    if listener_config
-        .only_while_healthy
-        .as_ref()
-        .is_some_and(|service| service.check_health_apart_from_draining().is_err())
+    if let Some(service) = &listener_config.only_while_healthy
+        && service.check_health_apart_from_draining().is_err()
     {
         return;
     }
-    let (limit, handshake) =
-        (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.guard_counting_failed_handshake());
-    let (tls, port) = (&listener_config.tls, listener_config.port);
+
+    let limit = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let handshake = listener_config.traffic.guard_counting_failed_handshake();
+    let tls = &listener_config.tls;
+    let port = listener_config.port;
     let generation = tls.reload_generation();
     let stream = match tokio::time::timeout(limit, accept_tls(stream, tls.configs().server_config(port))).await {
         Ok(Ok(stream)) => stream,
@@ -281,11 +284,13 @@ async fn handshake_and_admit<I: ToHolder>(
     if stream.get_ref().1.alpn_protocol().unwrap_or(NO_ALPN) != listener_config.protocol {
         return;
     }
+
     if port.is_for_tokens() {
         // HTTP/1.1 reads a body only when it is asked for. HTTP/2 would read as much as its windows allow.
         let read_bytes_max = if listener_config.protocol == HTTP2 { STRANGER_HTTP2_BYTES_MAX } else { usize::MAX };
         let (watch, slot) = AdmissionWatch::new(connection_limit, listener_config.traffic.clone(), read_bytes_max);
         let Some(info) = (listener_config.admit)(Bytes::new(), address) else { return };
+
         let connection = AcceptedConnection::new(stream, listener_config, info, Proof::Token(watch));
         // While this task lasts, the connection counts as a handshake in flight.
         if accepted_tx.send(connection).await.is_ok() && slot.hold().await {
@@ -293,15 +298,18 @@ async fn handshake_and_admit<I: ToHolder>(
         }
         return;
     }
+
     let Some((leaf, cert_info)) = peer_leaf_certificate(&stream) else { return };
     if warnings.warn_if_due_for_renewal(&cert_info, listener_config.clock.now()) {
         listener_config.traffic.handshakes_expiring.inc();
     }
+
     let Some(info) = (listener_config.admit)(leaf, address) else { return };
     if let Some(service) = &listener_config.service {
         service.note_caller_certificate(&cert_info);
     }
     handshake.mark_succeeded();
+
     let Some(slot) = connection_limit.try_acquire_slot(&info.to_holder(), &listener_config.traffic) else { return };
     let chain = ProvenChain::new(stream.get_ref().1, tls.clone(), port, generation);
     let proven = ProvenCertificate { chain, expires_at: cert_info.expires_at, since: Instant::now(), _slot: slot };
@@ -311,14 +319,15 @@ async fn handshake_and_admit<I: ToHolder>(
 
 /// A client that shows no certificate, such as a port scanner or a load balancer's probe, gets no record.
 fn audit_if_certificate_refused<I>(listener_config: &ListenerConfig<I>, address: IpAddr, error: &io::Error) {
+    let Some(service) = &listener_config.service else { return };
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
-    if let (Some(service), Some(rustls::Error::InvalidCertificate(why))) = (&listener_config.service, cause) {
-        let expired_at = match why {
-            CertificateError::ExpiredContext { not_after, .. } => Some(UnixMs(not_after.as_secs() * 1_000)),
-            _ => None,
-        };
-        service.audit_refused_certificate(address, expired_at);
-    }
+    let Some(rustls::Error::InvalidCertificate(why)) = cause else { return };
+
+    let expired_at = match why {
+        CertificateError::ExpiredContext { not_after, .. } => Some(UnixMs(not_after.as_secs() * 1_000)),
+        _ => None,
+    };
+    service.audit_refused_certificate(address, expired_at);
 }
 
 /// The leaf certificate that the handshake has proven, in DER, and its contents.

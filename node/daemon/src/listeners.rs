@@ -37,14 +37,21 @@ pub struct Sockets {
     token_aws: Option<TcpListener>,
 }
 
+/// The addresses that the system has bound. They differ from the configuration if that names port 0.
+pub struct BoundAddresses {
+    pub clients: SocketAddr,
+    pub peers: SocketAddr,
+    pub metrics: SocketAddr,
+}
+
 impl Sockets {
     pub fn bind(config: &DaemonConfig) -> std::io::Result<Sockets> {
-        let (listen, protocols) = (&config.listen, &config.protocols);
-        let (clients, peers) = (listen::bind(listen.clients)?, listen::bind(listen.peers)?);
+        let DaemonConfig { listen, protocols, .. } = config;
         let bind = |address: Option<SocketAddr>| address.map(listen::bind).transpose();
+
         Ok(Sockets {
-            clients,
-            peers,
+            clients: listen::bind(listen.clients)?,
+            peers: listen::bind(listen.peers)?,
             metrics: listen::bind(listen.metrics)?,
             kmip: bind(protocols.kmip)?,
             transit: bind(protocols.transit)?,
@@ -54,15 +61,19 @@ impl Sockets {
         })
     }
 
-    pub fn client_peer_and_metrics_addresses(&self) -> std::io::Result<[SocketAddr; 3]> {
-        Ok([self.clients.local_addr()?, self.peers.local_addr()?, self.metrics.local_addr()?])
+    pub fn bound_addresses(&self) -> std::io::Result<BoundAddresses> {
+        Ok(BoundAddresses {
+            clients: self.clients.local_addr()?,
+            peers: self.peers.local_addr()?,
+            metrics: self.metrics.local_addr()?,
+        })
     }
 }
 
 /// The listeners. Callers are stopped first, while peers can still take over.
 pub struct RunningListeners {
-    callers: (watch::Sender<bool>, Vec<ListenerTask>),
-    peers: (watch::Sender<bool>, Vec<ListenerTask>),
+    callers: ListenerGroup,
+    peers: ListenerGroup,
     others: Vec<JoinHandle<()>>,
 }
 
@@ -77,13 +88,14 @@ impl RunningListeners {
     ) -> RunningListeners {
         let (stop_callers, callers_stopped) = watch::channel(false);
         let (stop_peers, peers_stopped) = watch::channel(false);
+
         let names = ["clients", "peers", "kmip", "transit", "tokens_transit", "tokens_grpc", "tokens_aws"];
         let [of_callers, of_peers, of_kmip, of_transit, of_token_transit, of_token_grpc, of_token_aws] =
             node.metrics().with_prefixed_registry(|r| ListenerMetrics::register_for_each_listener(r, names));
-        let with_google = |routes| match config.protocols.google {
-            true => claviger_google::add_routes(routes, node.service().clone()),
-            false => routes,
+        let with_google = |routes| {
+            if config.protocols.google { claviger_google::add_routes(routes, node.service().clone()) } else { routes }
         };
+
         let mut callers =
             CallerListeners { node, tls, limits: config.limits, stop: callers_stopped, tasks: Vec::new() };
         callers.tasks.push(tokio::spawn(listen::serve_grpc(
@@ -93,8 +105,10 @@ impl RunningListeners {
             InFlightLimit::new(config.limits.requests_in_flight, Some(node.service().clone()), of_callers),
             callers.stop.clone(),
         )));
-        let (kmip, transit, aws) =
-            (protocols::kmip::serve_connection, protocols::transit::serve_connection, protocols::aws::serve_connection);
+
+        let kmip = protocols::kmip::serve_connection;
+        let transit = protocols::transit::serve_connection;
+        let aws = protocols::aws::serve_connection;
         callers.start("KMIP", sockets.kmip, ListenerKind::Kmip, of_kmip, kmip);
         callers.start("Transit", sockets.transit, ListenerKind::Transit, of_transit, transit);
         callers.start(
@@ -105,34 +119,53 @@ impl RunningListeners {
             transit,
         );
         callers.start("AWS KMS", sockets.token_aws, ListenerKind::TokenAws, of_token_aws, aws);
+
         let port = TokenGrpcPort { routes: with_google(node.routes_for_tokens()).prepare(), limits: config.limits };
         let grpc =
             move |stream, session, in_flight, stop| port.clone().serve_connection(stream, session, in_flight, stop);
         callers.start("gRPC with tokens", sockets.token_grpc, ListenerKind::TokenGrpc, of_token_grpc, grpc);
-        let peers = spawn_peer_listener(sockets.peers, node, tls, (config.limits, of_peers), peers_stopped.clone());
+
+        let peers = spawn_peer_listener(sockets.peers, node, tls, config.limits, of_peers, peers_stopped.clone());
+
         let page = process_metrics::metrics_renderer(node.clone(), tls.clone(), disk);
         let mut others = vec![tokio::spawn(metrics_server::serve(sockets.metrics, page, peers_stopped))];
-        others.extend(sd_notify::watchdog_enabled().map(|within| tokio::spawn(run_watchdog_pings(within / 2))));
-        RunningListeners { callers: (stop_callers, callers.tasks), peers: (stop_peers, vec![peers]), others }
+        if let Some(within) = sd_notify::watchdog_enabled() {
+            others.push(tokio::spawn(run_watchdog_pings(within / 2)));
+        }
+
+        RunningListeners {
+            callers: ListenerGroup { stop: stop_callers, tasks: callers.tasks },
+            peers: ListenerGroup { stop: stop_peers, tasks: vec![peers] },
+            others,
+        }
     }
 
     pub async fn stop_callers_node_then_peers(self, node: &Node) {
         node.end_streams();
         stop_listeners("callers", self.callers).await;
+
         crate::logs::mute_raft();
         if timeout(Duration::from_millis(SHUTDOWN_MS_MAX), node.stop()).await.is_err() {
             tracing::warn!("the node did not finish its work in time, and ends anyway");
         }
+
         stop_listeners("peers", self.peers).await;
         self.others.iter().for_each(JoinHandle::abort);
         tracing::info!("node has stopped");
     }
 }
 
-async fn stop_listeners(who: &str, (stop, tasks): (watch::Sender<bool>, Vec<ListenerTask>)) {
-    stop.send_replace(true);
+/// Listeners that stop together.
+struct ListenerGroup {
+    stop: watch::Sender<bool>,
+    tasks: Vec<ListenerTask>,
+}
+
+async fn stop_listeners(who: &str, group: ListenerGroup) {
+    group.stop.send_replace(true);
+
     let deadline = tokio::time::Instant::now() + Duration::from_millis(DRAIN_MS_MAX);
-    for task in tasks {
+    for task in group.tasks {
         match tokio::time::timeout_at(deadline, task).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(e))) => tracing::warn!(who, error = %e, "a listener failed"),
@@ -165,15 +198,20 @@ impl CallerListeners<'_> {
     ) {
         let Some(socket) = socket else { return };
         tracing::info!(address = socket.local_addr().ok().map(display), "serving {name}");
-        let (config, service, stop) =
-            (self.listener_config(port, traffic), self.node.service().clone(), self.stop.clone());
-        let serving = protocols::accept_and_serve_connections(socket, config, service, stop, serve_connection);
+
+        let config = self.listener_config(port, traffic);
+        let service = self.node.service().clone();
+        let serving =
+            protocols::accept_and_serve_connections(socket, config, service, self.stop.clone(), serve_connection);
         self.tasks.push(tokio::spawn(serving));
     }
 
     fn listener_config(&self, port: ListenerKind, traffic: ListenerMetrics) -> ListenerConfig<ClientConnection> {
-        let (node, answering, service) = (self.node.clone(), self.node.clone(), self.node.service());
+        let node = self.node.clone();
+        let answering = self.node.clone();
+        let service = self.node.service();
         let is_grpc = matches!(port, ListenerKind::Clients | ListenerKind::TokenGrpc);
+
         ListenerConfig {
             tls: self.tls.clone(),
             port,
@@ -181,9 +219,12 @@ impl CallerListeners<'_> {
             // A KMIP client tries its next server only when it cannot connect.
             only_while_healthy: (port == ListenerKind::Kmip).then(|| service.clone()),
             service: Some(service.clone()),
-            admit: Box::new(move |leaf, address| match port.is_for_tokens() {
-                true => Some(ClientConnection::for_stranger(address)),
-                false => Some(ClientConnection::from_certificate_and_address(&leaf, address)),
+            admit: Box::new(move |leaf, address| {
+                if port.is_for_tokens() {
+                    Some(ClientConnection::for_stranger(address))
+                } else {
+                    Some(ClientConnection::from_certificate_and_address(&leaf, address))
+                }
             }),
             close_reason: Box::new(move |caller| reason_to_close(&node, port, caller)),
             more_follows: Box::new(move || is_grpc && answering.has_pending_responses()),
@@ -209,14 +250,17 @@ fn spawn_peer_listener(
     listener: TcpListener,
     node: &Arc<Node>,
     tls: &Arc<LiveTls>,
-    (limits, traffic): (LimitsSection, ListenerMetrics),
+    limits: LimitsSection,
+    traffic: ListenerMetrics,
     stop: StopSignal,
 ) -> ListenerTask {
     let in_flight =
         InFlightLimit::with_per_key_max(PEER_REQUESTS_MAX, PEER_REQUESTS_PER_KEY_MAX, None, traffic.clone());
-    let (tls, domain, members) = (tls.clone(), tls.configs().domain.clone(), node.clone());
+
+    let domain = tls.configs().domain.clone();
+    let members = node.clone();
     let listener_config = ListenerConfig {
-        tls,
+        tls: tls.clone(),
         port: ListenerKind::Peers,
         protocol: peer_framing::PROTOCOL,
         only_while_healthy: None,
@@ -230,6 +274,7 @@ fn spawn_peer_listener(
         limits,
         traffic,
     };
+
     let node = node.peer_listener();
     tokio::spawn(async move {
         peer::serve_peer_connections(listener, listener_config, node, in_flight, stop).await;

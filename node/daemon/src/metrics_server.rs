@@ -50,6 +50,7 @@ async fn serve_connection(stream: TcpStream, page: MetricsRenderer) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(Duration::from_millis(HEAD_MS_MAX));
     http.max_buf_size(HEAD_BYTES_MAX);
+
     let connection = http.serve_connection(TokioIo::new(stream), answer);
     // An error only means that the connection has ended.
     let _ = tokio::time::timeout(Duration::from_millis(CONNECTION_MS_MAX), connection).await;
@@ -61,6 +62,7 @@ fn handle_request(request: &Request<Incoming>, page: &MetricsRenderer) -> Respon
         *response.status_mut() = status;
         response
     };
+
     match (request.method(), request.uri().path()) {
         (&Method::GET, "/metrics") => {
             let (kind, body) = if wants_prometheus_text(request) {
@@ -91,7 +93,9 @@ fn wants_prometheus_text<T>(request: &Request<T>) -> bool {
 /// Converts to the older format. There the description of a counter has the suffix `_total` too, and `# UNIT` and `#
 /// EOF` do not exist.
 fn to_prometheus_text(openmetrics: &str) -> String {
-    let (mut text, mut help) = (String::with_capacity(openmetrics.len()), "");
+    let mut text = String::with_capacity(openmetrics.len());
+    let mut help = "";
+
     for line in openmetrics.lines() {
         if let Some((_, text_of_help)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
             help = text_of_help;

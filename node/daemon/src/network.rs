@@ -95,9 +95,11 @@ impl Network for PeerNetwork {
         frame: Frame,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerCallFailed>> {
-        let (pool, length) = (self.0.clone(), frame.body.len());
+        let pool = self.0.clone();
+        let length = frame.body.len();
         let pool_key = PoolKey { to: to.to_owned(), long: length > SHORT_BYTES_MAX };
         let deadline = deadline.min(Duration::from_millis(PEER_CALL_MS_MAX));
+
         Box::pin(async move {
             let call = async {
                 if length > FRAME_BYTES_MAX {
@@ -146,11 +148,13 @@ impl Network for PeerNetwork {
                 Ok(Err(e)) if e.kind() == io::ErrorKind::ConnectionRefused => return PortState::NoListener,
                 Ok(Err(_)) | Err(_) => return PortState::Silent,
             };
+
             let Ok(address) = stream.peer_addr() else { return PortState::NoTls };
             let Ok(handshake) = timeout_at(until, connector.connect(ServerName::from(address.ip()), stream)).await
             else {
                 return PortState::NoTls;
             };
+
             match handshake.as_ref().map_err(|e| e.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>())) {
                 Err(None | Some(rustls::Error::InvalidMessage(_))) => PortState::NoTls,
                 Ok(_) | Err(Some(_)) => PortState::Tls,
@@ -177,6 +181,7 @@ impl PeerConnectionPool {
                 Some(Ok(_) | Err(_)) => {}
             }
         }
+
         if dials.len() >= CONNECTIONS_MAX && !dials.contains_key(pool_key) {
             dials.clear();
         }
@@ -444,11 +449,13 @@ impl PendingRequests {
     fn prune_callers_and_ping_or_time_out(&self, requests: &mpsc::WeakSender<QueuedRequest>) -> io::Result<()> {
         let silent = self.idle_time();
         self.lock_waiting().retain(|_, waiting| !waiting.is_closed());
+
         if silent > DROPPED_AFTER && Instant::now() > *self.lock_transfer_until() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        if let Some(requests) =
-            requests.upgrade().filter(|_| silent > Duration::from_millis(peer_framing::KEEP_ALIVE_MS))
+
+        if let Some(requests) = requests.upgrade()
+            && silent > Duration::from_millis(peer_framing::KEEP_ALIVE_MS)
         {
             let ping =
                 QueuedRequest { kind: peer_framing::PING, body: Bytes::new(), deadline: Duration::ZERO, answer: None };

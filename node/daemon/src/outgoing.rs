@@ -70,6 +70,7 @@ impl OutgoingBody {
             self.refused = true;
             return Frame::trailers(resource_exhausted_trailers());
         }
+
         self.rest = data;
         self.take_next_tracked_piece()
     }
@@ -87,6 +88,7 @@ fn resource_exhausted_trailers() -> HeaderMap {
 impl Body for OutgoingBody {
     type Data = Bytes;
     type Error = Status;
+
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if !self.rest.is_empty() {
             return Poll::Ready(Some(Ok(self.take_next_tracked_piece())));
@@ -94,14 +96,17 @@ impl Body for OutgoingBody {
         if self.refused {
             return Poll::Ready(None);
         }
+
         let polled = ready!(Pin::new(&mut self.body).poll_frame(cx));
         Poll::Ready(polled.map(|frame| {
             Ok(frame?.into_data().map_or_else(|other| other, |data| self.first_piece_or_over_budget_error(data)))
         }))
     }
+
     fn is_end_stream(&self) -> bool {
         self.refused || (self.rest.is_empty() && self.body.is_end_stream())
     }
+
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }

@@ -48,7 +48,9 @@ pub async fn serve_peer_connections(
 ) {
     let frames_max = listener_config.limits.streams_per_connection as usize;
     let (mut verified_rx, accepting) = spawn_tls_accept_loop(listener, listener_config, stop.clone());
-    let (mut handlers, mut end) = (JoinSet::new(), pin!(wait_for_stop(stop.clone())));
+    let mut handlers = JoinSet::new();
+    let mut end = pin!(wait_for_stop(stop.clone()));
+
     loop {
         tokio::select! {
             biased;
@@ -60,6 +62,7 @@ pub async fn serve_peer_connections(
             }
         }
     }
+
     accepting.abort();
     while handlers.join_next().await.is_some() {}
 }
@@ -85,11 +88,13 @@ impl PeerHandler {
         let from = *connection.peer_info();
         let (requests, mut out) = peer_framing::split_into_frame_reader_and_writer(connection);
         let (answers, mut answered) = mpsc::channel(peer_framing::QUEUED_MESSAGES_MAX);
+
         let progress = WriteProgress::default();
         let message = |QueuedReply { reply, permit }| Some((reply, (permit, progress.begin_write())));
         let writing = peer_framing::write_queued_messages_in_batches(&mut out, &mut answered, message, || {
             progress.record_progress()
         });
+
         if let Err(why) = tokio::try_join!(self.read_and_handle_requests(from, requests, answers, &progress), writing) {
             tracing::debug!(peer = from.claimed_id.0, %why, "a peer's connection ended");
         }
@@ -103,10 +108,15 @@ impl PeerHandler {
         answers: mpsc::Sender<QueuedReply>,
         progress: &WriteProgress,
     ) -> io::Result<()> {
-        let (mut handling, mut stops) = (FuturesUnordered::new(), pin!(wait_for_stop(self.stop.clone())));
-        let (mut done, mut last, mut stopping) = (VecDeque::new(), Instant::now(), false);
+        let mut handling = FuturesUnordered::new();
+        let mut stops = pin!(wait_for_stop(self.stop.clone()));
+        let mut done = VecDeque::new();
+        let mut last_activity = Instant::now();
+        let mut stopping = false;
+
         let mut ticker = interval(Duration::from_millis(peer_framing::LIVENESS_CHECK_MS));
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         while !(stopping && handling.is_empty() && done.is_empty()) {
             tokio::select! {
                 biased;
@@ -114,19 +124,19 @@ impl PeerHandler {
                 () = &mut stops, if !stopping => stopping = true,
                 Some(answered) = handling.next() => done.push_back(answered),
                 room = answers.reserve(), if !done.is_empty() => {
-                    last = Instant::now();
+                    last_activity = Instant::now();
                     let room = room.map_err(|_| io::ErrorKind::BrokenPipe)?;
                     if let Some(answered) = done.pop_front() {
                         room.send(answered);
                     }
                 }
                 req = requests.next(), if !stopping && handling.len() + done.len() < self.frames_max => {
-                    last = Instant::now();
+                    last_activity = Instant::now();
                     handling.push(self.handle_request(from, decode_request(req)?));
                 }
                 _ = ticker.tick() => {
                     progress.check_not_stalled()?;
-                    check_idle_timeout(last, handling.is_empty())?;
+                    check_idle_timeout(last_activity, handling.is_empty())?;
                 }
             }
         }
@@ -138,12 +148,14 @@ impl PeerHandler {
         if kind == peer_framing::PING {
             return answered(Some(WireResult::Body(Bytes::new())), None);
         }
+
         let permit = self.in_flight.try_acquire(&from.to_holder());
         let result = if permit.is_some() {
             self.dispatch_to_node(from, kind, within_ms, body).await
         } else {
             Some(too_many_requests_refusal())
         };
+
         let long = matches!(&result, Some(WireResult::Body(body)) if body.len() > SHORT_BYTES_MAX);
         answered(result, permit.filter(|_| long))
     }
@@ -159,6 +171,7 @@ impl PeerHandler {
         let Some(kind) = FrameKind::from_number(kind) else {
             return Some(WireResult::Refused("this release does not know this kind of frame".into()));
         };
+
         let limit = Duration::from_millis(u64::from(within_ms).min(PEER_CALL_MS_MAX));
         let result = timeout(limit, self.node.handle(from, Frame { kind, body })).await.ok()?;
         Some(match result {
@@ -217,8 +230,8 @@ fn decode_request(req: Option<io::Result<BytesMut>>) -> io::Result<Ask> {
 }
 
 /// Fails after a long silence, but only if no frame is in flight.
-fn check_idle_timeout(last: Instant, idle: bool) -> io::Result<()> {
-    let silent = idle && last.elapsed() > Duration::from_millis(SILENCE_MS_MAX);
+fn check_idle_timeout(last_activity: Instant, idle: bool) -> io::Result<()> {
+    let silent = idle && last_activity.elapsed() > Duration::from_millis(SILENCE_MS_MAX);
     if silent { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
 }
 

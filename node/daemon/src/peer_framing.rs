@@ -54,7 +54,9 @@ pub async fn write_queued_messages_in_batches<S: AsyncWrite, T, M: Message, P>(
     mut message: impl FnMut(T) -> Option<(M, P)>,
     on_progress: impl Fn(),
 ) -> io::Result<()> {
-    let (mut out, mut guards) = (BytesMut::new(), Vec::new());
+    let mut out = BytesMut::new();
+    let mut guards = Vec::new();
+
     while let Some(first) = from.recv().await {
         let mut next = Some(first);
         while let Some(item) = next {
@@ -64,6 +66,7 @@ pub async fn write_queued_messages_in_batches<S: AsyncWrite, T, M: Message, P>(
             }
             next = if out.len() < WRITE_BATCH_BYTES { from.try_recv().ok() } else { None };
         }
+
         while out.has_remaining() {
             if to.write_buf(&mut out).await? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
@@ -74,11 +77,13 @@ pub async fn write_queued_messages_in_batches<S: AsyncWrite, T, M: Message, P>(
             }
         }
         to.flush().await?;
+
         guards.clear();
         if out.capacity() > BUFFER_BYTES_KEPT {
             out = BytesMut::new();
         }
     }
+
     to.shutdown().await
 }
 
@@ -87,7 +92,8 @@ fn append_length_prefixed_message(out: &mut BytesMut, message: &impl Message) ->
     if length > MESSAGE_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "a message is too long"));
     }
-    out.reserve(4 + length);
+
+    out.reserve(size_of::<u32>() + length);
     out.put_u32(length as u32);
     message.encode(out).map_err(io::Error::other)
 }

@@ -45,6 +45,7 @@ impl PinSource {
         let read = io::stdin().lock().take(PIN_BYTES_MAX as u64).read_until(b'\n', &mut line);
         let line = SecretBytes::from_vec(line);
         let kept = SecretBytes::from_vec(line.expose().trim_ascii_end().to_vec());
+
         let from = "standard input".to_owned();
         if read.is_err() || kept.size_bytes() == 0 {
             return Err(format!("{from}: there is no PIN in it"));
@@ -65,13 +66,16 @@ pub fn pkcs11_settings_with_pin_guard(
     identity: SigningKey,
 ) -> Pkcs11Settings {
     let Pkcs11Section { module, token, key, .. } = hsm.clone();
-    let mark = Arc::new(RefusedPinMarker { file: data.join("hsm-pin-refused"), identity });
+    let marker = Arc::new(RefusedPinMarker { file: data.join("hsm-pin-refused"), identity });
     let source = Arc::new(pin);
-    let (refuses, again) = (mark.clone(), source.clone());
+    let refusal_marker = marker.clone();
+    let refusal_source = source.clone();
+
     let pin = Box::new(move || {
         let pin = source.read()?;
-        if mark.was_refused(&pin).map_err(|error| format!("{}: {error}", mark.file.display()))? {
-            let (from, mark) = (&source.from, mark.file.display());
+        if marker.was_refused(&pin).map_err(|error| format!("{}: {error}", marker.file.display()))? {
+            let from = &source.from;
+            let mark = marker.file.display();
             return Err(format!(
                 "{from}: the token has refused this PIN; write the right one, or remove {mark} if the token accepts it \
                  now"
@@ -79,8 +83,9 @@ pub fn pkcs11_settings_with_pin_guard(
         }
         Ok(pin)
     });
+
     let on_pin_refused = Box::new(move || {
-        let marked = again.read().and_then(|pin| refuses.add(&pin).map_err(|e| e.to_string()));
+        let marked = refusal_source.read().and_then(|pin| refusal_marker.add(&pin).map_err(|e| e.to_string()));
         if let Err(why) = marked {
             tracing::warn!(
                 why,
@@ -88,6 +93,7 @@ pub fn pkcs11_settings_with_pin_guard(
             );
         }
     });
+
     Pkcs11Settings { module, token, key, pin, on_pin_refused }
 }
 

@@ -29,24 +29,33 @@ struct ProcessMetrics {
 
 impl ProcessMetrics {
     fn register(r: &mut Registry) -> ProcessMetrics {
-        let (expiry, reload_failures) = (Family::default(), Counter::default());
-        let (reload_successful, disk_free) = (Gauge::default(), Gauge::default());
         let build = [("version", claviger_version::VERSION), ("commit", claviger_version::COMMIT)];
         r.register("build", "The version and the commit of clavigerd", Info::new(build));
+
+        let expiry = Family::default();
         let help = "Time until a certificate of this node, or of an authority that it trusts, expires; negative \
                     afterwards";
         r.register_with_unit("tls_certificate_expiry", help, Unit::Seconds, Family::clone(&expiry));
+
         let lifetime = Family::default();
         let help = "Time from the start of a certificate or CA to its expiry";
         r.register_with_unit("tls_certificate_lifetime", help, Unit::Seconds, Family::clone(&lifetime));
+
+        let reload_failures = Counter::default();
         let help = "Times that changed certificate files could not be read, so that the node kept the old ones";
         r.register("tls_reload_failures", help, reload_failures.clone());
+
+        let reload_successful = Gauge::default();
         let help = "1 unless the newest certificate files could not be read";
         r.register("tls_last_reload_successful", help, reload_successful.clone());
+
+        let disk_free = Gauge::default();
         r.register_with_unit("disk_free", "Free space on the disk of the data folder", Unit::Bytes, disk_free.clone());
+
         let database_size = Gauge::default();
         let help = "Size of the state and of Raft's log in the node's database";
         r.register_with_unit("database_size", help, Unit::Bytes, database_size.clone());
+
         ProcessMetrics { expiry, lifetime, reload_failures, reload_successful, disk_free, database_size }
     }
 
@@ -55,13 +64,14 @@ impl ProcessMetrics {
             self.expiry.get_or_create(&CertificateLabel { certificate }).set(seconds);
         }
         for (certificate, period) in &tls.configs().expiries {
-            self.lifetime
-                .get_or_create(&CertificateLabel { certificate })
-                .set((period.lifetime_ms() / 1_000).cast_signed());
+            let seconds = (period.lifetime_ms() / 1_000).cast_signed();
+            self.lifetime.get_or_create(&CertificateLabel { certificate }).set(seconds);
         }
+
         let (failures, successful) = tls.reload_failures_and_last_success();
         self.reload_failures.inner().store(failures, Relaxed);
         self.reload_successful.set(i64::from(successful));
+
         if let Ok(bytes) = disk.free_bytes() {
             self.disk_free.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }

@@ -158,24 +158,32 @@ impl ShareRules {
         let of_key = taken.per_key.get(&holder.key).copied().unwrap_or(0);
         let of_id = taken.per_id.get(&holder.id()).copied().unwrap_or(0);
         let has_rights = priority != Priority::NoRights;
-        let is_first = so_far == if has_rights { of_key } else { of_id };
+
+        let held = if has_rights { of_key } else { of_id };
+        let is_first = so_far == held;
         let is_reserved = priority == Priority::ClusterRole && of_key + more <= self.reserved_per_key;
         if is_reserved || (is_first && self.per_key_max.is_some()) {
             return Ok(());
         }
+
         let left_by_others = |own: usize| self.total_max.saturating_sub(taken.all - own);
         let left = left_by_others(of_id);
         // With rights, an ID gets much more than half: one workload with many replicas is often the only user of a cluster.
-        let per_id_max = match has_rights {
-            true if of_id == of_key => left,
-            true => left - left.div_ceil(8),
-            false => left.div_ceil(2),
+        let per_id_max = if !has_rights {
+            left.div_ceil(2)
+        } else if of_id == of_key {
+            left
+        } else {
+            left - left.div_ceil(8)
         };
+        let per_key_max = self.per_key_max.unwrap_or(left_by_others(of_key).div_ceil(2));
+        let without_rights_max = self.total_max - self.total_max / 8;
+
         if taken.all + more > self.total_max {
             Err(LimitReached::Total)
-        } else if !has_rights && taken.all + more > self.total_max - self.total_max / 8 {
+        } else if !has_rights && taken.all + more > without_rights_max {
             Err(LimitReached::NoRights)
-        } else if of_key + more > self.per_key_max.unwrap_or(left_by_others(of_key).div_ceil(2)) {
+        } else if of_key + more > per_key_max {
             Err(LimitReached::PerKey)
         } else if of_id + more > per_id_max {
             Err(LimitReached::PerId)

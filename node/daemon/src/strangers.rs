@@ -106,10 +106,18 @@ impl StrangerSlot {
 impl<I> AdmissionWatch<I> {
     /// For a new connection, of which at most about `read_bytes_max` are read before it is admitted.
     pub fn new(limit: Arc<ConnectionLimit>, traffic: ListenerMetrics, read_bytes_max: usize) -> (Self, StrangerSlot) {
-        let ((slot, released), leaving) = (oneshot::channel(), CancellationToken::new());
-        let (admitted, reader) = (OnceLock::new(), AtomicWaker::new());
+        let (slot, released) = oneshot::channel();
+        let leaving = CancellationToken::new();
+        let admission = Admission {
+            admitted: OnceLock::new(),
+            reader: AtomicWaker::new(),
+            leaving: leaving.clone(),
+            limit,
+            traffic,
+        };
+
         let watch = AdmissionWatch {
-            admission: Arc::new(Admission { admitted, reader, leaving: leaving.clone(), limit, traffic }),
+            admission: Arc::new(admission),
             slot: Some(slot),
             read_bytes_left: read_bytes_max,
             checked_at: Instant::now(),
@@ -139,15 +147,20 @@ impl<I> AdmissionWatch<I> {
         self.read_bytes_left = self.read_bytes_left.saturating_sub(bytes);
     }
 
-    /// Why an admitted connection must be cut off now. It is first told to leave, when `reason_for` its caller has one.
+    /// Why an admitted connection must be cut off now. When `reason_for` first returns a reason, the connection is told
+    /// to leave, and has `ADMITTED_LEAVE_TIME` to do so.
     pub fn close_reason(&mut self, reason_for: impl FnOnce(&I) -> Option<&'static str>) -> Option<&'static str> {
-        let (caller, now) = (self.admission.caller()?, Instant::now());
+        let caller = self.admission.caller()?;
+        let now = Instant::now();
+
         if self.closing.is_none() && now - self.checked_at >= CHECK_EVERY {
             self.checked_at = now;
             self.closing = Some((now, reason_for(caller)?));
             self.admission.tell_to_leave();
         }
-        self.closing.filter(|(since, _)| now - *since > ADMITTED_LEAVE_TIME).map(|(_, reason)| reason)
+
+        let (since, reason) = self.closing?;
+        (now - since > ADMITTED_LEAVE_TIME).then_some(reason)
     }
 }
 

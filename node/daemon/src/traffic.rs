@@ -40,13 +40,16 @@ impl ListenerMetrics {
         let help =
             "Connections with an accepted certificate or token that were closed at once, because of limits.connections";
         let connections_refused = register_family(r, "connections_refused", help);
+
         let help = "Failed TLS handshakes: certificate not accepted, too slow, or displaced by newer ones";
         let handshakes_failed = register_family(r, "handshakes_failed", help);
         let help = "TLS handshakes with a certificate in the last sixth of its life";
         let handshakes_expiring = register_family(r, "handshakes_expiring", help);
+
         let requests = register_family(r, "requests_in_flight", "Requests that are not answered completely yet");
         let help = "Requests that were refused and can be repeated, because of limits.requests_in_flight";
         let requests_turned_away = register_family(r, "requests_turned_away", help);
+
         names.map(|listener| ListenerMetrics {
             connections: connections.get_or_create_owned(&ListenerLabel { listener }),
             connections_refused: connections_refused.get_or_create_owned(&ListenerLabel { listener }),

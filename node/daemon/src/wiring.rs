@@ -8,7 +8,7 @@ use crate::{
     entropy::MachineEntropy,
     hardening, identity_file,
     key_program::{KeyProgram, RUN_TIME_MAX},
-    listeners::{DRAIN_MS_MAX, RunningListeners, Sockets},
+    listeners::{BoundAddresses, DRAIN_MS_MAX, RunningListeners, Sockets},
     network::PeerNetwork,
     pin::{self, PinSource},
     tls::{self, LiveTls},
@@ -20,7 +20,7 @@ use claviger_env::disk::Disk;
 use claviger_env::network::Network;
 use claviger_pkcs11::Pkcs11Hsm;
 use claviger_rocks::RocksDisk;
-use claviger_server::{LedgerEnv, LedgerTimings, Node, NodeConfig, NodeHsm};
+use claviger_server::{LedgerEnv, LedgerTimings, Node, NodeConfig, NodeExit, NodeHsm};
 use rustls::crypto::aws_lc_rs;
 use sd_notify::NotifyState;
 use std::{error::Error, sync::Arc, time::Duration};
@@ -61,6 +61,7 @@ pub fn build_runtime_and_run_node(
     hardening::check_open_files_limit(config.limits.connections.saturating_add(config.limits.handshakes));
     // Chosen here: otherwise a library might choose another provider.
     aws_lc_rs::default_provider().install_default().map_err(|_| "a TLS provider was installed before ours")?;
+
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if config.limits.threads > 0 {
         builder.worker_threads(config.limits.threads);
@@ -93,14 +94,17 @@ async fn run_node(
     let mut shutdown_signals = ShutdownSignals::install_handlers()?;
     // From the start, because a SIGHUP without a handler ends the process.
     let hangup = signal(SignalKind::hangup())?;
+
     crate::removal::check_not_removed(&config.node.data_dir)?;
     let clock = Arc::new(MachineClock);
     let tls = LiveTls::load(&config, clock.clone())?;
     let identity = tls.configs().identity;
     // If the file cannot be read, opening the folder says why.
     identity_file::check_key_matches(&config, &identity).unwrap_or(Ok(()))?;
+
     let sockets = Sockets::bind(&config)?;
-    let addresses = sockets.client_peer_and_metrics_addresses()?;
+    let BoundAddresses { clients, peers, metrics } = sockets.bound_addresses()?;
+
     let disk = Arc::new(RocksDisk::open(&config.node.data_dir, Box::new(abort_on_disk_failure))?);
     let env = LedgerEnv {
         disk: (hooks.disk)(disk.clone()),
@@ -108,30 +112,36 @@ async fn run_node(
         clock,
         entropy: Arc::new(MachineEntropy),
     };
+
     let will_init_or_join = dev_folder.is_some() || ticket.is_some();
     let mut node_config = build_node_config(&config, ticket)?;
     if dev_folder.as_ref().is_some_and(|dev_folder| dev_folder.short_periods) {
         node_config.period_min = Duration::from_secs(1);
         node_config.timings.old_keys_quiet_ms = 1_000;
     }
+
     let node = Arc::new(Node::start(env, node_config).await?);
     identity_file::save_node_public_key(&config, &identity);
     let running = RunningListeners::start(&config, &node, &tls, disk.clone(), sockets, hooks);
     node.set_certificate_status(false, tls.configs().expiries.clone());
-    let (reporter, reloaded) = (node.clone(), tls.clone());
+
+    let reporter = node.clone();
+    let reloaded = tls.clone();
     let report_reload = move |failed| reporter.set_certificate_status(failed, reloaded.configs().expiries.clone());
     let tls_watcher = tokio::spawn(tls.reload_on_file_change_or_sighup(hangup, report_reload));
     let disk_tasks = crate::disk_budget::start_tasks(&config, &node, &disk);
     let clock_watcher = tokio::spawn(crate::process_metrics::measure_clock_offset_forever(node.clone()));
+
     if let Some(dev_folder) = &dev_folder {
-        node.init_cluster_without_caller(dev_folder.init_request())
-            .await
-            .map_or_else(DevFolder::ignore_already_initialized, |_| Ok(()))?;
+        if let Err(error) = node.init_cluster_without_caller(dev_folder.init_request()).await {
+            DevFolder::ignore_already_initialized(error)?;
+        }
         wait_until_open(&node).await;
         dev_folder.create_keys(&node).await?;
-        dev_folder.write_env_files_and_print_banner(addresses[0], addresses[2])?;
+        dev_folder.write_env_files_and_print_banner(clients, metrics)?;
     }
-    tracing::info!(clients = %addresses[0], peers = %addresses[1], metrics = %addresses[2], "node is up");
+
+    tracing::info!(%clients, %peers, %metrics, "node is up");
     if let Some(warning) = config.peer_address_mismatch_warning() {
         tracing::warn!("{warning}");
     }
@@ -142,12 +152,12 @@ async fn run_node(
              node.data_dir"
         );
     }
-    let status = format!("node {}: callers on {}, peers on {}", config.node.id, addresses[0], addresses[1]);
+    let status = format!("node {}: callers on {clients}, peers on {peers}", config.node.id);
     notify_systemd(&[NotifyState::Ready, NotifyState::Status(&status)]);
+
     let outcome = shutdown_signals.wait_for_stop_or_node_failure(&node, disk, config.listen.drain_ms).await;
-    if outcome
-        .as_ref()
-        .is_err_and(|error| error.downcast_ref::<claviger_server::NodeExit>().is_some_and(|ended| ended.removed))
+    if let Err(error) = &outcome
+        && error.downcast_ref::<NodeExit>().is_some_and(|exit| exit.removed)
     {
         crate::removal::write_removed_marker(&config.node.data_dir);
     }
@@ -156,6 +166,7 @@ async fn run_node(
         // No orderly stop: the node could vote meanwhile, and would lose that vote.
         return outcome;
     }
+
     tls_watcher.abort();
     drop(disk_tasks);
     clock_watcher.abort();
@@ -164,7 +175,8 @@ async fn run_node(
 }
 
 fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Result<NodeConfig, StartError> {
-    let (node, raft) = (&config.node, &config.raft);
+    let DaemonConfig { node, raft, .. } = config;
+
     Ok(NodeConfig {
         node: node.id,
         cluster: node.cluster.clone(),
@@ -219,6 +231,7 @@ fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartEr
             return Ok(NodeHsm { hsm: Arc::new(program), required: false, extra_wait: RUN_TIME_MAX });
         }
     };
+
     let identity = SigningKey::from_seed(tls::read_identity_seed(&config.tls_peers)?);
     let settings = pin::pkcs11_settings_with_pin_guard(
         hsm,
@@ -226,6 +239,7 @@ fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartEr
         &config.node.data_dir,
         identity,
     );
+
     let started = Pkcs11Hsm::start(settings, Arc::new(MachineEntropy))?;
     Ok(NodeHsm { hsm: Arc::new(started), required: hsm.needed, extra_wait: Duration::ZERO })
 }

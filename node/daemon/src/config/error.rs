@@ -34,9 +34,13 @@ pub struct ConfigFileErrors(pub Vec<ConfigFileError>);
 
 impl fmt::Display for ConfigFileErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lines = self.0.iter();
-        lines.next().map_or(Ok(()), |first| write!(f, "{first}"))?;
-        lines.try_for_each(|m| write!(f, "\n{m}"))
+        for (index, error) in self.0.iter().enumerate() {
+            if index > 0 {
+                writeln!(f)?;
+            }
+            write!(f, "{error}")?;
+        }
+        Ok(())
     }
 }
 
@@ -44,8 +48,8 @@ impl std::error::Error for ConfigFileErrors {}
 
 /// The candidate with the fewest edits from `word`, if it is close enough to be what was meant.
 pub(super) fn closest_match<'c>(word: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
-    let near = candidates.map(|c| (edit_distance(word, c), c)).min()?;
-    (near.0 <= 1 + word.len() / 3).then_some(near.1)
+    let (distance, nearest) = candidates.map(|candidate| (edit_distance(word, candidate), candidate)).min()?;
+    (distance <= 1 + word.len() / 3).then_some(nearest)
 }
 
 /// Levenshtein distance, in bytes.

@@ -55,7 +55,9 @@ pub(super) fn read_hsm_section(r: &mut ConfigReader) -> Option<Option<HsmSection
     if r.is_set("hsm", "program") {
         return read_program_section(r).map(|program| Some(HsmSection::Program(program)));
     }
-    let (module, pin_file) = (r.read_path("hsm", "module"), r.read_path("hsm", "pin_file"));
+
+    let module = r.read_path("hsm", "module");
+    let pin_file = r.read_path("hsm", "pin_file");
     let token = r.read_string("hsm", "token");
     let needed = r.read_bool("hsm", "needed", false);
 
@@ -71,16 +73,17 @@ fn read_program_section(r: &mut ConfigReader) -> Option<ProgramSection> {
     for key in ["module", "token", "key", "pin_file", "needed"] {
         r.require_absent("hsm", key, "only a PKCS #11 module has this setting; remove it, or `program`");
     }
+
     let mut arguments =
         r.read_described_string_list("hsm", "program", None, &format!("a list of strings; {SHELL_LINE_HINT}"))?;
-    if arguments
-        .first()
-        .is_none_or(|program| program.is_empty() || (program.contains(' ') && !program.starts_with('/')))
-    {
+    let is_program = |word: &String| !word.is_empty() && (!word.contains(' ') || word.starts_with('/'));
+    if !arguments.first().is_some_and(is_program) {
         r.reject_value("hsm", "program", &format!("must have a program as the first item; {SHELL_LINE_HINT}"));
         return None;
     }
-    let (mut program, folder) = (arguments.remove(0), std::path::absolute(r.resolve_path(".")?).ok()?);
+
+    let mut program = arguments.remove(0);
+    let folder = std::path::absolute(r.resolve_path(".")?).ok()?;
     if program.contains('/') {
         program = std::path::absolute(r.resolve_path(&program)?).ok()?.display().to_string();
     }

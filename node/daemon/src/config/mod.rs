@@ -241,16 +241,20 @@ impl DaemonConfig {
     /// # Errors
     /// All errors at once, each with its location.
     pub fn load(file: &Path) -> Result<DaemonConfig, ConfigFileErrors> {
-        let text = std::fs::read_to_string(file);
-        let text =
-            text.map_err(|e| ConfigFileErrors(vec![ConfigFileError::for_file(file, format!("cannot be read: {e}"))]))?;
+        let text = std::fs::read_to_string(file).map_err(|error| {
+            let message = format!("cannot be read: {error}");
+            ConfigFileErrors(vec![ConfigFileError::for_file(file, message)])
+        })?;
         DaemonConfig::parse_with_environment(file, &text)
     }
 
     fn parse_with_environment(file: &Path, text: &str) -> Result<DaemonConfig, ConfigFileErrors> {
-        let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v)));
-        let ours = variables.filter(|(k, _)| k.starts_with(reader::ENV_PREFIX));
-        DaemonConfig::parse(file, text, ours.map(|(k, v)| (k, v.to_string_lossy().into_owned())).collect())
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
+            .filter(|(name, _)| name.starts_with(reader::ENV_PREFIX))
+            .map(|(name, value)| (name, value.to_string_lossy().into_owned()))
+            .collect();
+        DaemonConfig::parse(file, text, variables)
     }
 
     /// Reads the text of a file, and the variables that override it. An empty variable counts as unset. Paths are
@@ -260,74 +264,91 @@ impl DaemonConfig {
         text: &str,
         variables: BTreeMap<String, String>,
     ) -> Result<DaemonConfig, ConfigFileErrors> {
-        let mut r = ConfigReader::new(file, text, variables)?;
-        let config = (|| {
-            let (node, listen) = (read_node_section(&mut r), read_listen_section(&mut r));
-            let protocols = read_protocols(&mut r, listen.as_ref());
-            let (tls_clients, tls_peers) = (read_tls_files(&mut r, "tls.clients"), read_tls_files(&mut r, "tls.peers"));
-            let tls_tokens = read_token_certificate(&mut r, protocols.as_ref());
-            let tls_kmip = read_kmip_certificate(&mut r, protocols.as_ref());
-            let (peers, administrators) =
-                (read_peer_addresses(&mut r, node.as_ref().map(|n| n.id)), read_administrators(&mut r));
-            let (unseal, by_peers, hsm) =
-                (read_unseal_section(&mut r), read_unseal_by_peers(&mut r), read_hsm_section(&mut r));
-            if node.as_ref().is_some_and(|node| node.is_witness) && matches!(hsm, Some(Some(_))) {
-                r.reject_section("hsm", "a witness must have no way to the root key; remove this section");
-            }
-            let (raft, limits, log) =
-                (read_raft_section(&mut r), read_limits_section(&mut r), read_log_section(&mut r));
-            let strict_audit = r.read_bool("audit", "strict", false);
-            let audit_retention = read_audit_retention(&mut r);
-            let (tls_workloads, audit_context) = (read_workload_authorities(&mut r), read_audit_context(&mut r));
-            Some(DaemonConfig {
-                file: Some(file.to_owned()),
-                node: node?,
-                listen: listen?,
-                protocols: protocols?,
-                tls_clients: tls_clients?,
-                tls_peers: tls_peers?,
-                tls_tokens: tls_tokens?,
-                tls_kmip: tls_kmip?,
-                tls_workloads,
-                peers: peers?,
-                administrators: administrators?,
-                unseal: unseal?,
-                by_peers: by_peers?,
-                hsm: hsm?,
-                raft: raft?,
-                strict_audit: strict_audit?,
-                audit_retention: audit_retention?,
-                audit_context: audit_context?,
-                limits: limits?,
-                log: log?,
-            })
-        })();
-        r.reject_unknown_and_finish(config)
+        let mut reader = ConfigReader::new(file, text, variables)?;
+        let config = read_all_sections(&mut reader, file);
+        reader.reject_unknown_and_finish(config)
     }
-}
 
-impl DaemonConfig {
     /// A warning if this node listens for peers on another address than its own line under `[peers]` names. That is
     /// right if something forwards between the two. Otherwise the node was moved, and the line is outdated.
     pub fn peer_address_mismatch_warning(&self) -> Option<String> {
-        let (advertised, listen) = (self.peers.get(&self.node.id)?, self.listen.peers);
+        let advertised = self.peers.get(&self.node.id)?;
         let (host, port) = advertised.rsplit_once(':')?;
         let host = host.trim_matches(['[', ']']).parse::<IpAddr>();
+
+        let listen = self.listen.peers;
         let other_port = listen.port() != 0 && port != listen.port().to_string();
         let other_host = !listen.ip().is_unspecified() && host.is_ok_and(|ip| ip != listen.ip());
-        (other_port || other_host).then(|| {
-            format!(
-                "this node listens for other nodes on {listen}, but its own line under [peers] names {advertised}: check \
-                 that other nodes reach it there"
-            )
-        })
+        if !other_port && !other_host {
+            return None;
+        }
+
+        Some(format!(
+            "this node listens for other nodes on {listen}, but its own line under [peers] names {advertised}: check \
+             that other nodes reach it there"
+        ))
     }
+}
+
+/// Reads on after a wrong setting, so that the reader collects all errors.
+fn read_all_sections(r: &mut ConfigReader, file: &Path) -> Option<DaemonConfig> {
+    let node = read_node_section(r);
+    let listen = read_listen_section(r);
+    let protocols = read_protocols(r, listen.as_ref());
+
+    let tls_clients = read_tls_files(r, "tls.clients");
+    let tls_peers = read_tls_files(r, "tls.peers");
+    let tls_tokens = read_token_certificate(r, protocols.as_ref());
+    let tls_kmip = read_kmip_certificate(r, protocols.as_ref());
+
+    let peers = read_peer_addresses(r, node.as_ref().map(|node| node.id));
+    let administrators = read_administrators(r);
+
+    let unseal = read_unseal_section(r);
+    let by_peers = read_unseal_by_peers(r);
+    let hsm = read_hsm_section(r);
+    if node.as_ref().is_some_and(|node| node.is_witness) && matches!(hsm, Some(Some(_))) {
+        r.reject_section("hsm", "a witness must have no way to the root key; remove this section");
+    }
+
+    let raft = read_raft_section(r);
+    let limits = read_limits_section(r);
+    let log = read_log_section(r);
+    let strict_audit = r.read_bool("audit", "strict", false);
+    let audit_retention = read_audit_retention(r);
+    let tls_workloads = read_workload_authorities(r);
+    let audit_context = read_audit_context(r);
+
+    Some(DaemonConfig {
+        file: Some(file.to_owned()),
+        node: node?,
+        listen: listen?,
+        protocols: protocols?,
+        tls_clients: tls_clients?,
+        tls_peers: tls_peers?,
+        tls_tokens: tls_tokens?,
+        tls_kmip: tls_kmip?,
+        tls_workloads,
+        peers: peers?,
+        administrators: administrators?,
+        unseal: unseal?,
+        by_peers: by_peers?,
+        hsm: hsm?,
+        raft: raft?,
+        strict_audit: strict_audit?,
+        audit_retention: audit_retention?,
+        audit_context: audit_context?,
+        limits: limits?,
+        log: log?,
+    })
 }
 
 fn read_node_section(r: &mut ConfigReader) -> Option<NodeSection> {
     let id = r.read_number("node", "id", None, 1..=u64::from(u32::MAX));
-    let (data_dir, cluster) = (r.read_path("node", "data_dir"), r.read_name("node", "cluster"));
-    let (region, location) = (r.read_name("node", "region"), r.read_optional_name("node", "location"));
+    let data_dir = r.read_path("node", "data_dir");
+    let cluster = r.read_name("node", "cluster");
+    let region = r.read_name("node", "region");
+    let location = r.read_optional_name("node", "location");
     let level_max = r.read_number("node", "feature_level_max", Some(0), 1..=u64::from(u32::MAX));
     let is_witness = r.read_bool("node", "witness", false);
 
@@ -349,6 +370,7 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
     let reflection = r.read_bool("listen", "reflection", false);
     let drain_ms = r.read_number("listen", "drain_ms", Some(5_000), 0..=300_000);
     let metrics_on_network = r.read_bool("listen", "metrics_on_network", false)?;
+
     let listen = ListenSection {
         clients: clients?,
         peers: peers?,
@@ -373,7 +395,8 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
     Some(listen)
 }
 
-/// With port 0 the system chooses a free port. Whether `[::]` includes IPv4 depends on the host, so that is left to the start.
+/// Port 0 never collides, because the system chooses a free port. Whether `[::]` includes IPv4 depends on the host, so
+/// such a collision shows only when the node binds its ports.
 fn addresses_collide(one: SocketAddr, other: SocketAddr) -> bool {
     let has_wildcard = one.is_ipv4() == other.is_ipv4() && (one.ip().is_unspecified() || other.ip().is_unspecified());
     one.port() != 0 && one.port() == other.port() && (one == other || has_wildcard)
@@ -392,18 +415,26 @@ fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Optio
         taken.extend(address);
         Some(address)
     });
-    let (kmip_tls12, google) = (r.read_bool("kmip", "tls12", false), r.read_bool("listen", "google", false));
+
+    let kmip_tls12 = r.read_bool("kmip", "tls12", false);
+    let google = r.read_bool("listen", "google", false);
     let transit_tls12 = r.read_bool("transit", "tls12", false);
     let allow_stale_ms = r.read_number("protocols", "allow_stale_ms", Some(0), 0..=u64::from(STALE_MS_MAX))? as u32;
+
     let tokens = TokenPorts { transit: token_transit?, grpc: grpc?, aws: aws? };
-    let (kmip, transit, google) = (kmip?, transit?, google?);
-    if allow_stale_ms > 0 && !google && kmip.or(transit).or(tokens.transit).or(tokens.aws).is_none() {
+    let kmip = kmip?;
+    let transit = transit?;
+    let google = google?;
+
+    let is_any_on = google || kmip.or(transit).or(tokens.transit).or(tokens.aws).is_some();
+    if allow_stale_ms > 0 && !is_any_on {
         r.reject_value(
             "protocols",
             "allow_stale_ms",
             "this applies only to Transit, AWS, Google and KMIP, which are all off; turn one on, or remove this",
         );
     }
+
     Some(Protocols {
         kmip,
         kmip_tls12: kmip_tls12?,
@@ -450,7 +481,9 @@ fn read_optional_certificate(
 }
 
 fn read_tls_files(r: &mut ConfigReader, section: &'static str) -> Option<TlsFiles> {
-    let (ca, cert, key) = (r.read_path(section, "ca"), r.read_path(section, "cert"), r.read_path(section, "key"));
+    let ca = r.read_path(section, "ca");
+    let cert = r.read_path(section, "cert");
+    let key = r.read_path(section, "key");
     Some(TlsFiles { ca: ca?, cert: cert?, key: key? })
 }
 
@@ -468,6 +501,7 @@ fn read_workload_authorities(r: &mut ConfigReader) -> BTreeMap<String, PathBuf> 
 
 fn read_audit_context(r: &mut ConfigReader) -> Option<Vec<String>> {
     let names = r.read_string_list("audit", "context", Some(Vec::new()))?;
+
     let bytes: usize = names.iter().map(String::len).sum();
     if names.len() > AUDITED_NAMES_MAX || bytes > AUDITED_NAMES_BYTES_MAX {
         r.reject_value("audit", "context", "can list up to 8 names, with up to 128 bytes in total");
@@ -493,6 +527,7 @@ fn read_peer_addresses(r: &mut ConfigReader, this: Option<NodeId>) -> Option<BTr
             peers.insert(node, address);
         }
     }
+
     if peers.len() > PEERS_MAX {
         r.reject_section("peers", "can list up to 64 nodes");
     }
@@ -519,22 +554,16 @@ fn is_host_and_port(address: &str) -> bool {
 
 fn read_administrators(r: &mut ConfigReader) -> Option<Vec<Identity>> {
     let uris = r.read_string_list("founders", "administrators", None)?;
-    let parsed: Result<Vec<Identity>, _> = uris.iter().map(|u| u.parse()).collect();
-    match parsed {
-        Ok(list) if !list.is_empty() => Some(list),
-        Ok(_) => {
-            r.reject_value(
-                "founders",
-                "administrators",
-                "name at least one: only an administrator can initialize the cluster",
-            );
-            None
-        }
-        Err(bad) => {
-            r.reject_value("founders", "administrators", &bad.to_string());
-            None
-        }
-    }
+
+    let parsed: Result<Vec<Identity>, _> = uris.iter().map(|uri| uri.parse()).collect();
+    let problem = match parsed {
+        Ok(list) if !list.is_empty() => return Some(list),
+        Ok(_) => "name at least one: only an administrator can initialize the cluster".to_owned(),
+        Err(bad) => bad.to_string(),
+    };
+
+    r.reject_value("founders", "administrators", &problem);
+    None
 }
 
 fn read_unseal_section(r: &mut ConfigReader) -> Option<UnsealSection> {
@@ -562,6 +591,7 @@ fn read_limits_section(r: &mut ConfigReader) -> Option<LimitsSection> {
     let requests = count("requests_in_flight", defaults.requests_in_flight, 1_000_000);
     let threads = r.read_number("limits", "threads", Some(defaults.threads as u64), 0..=1_024);
     let age = r.read_number("limits", "connection_age_seconds", Some(defaults.connection_age_seconds), 0..=31_536_000);
+
     Some(LimitsSection {
         connection_age_seconds: age?,
         handshakes: usize::try_from(handshakes?).ok()?,

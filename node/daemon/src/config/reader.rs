@@ -67,6 +67,7 @@ impl<'a> ConfigReader<'a> {
             free_form_sections: BTreeSet::new(),
             errors: Vec::new(),
         };
+
         if text.len() > FILE_BYTES_MAX {
             return Err(ConfigFileErrors(vec![ConfigFileError::for_file(file, "longer than 1 MiB".into())]));
         }
@@ -86,7 +87,9 @@ impl<'a> ConfigReader<'a> {
 
     fn collect_settings_from_table(&mut self, text: &str, section: &str, table: &DeTable<'_>) {
         for (key, value) in table {
-            let (name, line) = (key.get_ref().to_string(), line_number_of_span(text, &key.span()));
+            let name = key.get_ref().to_string();
+            let line = line_number_of_span(text, &key.span());
+
             match value.get_ref() {
                 // TOML reads an unquoted `example.org = "…"` as the key `org` in a table `example`.
                 DeValue::Table(inner) if section == SECTION_OF_DOMAINS => {
@@ -104,7 +107,8 @@ impl<'a> ConfigReader<'a> {
 
     fn collect_dotted_keys(&mut self, text: &str, section: &str, start: &str, table: &DeTable<'_>) {
         for (key, value) in table {
-            let (name, line) = (format!("{start}.{}", key.get_ref()), line_number_of_span(text, &key.span()));
+            let name = format!("{start}.{}", key.get_ref());
+            let line = line_number_of_span(text, &key.span());
             match value.get_ref() {
                 DeValue::Table(inner) => self.collect_dotted_keys(text, section, &name, inner),
                 leaf => self.add_setting(section, name, line, leaf),
@@ -248,10 +252,8 @@ impl<'a> ConfigReader<'a> {
         default: Option<Vec<String>>,
         expected: &str,
     ) -> Option<Vec<String>> {
-        let expected = match self.variables.contains_key(&env_variable_name(section, key)) {
-            true => EXPECTED_LIST_VARIABLE,
-            false => expected,
-        };
+        let is_from_environment = self.variables.contains_key(&env_variable_name(section, key));
+        let expected = if is_from_environment { EXPECTED_LIST_VARIABLE } else { expected };
 
         self.read_setting(section, key, default, expected, |raw| match raw {
             RawValue::List(items) => Some(items.clone()),
@@ -263,10 +265,12 @@ impl<'a> ConfigReader<'a> {
     /// All settings of a section whose keys the operator chooses.
     pub(super) fn read_free_form_section(&mut self, section: &'static str) -> Vec<(String, String)> {
         self.free_form_sections.insert(section);
+
         let prefix = env_variable_name(section, "");
         let mut keys: BTreeSet<String> =
-            self.settings.keys().filter(|(s, _)| s == section).map(|k| k.1.clone()).collect();
+            self.settings.keys().filter(|(s, _)| s == section).map(|(_, key)| key.clone()).collect();
         keys.extend(self.variables.keys().filter_map(|v| v.strip_prefix(&prefix)).map(str::to_ascii_lowercase));
+
         let take = |key: String| {
             let value = self.read_free_form_value(section, &key)?;
             Some((key, value))
@@ -299,13 +303,15 @@ impl<'a> ConfigReader<'a> {
 
     /// Like `reject_value`, in a section whose keys the operator chooses.
     pub(super) fn reject_free_form_value(&mut self, section: &'static str, key: &str, message: &str) {
-        let location = self.find_setting(section, key).map_or_else(|| self.file.display().to_string(), |f| f.0);
+        let location = match self.find_setting(section, key) {
+            Some((location, _)) => location,
+            None => self.file.display().to_string(),
+        };
         self.add_error(location, section, key, message);
     }
 
     pub(super) fn reject_section(&mut self, section: &'static str, message: &str) {
-        let location =
-            self.sections.get(section).map_or_else(|| self.file.display().to_string(), |l| self.format_location(*l));
+        let location = self.section_location(section);
         self.errors.push(ConfigFileError { location, key: section.to_owned(), message: message.to_owned() });
     }
 
@@ -322,6 +328,7 @@ impl<'a> ConfigReader<'a> {
     fn report_unknown_settings(&mut self) {
         let known: Vec<String> = self.known_keys.iter().map(|(s, k)| format!("{s}.{k}")).collect();
         let named: BTreeSet<String> = self.known_keys.iter().map(|(s, _)| (*s).to_owned()).collect();
+
         for ((section, key), leaf) in &self.settings {
             let full = if section.is_empty() { key.clone() } else { format!("{section}.{key}") };
             if self.free_form_sections.contains(section.as_str()) || known.contains(&full) {
@@ -334,10 +341,11 @@ impl<'a> ConfigReader<'a> {
                 message: unknown_name_message("key", guess),
             });
         }
+
         for (section, line) in &self.sections {
-            let parent = named.iter().any(|n| n == section || n.starts_with(&format!("{section}.")));
-            let empty = !self.settings.keys().any(|(s, _)| s == section);
-            if !parent && empty && !self.free_form_sections.contains(section.as_str()) {
+            let is_known_or_parent = named.iter().any(|n| n == section || n.starts_with(&format!("{section}.")));
+            let is_empty = !self.settings.keys().any(|(s, _)| s == section);
+            if !is_known_or_parent && is_empty && !self.free_form_sections.contains(section.as_str()) {
                 let guess = closest_match(section, named.iter().map(String::as_str));
                 let message = unknown_name_message("section", guess);
                 self.errors.push(ConfigFileError {
@@ -373,14 +381,12 @@ impl<'a> ConfigReader<'a> {
         self.known_keys.insert((section, key.to_owned()));
         let Some((location, raw)) = self.find_setting(section, key) else {
             if default.is_none() {
-                let location = self
-                    .sections
-                    .get(section)
-                    .map_or_else(|| self.file.display().to_string(), |l| self.format_location(*l));
+                let location = self.section_location(section);
                 self.add_error(location, section, key, &format!("is missing; it must be {expected}"));
             }
             return default;
         };
+
         let value = read(&raw);
         if value.is_none() {
             self.add_error(location, section, key, &format!("must be {expected}"));
@@ -402,6 +408,14 @@ impl<'a> ConfigReader<'a> {
         self.errors.push(ConfigFileError { location, key: format!("{section}.{key}"), message: message.to_owned() });
     }
 
+    /// The line of the section's header, or only the file if it has no such header.
+    fn section_location(&self, section: &str) -> String {
+        match self.sections.get(section) {
+            Some(line) => self.format_location(*line),
+            None => self.file.display().to_string(),
+        }
+    }
+
     fn format_location(&self, line: usize) -> String {
         format!("{}:{line}", self.file.display())
     }
@@ -421,7 +435,8 @@ fn without_empty_or_kubernetes_variables(mut variables: BTreeMap<String, String>
 }
 
 fn resolve_path_in_file(file: &Path, text: &str) -> Option<PathBuf> {
-    home::resolve_against_home_or_base(file.parent().unwrap_or(Path::new("")), Some(text).filter(|t| !t.is_empty())?)
+    let folder = file.parent().unwrap_or(Path::new(""));
+    if text.is_empty() { None } else { home::resolve_against_home_or_base(folder, text) }
 }
 
 fn unknown_name_message(what: &str, guess: Option<&str>) -> String {

@@ -5,6 +5,7 @@ use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use std::collections::BTreeSet;
 use zeroize::Zeroizing;
 
+const KEY_BYTES: usize = 32;
 /// 32 random bytes have fewer different values once in 10^15 draws.
 const DISTINCT_BYTES_MIN: usize = 16;
 /// How much of the end of the standard error is logged.
@@ -14,8 +15,8 @@ const MESSAGE_CHARS_MAX: usize = 400;
 pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
     let text = printed.expose().trim_ascii();
     let decoded = match printed.size_bytes() {
-        32 => Some(printed.expose().to_vec()),
-        _ if text.len() == 64 => HEXLOWER_PERMISSIVE.decode(text).ok(),
+        KEY_BYTES => Some(printed.expose().to_vec()),
+        _ if text.len() == 2 * KEY_BYTES => HEXLOWER_PERMISSIVE.decode(text).ok(),
         _ => BASE64.decode(text).ok(),
     };
     let key = decoded.map(Zeroizing::new).and_then(|bytes| Secret32::copy_from(&bytes)).ok_or_else(|| {
@@ -25,6 +26,7 @@ pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
                  hexadecimal or base64"
         )
     })?;
+
     // Every backup holds the slot, so a key that can be guessed would give the root key away.
     let is_text = key.expose().is_ascii();
     if is_text || key.expose().iter().collect::<BTreeSet<_>>().len() < DISTINCT_BYTES_MIN {
@@ -38,6 +40,7 @@ pub fn summarize_stderr(stderr: &SecretBytes) -> String {
     let Ok(text) = std::str::from_utf8(stderr.expose()) else { return "(not text)".into() };
     // Shells and Python print raw bytes with a backslash before most of them.
     let text = Zeroizing::new(text.lines().filter(|line| line.matches('\\').count() < 4).collect::<Vec<_>>().join(" "));
+
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/=_-".contains(c);
     let mut shown = String::new();
     for piece in text.split_inclusive(is_separator) {
@@ -46,6 +49,7 @@ pub fn summarize_stderr(stderr: &SecretBytes) -> String {
         shown += if could_be_secret { "(hidden)" } else { word };
         shown += &piece[word.len()..].replace(char::is_control, " ");
     }
+
     let line = shown.split_whitespace().collect::<Vec<_>>().join(" ");
     line.chars().skip(line.chars().count().saturating_sub(MESSAGE_CHARS_MAX)).collect()
 }

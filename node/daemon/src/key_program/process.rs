@@ -33,12 +33,16 @@ pub async fn run_and_read_stdout(settings: &ProgramSection, limit: Duration) -> 
     command.args(&settings.arguments).current_dir(&settings.folder).process_group(0);
     command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut group = ProcessGroup(command.spawn().map_err(|error| format!("cannot be started: {error}"))?);
-    let pipes = (group.0.stdout.take().expect("it is piped"), group.0.stderr.take().expect("it is piped"));
+
+    let stdout_pipe = group.0.stdout.take().expect("it is piped");
+    let stderr_pipe = group.0.stderr.take().expect("it is piped");
     // Allocated in full: a growing buffer would leave copies of the key behind.
-    let [mut stdout, mut stderr] = [(); 2].map(|()| Vec::with_capacity(OUTPUT_BYTES_MAX));
+    let mut stdout = Vec::with_capacity(OUTPUT_BYTES_MAX);
+    let mut stderr = Vec::with_capacity(OUTPUT_BYTES_MAX);
+
     let ended = {
         let mut reading = Box::pin(async {
-            tokio::join!(read_beginning(pipes.0, &mut stdout), read_beginning(pipes.1, &mut stderr));
+            tokio::join!(read_beginning(stdout_pipe, &mut stdout), read_beginning(stderr_pipe, &mut stderr));
         });
         let run = async {
             tokio::select! {
@@ -51,7 +55,9 @@ pub async fn run_and_read_stdout(settings: &ProgramSection, limit: Duration) -> 
         };
         timeout(limit, run).await
     };
-    let (stdout, stderr) = (SecretBytes::from_vec(stdout), SecretBytes::from_vec(stderr));
+    let stdout = SecretBytes::from_vec(stdout);
+    let stderr = SecretBytes::from_vec(stderr);
+
     let failure = match ended {
         Ok(Ok(status)) if status.success() => return Ok(stdout),
         Ok(Ok(status)) => format!("failed ({status})"),

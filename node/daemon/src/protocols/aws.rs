@@ -25,13 +25,14 @@ pub async fn serve_connection(stream: CallerStream, session: Session, in_flight:
     connection.serve(stream, stop, |request| handle_request(request, &connection)).await;
 }
 
-/// The caller is known only after the body is read. So a request counts under the credential of its connection, and that of a
-/// stranger only under the limits on strangers and connections.
+/// The caller is known only after the body is read. So a request counts under the credential of its connection. A
+/// stranger's request counts only under the limits on strangers and connections.
 async fn handle_request(request: Request<Incoming>, connection: &HttpConnection) -> HttpResult {
     let mut random = [0; 16];
     MachineEntropy.fill(&mut random);
     let query = request.uri().query().unwrap_or_default();
     let format = ReplyFormat::new(request.method().as_str(), query, request.headers(), random);
+
     let admission = connection.admission.as_ref();
     let admitted = admission.and_then(|admission| admission.caller()).map(ClientConnection::to_holder);
     let permit = OptionFuture::from(admitted.as_ref().map(|holder| connection.in_flight.admit(holder)));
@@ -39,11 +40,15 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
         Some(None) => format.overloaded(),
         _permit => read_body_and_dispatch(request, connection, &format).await,
     };
+
     let caller = reply.authenticated.take();
-    if let (Some(admission), Some(caller)) = (admission, &caller) {
+    if let Some(admission) = admission
+        && let Some(caller) = &caller
+    {
         // Without room the connection stays a stranger, and closes after this answer.
         admission.admit(caller);
     }
+
     let holder = caller.as_ref().unwrap_or(&connection.session.connection).to_holder();
     respond(connection, holder, &format, reply)
 }
@@ -56,10 +61,16 @@ async fn read_body_and_dispatch(
     let (head, body) = request.into_parts();
     let stranger = connection.session.for_request(find_request_id(&head.headers));
     let counted = Arc::new(connection.in_flight.new_byte_reservation(stranger.connection.to_holder()));
+
     let refusal = match read_body(tonic::body::Body::new(body), BODY_BYTES_MAX, counted).await {
         Ok(body) => {
-            let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default());
-            let request = AwsRequest { method, path, query, headers: &head.headers, body: &body };
+            let request = AwsRequest {
+                method: head.method.as_str(),
+                path: head.uri.path(),
+                query: head.uri.query().unwrap_or_default(),
+                headers: &head.headers,
+                body: &body,
+            };
             let admit = |caller: &Session| {
                 if let Some(admission) = &connection.admission {
                     admission.admit(&caller.connection);
@@ -67,7 +78,7 @@ async fn read_body_and_dispatch(
             };
 
             let mut reply = claviger_aws::handle_request(&stranger, &request, format, &admit).await;
-            if path == "/health" && check_feature_level(&stranger).await.is_err() {
+            if request.path == "/health" && check_feature_level(&stranger).await.is_err() {
                 reply.status = 503;
             }
             return reply;
@@ -76,6 +87,7 @@ async fn read_body_and_dispatch(
         Err(BodyError::TooLong) => format.body_too_long(),
         Err(BodyError::CutOff) => format.body_cut_off(),
     };
+
     stranger.audit_refusal_unless_recorded(None, OutcomeCode::Unauthenticated).await;
     refusal
 }
@@ -84,6 +96,11 @@ fn respond(connection: &HttpConnection, holder: Holder, format: &ReplyFormat, re
     let Some(body) = connection.count_response_body(holder.clone(), reply.body) else {
         return respond(connection, holder, format, format.overloaded());
     };
-    let response = connection.begin_response(reply.status, reply.close).header(ANSWER_ID_HEADER, format.request_id());
-    reply.headers.into_iter().fold(response, |response, (name, value)| response.header(name, value)).body(body)
+
+    let mut response =
+        connection.begin_response(reply.status, reply.close).header(ANSWER_ID_HEADER, format.request_id());
+    for (name, value) in reply.headers {
+        response = response.header(name, value);
+    }
+    response.body(body)
 }

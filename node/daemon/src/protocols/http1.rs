@@ -54,6 +54,7 @@ impl HttpConnection {
         http.timer(TokioTimer::new()).header_read_timeout(HEAD_WAIT).max_buf_size(HEAD_BYTES_MAX);
         // MongoDB's libmongocrypt finds `Content-Length` only in this spelling.
         http.title_case_headers(true);
+
         let served = {
             let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(&mut stream), service_fn(answer)));
             tokio::select! {
@@ -65,11 +66,11 @@ impl HttpConnection {
                 }
             }
         };
-        // Hyper has refused what is not HTTP. Any other error only means that the connection has ended.
+
+        // Hyper refuses a request that is not HTTP. Any other error only means that the connection has ended.
         if served.is_err_and(|error| error.is_parse()) {
-            self.session
-                .audit_refusal_unless_recorded(None, OutcomeCode::Refused(InvalidRequestKind::BadRequest))
-                .await;
+            let outcome = OutcomeCode::Refused(InvalidRequestKind::BadRequest);
+            self.session.audit_refusal_unless_recorded(None, outcome).await;
         }
         super::drain_and_close(stream).await;
     }
@@ -101,7 +102,10 @@ impl HttpConnection {
             return Some(body.into());
         }
         let counted = self.in_flight.new_byte_reservation(holder);
-        counted.grow_to_and_check_fit(body.len()).then(|| Full::new(Bytes::from_owner(UnsentBody(body, counted))))
+        if !counted.grow_to_and_check_fit(body.len()) {
+            return None;
+        }
+        Some(Full::new(Bytes::from_owner(UnsentBody { text: body, _counted: counted })))
     }
 }
 
@@ -114,6 +118,7 @@ pub async fn read_body(
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(BodyError::TooLong);
     }
+
     let body = Limited::new(BodyLimit::new(body, counted), bytes_max);
     match body.collect().await.map_err(|error| error.downcast_ref().map(Status::code)) {
         Ok(body) => Ok(body.to_bytes()),
@@ -128,10 +133,14 @@ pub fn find_request_id(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(REQUEST_ID_HEADER).map(HeaderValue::as_bytes)
 }
 
-struct UnsentBody(String, #[expect(dead_code, reason = "counts until it is dropped")] ByteReservation);
+/// Counts towards the limits on long messages until it is dropped.
+struct UnsentBody {
+    text: String,
+    _counted: ByteReservation,
+}
 
 impl AsRef<[u8]> for UnsentBody {
     fn as_ref(&self) -> &[u8] {
-        self.0.as_bytes()
+        self.text.as_bytes()
     }
 }

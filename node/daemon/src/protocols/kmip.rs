@@ -38,14 +38,17 @@ async fn answer_requests(
         let request = match read_request(stream, first).await {
             Ok(request) => request,
             Err(failure) => {
-                return write_response(stream, &claviger_kmip::refuse_unreadable_request(session, failure).await).await;
+                let refusal = claviger_kmip::refuse_unreadable_request(session, failure).await;
+                return write_response(stream, &refusal).await;
             }
         };
+
         // A client tries its next server when it loses the connection, but not when it gets an error. A majority is often back
         // within seconds, and Ceph would keep using the closed connection.
         if session.current_seal_state() != NodeSealState::Open {
             return Ok(());
         }
+
         let permit = in_flight.admit(&session.connection.to_holder()).await;
         let response = match permit {
             Some(_) => claviger_kmip::handle_request(session, &request).await,
@@ -61,7 +64,9 @@ async fn read_request(from: &mut (impl AsyncRead + Unpin), first: u8) -> Result<
     let read = async {
         let mut head = [first; HEAD_BYTES];
         from.read_exact(&mut head[1..]).await.map_err(|_| cut_off())?;
-        let (length, mut request) = (claviger_kmip::request_body_length(head)?, head.to_vec());
+        let length = claviger_kmip::request_body_length(head)?;
+
+        let mut request = head.to_vec();
         let arrived = from.take(length as u64).read_to_end(&mut request).await;
         if arrived.is_ok_and(|bytes| bytes == length) { Ok(request) } else { Err(cut_off()) }
     };

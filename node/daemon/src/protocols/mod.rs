@@ -36,13 +36,15 @@ pub async fn accept_and_serve_connections<F: Future<Output = ()> + Send + 'stati
     serve_connection: impl Fn(CallerStream, Session, InFlightLimit, StopSignal) -> F,
 ) -> Result<(), tonic::transport::Error> {
     let in_flight = InFlightLimit::new(config.limits.requests_in_flight, Some(service.clone()), config.traffic.clone());
-    let ((mut accepted_rx, _accepting), mut tasks) =
-        (listen::spawn_tls_accept_loop(listener, config, stop.clone()), JoinSet::new());
+    let (mut accepted_rx, _accepting) = listen::spawn_tls_accept_loop(listener, config, stop.clone());
+
+    let mut tasks = JoinSet::new();
     while let Some(stream) = accepted_rx.recv().await {
         while tasks.try_join_next().is_some() {}
         let session = Session::new(service.clone(), stream.peer_info().clone());
         tasks.spawn(serve_connection(stream, session, in_flight.clone(), stop.clone()));
     }
+
     while tasks.join_next().await.is_some() {}
     Ok(())
 }

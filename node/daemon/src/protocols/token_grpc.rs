@@ -49,10 +49,12 @@ impl TokenGrpcPort {
         stop: StopSignal,
     ) {
         let Some(admission) = stream.admission() else { return };
+
         let calls = limit.layer(EndStreamsAtExpiry(self.routes.clone()));
         let unproven = Arc::new(Semaphore::new(UNPROVEN_CALLS_MAX));
         let connection = Arc::new(GrpcConnection { stranger, admission, unproven, routes: self.routes });
         let service = GrpcOnly(Authenticating { connection: connection.clone(), calls });
+
         let incoming = stream::iter([Ok::<_, Infallible>(stream)]).chain(stream::pending());
         let end = super::wait_for_stop_or_leaving(stop, &connection.admission);
         // A server that has its connection returns no error.
@@ -91,6 +93,7 @@ impl Service<Request> for Authenticating {
         if request.uri().path().starts_with(HEALTH_PATH_PREFIX) {
             return Either::Right(self.connection.clone().answer_health(request).boxed());
         }
+
         // A token that this node knows is checked without waiting, so the usual call needs no box here.
         let Session { service, connection, .. } = &self.connection.stranger;
         let token = PresentedCredential::Token(find_token(request.headers()).unwrap_or_default());
@@ -109,6 +112,7 @@ impl Authenticating {
             let refusal = Status::resource_exhausted(super::TOO_MANY_CONNECTIONS).into_http();
             return Either::Right(ready(Ok(refusal)).boxed());
         }
+
         match request.extensions_mut().get_mut::<ClientConnection>() {
             Some(stranger) => *stranger = caller,
             None => _ = request.extensions_mut().insert(caller),
@@ -120,6 +124,7 @@ impl Authenticating {
     async fn wait_for_check_or_refuse(mut self, request: Request) -> CallResult {
         let connection = self.connection.clone();
         let Ok(permit) = connection.unproven.try_acquire() else { return Ok(too_many_requests_response()) };
+
         let (head, body) = request.into_parts();
         let stranger = connection.stranger.for_request(find_request_id(&head.headers));
         let checked = authenticate(&stranger, find_token(&head.headers)).await;
@@ -130,8 +135,10 @@ impl Authenticating {
             }
             Err(error) => error,
         };
+
         // HTTP/2 keeps what arrives for a body until that is dropped.
         drop(body);
+
         let is_refused = matches!(error, Error::Unauthenticated(_));
         if is_refused {
             let operation = Operation::from_rpc_path(head.uri.path());
@@ -151,8 +158,10 @@ impl GrpcConnection {
         if let Err(error) = check_feature_level(&self.stranger).await {
             return Ok(status_of_failed_check(error).into_http());
         }
+
         let request = request.map(|body| Body::new(Limited::new(body, HEALTH_REQUEST_BYTES_MAX)));
         let response = self.routes.clone().call(request).await?;
+
         // A watch counts until it ends.
         let hold_permit = move |frame| {
             let _held = &permit;

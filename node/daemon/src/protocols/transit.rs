@@ -1,4 +1,4 @@
-//! The requests of one Transit connection, at the port for certificates or at that for tokens.
+//! The requests of one Transit connection, at the port for certificates or the port for tokens.
 
 use super::CallerStream;
 use super::bearer::{authenticate, check_feature_level, find_token};
@@ -26,8 +26,10 @@ pub async fn serve_connection(stream: CallerStream, session: Session, in_flight:
 
 async fn handle_request(request: Request<Incoming>, connection: &HttpConnection) -> HttpResult {
     let (head, body) = request.into_parts();
-    let (mut body, mut token) = (Body::new(body), None);
+    let mut body = Body::new(body);
+    let mut token = None;
     let mut session = connection.session.for_request(find_request_id(&head.headers));
+
     if let Some(admission) = &connection.admission {
         let caller = match StrangerRoute::of(head.method.as_str(), head.uri.path()) {
             Some(StrangerRoute::Status(route)) => {
@@ -45,6 +47,7 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
                 authenticate(&session, found).await.map_err(TransitReply::from)
             }
         };
+
         match caller {
             Ok(caller) if admission.admit(&caller) => {
                 session = Session::new(session.service, caller).for_request(find_request_id(&head.headers));
@@ -56,6 +59,7 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
             }
         }
     }
+
     let holder = session.connection.to_holder();
     let reply = match connection.in_flight.admit(&holder).await {
         Some(_permit) => read_body_and_dispatch(connection, &session, &head, body, token).await,
@@ -91,12 +95,18 @@ async fn read_body_and_dispatch(
             .map_err(|error| unread_body_reply(error, "the body has more than 4 MiB")),
         Err(refusal) => Err(refusal),
     };
+
     match read {
         Ok(body) if !reserve_working_memory(&counted, &body) => overloaded_reply(),
         Ok(body) => {
-            let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default());
-            let user_agent = head.headers.get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
-            let request = TransitRequest { method, path, query, body: &body, user_agent, token };
+            let request = TransitRequest {
+                method: head.method.as_str(),
+                path: head.uri.path(),
+                query: head.uri.query().unwrap_or_default(),
+                body: &body,
+                user_agent: head.headers.get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default(),
+                token,
+            };
             claviger_transit::handle_request(session, &request).await
         }
         Err(refusal) => audit_unless_retryable(session, head, refusal).await,
@@ -109,8 +119,8 @@ fn reserve_working_memory(counted: &ByteReservation, body: &[u8]) -> bool {
     working_bytes == 0 || counted.grow_to_and_check_fit(body.len() + working_bytes)
 }
 
-/// As at the other listeners, a request over a limit has a counter, but no audit record. Nor has one whose token this
-/// node could not check: it would be recorded as unauthenticated.
+/// As at the other listeners, a request over a limit is counted, but not audited. A request whose token this node could
+/// not check is not audited either, because the record would call it unauthenticated.
 async fn audit_unless_retryable(session: &Session, head: &Parts, refusal: TransitReply) -> TransitReply {
     match refusal.status {
         OVERLOADED | 500.. => refusal,
@@ -148,6 +158,7 @@ fn check_headers(headers: &HeaderMap) -> Result<(), TransitReply> {
     if headers.get("x-vault-wrap-ttl").is_some_and(|time| !time.is_empty() && time != "0") {
         return Err(TransitReply::error(400, "response wrapping is not supported"));
     }
+
     // Ignoring it would give two namespaces the same keys.
     let is_root = |name: &HeaderValue| matches!(name.to_str().map(|name| name.trim_matches('/')), Ok("" | "root"));
     if !headers.get_all("x-vault-namespace").iter().all(is_root) {

@@ -21,8 +21,10 @@ pub(super) struct Authorities {
 
 impl Authorities {
     pub fn read(file: &Path) -> Result<Arc<Authorities>, KeyFileError> {
-        let (certificates, mut roots) = (read_certificate_chain(file)?, RootCertStore::empty());
+        let certificates = read_certificate_chain(file)?;
+        let mut roots = RootCertStore::empty();
         let mut validity = ValidityPeriod { expires_at: UnixMs(u64::MAX), valid_from: UnixMs(0) };
+
         for der in &certificates {
             roots.add(der.clone()).map_err(|_| file_error(file, "holds a certificate that is not a CA certificate"))?;
             let fields = CertificateFields::from_der(der)
@@ -31,12 +33,15 @@ impl Authorities {
                 expires_at: UnixMs(fields.not_after_ms()),
                 valid_from: UnixMs(fields.not_before_ms()),
             });
+
             // RFC 5280 §6.1 does not check a trust anchor: the operator has chosen it.
             if fields.is_authority() && fields.key_usage().is_some_and(|usage| !usage.signs_certificates) {
-                let (file, subject) = (file.display(), fields.subject());
+                let file = file.display();
+                let subject = fields.subject();
                 tracing::warn!(%file, ?subject, "the key usage of this CA lacks keyCertSign; the node trusts it, but other programs may not");
             }
         }
+
         Ok(Arc::new(Authorities { file: file.to_owned(), roots: Arc::new(roots), validity, certificates }))
     }
 
@@ -75,7 +80,9 @@ impl Authorities {
 
 /// Tries every algorithm that a handshake accepts.
 fn has_signed(issuer: &CertificateFields<'_>, certificate: &CertificateFields<'_>) -> bool {
-    let (key, (message, signature)) = (issuer.raw_public_key(), certificate.signed_bytes_and_signature());
+    let key = issuer.raw_public_key();
+    let (message, signature) = certificate.signed_bytes_and_signature();
+
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms.all;
     algorithms.iter().any(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
 }

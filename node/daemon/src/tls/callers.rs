@@ -43,13 +43,16 @@ impl CallerVerifier {
             let verifier = WebPkiClientVerifier::builder_with_provider(ca.roots.clone(), provider.clone()).build();
             verifier.map_err(|_| file_error(&ca.file, "holds no CA certificate that can be used"))
         };
-        let (mut workloads, mut subjects) = (BTreeMap::new(), clients.roots.subjects());
+
+        let mut workloads = BTreeMap::new();
+        let mut subjects = clients.roots.subjects();
         for (domain, mesh) in meshes {
             subjects.extend(mesh.roots.subjects());
             workloads.insert(domain.clone(), build(mesh)?);
         }
         subjects.sort_by(|a, b| a.as_ref().cmp(b.as_ref()));
         subjects.dedup_by(|a, b| a.as_ref() == b.as_ref());
+
         Ok(Arc::new(CallerVerifier {
             any_name: build(clients)?,
             own_keys: AuthorityKeys::of([clients]),
@@ -80,8 +83,10 @@ impl CallerVerifier {
         if self.mesh_keys.contains(leaf) || below_own_ca.any(|der| self.mesh_keys.contains(der)) {
             return Err(ChainFault::MeshKey.into());
         }
+
         let intermediates = self.mesh_keys.exclude_from(intermediates);
         let verified = self.any_name.verify_client_cert(leaf, &intermediates, now)?;
+
         if let Err(fault) = check_key_usage(&*self.any_name, leaf, &intermediates, now) {
             let uri = parse_leaf_certificate(leaf).map(|leaf| leaf.uris.join(" ")).unwrap_or_default();
             if self.warned.is_first(uri.clone()) {
@@ -103,6 +108,7 @@ fn check_key_usage(
     if usage_of(leaf).is_some_and(|usage| usage.signs_certificates || usage.signs_revocation_lists) {
         return Err(ChainFault::LeafMaySignCertificates);
     }
+
     let signers = intermediates.iter().filter(|der| usage_of(der).is_none_or(|usage| usage.signs_certificates));
     let signers: Vec<_> = signers.cloned().collect();
     // A certificate that the path does not need is no fault.

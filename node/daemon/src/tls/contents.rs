@@ -43,10 +43,14 @@ impl ContentsReader<'_> {
     /// # Errors
     /// A file of the set cannot be used. Or another file cannot, and has no old content that fits.
     pub fn read(mut self) -> Result<TlsContents, KeyFileError> {
-        let (config, now, old) = (self.config, self.now, self.old);
+        let config = self.config;
+        let now = self.now;
+        let old = self.old;
+
         let clients = NodeCertificateAndKey::read_for_callers(&config.tls_clients, config.node.id, now)?;
         let tokens = self.read_optional(config.tls_tokens.as_ref(), old.and_then(|old| old.tokens.as_ref()))?;
         let kmip = self.read_optional(config.tls_kmip.as_ref(), old.and_then(|old| old.kmip.as_ref()))?;
+
         let mut meshes = Meshes::new();
         for (domain, file) in &config.tls_workloads {
             let mesh = self.or_old(Authorities::read_for_mesh(file), old.and_then(|old| old.meshes.get(domain)))?;
@@ -60,6 +64,7 @@ impl ContentsReader<'_> {
         let check = |mesh: &Arc<Authorities>| -> Result<Arc<Authorities>, KeyFileError> {
             mesh.check_not_trusted_for_more(&clients_ca, "tls.clients")?;
             mesh.check_not_trusted_for_more(&peers_ca, "tls.peers")?;
+
             let is_accepted = |without: AuthorityKeys| peers.check_accepted_by_peers(&peers_ca, without, now).is_ok();
             if is_accepted(AuthorityKeys::default()) && !is_accepted(AuthorityKeys::of([mesh])) {
                 let message = "holds a CA that has issued this node's certificate in [tls.peers], so the mesh could \
@@ -119,6 +124,8 @@ fn read_own_ca(
     let was_apart =
         |mesh: &&Arc<Authorities>| old.is_some_and(|old| mesh.check_not_trusted_for_more(old, section).is_ok());
 
-    meshes.values().filter(was_apart).try_for_each(|mesh| mesh.check_not_trusted_for_more(&new, section))?;
+    for mesh in meshes.values().filter(was_apart) {
+        mesh.check_not_trusted_for_more(&new, section)?;
+    }
     Ok(new)
 }

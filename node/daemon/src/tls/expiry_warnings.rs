@@ -26,7 +26,9 @@ impl ExpiryWarnings {
         if !expiry::is_renewal_due(start_ms, end_ms, now.0) || cert_info.uris.iter().any(is_login) {
             return false;
         }
-        let (uri, mut logged_at) = (cert_info.uris.join(" "), self.logged_at.lock());
+
+        let uri = cert_info.uris.join(" ");
+        let mut logged_at = self.logged_at.lock();
         logged_at.retain(|_, at| at.elapsed() < LOG_EVERY);
         if logged_at.len() < OWNERS_MAX && !logged_at.contains_key(&uri) {
             tracing::warn!(?uri, expires_at = %cert_info.expires_at, "a certificate that connects expires soon; `claviger cert renew` renews it");

@@ -86,6 +86,7 @@ pub fn read_join_ticket(file: &Path, node: NodeId) -> Result<JoinTicket, KeyFile
             "is not a join ticket, or is incomplete: copy the whole file that `claviger operator join` wrote",
         )
     })?;
+
     if ticket.node == node {
         Ok(ticket)
     } else {
@@ -98,6 +99,7 @@ fn read_checking_size_and_permissions(file: &Path, private: bool) -> Result<Zero
         std::io::ErrorKind::NotFound => file_error(file, "the file does not exist"),
         _ => file_error(file, format!("cannot be read: {e}")),
     };
+
     let open = fs::File::open(file).map_err(refused)?;
     // Checks the open file, so that another one cannot take its place between the check and the reading.
     let metadata = open.metadata().map_err(refused)?;
@@ -110,6 +112,7 @@ fn read_checking_size_and_permissions(file: &Path, private: bool) -> Result<Zero
     if metadata.len() > PEM_BYTES_MAX {
         return Err(file_error(file, "is longer than 1 MiB"));
     }
+
     // Allocated in full: a growing buffer would leave copies of a key behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(PEM_BYTES_MAX.min(metadata.len() + 1) as usize));
     open.take(PEM_BYTES_MAX).read_to_end(&mut bytes).map_err(refused)?;

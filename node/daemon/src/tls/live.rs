@@ -42,15 +42,14 @@ impl LiveTls {
     pub fn load(config: &DaemonConfig, clock: Arc<dyn Clock>) -> Result<Arc<LiveTls>, KeyFileError> {
         let first_stamps = file_stamps(config);
         let first = TlsConfigs::load(config, clock.now())?;
-        let (reload_failures, reload_failed) = (AtomicU64::new(0), AtomicBool::new(false));
-        let (current, config) = (ArcSwap::from_pointee(first), config.clone());
+
         Ok(Arc::new(LiveTls {
-            current,
+            current: ArcSwap::from_pointee(first),
             generation: AtomicU64::new(0),
-            config,
+            config: config.clone(),
             clock,
-            reload_failures,
-            reload_failed,
+            reload_failures: AtomicU64::new(0),
+            reload_failed: AtomicBool::new(false),
             first_stamps,
         }))
     }
@@ -86,6 +85,7 @@ impl LiveTls {
                 refused.push(KeyFileError { message, ..error });
             }
         }
+
         self.reload_failed.store(!refused.is_empty(), Relaxed);
         self.reload_failures.fetch_add(u64::from(!refused.is_empty()), Relaxed);
         refused
@@ -115,6 +115,7 @@ impl LiveTls {
                 _ = hangup.recv() => {}
                 () = tokio::time::sleep(Duration::from_millis(FILE_CHECK_MS)) => if file_stamps(&self.config) == seen { continue },
             }
+
             seen = file_stamps(&self.config);
             let refused = self.reload();
             reloaded(!refused.is_empty());
@@ -128,8 +129,14 @@ impl LiveTls {
     }
 }
 
-/// Inode, change time and size of a file: one of them differs after a change.
-type FileStamp = (u64, i64, i64, u64);
+/// One of the fields differs after a file has changed.
+#[derive(Clone, PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    changed_seconds: i64,
+    changed_nanos: i64,
+    size: u64,
+}
 
 fn file_stamps(config: &DaemonConfig) -> Vec<Option<FileStamp>> {
     let DaemonConfig { tls_clients, tls_peers, tls_tokens, tls_kmip, tls_workloads, .. } = config;
@@ -139,6 +146,11 @@ fn file_stamps(config: &DaemonConfig) -> Vec<Option<FileStamp>> {
 }
 
 fn file_stamp(file: &Path) -> Option<FileStamp> {
-    let m = fs::metadata(file).ok()?;
-    Some((m.ino(), m.ctime(), m.ctime_nsec(), m.size()))
+    let metadata = fs::metadata(file).ok()?;
+    Some(FileStamp {
+        inode: metadata.ino(),
+        changed_seconds: metadata.ctime(),
+        changed_nanos: metadata.ctime_nsec(),
+        size: metadata.size(),
+    })
 }

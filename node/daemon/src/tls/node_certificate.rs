@@ -52,7 +52,9 @@ impl NodeCertificateAndKey {
     }
 
     fn read(cert_file: &Path, key_file: &Path, now: UnixMs) -> Result<Self, KeyFileError> {
-        let (chain, key) = (read_certificate_chain(cert_file)?, read_private_key(key_file)?);
+        let chain = read_certificate_chain(cert_file)?;
+        let key = read_private_key(key_file)?;
+
         let cert_info = parse_leaf_certificate(&chain[0])
             .ok_or_else(|| file_error(cert_file, "holds no certificate that can be read"))?;
         if cert_info.expires_at < now {
@@ -85,7 +87,8 @@ impl NodeCertificateAndKey {
 
     /// Accepts the nodes of this certificate's trust domain.
     pub fn new_peer_verifier(&self, ca: &Authorities, mesh_keys: AuthorityKeys) -> Result<PeerVerifier, KeyFileError> {
-        let (provider, (domain, _)) = (Arc::new(aws_lc_rs::default_provider()), self.peer_identity()?);
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let (domain, _) = self.peer_identity()?;
         PeerVerifier::new(ca.roots.clone(), mesh_keys, provider, domain).map_err(|error| file_error(&ca.file, error))
     }
 
@@ -99,7 +102,9 @@ impl NodeCertificateAndKey {
         let verifier = self.new_peer_verifier(ca, mesh_keys)?;
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_millis(now.0));
         let us = ServerName::IpAddress(std::net::IpAddr::from([127, 0, 0, 1]).into());
-        let (leaf, rest) = (&self.chain[0], &self.chain[1..]);
+        let leaf = &self.chain[0];
+        let rest = &self.chain[1..];
+
         let to_file_error = |e| file_error(&self.cert_file, format!("other nodes would not accept it: {e}"));
         verifier.verify_server_cert(leaf, rest, &us, &[], now).map_err(to_file_error)?;
         verifier.verify_client_cert(leaf, rest, now).map_err(to_file_error)?;
@@ -119,7 +124,10 @@ impl NodeCertificateAndKey {
             builder.map_err(|e| file_error(&self.cert_file, e.to_string()))?.with_client_cert_verifier(verifier);
         let config = builder.with_single_cert(self.chain.clone(), self.key.clone_key());
         let mut config = config.map_err(|e| self.key_mismatch_error(&e))?;
-        config.alpn_protocols.extend((protocol != listen::NO_ALPN).then(|| protocol.to_vec()));
+
+        if protocol != listen::NO_ALPN {
+            config.alpn_protocols.push(protocol.to_vec());
+        }
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
@@ -136,6 +144,7 @@ impl NodeCertificateAndKey {
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let config = builder.with_client_auth_cert(self.chain.clone(), self.key.clone_key());
         let mut config = config.map_err(|e| self.key_mismatch_error(&e))?;
+
         config.alpn_protocols = vec![peer_framing::PROTOCOL.to_vec()];
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))

@@ -74,11 +74,32 @@ impl RefusalLoggingVerifier {
         Arc::new(RefusalLoggingVerifier { verifier, section, logged: LoggedOnce::default() })
     }
 
+    fn log_first_refusal(&self, der: &[u8], why: &Error) {
+        let Some((issuer, uri)) = self.issuer_and_uri_if_first_refusal(der, why) else { return };
+
+        // Quoted, because a stranger chose the names.
+        if is_expiry_error(why) {
+            tracing::warn!(?uri, ?issuer, %why, "refused a certificate that has expired; `claviger cert renew` renews it");
+        } else if let Some(fault) = ChainFault::from_error(why) {
+            tracing::warn!(?uri, ?issuer, "refused a certificate: {fault}");
+        } else {
+            let section = self.section;
+            let workloads = if section == "tls.clients" {
+                ", and [tls.workloads] those for the workloads of a trust domain"
+            } else {
+                ""
+            };
+            tracing::warn!(?uri, ?issuer, %why, "refused a certificate of this issuer; `ca` under [{section}] names the authorities that are accepted{workloads}");
+        }
+    }
+
     /// Issuer and URIs of a refused certificate, unless it was logged for this cause. Certificates of an unknown issuer count as
     /// one, since a stranger can make any number of them.
     fn issuer_and_uri_if_first_refusal(&self, der: &[u8], error: &Error) -> Option<(String, String)> {
         let fields = CertificateFields::from_der(der)?;
-        let (issuer, uri) = (fields.issuer(), fields.uris().collect::<Vec<_>>().join(" "));
+        let issuer = fields.issuer();
+        let uri = fields.uris().collect::<Vec<_>>().join(" ");
+
         let owner = if is_expiry_error(error) { uri.as_str() } else { "" };
         let is_new = self.logged.is_first(format!("{issuer} {owner} {:?}", ChainFault::from_error(error)));
         is_new.then_some((issuer, uri))
@@ -109,23 +130,8 @@ impl ClientCertVerifier for RefusalLoggingVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(end_entity, intermediates, now);
-        if let Err(why) = &verified
-            && let Some((issuer, uri)) = self.issuer_and_uri_if_first_refusal(end_entity, why)
-        {
-            // Quoted, because a stranger chose the names.
-            if is_expiry_error(why) {
-                tracing::warn!(?uri, ?issuer, %why, "refused a certificate that has expired; `claviger cert renew` renews it");
-            } else if let Some(fault) = ChainFault::from_error(why) {
-                tracing::warn!(?uri, ?issuer, "refused a certificate: {fault}");
-            } else {
-                let section = self.section;
-                let workloads = if section == "tls.clients" {
-                    ", and [tls.workloads] those for the workloads of a trust domain"
-                } else {
-                    ""
-                };
-                tracing::warn!(?uri, ?issuer, %why, "refused a certificate of this issuer; `ca` under [{section}] names the authorities that are accepted{workloads}");
-            }
+        if let Err(why) = &verified {
+            self.log_first_refusal(end_entity, why);
         }
         verified
     }
