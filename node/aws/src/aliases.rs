@@ -11,6 +11,7 @@ use crate::reply::{ErrorCode, Refusal};
 use claviger_core::decide::{AliasList, AliasQuery};
 use claviger_core::error::InvalidRequest;
 use claviger_core::keys::alias::AliasRecord;
+use claviger_core::keys::aws::account_of;
 use claviger_core::keys::key::KeyRecord;
 use claviger_core::name::{AliasName, KeyName, Segment};
 use claviger_core::time::UnixMs;
@@ -30,16 +31,16 @@ fn take_name(scope: &CallScope<'_>, fields: &mut RequestFields) -> Result<AliasN
 }
 
 async fn parse_request(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<AliasRequest, Refusal> {
-    let (name, target) = (take_name(scope, &mut fields)?, KeyId::take_without_alias(&mut fields, "TargetKeyId")?);
+    let name = take_name(scope, &mut fields)?;
+    let target = KeyId::take_without_alias(&mut fields, "TargetKeyId")?;
     fields.refuse_remaining()?;
-    if target
-        .location
-        .as_ref()
-        .is_some_and(|[.., account]| *account != claviger_core::keys::aws::account_of(&scope.tenant))
-    {
+
+    if target.location.as_ref().is_some_and(|location| location.account != account_of(&scope.tenant)) {
         return Err(Refusal::invalid_field("TargetKeyId", "must be a key in your own account"));
     }
-    Ok(AliasRequest { name, key: scope.resolve(target).await?.name, idempotency_key: None })
+
+    let key = scope.resolve(target).await?.name;
+    Ok(AliasRequest { name, key, idempotency_key: None })
 }
 
 pub async fn create(scope: &CallScope<'_>, fields: RequestFields, invocation: Invocation) -> Result<String, Refusal> {
@@ -59,6 +60,7 @@ pub async fn update(scope: &CallScope<'_>, fields: RequestFields) -> Result<Stri
 pub async fn delete(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
     let name = take_name(scope, &mut fields)?;
     fields.refuse_remaining()?;
+
     let arguments = format!("key alias delete {name}");
     call!(scope.session, DeleteAlias, |service, ctx| service.delete_alias(ctx, name, None).await)
         .map_err(|failed| failed.suggest_command(&arguments))?;
@@ -69,17 +71,18 @@ pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<St
     let page = PageRequest::take(&mut fields, PAGE_ENTRIES_MAX)?;
     let key = fields.take_text("KeyId")?.map(|text| KeyId::parse("KeyId", &text)).transpose()?;
     fields.refuse_remaining()?;
+
     let Some(key) = key else { return list_tenant(scope, &page).await };
     // SPIRE deletes a key if the first page of its aliases is empty, so this list is not cut from the tenant's.
     let AwsKey { record, annotations, .. } = AwsKey::fetch(scope, key).await?;
-    let aliases = match annotations.aliases.is_empty() {
-        true => Vec::new(),
-        false => fetch_aliases(scope, &record.name.tenant, AliasQuery::OfKey(record.name.key.clone())).await?.aliases,
+    let aliases = if annotations.aliases.is_empty() {
+        Vec::new()
+    } else {
+        fetch_aliases(scope, &record.name.tenant, AliasQuery::OfKey(record.name.key.clone())).await?.aliases
     };
-    page.cut(
-        "Aliases",
-        aliases.iter().map(|alias| describe_alias(scope, alias)).chain(describe_key_name(scope, &record)),
-    )
+
+    let entries = aliases.iter().map(|alias| describe_alias(scope, alias));
+    page.cut("Aliases", entries.chain(describe_key_name(scope, &record)))
 }
 
 async fn list_tenant(scope: &CallScope<'_>, page: &PageRequest) -> Result<String, Refusal> {
@@ -98,6 +101,7 @@ async fn list_tenant(scope: &CallScope<'_>, page: &PageRequest) -> Result<String
         (&AMONG_KEYS, position) => (Vec::new(), parse_position(position)?),
         _ => return Err(bad_marker()),
     };
+
     let (keys, next) = keys::fetch_page(scope, after_key, page.limit - entries.len()).await?;
     entries.extend(keys.iter().filter_map(|key| describe_key_name(scope, key)));
     Ok(format_page("Aliases", entries, next.map(|position| marker(AMONG_KEYS, &position))))
@@ -112,18 +116,20 @@ async fn fetch_aliases(scope: &CallScope<'_>, tenant: &Segment, query: AliasQuer
 }
 
 fn describe_alias(scope: &CallScope<'_>, alias: &AliasRecord) -> Value {
-    describe(scope, alias.name.alias.as_str(), alias.target(), [alias.created, alias.updated])
+    describe(scope, alias.name.alias.as_str(), alias.target(), alias.created, alias.updated)
 }
 
 fn describe_key_name(scope: &CallScope<'_>, key: &KeyRecord) -> Option<Value> {
     let name = key.name.key.as_str();
-    (!is_generated_key_name(name)).then(|| describe(scope, name, key.name.clone(), [key.created; 2]))
+    (!is_generated_key_name(name)).then(|| describe(scope, name, key.name.clone(), key.created, key.created))
 }
 
-fn describe(scope: &CallScope<'_>, alias: &str, key: KeyName, times: [UnixMs; 2]) -> Value {
-    let (arn, [created, updated]) = (scope.arn_of(key), times.map(|time| time.0 as f64 / 1e3));
+fn describe(scope: &CallScope<'_>, alias: &str, key: KeyName, created: UnixMs, updated: UnixMs) -> Value {
+    let arn = scope.arn_of(key);
+    let seconds = |time: UnixMs| time.0 as f64 / 1e3;
+
     json!({
         "AliasName": format!("alias/{alias}"), "AliasArn": arn.with_alias(alias), "TargetKeyId": arn.name.key.as_str(),
-        "CreationDate": created, "LastUpdatedDate": updated,
+        "CreationDate": seconds(created), "LastUpdatedDate": seconds(updated),
     })
 }

@@ -1,7 +1,7 @@
 //! Encryption, data keys, random bytes and shared secrets.
 //!
-//! Clients decrypt without naming the key, so the blob of a symmetric key is our ciphertext behind the key's name. That of an RSA key is
-//! plain OAEP, as holders of the public key make it too.
+//! Clients decrypt without naming the key, so the blob of a symmetric key is the key's name followed by our ciphertext.
+//! The blob of an RSA key is plain OAEP, because holders of the public key make such blobs too.
 
 use crate::fields::{CIPHERTEXT_BYTES_MAX, PLAINTEXT_BYTES_MAX, RequestFields, describe_undecoded_value};
 use crate::key_id::{CallScope, KeyArn, KeyId};
@@ -23,44 +23,60 @@ use data_encoding::BASE64;
 pub async fn encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
     let key = KeyId::take(&mut fields, "KeyId")?;
     let plaintext = SecretBytes::from_vec(fields.take_required_bytes("Plaintext", PLAINTEXT_BYTES_MAX)?);
-    let (context, asked) = (fields.take_context("EncryptionContext")?, fields.take_text("EncryptionAlgorithm")?);
+    let context = fields.take_context("EncryptionContext")?;
+    let asked = fields.take_text("EncryptionAlgorithm")?;
     fields.refuse_remaining()?;
-    let (arn, algorithm) = (scope.resolve(key).await?, asked.as_deref().unwrap_or(SYMMETRIC));
+
+    let arn = scope.resolve(key).await?;
+    let algorithm = asked.as_deref().unwrap_or(SYMMETRIC);
     let req = EncryptRequest { name: arn.name.clone(), version: 0, plaintext, context, read: arn.read };
+
     let blob = call!(scope.session, Encrypt, |service, ctx| {
-        let expects = (KeyUsage::Encrypt, algorithm);
         let work = service.encrypt_with_oaep(ctx, req, parse_oaep_hash(algorithm));
-        let (done, _) = run_if_key_fits((service, ctx), &arn.name, expects, work).await?;
+        let (done, _) = run_if_key_fits(service, ctx, &arn.name, KeyUsage::Encrypt, algorithm, work).await?;
         encode_blob(&arn.name, algorithm, &done.ciphertext, done.version)
     })?;
+
     Ok(format!(r#"{{"CiphertextBlob":"{blob}","KeyId":"{arn}","EncryptionAlgorithm":"{algorithm}"}}"#))
 }
 
 pub async fn decrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
-    let source = CiphertextSource::take(&mut fields, ["KeyId", "EncryptionAlgorithm"])?;
+    let source = CiphertextSource::take(&mut fields, "KeyId", "EncryptionAlgorithm")?;
     let context = fields.take_context("EncryptionContext")?;
     fields.refuse_remaining()?;
-    let (arn, algorithm) = (source.key.resolve(scope).await?, source.algorithm.as_deref().unwrap_or(SYMMETRIC));
-    let (name, ciphertext, version) = (arn.name.clone(), source.ciphertext, version_for_decryption(algorithm));
-    let req = DecryptRequest { name, ciphertext, version, context, read: arn.read };
+
+    let arn = source.key.resolve(scope).await?;
+    let algorithm = source.algorithm.as_deref().unwrap_or(SYMMETRIC);
+    let req = DecryptRequest {
+        name: arn.name.clone(),
+        ciphertext: source.ciphertext,
+        version: version_for_decryption(algorithm),
+        context,
+        read: arn.read,
+    };
+
     let (done, _) = call!(scope.session, Decrypt, |service, ctx| {
         let work = service.decrypt_with_oaep(ctx, req, parse_oaep_hash(algorithm));
-        run_if_key_fits((service, ctx), &arn.name, (KeyUsage::Encrypt, algorithm), work).await
+        run_if_key_fits(service, ctx, &arn.name, KeyUsage::Encrypt, algorithm, work).await
     })
     .map_err(refuse_decryption)?;
+
     let plaintext = BASE64.encode(done.plaintext.expose());
     Ok(format!(r#"{{"Plaintext":"{plaintext}","KeyId":"{arn}","EncryptionAlgorithm":"{algorithm}"}}"#))
 }
 
 pub async fn re_encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
-    let source = CiphertextSource::take(&mut fields, ["SourceKeyId", "SourceEncryptionAlgorithm"])?;
+    let source = CiphertextSource::take(&mut fields, "SourceKeyId", "SourceEncryptionAlgorithm")?;
     let context = fields.take_context("SourceEncryptionContext")?;
     let destination = KeyId::take(&mut fields, "DestinationKeyId")?;
     let new_context = Some(fields.take_context("DestinationEncryptionContext")?);
     let asked = fields.take_text("DestinationEncryptionAlgorithm")?;
     fields.refuse_remaining()?;
-    let (from, old_algorithm) = (source.key.resolve(scope).await?, source.algorithm.as_deref().unwrap_or(SYMMETRIC));
-    let (to, new_algorithm) = (scope.resolve(destination).await?, asked.as_deref().unwrap_or(SYMMETRIC));
+
+    let from = source.key.resolve(scope).await?;
+    let old_algorithm = source.algorithm.as_deref().unwrap_or(SYMMETRIC);
+    let to = scope.resolve(destination).await?;
+    let new_algorithm = asked.as_deref().unwrap_or(SYMMETRIC);
     let req = ReEncryptRequest {
         name: from.name.clone(),
         new_version: 0,
@@ -71,13 +87,15 @@ pub async fn re_encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Res
         new_context,
         read: to.read,
     };
+
     let blob = call!(scope.session, ReEncrypt, |service, ctx| {
         let work = service.re_encrypt_with_oaep(ctx, req, [old_algorithm, new_algorithm].map(parse_oaep_hash));
-        let work = run_if_key_fits((service, ctx), &to.name, (KeyUsage::Encrypt, new_algorithm), work);
-        let (done, _) = run_if_key_fits((service, ctx), &from.name, (KeyUsage::Encrypt, old_algorithm), work).await?;
+        let work = run_if_key_fits(service, ctx, &to.name, KeyUsage::Encrypt, new_algorithm, work);
+        let (done, _) = run_if_key_fits(service, ctx, &from.name, KeyUsage::Encrypt, old_algorithm, work).await?;
         encode_blob(&to.name, new_algorithm, &done.ciphertext, done.version)
     })
     .map_err(refuse_decryption)?;
+
     let algorithms =
         format!(r#""SourceEncryptionAlgorithm":"{old_algorithm}","DestinationEncryptionAlgorithm":"{new_algorithm}""#);
     Ok(format!(r#"{{"CiphertextBlob":"{blob}","SourceKeyId":"{from}","KeyId":"{to}",{algorithms}}}"#))
@@ -88,20 +106,20 @@ pub async fn generate_data_key(
     mut fields: RequestFields,
     without_plaintext: bool,
 ) -> Result<String, Refusal> {
-    let (key, context) = (KeyId::take(&mut fields, "KeyId")?, fields.take_context("EncryptionContext")?);
+    let key = KeyId::take(&mut fields, "KeyId")?;
+    let context = fields.take_context("EncryptionContext")?;
     let number = fields.take_number("NumberOfBytes", DATA_KEY_BYTES_MIN..=RANDOM_BYTES_MAX)?;
     let length_bytes = match (fields.take_text("KeySpec")?.as_deref(), number) {
         (Some("AES_256"), None) => 32,
         (Some("AES_128"), None) => 16,
         (None, Some(number)) => number,
         _ => {
-            return Err(Refusal::invalid_field(
-                "KeySpec",
-                "must be AES_256 or AES_128, or give NumberOfBytes in its place",
-            ));
+            let problem = "must be AES_256 or AES_128, or give NumberOfBytes in its place";
+            return Err(Refusal::invalid_field("KeySpec", problem));
         }
     };
     fields.refuse_remaining()?;
+
     let arn = scope.resolve(key).await?;
     let req = DataKeyRequest {
         name: arn.name.clone(),
@@ -111,9 +129,11 @@ pub async fn generate_data_key(
         without_plaintext,
         read: arn.read,
     };
+
     let (key, _) = call!(scope.session, GenerateDataKey, |service, ctx| {
-        prefer_pending_deletion((service, ctx), &arn.name, service.generate_data_key(ctx, req).await).await
+        prefer_pending_deletion(service, ctx, &arn.name, service.generate_data_key(ctx, req).await).await
     })?;
+
     let blob = encode_blob(&arn.name, SYMMETRIC, &key.encrypted.ciphertext, key.encrypted.version)?;
     let plaintext = key.plaintext.map(|plaintext| format!(r#","Plaintext":"{}""#, BASE64.encode(plaintext.expose())));
     Ok(format!(r#"{{"CiphertextBlob":"{blob}","KeyId":"{arn}"{}}}"#, plaintext.unwrap_or_default()))
@@ -123,21 +143,25 @@ pub async fn generate_random(scope: &CallScope<'_>, mut fields: RequestFields) -
     let number = fields.take_number("NumberOfBytes", 1..=RANDOM_BYTES_MAX)?;
     fields.refuse_remaining()?;
     let number = number.ok_or_else(|| Refusal::invalid_field("NumberOfBytes", "is missing"))?;
+
     let bytes =
         call!(scope.session, GenerateRandomBytes, |service, ctx| service.generate_random_bytes(ctx, number).await)?;
     Ok(format!(r#"{{"Plaintext":"{}"}}"#, BASE64.encode(bytes.expose())))
 }
 
 pub async fn derive_shared_secret(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
-    let (key, algorithm) = (KeyId::take(&mut fields, "KeyId")?, fields.take_required_text("KeyAgreementAlgorithm")?);
+    let key = KeyId::take(&mut fields, "KeyId")?;
+    let algorithm = fields.take_required_text("KeyAgreementAlgorithm")?;
     let ciphertext = fields.take_required_bytes("PublicKey", VALUE_BYTES_MAX)?;
     fields.refuse_remaining()?;
+
     let arn = scope.resolve(key).await?;
     let key = KeyVersionRef { name: arn.name.clone(), version: ONLY_VERSION, read: arn.read };
     let (done, _) = call!(scope.session, Decapsulate, |service, ctx| {
         let work = service.decapsulate(ctx, DecapsulateRequest { key, ciphertext });
-        run_if_key_fits((service, ctx), &arn.name, (KeyUsage::Agree, &algorithm), work).await
+        run_if_key_fits(service, ctx, &arn.name, KeyUsage::Agree, &algorithm, work).await
     })?;
+
     let secret = BASE64.encode(done.plaintext.expose());
     Ok(format!(
         r#"{{"SharedSecret":"{secret}","KeyId":"{arn}","KeyAgreementAlgorithm":"{algorithm}","KeyOrigin":"AWS_KMS"}}"#
@@ -186,13 +210,15 @@ enum SourceKey {
 }
 
 impl CiphertextSource {
-    pub fn take(fields: &mut RequestFields, [key_field, algorithm_field]: [&str; 2]) -> Result<Self, Refusal> {
+    pub fn take(fields: &mut RequestFields, key_field: &str, algorithm_field: &str) -> Result<Self, Refusal> {
         let blob = fields.take_required_bytes("CiphertextBlob", CIPHERTEXT_BYTES_MAX)?;
         if let Some(message) = describe_undecoded_value("CiphertextBlob", &blob) {
             return Err(Refusal::new(ErrorCode::InvalidCiphertextException, message));
         }
+
         let given = fields.take_text(key_field)?.map(|text| KeyId::parse(key_field, &text)).transpose()?;
         let algorithm = fields.take_text(algorithm_field)?;
+
         let (named, ciphertext) = match split_blob(&blob) {
             Some((name, ciphertext)) => (Some(name), ciphertext.to_vec()),
             None => (None, blob),

@@ -52,10 +52,10 @@ impl RequestFields {
 
     pub fn take_required_bytes(&mut self, name: &str, bytes_max: usize) -> Result<Vec<u8>, Refusal> {
         let bytes = BASE64.decode(self.take_required_text(name)?.as_bytes()).map_err(|_| wrong_type(name, "base64"))?;
-        match (1..=bytes_max).contains(&bytes.len()) {
-            true => Ok(bytes),
-            false => Err(Refusal::invalid_field(name, &format!("must have 1 to {bytes_max} bytes"))),
+        if !(1..=bytes_max).contains(&bytes.len()) {
+            return Err(Refusal::invalid_field(name, &format!("must have 1 to {bytes_max} bytes")));
         }
+        Ok(bytes)
     }
 
     pub fn take_number(&mut self, name: &str, allowed: RangeInclusive<usize>) -> Result<Option<usize>, Refusal> {

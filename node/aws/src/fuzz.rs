@@ -3,7 +3,7 @@
 use crate::AwsRequest;
 use crate::crypto::CiphertextSource;
 use crate::fields::{CIPHERTEXT_BYTES_MAX, PLAINTEXT_BYTES_MAX, RequestFields};
-use crate::key_id::{KeyId, KeyOrAlias};
+use crate::key_id::{ArnLocation, KeyId, KeyOrAlias};
 use crate::reply::Refusal;
 use crate::sigv4::{SignedRequest, is_region};
 use crate::sts::StsRequest;
@@ -76,7 +76,7 @@ fn fuzz_key_id(bytes: &[u8]) {
         KeyOrAlias::Alias(alias) => alias.to_string(),
     };
     let prefixes = match location {
-        Some([partition, region, account]) => {
+        Some(ArnLocation { partition, region, account }) => {
             ["key/", "alias/"].map(|kind| format!("arn:{partition}:kms:{region}:{account}:{kind}"))
         }
         None => ["", "alias/"].map(String::from),
@@ -92,7 +92,7 @@ fn fuzz_blob(bytes: &[u8]) {
 
 fn fuzz_request_body(bytes: &[u8]) {
     let Some(mut fields) = accepted(RequestFields::parse(bytes)) else { return };
-    let source = accepted(CiphertextSource::take(&mut fields, ["KeyId", "EncryptionAlgorithm"]));
+    let source = accepted(CiphertextSource::take(&mut fields, "KeyId", "EncryptionAlgorithm"));
     assert!(source.is_none_or(|source| source.ciphertext.len() <= CIPHERTEXT_BYTES_MAX));
     let plaintext = accepted(fields.take_required_bytes("Plaintext", PLAINTEXT_BYTES_MAX));
     assert!(plaintext.is_none_or(|plaintext| (1..=PLAINTEXT_BYTES_MAX).contains(&plaintext.len())));

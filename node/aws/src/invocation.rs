@@ -24,6 +24,7 @@ impl Invocation {
         let mut fields = Writer::with_capacity(256);
         fields.len_prefixed(header.map_or(format.request_id().as_bytes(), |value| value.as_bytes()));
         fields.len_prefixed(caller.id().to_string().as_bytes()).len_prefixed(tenant.as_bytes());
+
         let digest = sha256(&[DOMAIN, fields.as_slice(), request.body]).0;
         let [id, name_bytes] = [digest.first_chunk(), digest.last_chunk()].map(|half| *half.expect("half of a digest"));
         Invocation { idempotency_key: header.map(|_| IdempotencyKey::new(RequestId(id), request.body)), name_bytes }

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The tenant of a credential that names none.
 const DEFAULT_TENANT: &str = "default";
+const ACCOUNT_DIGITS: usize = 12;
 
 pub enum KeyOrAlias {
     Key(ShortKeyName),
@@ -24,8 +25,14 @@ pub enum KeyOrAlias {
 /// A key, as a request names it.
 pub struct KeyId {
     pub key: KeyOrAlias,
-    /// Partition, region and account, if it is an ARN.
-    pub location: Option<[String; 3]>,
+    /// Only an ARN has one.
+    pub location: Option<ArnLocation>,
+}
+
+pub struct ArnLocation {
+    pub partition: String,
+    pub region: String,
+    pub account: String,
 }
 
 impl KeyId {
@@ -50,17 +57,19 @@ impl KeyId {
                         "must be arn:aws:kms:REGION:ACCOUNT:key/NAME or ...:alias/NAME, with 12 digits as ACCOUNT";
                     Refusal::invalid_field(field, form).with_code(ErrorCode::InvalidArnException)
                 })?;
-                (Some(location.map(String::from)), name, ErrorCode::InvalidArnException)
+                (Some(location), name, ErrorCode::InvalidArnException)
             }
             (None, Some(alias)) => (None, alias, ErrorCode::InvalidAliasNameException),
             (None, None) => (None, text, ErrorCode::ValidationException),
         };
+
         let rule = "must be NAME, alias/NAME or an ARN. A key's name matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}, and an alias matches \
                     [A-Za-z0-9/_-]{1,250} without aws/ in front";
         // A name with a dot can only be a key's.
-        let alias = names_alias(text).then(|| name.parse().ok()).flatten().map(KeyOrAlias::Alias);
+        let alias = if names_alias(text) { name.parse().ok().map(KeyOrAlias::Alias) } else { None };
         let key = alias.or_else(|| name.parse().ok().map(KeyOrAlias::Key));
-        Ok(KeyId { key: key.ok_or_else(|| Refusal::invalid_field(field, rule).with_code(code))?, location })
+        let key = key.ok_or_else(|| Refusal::invalid_field(field, rule).with_code(code))?;
+        Ok(KeyId { key, location })
     }
 }
 
@@ -68,13 +77,18 @@ fn names_alias(text: &str) -> bool {
     text.rsplit(':').next().is_some_and(|resource| resource.starts_with("alias/"))
 }
 
-fn split_arn(arn: &str) -> Option<([&str; 3], &str)> {
+fn split_arn(arn: &str) -> Option<(ArnLocation, &str)> {
     let mut parts = arn.splitn(5, ':');
     let [partition, service, region, account, resource] = std::array::from_fn(|_| parts.next().unwrap_or_default());
     let name = resource.strip_prefix("key/").or(resource.strip_prefix("alias/"))?;
-    let is_account = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());
-    (service == "kms" && is_region(partition) && is_region(region) && is_account)
-        .then_some(([partition, region, account], name))
+
+    let is_account = account.len() == ACCOUNT_DIGITS && account.bytes().all(|byte| byte.is_ascii_digit());
+    let is_valid = service == "kms" && is_region(partition) && is_region(region) && is_account;
+    if !is_valid {
+        return None;
+    }
+
+    Some((ArnLocation { partition: partition.into(), region: region.into(), account: account.into() }, name))
 }
 
 /// A key, displayed as the ARN that answers give for it. That needs no escaping in JSON.
@@ -82,29 +96,28 @@ pub struct KeyArn {
     pub name: KeyName,
     /// For the call that uses the key. Resolving an alias has already waited for a read index.
     pub read: ReadOptions,
-    /// Partition, region and account.
-    location: [String; 3],
+    location: ArnLocation,
 }
 
 impl KeyArn {
     /// The ARN of one of the key's aliases.
     pub fn with_alias(&self, alias: &str) -> String {
-        let [partition, region, account] = &self.location;
+        let ArnLocation { partition, region, account } = &self.location;
         format!("arn:{partition}:kms:{region}:{account}:alias/{alias}")
     }
 
     pub fn partition(&self) -> &str {
-        &self.location[0]
+        &self.location.partition
     }
 
     pub fn account(&self) -> &str {
-        &self.location[2]
+        &self.location.account
     }
 }
 
 impl fmt::Display for KeyArn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [partition, region, account] = &self.location;
+        let ArnLocation { partition, region, account } = &self.location;
         write!(f, "arn:{partition}:kms:{region}:{account}:key/{}", self.name.key)
     }
 }
@@ -118,7 +131,7 @@ pub struct CallScope<'a> {
     stale_alias: OnceLock<(AliasName, KeyName)>,
     pub session: &'a Session,
     pub tenant: Segment,
-    /// That of the signature.
+    /// The region that the request's signature names.
     region: &'a str,
 }
 
@@ -137,25 +150,25 @@ impl<'a> CallScope<'a> {
 
     /// For a key that the request does not name by an ARN.
     pub fn arn_of(&self, name: KeyName) -> KeyArn {
-        KeyArn {
-            location: ["aws".into(), self.region.into(), account_of(&name.tenant)],
-            name,
-            read: ReadOptions::default(),
-        }
+        let location =
+            ArnLocation { partition: "aws".into(), region: self.region.into(), account: account_of(&name.tenant) };
+        KeyArn { name, read: ReadOptions::default(), location }
     }
 
     /// The answer repeats partition and region of an ARN: the Encryption SDKs compare it with the ARN that they sent.
     pub async fn resolve(&self, KeyId { key, location }: KeyId) -> Result<KeyArn, Refusal> {
         let tenant = match &location {
-            Some([.., account]) if *account != account_of(&self.tenant) => {
+            Some(ArnLocation { account, .. }) if *account != account_of(&self.tenant) => {
                 Box::pin(self.find_tenant_in_grants(account)).await?
             }
             _ => self.tenant.clone(),
         };
+
         let (name, read) = match key {
             KeyOrAlias::Key(key) => (KeyName { tenant, key }, ReadOptions::default()),
             KeyOrAlias::Alias(alias) => self.resolve_alias(AliasName { tenant, alias }).await?,
         };
+
         Ok(match location {
             Some(location) => KeyArn { name, read, location },
             None => KeyArn { read, ..self.arn_of(name) },
@@ -164,8 +177,9 @@ impl<'a> CallScope<'a> {
 
     async fn resolve_alias(&self, name: AliasName) -> Result<(KeyName, ReadOptions), Refusal> {
         self.has_resolved_alias.store(true, Ordering::Relaxed);
-        if let Some(key) =
-            self.operation.and_then(|operation| self.session.resolve_alias_from_stale_view(&name, operation))
+
+        if let Some(operation) = self.operation
+            && let Some(key) = self.session.resolve_alias_from_stale_view(&name, operation)
         {
             self.stale_alias.get_or_init(|| (name, key.clone()));
             return Ok((key, ReadOptions::default()));
@@ -195,12 +209,14 @@ impl<'a> CallScope<'a> {
             tenants.retain(|tenant| account_of(tenant) == account);
             Ok::<_, Refusal>(tenants)
         };
+
         let mut found = find()?;
         if found.is_empty() {
             // This node may not have applied a new grant yet. The call waits until it has.
             call!(self.session, GetCaller, |service, ctx| service.get_caller(ctx).await)?;
             found = find()?;
         }
+
         let problem = match found.as_slice() {
             [tenant] => return Ok(tenant.clone()),
             [] => "you have no grant in a tenant with the account",

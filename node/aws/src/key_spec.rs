@@ -69,6 +69,7 @@ impl KeySpec {
     pub fn for_algorithm(algorithm: Algorithm) -> Option<KeySpec> {
         use Algorithm::*;
         use KeyUsage::*;
+
         let (name, usage, algorithms): (_, _, &[_]) = match algorithm {
             Aes256Gcm => (SYMMETRIC, Encrypt, &[SYMMETRIC]),
             HmacSha256 => ("HMAC_256", Mac, &["HMAC_SHA_256"]),
@@ -130,13 +131,19 @@ impl KeySpec {
 
 /// The default for all but RSA's algorithms, because other keys have only one here.
 pub fn parse_signature_scheme(algorithm: &str) -> SignatureScheme {
-    let Some(place) = RSA_SIGNING_ALGORITHMS.iter().position(|known| *known == algorithm) else {
-        return SignatureScheme::default();
+    use HashAlgorithm::{Sha256, Sha384, Sha512};
+    use SignaturePadding::{Pkcs1, Pss};
+
+    let (padding, hash) = match algorithm {
+        "RSASSA_PKCS1_V1_5_SHA_256" => (Pkcs1, Sha256),
+        "RSASSA_PKCS1_V1_5_SHA_384" => (Pkcs1, Sha384),
+        "RSASSA_PKCS1_V1_5_SHA_512" => (Pkcs1, Sha512),
+        "RSASSA_PSS_SHA_256" => (Pss, Sha256),
+        "RSASSA_PSS_SHA_384" => (Pss, Sha384),
+        "RSASSA_PSS_SHA_512" => (Pss, Sha512),
+        _ => return SignatureScheme::default(),
     };
-    SignatureScheme {
-        hash: Some([HashAlgorithm::Sha256, HashAlgorithm::Sha384, HashAlgorithm::Sha512][place % 3]),
-        padding: Some([SignaturePadding::Pkcs1, SignaturePadding::Pss][place / 3]),
-    }
+    SignatureScheme { hash: Some(hash), padding: Some(padding) }
 }
 
 pub fn parse_oaep_hash(algorithm: &str) -> OaepHash {
@@ -144,7 +151,7 @@ pub fn parse_oaep_hash(algorithm: &str) -> OaepHash {
 }
 
 /// True if AWS has such an algorithm for this usage.
-fn is_known_algorithm((usage, name): (KeyUsage, &str)) -> bool {
+fn is_known_algorithm(usage: KeyUsage, name: &str) -> bool {
     let only_at_aws = ["HMAC_SHA_224", "ED25519_PH_SHA_512", "SM2DSA", "SM2PKE"];
     only_at_aws.contains(&name)
         || KeySpec::all_creatable().any(|(_, spec)| spec.usage == usage && spec.algorithms.contains(&name))
@@ -164,33 +171,31 @@ pub fn describe_only_use(algorithm: Algorithm) -> String {
     }
 }
 
-/// Runs `work`, unless the key has another usage or algorithm than the request `expects`. So the expected name is one of ours
-/// afterwards, and an answer may repeat it.
+/// Runs `work` only if the key has the `usage` and the `algorithm` that the request expects. After a success, `algorithm`
+/// is therefore a name that we know, and an answer may repeat it.
 pub async fn run_if_key_fits<T>(
-    (service, ctx): (&Service, &RequestContext),
+    service: &Service,
+    ctx: &RequestContext,
     name: &KeyName,
-    expects: (KeyUsage, &str),
+    usage: KeyUsage,
+    algorithm: &str,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    match service.key_algorithm(ctx, name).await? {
-        Some(algorithm)
-            if KeySpec::for_algorithm(algorithm)
-                .is_some_and(|spec| spec.usage == expects.0 && spec.algorithms.contains(&expects.1)) =>
-        {
-            prefer_pending_deletion((service, ctx), name, work.await).await
-        }
-        Some(algorithm) => {
-            ctx.set_audited_key(name);
-            if !is_known_algorithm(expects) {
-                return Err(InvalidRequest::BadField(
-                    expects.0.algorithm_field(),
-                    "is unknown: DescribeKey lists the key's algorithms",
-                )
-                .into());
-            }
-            Err(InvalidRequest::WrongPurpose(algorithm, expects.0.purpose()).into())
-        }
+    let Some(key_algorithm) = service.key_algorithm(ctx, name).await? else {
         // The key is absent or hidden, and the service says which. If it was made just now, it is not checked.
-        None => work.await.and(Err(UnavailableReason::Contended.into())),
+        return work.await.and(Err(UnavailableReason::Contended.into()));
+    };
+
+    let fits = KeySpec::for_algorithm(key_algorithm)
+        .is_some_and(|spec| spec.usage == usage && spec.algorithms.contains(&algorithm));
+    if fits {
+        return prefer_pending_deletion(service, ctx, name, work.await).await;
     }
+
+    ctx.set_audited_key(name);
+    if !is_known_algorithm(usage, algorithm) {
+        let problem = "is unknown: DescribeKey lists the key's algorithms";
+        return Err(InvalidRequest::BadField(usage.algorithm_field(), problem).into());
+    }
+    Err(InvalidRequest::WrongPurpose(key_algorithm, usage.purpose()).into())
 }

@@ -15,10 +15,12 @@ pub fn key_state(key: &KeyRecord) -> Option<(&'static str, Option<UnixMs>)> {
         .filter(|version| (is_symmetric || version.number == ONLY_VERSION) && !version.state.is_destroyed())
         .map(|version| version.state)
         .collect();
+
     let deletion = |state: &VersionState| if let VersionState::DestroyScheduled(at) = state { Some(*at) } else { None };
     if let Some(deletions) = remaining.iter().map(deletion).collect::<Option<Vec<UnixMs>>>() {
         return Some(("PendingDeletion", Some(deletions.into_iter().max()?)));
     }
+
     let is_enabled = key.version_for_decryption(if is_symmetric { key.primary } else { ONLY_VERSION }).is_ok();
     Some((if is_enabled { "Enabled" } else { "Disabled" }, None))
 }
@@ -26,7 +28,8 @@ pub fn key_state(key: &KeyRecord) -> Option<(&'static str, Option<UnixMs>)> {
 /// The service calls a disabled key disabled, even if it is also pending deletion. AWS reports the deletion, because enabling the
 /// key would not help.
 pub async fn prefer_pending_deletion<T>(
-    (service, ctx): (&Service, &RequestContext),
+    service: &Service,
+    ctx: &RequestContext,
     name: &KeyName,
     result: Result<T, Error>,
 ) -> Result<T, Error> {

@@ -62,6 +62,7 @@ impl AwsKey {
     pub async fn fetch_to_change(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<AwsKey, Refusal> {
         let id = KeyId::take_without_alias(&mut fields, "KeyId")?;
         fields.refuse_remaining()?;
+
         let arn = scope.resolve(id).await?;
         let name = arn.name.clone();
         let key = AwsKey::fetch_by_arn(scope, arn).await.inspect_err(|refusal| {
@@ -69,7 +70,11 @@ impl AwsKey {
                 scope.session.set_denied_key(name);
             }
         })?;
-        key.deletion.map_or(Ok(key), |time| Err(InvalidRequest::DestroyScheduled(time).into()))
+
+        match key.deletion {
+            Some(time) => Err(InvalidRequest::DestroyScheduled(time).into()),
+            None => Ok(key),
+        }
     }
 
     pub fn is_enabled(&self) -> bool {
@@ -102,6 +107,7 @@ pub async fn get_public_key(scope: &CallScope<'_>, fields: RequestFields) -> Res
     let arn = resolve_only_field(scope, fields).await?;
     let req = KeyVersionRef { name: arn.name.clone(), version: ONLY_VERSION, read: arn.read };
     let (key, _) = call!(scope.session, GetPublicKey, |service, ctx| service.get_public_key(ctx, req).await)?;
+
     let mut answer = json!({ "KeyId": arn.to_string(), "PublicKey": BASE64.encode(&key.der) });
     add_key_spec(&mut answer, key.algorithm)?;
     Ok(answer.to_string())
@@ -110,6 +116,7 @@ pub async fn get_public_key(scope: &CallScope<'_>, fields: RequestFields) -> Res
 pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
     let page = PageRequest::take(&mut fields, LIMIT_DEFAULT)?;
     fields.refuse_remaining()?;
+
     let (keys, next) = fetch_page(scope, parse_position(&page.marker)?, page.limit).await?;
     let entry = |key: KeyRecord| json!({ "KeyId": key.name.key.as_str(), "KeyArn": scope.arn_of(key.name.clone()).to_string() });
     Ok(format_page("Keys", keys.into_iter().map(entry).collect(), next.map(Vec::from)))
@@ -126,11 +133,10 @@ pub async fn fetch_page(
         let is_about_marker = matches!(failed.error, Error::InvalidRequest(InvalidRequest::BadRequest(_)));
         if is_about_marker { bad_marker() } else { failed.into() }
     })?;
+
     let keys = page.keys.into_iter().map(|(key, _)| key);
-    Ok((
-        keys.filter(|key| KeySpec::for_algorithm(key.algorithm).is_some() && key_state(key).is_some()).collect(),
-        page.next,
-    ))
+    let usable = keys.filter(|key| KeySpec::for_algorithm(key.algorithm).is_some() && key_state(key).is_some());
+    Ok((usable.collect(), page.next))
 }
 
 async fn resolve_only_field(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<KeyArn, Refusal> {

@@ -27,7 +27,7 @@ mod unsupported;
 
 pub use reply::{ANSWER_ID_HEADER, AwsReply, ReplyFormat};
 
-use claviger_core::error::Error;
+use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::policy::{NodeSealState, Operation};
 use claviger_server::{PresentedCredential, REQUEST_ID_HEADER, Session};
 use fields::RequestFields;
@@ -63,17 +63,18 @@ pub async fn handle_request(
     if matches!((request.method, request.path), ("GET" | "HEAD", "/health")) {
         return health_reply(stranger, request.query);
     }
+
     let target = request.headers.get(TARGET_HEADER);
     let call = target.and_then(|target| target.to_str().ok()?.strip_prefix("TrentService.")).unwrap_or_default();
     let mut authenticated = None;
-    let answer = match format.is_sts() {
+    let answer = if format.is_sts() {
         // Boxed, so that the futures of all other requests stay small.
-        true => Box::pin(sts::answer(stranger, request, format, &mut authenticated)).await,
-        false => {
-            let body = answer_kms_call(stranger, request, format, call, &mut authenticated, admit).await;
-            body.map(|body| AwsReply::new(200, KMS_CONTENT_TYPE, body))
-        }
+        Box::pin(sts::answer(stranger, request, format, &mut authenticated)).await
+    } else {
+        let body = answer_kms_call(stranger, request, format, call, &mut authenticated, admit).await;
+        body.map(|body| AwsReply::new(200, KMS_CONTENT_TYPE, body))
     };
+
     // If the node could not check the credential, a record would blame the caller.
     if let Err(refusal) = &answer
         && (authenticated.is_some() || !refusal.code.is_fault_of_node())
@@ -81,6 +82,7 @@ pub async fn handle_request(
         let session = authenticated.as_ref().unwrap_or(stranger);
         session.audit_refusal_unless_recorded(intended_operation(call), refusal.outcome).await;
     }
+
     let reply = answer.unwrap_or_else(|refusal| format.refuse(refusal));
     let close = reply.close || authenticated.is_none();
     AwsReply { authenticated: authenticated.map(|session| session.connection), close, ..reply }
@@ -89,7 +91,8 @@ pub async fn handle_request(
 /// With the statuses of Transit's `sys/health`.
 fn health_reply(stranger: &Session, query: &str) -> AwsReply {
     let seal = stranger.current_seal_state();
-    let (initialized, sealed) = (seal != NodeSealState::Uninitialized, seal != NodeSealState::Open);
+    let initialized = seal != NodeSealState::Uninitialized;
+    let sealed = seal != NodeSealState::Open;
     let status = stranger.http_health_status(query);
     AwsReply::new(status, "application/json", format!(r#"{{"initialized":{initialized},"sealed":{sealed}}}"#))
 }
@@ -152,6 +155,7 @@ async fn answer_kms_call(
         },
         answer => answer,
     };
+
     answer.map_err(|refusal| match refusal.code {
         ErrorCode::AccessDeniedException
         | ErrorCode::DisabledException
@@ -159,7 +163,7 @@ async fn answer_kms_call(
         | ErrorCode::NotFoundException
             if session.is_cut_off() =>
         {
-            claviger_core::error::Error::from(claviger_core::error::UnavailableReason::CutOff).into()
+            Error::from(UnavailableReason::CutOff).into()
         }
         _ => scope.add_alias_hint(refusal),
     })
@@ -172,7 +176,8 @@ async fn dispatch_kms_call(
     call: &str,
 ) -> Result<String, Refusal> {
     let fields = RequestFields::parse(request.body)?;
-    // All but the three calls of envelope encryption are boxed, for the same reason as above.
+
+    // All but the three calls of envelope encryption are boxed, so that the futures of those three stay small.
     match call {
         "Encrypt" => crypto::encrypt(scope, fields).await,
         "Decrypt" => crypto::decrypt(scope, fields).await,

@@ -22,6 +22,7 @@ pub async fn create(
 ) -> Result<String, Refusal> {
     let arn = scope.arn_of(KeyName { tenant: scope.tenant.clone(), key: invocation.generate_key_name().parse()? });
     let algorithm = take_algorithm(&mut fields)?;
+
     let unsupported = |message| Err(Refusal::new(ErrorCode::UnsupportedOperationException, message));
     if fields.take_text("Origin")?.is_some_and(|origin| origin != "AWS_KMS") {
         return unsupported("Origin must be AWS_KMS: to bring your own key, use `claviger key import`");
@@ -41,21 +42,23 @@ pub async fn create(
     };
     let annotations = KeyAnnotations::default().with_change(&change)?;
     fields.refuse_remaining()?;
-    let (labels, options) = Default::default();
+
     let req = CreateKeyParams {
         name: arn.name.clone(),
         algorithm,
-        labels,
-        options,
+        labels: Default::default(),
+        options: Default::default(),
         idempotency_key: invocation.idempotency_key,
     };
+
     // `CreateKey` also works while the cluster has members of 0.3.0.
-    let (record, _) = match annotations == KeyAnnotations::default() {
-        true => call!(scope.session, CreateKey, |service, ctx| service.create_key(ctx, req).await),
-        false => call!(scope.session, CreateKeyWithOptions, |service, ctx| {
+    let (record, _) = if annotations == KeyAnnotations::default() {
+        call!(scope.session, CreateKey, |service, ctx| service.create_key(ctx, req).await)?
+    } else {
+        call!(scope.session, CreateKeyWithOptions, |service, ctx| {
             service.create_annotated_key(ctx, req, change).await
-        }),
-    }?;
+        })?
+    };
     AwsKey { annotations, ..AwsKey::new(arn, record)? }.describe()
 }
 
@@ -67,14 +70,17 @@ fn take_algorithm(fields: &mut RequestFields) -> Result<Algorithm, Refusal> {
         (new, old) => new.or(old).unwrap_or_else(|| SYMMETRIC.into()),
     };
     let usage = fields.take_text("KeyUsage")?.or((spec == SYMMETRIC).then(|| KeyUsage::Encrypt.as_str().into()));
+
     let fitting = || KeySpec::all_creatable().filter(|(_, known)| known.name == spec);
     if let Some((algorithm, _)) = fitting().find(|(_, known)| Some(known.usage.as_str()) == usage.as_deref()) {
         return Ok(algorithm);
     }
+
     let usages: Vec<&str> = fitting().map(|(_, known)| known.usage.as_str()).collect();
     if !usages.is_empty() {
         return Err(Refusal::invalid_field("KeyUsage", &format!("must be {} for this KeySpec", usages.join(" or "))));
     }
+
     let specs: std::collections::BTreeSet<&str> = KeySpec::all_creatable().map(|(_, known)| known.name).collect();
     Err(Refusal::invalid_field("KeySpec", &format!("must be one of {}", Vec::from_iter(specs).join(", "))))
 }
@@ -98,9 +104,11 @@ pub async fn enable(scope: &CallScope<'_>, fields: RequestFields) -> Result<Stri
 pub async fn schedule_deletion(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
     let wait_ms = fields.take_number("PendingWindowInDays", 7..=30)?.unwrap_or(30) as u64 * DAY_MS;
     let AwsKey { arn, record, .. } = AwsKey::fetch_to_change(scope, fields).await?;
+
     let (record, _) =
         call!(scope.session, DestroyKeyVersion, |service, ctx| service.destroy_key(ctx, record.name, wait_ms).await)
             .map_err(|failed| failed.suggest_command(&format!("key destroy {} --all", arn.name)))?;
+
     let key = AwsKey::new(arn, record)?;
     let days = key.deletion.map(|time| (time.ms_since(scope.session.now()) + DAY_MS / 2) / DAY_MS);
     let date = key.deletion.map(|time| time.0 / 1_000);

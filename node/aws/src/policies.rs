@@ -73,10 +73,10 @@ pub fn wording_to_store(text: String, arn: &KeyArn) -> Result<String, Refusal> {
 }
 
 fn take_policy_name(fields: &mut RequestFields) -> Result<(), Refusal> {
-    match fields.take_text("PolicyName")?.is_none_or(|name| name == POLICY_NAME) {
-        true => Ok(()),
-        false => Err(Refusal::new(ErrorCode::NotFoundException, "PolicyName must be `default`")),
+    if fields.take_text("PolicyName")?.is_some_and(|name| name != POLICY_NAME) {
+        return Err(Refusal::new(ErrorCode::NotFoundException, "PolicyName must be `default`"));
     }
+    Ok(())
 }
 
 pub async fn get(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {

@@ -52,10 +52,14 @@ impl ReplyFormat {
     pub fn new(method: &str, query: &str, headers: &HeaderMap, random: [u8; 16]) -> ReplyFormat {
         let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
         let preferred = accept.split([',', ';']).next().unwrap_or_default().trim();
-        let protocol = match !headers.contains_key(TARGET_HEADER) && (method == "POST" || !query.is_empty()) {
-            false => Protocol::Kms,
-            true if preferred.eq_ignore_ascii_case("application/json") => Protocol::StsJson,
-            true => Protocol::StsXml,
+
+        let is_sts = !headers.contains_key(TARGET_HEADER) && (method == "POST" || !query.is_empty());
+        let protocol = if !is_sts {
+            Protocol::Kms
+        } else if preferred.eq_ignore_ascii_case("application/json") {
+            Protocol::StsJson
+        } else {
+            Protocol::StsXml
         };
         ReplyFormat { protocol, request_id: format_uuid(random) }
     }
@@ -99,11 +103,13 @@ impl ReplyFormat {
     }
 
     pub(crate) fn refuse(&self, Refusal { code, message, .. }: Refusal) -> AwsReply {
-        let (status, name) = (code.http_status(), format!("{code:?}"));
+        let status = code.http_status();
+        let name = format!("{code:?}");
         let sts_error = || {
             let fault = if code.is_fault_of_node() { "Receiver" } else { "Sender" };
             json!({ "Error": { "Type": fault, "Code": name, "Message": message }, "RequestId": self.request_id })
         };
+
         match self.protocol {
             Protocol::Kms => {
                 AwsReply::new(status, KMS_CONTENT_TYPE, json!({ "__type": name, "message": message }).to_string())
@@ -221,17 +227,19 @@ impl<E: Into<ServiceError>> From<E> for Refusal {
             return Refusal::new(ErrorCode::AccessDeniedException, failed.message());
         }
 
-        let message = match &failed.error {
+        let code = code_for_error(&failed.error);
+        let reworded = match &failed.error {
             Error::InvalidRequest(refused) => reword_for_aws(refused),
             _ => None,
         };
-        let (code, message) = (code_for_error(&failed.error), message.unwrap_or_else(|| failed.message()));
+        let message = reworded.unwrap_or_else(|| failed.message());
         Refusal { code, message, outcome: OutcomeCode::from_result::<()>(&Err(failed.error)) }
     }
 }
 
 fn code_for_error(error: &Error) -> ErrorCode {
     use InvalidRequest::*;
+
     match error {
         Error::Unauthenticated(Unauthenticated::Token(TokenRefused::Expired | TokenRefused::CredentialExpired)) => {
             ErrorCode::ExpiredTokenException
@@ -262,6 +270,7 @@ fn code_for_error(error: &Error) -> ErrorCode {
 /// A message with AWS's names of fields and algorithms, where the service's own would mislead.
 fn reword_for_aws(refused: &InvalidRequest) -> Option<String> {
     use InvalidRequest::*;
+
     Some(match refused {
         // Terraform's provider looks for these words.
         DestroyScheduled(_) => format!("the key is pending deletion: {refused}"),

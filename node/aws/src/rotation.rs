@@ -68,6 +68,7 @@ pub async fn rotate(scope: &CallScope<'_>, fields: RequestFields, invocation: In
 pub async fn get_status(scope: &CallScope<'_>, fields: RequestFields) -> Result<String, Refusal> {
     let key = AwsKey::fetch_to_read(scope, fields).await?;
     let schedule = key.record.policy.rotation.filter(|_| is_symmetric(&key) && key.deletion.is_none());
+
     let mut answer = json!({ "KeyId": key.arn.to_string(), "KeyRotationEnabled": schedule.is_some() });
     if let Some(schedule) = schedule {
         answer["RotationPeriodInDays"] = schedule.period_ms.div_ceil(DAY_MS).into();
@@ -82,15 +83,14 @@ pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<St
     if fields.take_text("IncludeKeyMaterial")?.is_some_and(|which| which != "ROTATIONS_ONLY") {
         return Err(Refusal::invalid_field("IncludeKeyMaterial", "must be ROTATIONS_ONLY"));
     }
+
     let key = AwsKey::fetch_to_read(scope, fields).await?;
     let rotations = key
         .record
         .versions
         .iter()
         .filter(|version| (2..=key.record.primary).contains(&version.number) && is_symmetric(&key));
-    page.cut(
-        "Rotations",
-        rotations
-            .map(|version| json!({ "KeyId": key.arn.name.key.as_str(), "RotationDate": version.created.0 / 1_000 })),
-    )
+    let entries = rotations
+        .map(|version| json!({ "KeyId": key.arn.name.key.as_str(), "RotationDate": version.created.0 / 1_000 }));
+    page.cut("Rotations", entries)
 }

@@ -13,9 +13,11 @@ pub async fn sign(scope: &CallScope<'_>, fields: RequestFields, usage: KeyUsage)
     let (arn, algorithm, sign) = parse_sign_request(scope, fields, usage).await?;
     let req = SignVersionRequest { sign, version: ONLY_VERSION, format: SignatureEncoding::Der };
     let (signed, _) = call!(scope.session, SignVersion, |service, ctx| {
-        run_if_key_fits((service, ctx), &arn.name, (usage, &algorithm), service.sign_version(ctx, req)).await
+        run_if_key_fits(service, ctx, &arn.name, usage, &algorithm, service.sign_version(ctx, req)).await
     })?;
-    let (field, value) = (signature_field(usage), BASE64.encode(&signed.signature));
+
+    let field = signature_field(usage);
+    let value = BASE64.encode(&signed.signature);
     Ok(format!(r#"{{"{field}":"{value}","KeyId":"{arn}","{}":"{algorithm}"}}"#, usage.algorithm_field()))
 }
 
@@ -25,10 +27,12 @@ pub async fn verify(scope: &CallScope<'_>, mut fields: RequestFields, usage: Key
     let signature = fields.take_required_bytes(field, CIPHERTEXT_BYTES_MAX)?;
     let undecoded = describe_undecoded_value(field, &signature);
     let (arn, algorithm, req) = parse_sign_request(scope, fields, usage).await?;
+
     let verified = call!(scope.session, Verify, |service, ctx| {
         let work = service.verify(ctx, req, VersionedSignature { signature, version: ONLY_VERSION });
-        run_if_key_fits((service, ctx), &arn.name, (usage, &algorithm), work).await
+        run_if_key_fits(service, ctx, &arn.name, usage, &algorithm, work).await
     });
+
     match verified.map_err(Refusal::from) {
         Ok(_) => Ok(format!(r#"{{"{field}Valid":true,"KeyId":"{arn}","{}":"{algorithm}"}}"#, usage.algorithm_field())),
         Err(Refusal { code: code @ ErrorCode::KMSInvalidSignatureException, message, outcome }) => {
@@ -49,7 +53,8 @@ async fn parse_sign_request(
     mut fields: RequestFields,
     usage: KeyUsage,
 ) -> Result<(KeyArn, String, SignRequest), Refusal> {
-    let (key, algorithm) = (KeyId::take(&mut fields, "KeyId")?, fields.take_required_text(usage.algorithm_field())?);
+    let key = KeyId::take(&mut fields, "KeyId")?;
+    let algorithm = fields.take_required_text(usage.algorithm_field())?;
     let message = fields.take_required_bytes("Message", PLAINTEXT_BYTES_MAX)?;
     let message_type = if usage == KeyUsage::Sign { fields.take_text("MessageType")? } else { None };
     let input = match message_type.as_deref() {
@@ -58,6 +63,7 @@ async fn parse_sign_request(
         Some(_) => return Err(Refusal::invalid_field("MessageType", "must be RAW or DIGEST")),
     };
     fields.refuse_remaining()?;
+
     let arn = scope.resolve(key).await?;
     let req = SignRequest { name: arn.name.clone(), input, scheme: parse_signature_scheme(&algorithm), read: arn.read };
     Ok((arn, algorithm, req))

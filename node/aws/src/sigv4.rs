@@ -43,11 +43,12 @@ impl<'a> SignedRequest<'a> {
             let message = "the request is not signed: give the client an access key, or a file with a JWT";
             return Err(Refusal::new(MissingAuthenticationTokenException, message));
         };
-        let (credential, signed_headers, signature) = parse_authorization(authorization).ok_or_else(|| {
-            incomplete(
+        let Some(Authorization { credential, signed_headers, signature }) = parse_authorization(authorization) else {
+            return Err(incomplete(
                 "Authorization must be AWS4-HMAC-SHA256 Credential=..., SignedHeaders=..., Signature=...: SigV4a is not supported",
-            )
-        })?;
+            ));
+        };
+
         let time = single_header(headers, DATE_HEADER)?.unwrap_or_default();
         let signed_at = parse_time(time).ok_or_else(|| incomplete("X-Amz-Date must have the form 20060102T150405Z"))?;
         let (id, scope) = credential.split_once('/').unwrap_or_default();
@@ -58,9 +59,11 @@ impl<'a> SignedRequest<'a> {
                 Refusal::new(InvalidSignatureException, message)
             })?;
         check_clock(signed_at, now)?;
+
         let canonical = build_canonical_request(request, signed_headers)?;
         let digest = HEXLOWER.encode(&sha256(&[&canonical]).0);
         let string_to_sign = [ALGORITHM, time, scope, &digest].join("\n");
+
         // Some clients send the header although their variable is empty.
         let session_token = single_header(headers, TOKEN_HEADER)?.filter(|token| !token.is_empty());
         Ok(SignedRequest { id, day, region, service, session_token, string_to_sign, signature })
@@ -80,6 +83,7 @@ impl<'a> SignedRequest<'a> {
         if error != TokenRefused::Invalid.into() {
             return error.into();
         }
+
         let message = match self.session_token {
             _ if AMAZON_ID_PREFIXES.iter().any(|prefix| self.id.starts_with(prefix)) => {
                 "the access key is one of Amazon's: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key of Claviger, and unset \
@@ -121,9 +125,18 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Optio
     }
 }
 
-/// Credential, SignedHeaders and Signature.
-fn parse_authorization(header: &str) -> Option<(&str, &str, [u8; 32])> {
-    let (mut credential, mut signed_headers, mut hex) = (None, None, None);
+/// The parts of the header `Authorization`.
+struct Authorization<'a> {
+    credential: &'a str,
+    signed_headers: &'a str,
+    signature: [u8; 32],
+}
+
+fn parse_authorization(header: &str) -> Option<Authorization<'_>> {
+    let mut credential = None;
+    let mut signed_headers = None;
+    let mut hex = None;
+
     for part in header.strip_prefix(ALGORITHM)?.strip_prefix(' ')?.split(',') {
         let (name, value) = part.trim_ascii().split_once('=')?;
         let slot = match name {
@@ -136,9 +149,11 @@ fn parse_authorization(header: &str) -> Option<(&str, &str, [u8; 32])> {
             return None;
         }
     }
+
     let mut signature = [0; 32];
-    HEXLOWER.decode_mut(hex.filter(|hex| hex.len() == 64)?.as_bytes(), &mut signature).ok()?;
-    Some((credential?, signed_headers?, signature))
+    let hex = hex.filter(|hex| hex.len() == 2 * signature.len())?;
+    HEXLOWER.decode_mut(hex.as_bytes(), &mut signature).ok()?;
+    Some(Authorization { credential: credential?, signed_headers: signed_headers?, signature })
 }
 
 /// Day and region.
@@ -167,42 +182,57 @@ fn check_clock(signed_at: UnixMs, now: UnixMs) -> Result<(), Refusal> {
 }
 
 fn build_canonical_request(request: &AwsRequest<'_>, signed_headers: &str) -> Result<Vec<u8>, Refusal> {
-    let (headers, names) = (request.headers, || signed_headers.split(';'));
+    let headers = request.headers;
+    let names = || signed_headers.split(';');
+
     // A name that came twice would let a short request cost a long hash.
     if !names().is_sorted_by(|a, b| a < b) || signed_headers.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Err(incomplete("SignedHeaders must be in lower case and sorted, each once"));
     }
+
     // SigV4 lets a client add its session token after signing. Another token would give another secret key, so it is bound anyway.
     for needed in ["host", DATE_HEADER, TARGET_HEADER] {
         if !names().any(|name| name == needed) && (needed == "host" || headers.contains_key(needed)) {
             return Err(incomplete(format!("the header {needed} must be signed")));
         }
     }
+
     let body_digest = HEXLOWER.encode(&sha256(&[request.body]).0);
     if single_header(headers, "x-amz-content-sha256")?.is_some_and(|claimed| claimed != body_digest) {
         let message = "x-amz-content-sha256 must be the SHA-256 of the body: UNSIGNED-PAYLOAD is not supported";
         return Err(Refusal::new(InvalidSignatureException, message));
     }
+
     let mut canonical = Vec::with_capacity(512);
     canonical.extend_from_slice(b"POST\n/\n\n");
     for name in names() {
-        canonical.extend_from_slice(name.as_bytes());
-        let mut separator = b':';
-        for value in headers.get_all(name) {
-            canonical.push(std::mem::replace(&mut separator, b','));
-            let words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-            for (index, word) in words.enumerate() {
-                canonical.extend((index > 0).then_some(b' '));
-                canonical.extend_from_slice(word);
-            }
-        }
-        if separator == b':' {
-            return Err(incomplete("a header in SignedHeaders is missing: a proxy must pass all of them on unchanged"));
-        }
-        canonical.push(b'\n');
+        append_canonical_header(&mut canonical, headers, name)?;
     }
+
     for part in ["\n", signed_headers, "\n", &body_digest] {
         canonical.extend_from_slice(part.as_bytes());
     }
     Ok(canonical)
+}
+
+/// Appends the line `name:value,value`. In a value, each run of white space becomes one space.
+fn append_canonical_header(canonical: &mut Vec<u8>, headers: &HeaderMap, name: &str) -> Result<(), Refusal> {
+    if !headers.contains_key(name) {
+        return Err(incomplete("a header in SignedHeaders is missing: a proxy must pass all of them on unchanged"));
+    }
+
+    canonical.extend_from_slice(name.as_bytes());
+    for (position, value) in headers.get_all(name).iter().enumerate() {
+        canonical.push(if position == 0 { b':' } else { b',' });
+
+        let words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        for (index, word) in words.enumerate() {
+            if index > 0 {
+                canonical.push(b' ');
+            }
+            canonical.extend_from_slice(word);
+        }
+    }
+    canonical.push(b'\n');
+    Ok(())
 }

@@ -23,12 +23,14 @@ pub enum StsRequest {
 impl StsRequest {
     pub fn parse(body: &[u8]) -> Result<StsRequest, Refusal> {
         let invalid = |field, problem| Refusal::invalid_field(field, problem).with_code(ErrorCode::ValidationError);
+
         let mut form = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(body) {
             if form.insert(name, value).is_some() || form.len() > FIELDS_MAX {
                 return Err(invalid("the form", "must have each field once, and up to 32 fields"));
             }
         }
+
         let mut take = |name: &str| form.remove(name);
         take("Version");
         let request = match take("Action").as_deref() {
@@ -37,6 +39,7 @@ impl StsRequest {
                 // The JWT alone decides who the caller is.
                 take("RoleArn");
                 take("RoleSessionName");
+
                 // A file usually ends with a line break, which SDKs send too.
                 let jwt =
                     take("WebIdentityToken").ok_or_else(|| invalid("WebIdentityToken", "is missing"))?.trim().into();
@@ -53,6 +56,7 @@ impl StsRequest {
                 return Err(Refusal::new(ErrorCode::InvalidAction, message));
             }
         };
+
         // SDKs send an empty list as an empty value.
         match form.iter().find(|(_, value)| !value.is_empty()) {
             None => Ok(request),
@@ -87,7 +91,8 @@ pub async fn answer(
             let signed = SignedRequest::parse(request, "sts", stranger.now())?;
             let session = authenticated.insert(authenticate_signature(stranger, request, &signed).await?);
             call!(session, GetCaller, |service, ctx| service.get_caller(ctx).await)?;
-            let (account, arn, id) = describe_caller(session)?;
+
+            let CallerDescription { account, arn, id } = describe_caller(session)?;
             Ok(format.sts_answer("GetCallerIdentity", json!({ "Arn": arn, "UserId": id, "Account": account })))
         }
         StsRequest::AssumeRoleWithWebIdentity { jwt, lifetime_ms } => {
@@ -96,6 +101,7 @@ pub async fn answer(
                 ErrorCode::InvalidSignatureException => refusal.with_code(ErrorCode::InvalidIdentityToken),
                 _ => refusal,
             })?;
+
             let result = log_in(authenticated.insert(session), lifetime_ms, format).await?;
             Ok(format.sts_answer("AssumeRoleWithWebIdentity", result))
         }
@@ -104,7 +110,8 @@ pub async fn answer(
 
 async fn log_in(session: &Session, lifetime_ms: Option<u64>, format: &ReplyFormat) -> Result<Value, Refusal> {
     let login = call!(session, Login, |service, ctx| service.login(ctx, lifetime_ms).await)?;
-    let (_, arn, id) = describe_caller(session)?;
+    let CallerDescription { arn, id, .. } = describe_caller(session)?;
+
     Ok(json!({
         "Credentials": {
             "AccessKeyId": id, "SecretAccessKey": String::from_utf8_lossy(login.aws_secret_key.expose()),
@@ -114,11 +121,19 @@ async fn log_in(session: &Session, lifetime_ms: Option<u64>, format: &ReplyForma
     }))
 }
 
-/// The account, an ARN with the last part of the identity, and the credential's id.
-fn describe_caller(session: &Session) -> Result<(String, String, String), Refusal> {
-    let (account, identity) =
-        (account_of(&CallScope::new(session, "", None)?.tenant), session.caller()?.id().to_string());
+struct CallerDescription {
+    account: String,
+    /// Ends with the last part of the caller's identity.
+    arn: String,
+    /// The id of the caller's credential.
+    id: String,
+}
+
+fn describe_caller(session: &Session) -> Result<CallerDescription, Refusal> {
+    let account = account_of(&CallScope::new(session, "", None)?.tenant);
+    let identity = session.caller()?.id().to_string();
+
     let arn = format!("arn:aws:iam::{account}:user/{}", identity.rsplit('/').next().unwrap_or_default());
     let id = session.connection.credential().map(|credential| credential.id.to_string());
-    Ok((account, arn, id.unwrap_or_default()))
+    Ok(CallerDescription { account, arn, id: id.unwrap_or_default() })
 }

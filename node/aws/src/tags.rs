@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 pub fn take_tags(fields: &mut RequestFields) -> Result<Option<BTreeMap<String, String>>, Refusal> {
     let Some(value) = fields.take("Tags") else { return Ok(None) };
     let malformed = || wrong_type("Tags", "a list of objects with the strings TagKey and TagValue");
+
     let mut tags = BTreeMap::new();
     for mut tag in serde_json::from_value::<Vec<BTreeMap<String, String>>>(value).map_err(|_| malformed())? {
         let (name, value) =
