@@ -1,6 +1,6 @@
 //! Encrypt, Decrypt and random bytes, with checksums in both directions.
 
-use crate::keys::{NOT_SYMMETRIC, ONLY_NEWEST, SOFTWARE};
+use crate::keys::{NOT_SYMMETRIC, ONLY_NEWEST, SOFTWARE, UNSPECIFIED};
 use crate::names::KeyPath;
 use crate::{CallResult, v1};
 use claviger_core::algorithm::Algorithm;
@@ -19,6 +19,7 @@ pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> CallResult<v
         }
         verify_crc32c_if_given("plaintext_crc32c", &req.plaintext, req.plaintext_crc32c)?;
         let context = context_from_aad(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
+
         let service_request = EncryptRequest {
             name: key.name.clone(),
             version: 0,
@@ -28,10 +29,12 @@ pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> CallResult<v
         };
         service.await_primary_version(ctx, &key.name, version.unwrap_or(0)).await?;
         let (encrypted, _) = service.encrypt(ctx, service_request).await?;
+
         Ciphertext::parse(&encrypted.ciphertext).map_err(|_| NOT_SYMMETRIC)?;
         if version.is_some_and(|version| version != encrypted.version) {
             return Err(ONLY_NEWEST.into());
         }
+
         Ok(v1::EncryptResponse {
             name: key.version_path(encrypted.version),
             ciphertext_crc32c: crc32c_checksum(&encrypted.ciphertext),
@@ -55,12 +58,10 @@ pub async fn decrypt(session: &Session, req: v1::DecryptRequest) -> CallResult<v
             return Err(NOT_SYMMETRIC.into());
         }
 
-        let (decrypted, _) = service
-            .decrypt(
-                ctx,
-                DecryptRequest { name, ciphertext: req.ciphertext, version: 0, context, read: ReadOptions::default() },
-            )
-            .await?;
+        let service_request =
+            DecryptRequest { name, ciphertext: req.ciphertext, version: 0, context, read: ReadOptions::default() };
+        let (decrypted, _) = service.decrypt(ctx, service_request).await?;
+
         let plaintext = decrypted.plaintext.expose_owned();
         Ok(v1::DecryptResponse {
             plaintext_crc32c: crc32c_checksum(&plaintext),
@@ -76,13 +77,14 @@ pub async fn generate_random_bytes(
     req: v1::GenerateRandomBytesRequest,
 ) -> CallResult<v1::GenerateRandomBytesResponse> {
     call!(session, GenerateRandomBytes, |service, ctx| {
-        if ![0, SOFTWARE].contains(&req.protection_level) {
+        if ![UNSPECIFIED, SOFTWARE].contains(&req.protection_level) {
             let why = "must be SOFTWARE: as for `claviger random`, the bytes come from the node, not from an HSM";
             return Err(BadField("protection_level", why).into());
         }
         let Ok(length @ 1..=RANDOM_BYTES_MAX) = usize::try_from(req.length_bytes) else {
             return Err(BadField("length_bytes", "must be from 1 to 1,024").into());
         };
+
         let data = service.generate_random_bytes(ctx, length).await?.expose_owned();
         Ok(v1::GenerateRandomBytesResponse { data_crc32c: crc32c_checksum(&data), data })
     })

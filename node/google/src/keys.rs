@@ -13,6 +13,8 @@ use claviger_server::service::{
 use claviger_server::{Session, call};
 use std::time::{Duration, UNIX_EPOCH};
 
+/// The value of a field that is not set, in each of Google's enums.
+pub const UNSPECIFIED: i32 = 0;
 /// Values of Google's enums ProtectionLevel, CryptoKeyPurpose, CryptoKeyVersionAlgorithm and CryptoKeyVersionState.
 pub const SOFTWARE: i32 = 1;
 const ENCRYPT_DECRYPT: i32 = 1;
@@ -56,26 +58,29 @@ pub async fn get_key_ring(session: &Session, req: v1::GetRequest) -> CallResult<
 pub async fn create_crypto_key(session: &Session, req: v1::CreateCryptoKeyRequest) -> CallResult<v1::CryptoKey> {
     call!(session, CreateKey, |service, ctx| {
         let (path, service_request) = parse_create_request(req)?;
-        Ok(key_to_proto(&path, &service.create_key(ctx, service_request).await?.0))
+        let (key, _) = service.create_key(ctx, service_request).await?;
+        Ok(key_to_proto(&path, &key))
     })
 }
 
 pub fn parse_create_request(req: v1::CreateCryptoKeyRequest) -> ParseResult<(KeyPath, CreateKeyParams)> {
-    let (path, key) =
-        (KeyRingPath::parse(&req.parent)?.key_path(&req.crypto_key_id)?, req.crypto_key.unwrap_or_default());
+    let path = KeyRingPath::parse(&req.parent)?.key_path(&req.crypto_key_id)?;
+    let key = req.crypto_key.unwrap_or_default();
     let template = key.version_template.unwrap_or_default();
+
     if key.purpose != ENCRYPT_DECRYPT {
         return Err(BadField("purpose", "must be ENCRYPT_DECRYPT"));
     }
     refuse_unsupported_fields([
-        ("this protection_level", ![0, SOFTWARE].contains(&template.protection_level)),
-        ("this algorithm", ![0, SYMMETRIC_ENCRYPTION].contains(&template.algorithm)),
+        ("this protection_level", ![UNSPECIFIED, SOFTWARE].contains(&template.protection_level)),
+        ("this algorithm", ![UNSPECIFIED, SYMMETRIC_ENCRYPTION].contains(&template.algorithm)),
         ("import_only", key.import_only),
         ("crypto_key_backend", !key.crypto_key_backend.is_empty()),
         ("key_access_justifications_policy", key.key_access_justifications_policy.is_some()),
         ("skip_initial_version_creation", req.skip_initial_version_creation),
         ("trusted_wrapping_enabled", req.trusted_wrapping_enabled),
     ])?;
+
     let options = KeyOptions {
         rotation_period_ms: parse_duration_ms("rotation_period", key.rotation_period)?,
         next_rotation: parse_next_rotation(&key)?,
@@ -107,27 +112,31 @@ pub async fn get_crypto_key(session: &Session, req: v1::GetRequest) -> CallResul
 /// Keys of other rings are left out of a page, so it may be empty although more follow.
 pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> CallResult<v1::ListCryptoKeysResponse> {
     call!(session, ListKeys, |service, ctx| {
-        let (ring, (limit, token)) = (KeyRingPath::parse(&req.parent)?, parse_paging::<KeysPageToken>(&req)?);
+        let ring = KeyRingPath::parse(&req.parent)?;
+        let (limit, token) = parse_paging::<KeysPageToken>(&req)?;
         let read = |limit, after| {
-            service.list_keys(
-                ctx,
-                ListKeysParams { tenant: ring.tenant.clone(), limit, after, read: ReadOptions::default() },
-            )
+            let params = ListKeysParams { tenant: ring.tenant.clone(), limit, after, read: ReadOptions::default() };
+            service.list_keys(ctx, params)
         };
+
         let page = read(limit, token.as_ref().map(|token| token.after.0)).await?;
         let crypto_keys: Vec<_> = keys_in_ring(&ring, &page).map(|(path, key)| key_to_proto(&path, key)).collect();
+
         let total_size = match token {
             Some(token) => token.total_size,
             None => {
-                let (mut count, mut next) = (crypto_keys.len(), page.next);
+                let mut count = crypto_keys.len();
+                let mut next = page.next;
                 for _ in 0..COUNTED_PAGES_MAX {
                     let Some(after) = next else { break };
                     let more = read(PAGE_MAX, Some(after)).await?;
-                    (count, next) = (count + keys_in_ring(&ring, &more).count(), more.next);
+                    count += keys_in_ring(&ring, &more).count();
+                    next = more.next;
                 }
                 if next.is_none() { count as i32 } else { 0 }
             }
         };
+
         let next_page_token = page.next.map(|tag| format!("{}.{total_size}", Digest(tag))).unwrap_or_default();
         Ok(v1::ListCryptoKeysResponse { crypto_keys, next_page_token, total_size })
     })
@@ -155,8 +164,10 @@ impl std::str::FromStr for KeysPageToken {
 }
 
 pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyRequest) -> CallResult<v1::CryptoKey> {
-    let (key, mut change) = (req.crypto_key.unwrap_or_default(), UpdateKeyRequest::default());
+    let key = req.crypto_key.unwrap_or_default();
+    let mut change = UpdateKeyRequest::default();
     let mut clears_time = false;
+
     for field in req.update_mask.unwrap_or_default().paths {
         match field.as_str() {
             "labels" => change.labels = Some(parse_labels(&key)?),
@@ -170,9 +181,11 @@ pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyReques
             _ => return Err(BadField("update_mask", "may name labels, rotation_period and next_rotation_time").into()),
         }
     }
+
     if clears_time && change.rotation_period_ms.is_none() {
         return Err(BadField("next_rotation_time", "can only be cleared together with rotation_period").into());
     }
+
     let path = KeyPath::parse(&key.name)?;
     let name = get_aes_key(session, &path).await?.name;
 
@@ -188,32 +201,43 @@ pub async fn create_crypto_key_version(
     session: &Session,
     req: v1::CreateCryptoKeyVersionRequest,
 ) -> CallResult<v1::CryptoKeyVersion> {
-    let (path, version) = (KeyPath::parse(&req.parent)?, req.crypto_key_version.unwrap_or_default());
+    let path = KeyPath::parse(&req.parent)?;
+    let version = req.crypto_key_version.unwrap_or_default();
     refuse_unsupported_fields([
-        ("this state", ![0, ENABLED].contains(&version.state)),
-        ("this protection_level", ![0, SOFTWARE].contains(&version.protection_level)),
-        ("this algorithm", ![0, SYMMETRIC_ENCRYPTION].contains(&version.algorithm)),
+        ("this state", ![UNSPECIFIED, ENABLED].contains(&version.state)),
+        ("this protection_level", ![UNSPECIFIED, SOFTWARE].contains(&version.protection_level)),
+        ("this algorithm", ![UNSPECIFIED, SYMMETRIC_ENCRYPTION].contains(&version.algorithm)),
         ("external_protection_level_options", version.external_protection_level_options.is_some()),
         ("trusted_wrapping_enabled", version.trusted_wrapping_enabled),
     ])?;
+
     let service_request = KeyRequest { name: get_aes_key(session, &path).await?.name, idempotency_key: None };
     let (key, _) = call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, service_request).await)?;
     Ok(key_to_proto(&path, &key).primary.unwrap_or_default())
 }
 
 pub async fn get_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
-    let (path, number, key) = get_key_by_version_path(session, &req.name).await?;
+    let KeyWithVersion { path, key, number } = get_key_by_version_path(session, &req.name).await?;
     find_version_as_proto(&path, &key, number)
 }
 
-async fn get_key_by_version_path(session: &Session, name: &str) -> CallResult<(KeyPath, u32, KeyRecord)> {
+/// A key, and the number of one of its versions.
+struct KeyWithVersion {
+    path: KeyPath,
+    key: KeyRecord,
+    number: u32,
+}
+
+async fn get_key_by_version_path(session: &Session, name: &str) -> CallResult<KeyWithVersion> {
     let (path, number) = KeyPath::parse_with_optional_version(name)?;
-    let (number, key) = (number.ok_or(BadField("name", "must name a version"))?, get_aes_key(session, &path).await?);
+    let number = number.ok_or(BadField("name", "must name a version"))?;
+    let key = get_aes_key(session, &path).await?;
+
     if key.find_version(number).is_none() {
         session.check_absence_is_final()?;
         return Err(InvalidRequest::NotFound.into());
     }
-    Ok((path, number, key))
+    Ok(KeyWithVersion { path, key, number })
 }
 
 pub async fn update_crypto_key_version(
@@ -223,9 +247,11 @@ pub async fn update_crypto_key_version(
     if req.update_mask.unwrap_or_default().paths != ["state"] {
         return Err(BadField("update_mask", "must name state, and nothing else").into());
     }
+
     let version = req.crypto_key_version.unwrap_or_default();
-    let (path, number, key) = get_key_by_version_path(session, &version.name).await?;
+    let KeyWithVersion { path, key, number } = get_key_by_version_path(session, &version.name).await?;
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
+
     let (key, _) = match version.state {
         // In these two cases the version would be enabled, and still not work.
         ENABLED if key.state != KeyState::Enabled => return Err(KEY_DISABLED.into()),
@@ -239,11 +265,12 @@ pub async fn update_crypto_key_version(
         }
         _ => return Err(BadField("state", "must be ENABLED or DISABLED").into()),
     };
+
     find_version_as_proto(&path, &key, number)
 }
 
 pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
-    let (path, number, key) = get_key_by_version_path(session, &req.name).await?;
+    let KeyWithVersion { path, key, number } = get_key_by_version_path(session, &req.name).await?;
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
     // The primary version is destroyed last, and `claviger` destroys it only with the whole key.
     let selection = if number == key.primary { "--all".into() } else { format!("--version {number}") };
@@ -257,7 +284,7 @@ pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) 
 }
 
 pub async fn restore_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
-    let (path, number, key) = get_key_by_version_path(session, &req.name).await?;
+    let KeyWithVersion { path, key, number } = get_key_by_version_path(session, &req.name).await?;
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
     let (key, _) =
         call!(session, RestoreKeyVersion, |service, ctx| service.restore_key_version(ctx, service_request).await)?;
@@ -268,7 +295,9 @@ pub async fn list_crypto_key_versions(
     session: &Session,
     req: v1::ListRequest,
 ) -> CallResult<v1::ListCryptoKeyVersionsResponse> {
-    let (path, (limit, from)) = (KeyPath::parse(&req.parent)?, parse_paging::<u32>(&req)?);
+    let path = KeyPath::parse(&req.parent)?;
+    let (limit, from) = parse_paging::<u32>(&req)?;
+
     let key = get_aes_key(session, &path).await?;
     let mut rest = key.versions.iter().filter(|version| Some(version.number) >= from);
     Ok(v1::ListCryptoKeyVersionsResponse {
@@ -292,7 +321,10 @@ pub async fn update_crypto_key_primary_version(
 }
 
 fn refuse_unsupported_fields<const N: usize>(fields: [(&'static str, bool); N]) -> ParseResult<()> {
-    fields.into_iter().find(|(_, is_set)| *is_set).map_or(Ok(()), |(field, _)| Err(BadField(field, "is not supported")))
+    match fields.into_iter().find(|(_, is_set)| *is_set) {
+        Some((field, _)) => Err(BadField(field, "is not supported")),
+        None => Ok(()),
+    }
 }
 
 /// The size of the page, and its token.
@@ -302,8 +334,14 @@ fn parse_paging<T: std::str::FromStr>(req: &v1::ListRequest) -> ParseResult<(usi
         ("order_by", !req.order_by.is_empty()),
         ("a negative page_size", req.page_size < 0),
     ])?;
-    let token = (!req.page_token.is_empty()).then(|| req.page_token.parse().map_err(|_| BAD_TOKEN)).transpose()?;
-    Ok((if req.page_size == 0 { PAGE_MAX } else { PAGE_MAX.min(req.page_size as usize) }, token))
+
+    let limit = if req.page_size == 0 { PAGE_MAX } else { PAGE_MAX.min(req.page_size as usize) };
+    if req.page_token.is_empty() {
+        return Ok((limit, None));
+    }
+
+    let token = req.page_token.parse::<T>().map_err(|_| BAD_TOKEN)?;
+    Ok((limit, Some(token)))
 }
 
 fn parse_labels(key: &v1::CryptoKey) -> ParseResult<Labels> {
@@ -334,6 +372,7 @@ fn to_timestamp(at: UnixMs) -> Option<prost_types::Timestamp> {
 
 fn key_to_proto(path: &KeyPath, key: &KeyRecord) -> v1::CryptoKey {
     let duration = |ms| Duration::from_millis(ms).try_into().ok();
+
     v1::CryptoKey {
         name: path.path.clone(),
         primary: key.find_version(key.primary).map(|version| version_to_proto(path, key, version)),
@@ -364,6 +403,7 @@ fn version_to_proto(path: &KeyPath, key: &KeyRecord, version: &KeyVersion) -> v1
         VersionState::DestroyScheduled(at) => (DESTROY_SCHEDULED, to_timestamp(at), None),
         VersionState::Destroyed(at) => (DESTROYED, None, to_timestamp(at)),
     };
+
     v1::CryptoKeyVersion {
         name: path.version_path(version.number),
         state,

@@ -34,10 +34,10 @@ type CallResult<T> = Result<T, ServiceError>;
 pub fn add_routes(routes: Routes, service: Arc<Service>) -> Routes {
     let server = KeyManagementServiceServer::new(GoogleApi).max_decoding_message_size(MESSAGE_BYTES_MAX);
     routes
-        .add_service(Router::<KMS>(server.clone(), service.clone()))
-        .add_service(Router::<IAM>(server.clone(), service.clone()))
-        .add_service(Router::<LOCATIONS>(server.clone(), service.clone()))
-        .add_service(Router::<OPERATIONS>(server, service))
+        .add_service(Router::<KMS> { server: server.clone(), service: service.clone() })
+        .add_service(Router::<IAM> { server: server.clone(), service: service.clone() })
+        .add_service(Router::<LOCATIONS> { server: server.clone(), service: service.clone() })
+        .add_service(Router::<OPERATIONS> { server, service })
 }
 
 struct GoogleApi;

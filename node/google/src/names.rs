@@ -35,6 +35,7 @@ impl KeyRingPath {
             return Err(bad_name_error("projects/{tenant}/locations/{location}/keyRings/{ring}"));
         };
         parse_id(location)?;
+
         Ok(KeyRingPath {
             tenant: project.parse().map_err(InvalidRequest::BadName)?,
             id: parse_id(ring)?,
@@ -51,6 +52,7 @@ impl KeyRingPath {
         let segment = segment.map_err(|_| {
             bad_name_error("at most 127 characters long, counting the key ring ID and the key ID together")
         })?;
+
         Ok(KeyPath {
             path: format!("{}/cryptoKeys/{key}", self.path),
             name: KeyName { tenant: self.tenant.clone(), key: segment },
@@ -80,10 +82,11 @@ impl KeyPath {
     pub fn parse_with_optional_version(path: &str) -> NameResult<(KeyPath, Option<u32>)> {
         match path.split_once("/cryptoKeyVersions/") {
             None => Ok((KeyPath::parse(path)?, None)),
-            Some((key, number)) => Ok((
-                KeyPath::parse(key)?,
-                Some(number.parse().map_err(|_| bad_name_error("a key version name that ends in a number"))?),
-            )),
+            Some((key, number)) => {
+                let key = KeyPath::parse(key)?;
+                let number = number.parse().map_err(|_| bad_name_error("a key version name that ends in a number"))?;
+                Ok((key, Some(number)))
+            }
         }
     }
 

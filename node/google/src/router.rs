@@ -24,7 +24,10 @@ pub const OPERATIONS: usize = 3;
 
 /// Routes `SERVICES[N]` to the generated server, whose answer to an unknown call has no message.
 #[derive(Clone)]
-pub(crate) struct Router<const N: usize>(pub KeyManagementServiceServer<GoogleApi>, pub Arc<service::Service>);
+pub(crate) struct Router<const N: usize> {
+    pub server: KeyManagementServiceServer<GoogleApi>,
+    pub service: Arc<service::Service>,
+}
 
 impl<const N: usize> NamedService for Router<N> {
     const NAME: &'static str = SERVICES[N];
@@ -36,16 +39,19 @@ impl<const N: usize> Service<http::Request<Body>> for Router<N> {
     type Future = BoxFuture<Self::Response, Infallible>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Service::<http::Request<Body>>::poll_ready(&mut self.0, cx)
+        Service::<http::Request<Body>>::poll_ready(&mut self.server, cx)
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let session = Session::new(self.1.clone(), request.extensions_mut().remove().unwrap_or_default());
+        let session = Session::new(self.service.clone(), request.extensions_mut().remove().unwrap_or_default());
         let session = Arc::new(session.for_request(request.headers().get(REQUEST_ID_HEADER).map(|id| id.as_bytes())));
         request.extensions_mut().insert(session.clone());
-        let (uri, answer) = (request.uri().clone(), self.0.call(request));
+
+        let uri = request.uri().clone();
+        let answer = self.server.call(request);
         Box::pin(async move {
             let response = answer.await?;
+
             // The refusals of handlers have details, and are recorded already.
             let status = Status::from_header_map(response.headers()).filter(|status| status.details().is_empty());
             let Some(status) = status else { return Ok(response) };
@@ -55,12 +61,14 @@ impl<const N: usize> Service<http::Request<Body>> for Router<N> {
                 _ => return Ok(response),
             };
             session.audit_refusal_unless_recorded(None, OutcomeCode::Refused(kind)).await;
+
             if status.code() != Code::Unimplemented || !status.message().is_empty() {
                 return Ok(response);
             }
-            let instead = alternative_for_method(uri.path().rsplit('/').next().unwrap_or_default());
-            Ok(Status::unimplemented(format!("Claviger does not serve this call of Google's API: {instead}"))
-                .into_http())
+            let method = uri.path().rsplit('/').next().unwrap_or_default();
+            let instead = alternative_for_method(method);
+            let message = format!("Claviger does not serve this call of Google's API: {instead}");
+            Ok(Status::unimplemented(message).into_http())
         })
     }
 }
