@@ -116,6 +116,7 @@ impl<'a> Attribute<'a> {
             (self.name, &self.value.value),
             ("Sensitive", TtlvValue::Boolean(true)) | ("Extractable", TtlvValue::Boolean(false))
         );
+
         match self.name {
             NAME => Ok(StoredAttribute::Name(self.value.required_field(Tag::NameValue)?.as_text()?.into())),
             name if forbids_export => Err(ResultReason::FeatureNotSupported
@@ -135,11 +136,10 @@ impl<'a> Attribute<'a> {
 }
 
 fn minor_version_that_added_attribute(name: &str) -> Option<u32> {
-    DESCRIPTIVE_ATTRIBUTES
-        .iter()
-        .find(|(known, _)| *known == name)
-        .map(|(_, minor)| *minor)
-        .or(name.starts_with("x-").then_some(0))
+    match DESCRIPTIVE_ATTRIBUTES.iter().find(|(known, _)| *known == name) {
+        Some((_, minor)) => Some(*minor),
+        None => name.starts_with("x-").then_some(0),
+    }
 }
 
 /// An attribute as an object's metadata holds it.
@@ -163,13 +163,10 @@ impl StoredAttribute {
             StoredAttribute::Name(name) => {
                 metadata.names.get_mut(index as usize).ok_or(NO_SUCH_ATTRIBUTE)?.clone_from(name)
             }
-            StoredAttribute::Other(new) => metadata
-                .attributes
-                .iter_mut()
-                .filter(|old| old.name == new.name)
-                .nth(index as usize)
-                .ok_or(NO_SUCH_ATTRIBUTE)?
-                .clone_from(new),
+            StoredAttribute::Other(new) => {
+                let mut with_same_name = metadata.attributes.iter_mut().filter(|old| old.name == new.name);
+                with_same_name.nth(index as usize).ok_or(NO_SUCH_ATTRIBUTE)?.clone_from(new)
+            }
         }
         Ok(())
     }
@@ -180,10 +177,12 @@ impl StoredAttribute {
     ) -> std::result::Result<(), InvalidRequest> {
         match self {
             StoredAttribute::Name(name) => {
-                _ = names.remove(names.iter().position(|old| old == name).ok_or(NO_SUCH_ATTRIBUTE)?)
+                let position = names.iter().position(|old| old == name).ok_or(NO_SUCH_ATTRIBUTE)?;
+                names.remove(position);
             }
             StoredAttribute::Other(one) => {
-                _ = attributes.remove(attributes.iter().position(|old| old == one).ok_or(NO_SUCH_ATTRIBUTE)?)
+                let position = attributes.iter().position(|old| old == one).ok_or(NO_SUCH_ATTRIBUTE)?;
+                attributes.remove(position);
             }
         }
         Ok(())
@@ -282,10 +281,14 @@ fn set_once(name: &str, field: &mut u32, value: u32) -> Result<()> {
 
 /// All attributes of an object that KMIP 1.`minor` knows.
 pub fn all_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
+    const UNINTERPRETED_TEXT: u32 = 1;
+
     let mut values = attributes_set_by_server(object);
     for name in &object.metadata.names {
-        values.push((NAME, TtlvValue::Structure(vec![Tag::NameValue.text(name), Tag::NameType.enumeration(1)])));
+        let fields = vec![Tag::NameValue.text(name), Tag::NameType.enumeration(UNINTERPRETED_TEXT)];
+        values.push((NAME, TtlvValue::Structure(fields)));
     }
+
     let known = object
         .metadata
         .attributes
@@ -295,6 +298,7 @@ pub fn all_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
     if !values.iter().any(|(name, _)| *name == POLICY_NAME) {
         values.push((POLICY_NAME, TtlvValue::Text("default".into())));
     }
+
     let mut all: Vec<Attribute<'_>> = Vec::with_capacity(values.len());
     for (name, value) in values {
         let index = all.iter().filter(|before| before.name == name).count() as u32;
@@ -303,13 +307,13 @@ pub fn all_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
     all
 }
 
-/// The attributes that the server sets.
 fn attributes_set_by_server(object: &ObjectRecord) -> Vec<(&str, TtlvValue)> {
     const DESTROYED_COMPROMISED: u32 = 6;
     let state = match object.history[..] {
         [.., (ObjectState::Compromised, _), (ObjectState::Destroyed, _)] => DESTROYED_COMPROMISED,
         _ => object.state() as u32,
     };
+
     let spec = &object.spec;
     let mut values = vec![
         ("Unique Identifier", TtlvValue::Text(object.path.id.to_string())),
@@ -318,8 +322,13 @@ fn attributes_set_by_server(object: &ObjectRecord) -> Vec<(&str, TtlvValue)> {
         (USAGE_MASK, TtlvValue::Integer(spec.usage.cast_signed())),
         ("Last Change Date", object.updated.into()),
     ];
-    values.extend((spec.algorithm != 0).then_some((ALGORITHM, TtlvValue::Enumeration(spec.algorithm))));
-    values.extend((spec.length_bits != 0).then_some((LENGTH, TtlvValue::Integer(spec.length_bits.cast_signed()))));
+    if spec.algorithm != 0 {
+        values.push((ALGORITHM, TtlvValue::Enumeration(spec.algorithm)));
+    }
+    if spec.length_bits != 0 {
+        values.push((LENGTH, TtlvValue::Integer(spec.length_bits.cast_signed())));
+    }
+
     for (state, at) in [(ObjectState::PreActive, object.created)].iter().chain(&object.history) {
         let name = match state {
             ObjectState::PreActive => "Initial Date",
@@ -330,10 +339,12 @@ fn attributes_set_by_server(object: &ObjectRecord) -> Vec<(&str, TtlvValue)> {
         };
         values.push((name, (*at).into()));
     }
+
     if spec.kind == ObjectKind::Certificate
         && let Ok(frame) = TtlvItem::decode(&spec.frame)
+        && let Some(kind) = frame.find_field(Tag::CertificateType)
     {
-        values.extend(frame.find_field(Tag::CertificateType).map(|kind| ("Certificate Type", kind.value.clone())));
+        values.push(("Certificate Type", kind.value.clone()));
     }
     values
 }

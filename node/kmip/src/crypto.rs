@@ -31,12 +31,17 @@ pub async fn encrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult 
     let (mut output, _) = call!(batch.session, EncryptRaw, |service, ctx| {
         service.encrypt_raw(ctx, batch.object_path_in_callers_tenant(ctx, id).await?, input).await
     })?;
+
     // Before 1.4 the tag has no field, and follows the data.
     let tag = (mode == CipherMode::Gcm && batch.minor >= 4)
         .then(|| output.ciphertext.split_off(output.ciphertext.len() - TAG_BYTES));
     let mut answer = vec![unique_identifier_item(id), Tag::Data.bytes(output.ciphertext)];
-    answer.extend(draws_iv.then(|| Tag::IvCounterNonce.bytes(output.iv)));
-    answer.extend(tag.map(|tag| Tag::AuthenticatedEncryptionTag.bytes(tag)));
+    if draws_iv {
+        answer.push(Tag::IvCounterNonce.bytes(output.iv));
+    }
+    if let Some(tag) = tag {
+        answer.push(Tag::AuthenticatedEncryptionTag.bytes(tag));
+    }
     Ok(answer)
 }
 
@@ -59,6 +64,7 @@ pub async fn decrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult 
         }
         input.data = SecretBytes::from_vec([input.data.expose(), &tag].concat());
     }
+
     let (plaintext, _) = call!(batch.session, DecryptRaw, |service, ctx| {
         service.decrypt_raw(ctx, batch.object_path_in_callers_tenant(ctx, id).await?, input).await
     })?;
@@ -70,19 +76,24 @@ pub async fn compute_or_verify_mac(
     req: &TtlvItem,
     expected: Option<Vec<u8>>,
 ) -> PayloadResult {
+    const VALID: u32 = 1;
+    const INVALID: u32 = 2;
+
     let parameters = given_or_stored_crypto_parameters(batch, req).await?;
     let hash = parse_mac_hash(&parameters)?;
-    let (id, verifies, input) = (
-        batch.requested_id_or_placeholder(req)?,
-        expected.is_some(),
-        MacInput { hash, data: single_part_data(req)?, expected },
-    );
+    let id = batch.requested_id_or_placeholder(req)?;
+    let verifies = expected.is_some();
+    let input = MacInput { hash, data: single_part_data(req)?, expected };
+
     let output = call!(batch.session, MacRaw, |service, ctx| {
         service.mac_raw(ctx, batch.object_path_in_callers_tenant(ctx, id).await?, input).await
     });
+
     let result = match output {
-        Ok(_) if verifies => Tag::ValidityIndicator.enumeration(1),
-        Err(failed) if failed.error == InvalidRequest::BadSignature.into() => Tag::ValidityIndicator.enumeration(2),
+        Ok(_) if verifies => Tag::ValidityIndicator.enumeration(VALID),
+        Err(failed) if failed.error == InvalidRequest::BadSignature.into() => {
+            Tag::ValidityIndicator.enumeration(INVALID)
+        }
         output => Tag::MacData.bytes(output?.0),
     };
     Ok(vec![unique_identifier_item(id), result])
@@ -93,15 +104,15 @@ pub async fn rng_retrieve(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadRe
     let bytes @ 1..=RANDOM_BYTES_MAX = length.as_integer()? as usize else {
         return Err(length.invalid_field_error("from 1 to 1,024"));
     };
+
     let random =
         call!(batch.session, GenerateRandomBytes, |service, ctx| service.generate_random_bytes(ctx, bytes).await)?;
     Ok(vec![Tag::Data.bytes(random.expose_owned())])
 }
 
 pub fn hash(req: &TtlvItem) -> PayloadResult {
-    let hash = parse_hashing_algorithm(
-        req.required_field(Tag::CryptographicParameters)?.required_field(Tag::HashingAlgorithm)?,
-    )?;
+    let parameters = req.required_field(Tag::CryptographicParameters)?;
+    let hash = parse_hashing_algorithm(parameters.required_field(Tag::HashingAlgorithm)?)?;
     Ok(vec![Tag::Data.bytes(raw::hash(hash, &single_part_data(req)?))])
 }
 
@@ -122,10 +133,14 @@ fn parse_mac_hash(parameters: &TtlvItem) -> Result<Option<HashAlgorithm>> {
 }
 
 fn parse_hashing_algorithm(item: &TtlvItem) -> Result<HashAlgorithm> {
+    const SHA_256: u32 = 6;
+    const SHA_384: u32 = 7;
+    const SHA_512: u32 = 8;
+
     match item.as_enumeration()? {
-        6 => Ok(HashAlgorithm::Sha256),
-        7 => Ok(HashAlgorithm::Sha384),
-        8 => Ok(HashAlgorithm::Sha512),
+        SHA_256 => Ok(HashAlgorithm::Sha256),
+        SHA_384 => Ok(HashAlgorithm::Sha384),
+        SHA_512 => Ok(HashAlgorithm::Sha512),
         _ => Err(item.invalid_field_error("SHA-256, SHA-384 or SHA-512")),
     }
 }
@@ -139,11 +154,13 @@ async fn given_or_stored_crypto_parameters(batch: &BatchContext<'_>, req: &TtlvI
     if let Some(given) = req.find_field(Tag::CryptographicParameters) {
         return given.as_structure().cloned();
     }
+
     let id = batch.requested_id_or_placeholder(req)?;
     let find_parameters = |object: &ObjectRecord| {
         let attributes = attributes::all_attributes(object, batch.minor);
         attributes.into_iter().find(|one| one.name == PARAMETERS).map(|one| one.value)
     };
+
     let (object, _) = call!(batch.session, GetObject, |service, ctx| {
         let path = batch.object_path_in_callers_tenant(ctx, id).await?;
         service.get_object_before_use(ctx, path, |object| find_parameters(object).is_some()).await
@@ -157,6 +174,7 @@ pub fn parse_cipher_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<Ciphe
     const GCM: u32 = 9;
     const NO_PADDING: u32 = 1;
     const PKCS5: u32 = 3;
+
     let algorithm = parameters.optional_field(Tag::CryptographicAlgorithm, TtlvItem::as_enumeration)?.unwrap_or(AES);
     let padding = parameters.optional_field(Tag::PaddingMethod, TtlvItem::as_enumeration)?.unwrap_or(NO_PADDING);
     let tag_bytes =
@@ -165,6 +183,7 @@ pub fn parse_cipher_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<Ciphe
         ResultReason::MissingData
             .with_message("CryptographicParameters lacks the field BlockCipherMode for AES, or PaddingMethod for RSA")
     })?;
+
     let mode = match (algorithm, mode, padding) {
         (AES, GCM, NO_PADDING) if tag_bytes == TAG_BYTES => CipherMode::Gcm,
         (AES, CBC, PKCS5) => CipherMode::CbcPkcs7,

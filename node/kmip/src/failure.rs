@@ -62,6 +62,7 @@ impl From<ServiceError> for KmipFailure {
             | Error::Internal(_) => ResultReason::GeneralFailure,
             Error::InvalidRequest(_) => ResultReason::InvalidField,
         };
+
         reason.with_message(failed.message())
     }
 }

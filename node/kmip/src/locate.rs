@@ -136,19 +136,25 @@ fn wants_only_archived(req: &TtlvItem) -> Result<bool> {
 }
 
 fn matches_all_attributes(wanted: &[Attribute<'_>], object: &[Attribute<'_>]) -> bool {
-    wanted.iter().all(|one| {
-        object.iter().filter(|has| has.name == one.name).any(|has| match (&one.value.value, &has.value.value) {
-            (TtlvValue::Integer(bits), TtlvValue::Integer(has)) if one.name == USAGE_MASK => bits & has == *bits,
-            // The same date attribute twice is a range.
-            (TtlvValue::DateTime(_), TtlvValue::DateTime(has)) => {
-                let ends = || wanted.iter().filter(|other| other.name == one.name).map(|other| &other.value.value);
-                ends().any(|end| matches!(end, TtlvValue::DateTime(at) if at <= has))
-                    && ends().any(|end| matches!(end, TtlvValue::DateTime(at) if at >= has))
-            }
-            (TtlvValue::Structure(fields), TtlvValue::Structure(has)) => {
-                fields.iter().all(|field| field.tag == Tag::NameType || has.contains(field))
-            }
-            (value, has) => value == has,
-        })
+    wanted.iter().all(|condition| {
+        let mut with_same_name = object.iter().filter(|has| has.name == condition.name);
+        with_same_name.any(|has| meets_condition(&has.value.value, condition, wanted))
     })
+}
+
+/// `wanted`: all conditions of the search, including `condition`.
+fn meets_condition(value: &TtlvValue, condition: &Attribute<'_>, wanted: &[Attribute<'_>]) -> bool {
+    match (&condition.value.value, value) {
+        (TtlvValue::Integer(bits), TtlvValue::Integer(has)) if condition.name == USAGE_MASK => bits & has == *bits,
+        // The same date attribute twice is a range.
+        (TtlvValue::DateTime(_), TtlvValue::DateTime(has)) => {
+            let ends = || wanted.iter().filter(|other| other.name == condition.name).map(|other| &other.value.value);
+            ends().any(|end| matches!(end, TtlvValue::DateTime(at) if at <= has))
+                && ends().any(|end| matches!(end, TtlvValue::DateTime(at) if at >= has))
+        }
+        (TtlvValue::Structure(fields), TtlvValue::Structure(has)) => {
+            fields.iter().all(|field| field.tag == Tag::NameType || has.contains(field))
+        }
+        (expected, has) => expected == has,
+    }
 }

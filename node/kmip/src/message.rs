@@ -4,7 +4,7 @@ use crate::failure::{KmipFailure, Result, ResultReason};
 use crate::operations::{BatchContext, KmipOperation};
 use crate::refusal_log::log_refusal;
 use crate::tags::Tag;
-use crate::ttlv::{HEAD_BYTES, TtlvItem, parse_head};
+use crate::ttlv::{HEAD_BYTES, TtlvItem, item_type, parse_head};
 use claviger_core::audit::OutcomeCode;
 use claviger_core::error::InvalidRequestKind;
 use claviger_server::Session;
@@ -20,8 +20,10 @@ pub(crate) const MINOR_MAX: u32 = 4;
 /// The length of the rest of a request that begins with these bytes.
 pub fn request_body_length(head: [u8; HEAD_BYTES]) -> Result<usize> {
     match parse_head(head) {
-        (Tag::RequestMessage, 1, length) if length <= MESSAGE_BYTES_MAX - HEAD_BYTES => Ok(length),
-        (Tag::RequestMessage, 1, _) => Err(KmipFailure::invalid_message("the request has more than 256 KiB")),
+        (Tag::RequestMessage, item_type::STRUCTURE, length) if length <= MESSAGE_BYTES_MAX - HEAD_BYTES => Ok(length),
+        (Tag::RequestMessage, item_type::STRUCTURE, _) => {
+            Err(KmipFailure::invalid_message("the request has more than 256 KiB"))
+        }
         _ => Err(KmipFailure::invalid_message("this port speaks KMIP, and that is not a Request Message in TTLV")),
     }
 }
@@ -54,38 +56,51 @@ pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
         Ok(message) => message,
         Err(failure) => return refuse_unreadable_request(session, failure).await,
     };
-    let minor = parse_protocol_version(&message)
-        .map_or(0, |(major, minor)| if major == 1 { minor.min(MINOR_MAX) } else { MINOR_MAX });
-    let fail = |failure: KmipFailure| {
-        log_refusal(session, message.find_field(Tag::BatchItem), &failure);
-        encode_response(session, minor, vec![response_batch_item(message.find_field(Tag::BatchItem), Err(failure))])
+
+    let minor = match parse_protocol_version(&message) {
+        Ok((1, minor)) => minor.min(MINOR_MAX),
+        Ok(_) => MINOR_MAX,
+        Err(_) => 0,
     };
+    let first_item = message.find_field(Tag::BatchItem);
+    let fail = |failure: KmipFailure| {
+        log_refusal(session, first_item, &failure);
+        encode_response(session, minor, vec![response_batch_item(first_item, Err(failure))])
+    };
+
     let request = match session.caller().map_err(KmipFailure::from).and_then(|_| RequestOptions::parse(&message)) {
         Ok(request) => request,
         Err(failure) => {
-            audit_refusal(session, message.find_field(Tag::BatchItem), &failure).await;
+            audit_refusal(session, first_item, &failure).await;
             return fail(failure);
         }
     };
-    let (mut placeholder, mut outcomes) = (None, Vec::new());
-    let too_large = || ResultReason::ResponseTooLarge.with_message("the response is too large");
+
+    let mut placeholder = None;
+    let mut outcomes = Vec::new();
     for item in message.fields_with_tag(Tag::BatchItem) {
         let session = &session.for_request(None);
         let mut batch = BatchContext { session, minor, user: request.user, placeholder };
         let result = Box::pin(batch.run_batch_item(item)).await;
         placeholder = batch.placeholder;
+
         if let Err(failure) = &result {
             log_refusal(session, Some(item), failure);
             audit_refusal(session, Some(item), failure).await;
         }
+
         let stops = result.is_err() && !request.continues_after_failure;
         outcomes.push(response_batch_item(Some(item), result));
         if stops {
             break;
         }
     }
+
     let whole = encode_response(session, minor, outcomes);
-    if whole.len() > request.response_bytes_max { fail(too_large()) } else { whole }
+    if whole.len() > request.response_bytes_max {
+        return fail(ResultReason::ResponseTooLarge.with_message("the response is too large"));
+    }
+    whole
 }
 
 pub(crate) struct RequestOptions<'a> {
@@ -97,15 +112,20 @@ pub(crate) struct RequestOptions<'a> {
 
 impl RequestOptions<'_> {
     pub fn parse(message: &TtlvItem) -> Result<RequestOptions<'_>> {
-        let (header, items) = (message.find_field(Tag::RequestHeader), || message.fields_with_tag(Tag::BatchItem));
-        let (Some(header), Ok((major, _))) = (header, parse_protocol_version(message)) else {
-            return Err(KmipFailure::invalid_message("the request has no header with a protocol version"));
-        };
+        const CONTINUE: u32 = 1;
+        const STOP: u32 = 2;
+
+        let no_header = || KmipFailure::invalid_message("the request has no header with a protocol version");
+        let header = message.find_field(Tag::RequestHeader).ok_or_else(no_header)?;
+        let (major, _) = parse_protocol_version(message).map_err(|_| no_header())?;
+
+        let items = || message.fields_with_tag(Tag::BatchItem);
         if major != 1
             && !items().all(|item| KmipOperation::from_batch_item(item) == Some(KmipOperation::DiscoverVersions))
         {
             return Err(KmipFailure::invalid_message("this server speaks KMIP 1.0 to 1.4: set the client to 1.4"));
         }
+
         let count = items().count();
         if !(1..=BATCH_ITEMS_MAX).contains(&count)
             || header.find_field(Tag::BatchCount) != Some(&Tag::BatchCount.integer(count as u32))
@@ -115,15 +135,17 @@ impl RequestOptions<'_> {
             ));
         }
         refuse_repeated_fields(message)?;
+
         let continues_after_failure =
             match header.optional_field(Tag::BatchErrorContinuationOption, TtlvItem::as_enumeration)? {
-                Some(1) => true,
-                Some(2) | None => false,
+                Some(CONTINUE) => true,
+                Some(STOP) | None => false,
                 Some(_) => {
                     return Err(ResultReason::FeatureNotSupported
                         .with_message("a batch cannot be undone: choose Stop or Continue"));
                 }
             };
+
         let credentials = header.fields_with_tag(Tag::Authentication).flat_map(TtlvItem::fields);
         let user = credentials
             .filter_map(|one| one.find_field(Tag::CredentialValue)?.find_field(Tag::Username)?.as_text().ok())
@@ -156,8 +178,9 @@ fn refuse_repeated_fields(item: &TtlvItem) -> Result<()> {
     {
         return Ok(());
     }
+
     let mut seen = BTreeSet::new();
-    item.fields().iter().try_for_each(|field| {
+    for field in item.fields() {
         let is_list = match field.tag {
             Tag::AttributeName | Tag::ProtocolVersion => !matches!(item.tag, Tag::Attribute | Tag::RequestHeader),
             Tag::Attribute
@@ -172,21 +195,26 @@ fn refuse_repeated_fields(item: &TtlvItem) -> Result<()> {
         if !is_list && !seen.insert(field.tag.0) {
             return Err(KmipFailure::invalid_message(format!("{} has the field {} twice", item.tag, field.tag)));
         }
-        refuse_repeated_fields(field)
-    })
+        refuse_repeated_fields(field)?;
+    }
+    Ok(())
 }
 
 fn response_batch_item(request: Option<&TtlvItem>, result: Result<Vec<TtlvItem>>) -> TtlvItem {
+    const SUCCESS: u32 = 0;
+    const OPERATION_FAILED: u32 = 1;
+
     let repeated =
         [Tag::Operation, Tag::UniqueBatchItemId].into_iter().filter_map(|tag| request?.find_field(tag).cloned());
-    Tag::BatchItem.structure(repeated.chain(match result {
-        Ok(payload) => vec![Tag::ResultStatus.enumeration(0), Tag::ResponsePayload.structure(payload)],
+    let outcome = match result {
+        Ok(payload) => vec![Tag::ResultStatus.enumeration(SUCCESS), Tag::ResponsePayload.structure(payload)],
         Err(KmipFailure { reason, message }) => vec![
-            Tag::ResultStatus.enumeration(1),
+            Tag::ResultStatus.enumeration(OPERATION_FAILED),
             Tag::ResultReason.enumeration(reason as u32),
             Tag::ResultMessage.text(message),
         ],
-    }))
+    };
+    Tag::BatchItem.structure(repeated.chain(outcome))
 }
 
 fn encode_response(session: &Session, minor: u32, outcomes: Vec<TtlvItem>) -> Vec<u8> {

@@ -93,8 +93,9 @@ impl BatchContext<'_> {
             ResultReason::OperationNotSupported
                 .with_message("this server does not have that operation; Query lists the supported ones")
         };
-        let (operation, req) =
-            (operation.ok_or_else(unknown)?, item.required_field(Tag::RequestPayload)?.as_structure()?);
+        let operation = operation.ok_or_else(unknown)?;
+        let req = item.required_field(Tag::RequestPayload)?.as_structure()?;
+
         for extension in item.fields_with_tag(Tag::MessageExtension) {
             if extension.optional_field(Tag::CriticalityIndicator, TtlvItem::as_boolean)? == Some(true) {
                 return Err(ResultReason::FeatureNotSupported.with_message("this server knows no message extensions"));
@@ -145,10 +146,10 @@ impl BatchContext<'_> {
 
     pub async fn fetch_object(&self, req: &TtlvItem) -> Result<ObjectRecord> {
         let id = self.requested_id_or_placeholder(req)?;
-        Ok(call!(self.session, GetObject, |service, ctx| service
-            .get_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?)
-            .await)?
-        .0)
+        let (object, _) = call!(self.session, GetObject, |service, ctx| {
+            service.get_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?).await
+        })?;
+        Ok(object)
     }
 
     async fn fetch_object_with_digest(&self, req: &TtlvItem) -> Result<(ObjectRecord, Option<Digest>)> {
@@ -181,14 +182,12 @@ impl BatchContext<'_> {
             unnamed = Some((new, material));
         }
         let material = managed_object::extract_material(req, &mut new.spec)?;
+
         let (object, _) = call!(self.session, RegisterObject, |service, ctx| {
             let tenant = service.choose_object_tenant(ctx, self.user).await?;
             let register = |new, material| {
-                service.register_object(
-                    ctx,
-                    NewObjectRequest { tenant: tenant.clone(), new, idempotency_key: None },
-                    material,
-                )
+                let request = NewObjectRequest { tenant: tenant.clone(), new, idempotency_key: None };
+                service.register_object(ctx, request, material)
             };
             match (register(new, material).await, unnamed) {
                 (Err(Error::InvalidRequest(InvalidRequest::AlreadyExists)), Some((new, material))) => {
@@ -197,6 +196,7 @@ impl BatchContext<'_> {
                 (done, _) => done,
             }
         })?;
+
         self.placeholder = Some(object.path.id);
         Ok(vec![unique_identifier_item(object.path.id)])
     }
@@ -208,9 +208,9 @@ impl BatchContext<'_> {
         let format = req.optional_field(Tag::KeyFormatType, TtlvItem::as_enumeration)?;
         let wrap_type = req.optional_field(Tag::KeyWrapType, TtlvItem::as_enumeration)?;
 
-        let ((object, material), _) = call!(self.session, ExportObject, |service, ctx| service
-            .export_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?)
-            .await)?;
+        let ((object, material), _) = call!(self.session, ExportObject, |service, ctx| {
+            service.export_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?).await
+        })?;
         if object.spec.wrapped && wrap_type.is_some_and(|wanted| wanted != AS_REGISTERED) {
             return Err(ResultReason::FeatureNotSupported
                 .with_message("this server cannot unwrap a key that was registered wrapped: leave out KeyWrapType"));
@@ -225,9 +225,10 @@ impl BatchContext<'_> {
 
     async fn get_attributes(&self, req: &TtlvItem) -> PayloadResult {
         let names = req.fields_with_tag(Tag::AttributeName).map(TtlvItem::as_text).collect::<Result<Vec<_>>>()?;
-        let (object, digest) = match names.contains(&DIGEST) {
-            true => self.fetch_object_with_digest(req).await?,
-            false => (self.fetch_object(req).await?, None),
+        let (object, digest) = if names.contains(&DIGEST) {
+            self.fetch_object_with_digest(req).await?
+        } else {
+            (self.fetch_object(req).await?, None)
         };
 
         let mut found = attributes::all_attributes(&object, self.minor);
@@ -238,19 +239,19 @@ impl BatchContext<'_> {
 
         found.retain(|one| names.is_empty() || names.contains(&one.name));
         found.sort_by_key(|one| names.iter().position(|name| *name == one.name));
-        Ok([unique_identifier_item(object.path.id)]
-            .into_iter()
-            .chain(found.into_iter().map(Attribute::into_item))
-            .collect())
+
+        let mut answer = vec![unique_identifier_item(object.path.id)];
+        answer.extend(found.into_iter().map(Attribute::into_item));
+        Ok(answer)
     }
 
     async fn get_attribute_list(&self, req: &TtlvItem) -> PayloadResult {
         let object = self.fetch_object(req).await?;
         let first = attributes::all_attributes(&object, self.minor).into_iter().filter(|one| one.index == 0);
-        Ok([unique_identifier_item(object.path.id)]
-            .into_iter()
-            .chain(first.map(|one| Tag::AttributeName.text(one.name)))
-            .collect())
+
+        let mut answer = vec![unique_identifier_item(object.path.id)];
+        answer.extend(first.map(|one| Tag::AttributeName.text(one.name)));
+        Ok(answer)
     }
 
     async fn add_attribute(&self, req: &TtlvItem) -> PayloadResult {
@@ -258,6 +259,7 @@ impl BatchContext<'_> {
         if attribute.is_activation_date_already_due(self.session.now()) {
             return Ok([self.activate(req).await?, vec![attribute.into_item()]].concat());
         }
+
         let stored = attribute.to_stored()?;
         let object = self.update_metadata(req, |metadata| {
             stored.add_to(metadata);
@@ -265,6 +267,7 @@ impl BatchContext<'_> {
             Ok(())
         });
         let object = object.await?;
+
         let added = attributes::all_attributes(&object, MINOR_MAX).into_iter().rfind(|one| one.name == attribute.name);
         Ok(vec![unique_identifier_item(object.path.id), added.unwrap_or(attribute).into_item()])
     }
@@ -285,15 +288,15 @@ impl BatchContext<'_> {
     }
 
     async fn delete_attribute(&self, req: &TtlvItem) -> PayloadResult {
-        let which = (
-            req.required_field(Tag::AttributeName)?.as_text()?,
-            req.optional_field(Tag::AttributeIndex, TtlvItem::as_integer)?.unwrap_or(0),
-        );
+        let name = req.required_field(Tag::AttributeName)?.as_text()?;
+        let index = req.optional_field(Tag::AttributeIndex, TtlvItem::as_integer)?.unwrap_or(0);
+
         let object = self.fetch_object(req).await?;
-        let attribute =
-            attributes::all_attributes(&object, MINOR_MAX).into_iter().find(|one| (one.name, one.index) == which);
-        let attribute =
-            attribute.ok_or_else(|| ResultReason::ItemNotFound.with_message("the object has no such attribute"))?;
+        let attribute = attributes::all_attributes(&object, MINOR_MAX)
+            .into_iter()
+            .find(|one| one.name == name && one.index == index)
+            .ok_or_else(|| ResultReason::ItemNotFound.with_message("the object has no such attribute"))?;
+
         let stored = attribute.to_stored()?;
         self.update_metadata(req, |metadata| stored.remove_from(metadata)).await?;
         Ok(vec![unique_identifier_item(object.path.id), attribute.into_item()])
@@ -320,12 +323,14 @@ impl BatchContext<'_> {
     }
 
     async fn revoke(&self, req: &TtlvItem) -> PayloadResult {
-        let (id, code) = (
-            self.requested_id_or_placeholder(req)?,
-            req.required_field(Tag::RevocationReason)?.required_field(Tag::RevocationReasonCode)?.as_enumeration()?,
-        );
-        // Key Compromise, CA Compromise.
-        let compromised = matches!(code, 2 | 3);
+        const KEY_COMPROMISE: u32 = 2;
+        const CA_COMPROMISE: u32 = 3;
+
+        let id = self.requested_id_or_placeholder(req)?;
+        let reason = req.required_field(Tag::RevocationReason)?;
+        let code = reason.required_field(Tag::RevocationReasonCode)?.as_enumeration()?;
+        let compromised = matches!(code, KEY_COMPROMISE | CA_COMPROMISE);
+
         call!(self.session, RevokeObject, |service, ctx| {
             service.revoke_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?, compromised, None).await
         })?;
@@ -362,12 +367,23 @@ fn discover_versions(req: &TtlvItem) -> Vec<TtlvItem> {
 }
 
 fn answer_capability_query(req: &TtlvItem, minor: u32) -> Vec<TtlvItem> {
-    let [operations, objects, server] =
-        [1, 2, 3].map(|function| req.fields().contains(&Tag::QueryFunction.enumeration(function)));
-    let known = OPERATIONS.iter().filter(|(_, since)| operations && *since <= minor);
-    let mut answer: Vec<TtlvItem> = known.map(|(operation, _)| Tag::Operation.enumeration(*operation as u32)).collect();
-    answer.extend(ObjectKind::ALL.iter().filter(|_| objects).map(|kind| Tag::ObjectType.enumeration(*kind as u32)));
-    answer.extend(server.then(|| Tag::VendorIdentification.text(concat!("Claviger ", env!("CARGO_PKG_VERSION")))));
-    answer.extend(server.then(|| Tag::ServerInformation.structure([])));
+    const QUERY_OPERATIONS: u32 = 1;
+    const QUERY_OBJECTS: u32 = 2;
+    const QUERY_SERVER_INFORMATION: u32 = 3;
+
+    let asks_for = |function: u32| req.fields().contains(&Tag::QueryFunction.enumeration(function));
+    let mut answer = Vec::new();
+
+    if asks_for(QUERY_OPERATIONS) {
+        let known = OPERATIONS.iter().filter(|(_, since)| *since <= minor);
+        answer.extend(known.map(|(operation, _)| Tag::Operation.enumeration(*operation as u32)));
+    }
+    if asks_for(QUERY_OBJECTS) {
+        answer.extend(ObjectKind::ALL.iter().map(|kind| Tag::ObjectType.enumeration(*kind as u32)));
+    }
+    if asks_for(QUERY_SERVER_INFORMATION) {
+        answer.push(Tag::VendorIdentification.text(concat!("Claviger ", env!("CARGO_PKG_VERSION"))));
+        answer.push(Tag::ServerInformation.structure([]));
+    }
     answer
 }

@@ -10,6 +10,20 @@ const DEPTH_MAX: usize = 16;
 const ITEMS_MAX: usize = 4_096;
 const TEXT_BYTES_MAX: usize = 1_024;
 
+/// The second field of an item's head (§9.1.1.2).
+pub(crate) mod item_type {
+    pub const STRUCTURE: u8 = 1;
+    pub const INTEGER: u8 = 2;
+    pub const LONG_INTEGER: u8 = 3;
+    pub const BIG_INTEGER: u8 = 4;
+    pub const ENUMERATION: u8 = 5;
+    pub const BOOLEAN: u8 = 6;
+    pub const TEXT: u8 = 7;
+    pub const BYTES: u8 = 8;
+    pub const DATE_TIME: u8 = 9;
+    pub const INTERVAL: u8 = 10;
+}
+
 /// No Debug: it may hold a key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TtlvItem {
@@ -90,26 +104,32 @@ impl TtlvItem {
     fn encode_into(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend([0; HEAD_BYTES]);
-        let mut put = |kind: u32, bytes: &[u8]| {
+
+        let mut put = |kind: u8, bytes: &[u8]| {
             out.extend_from_slice(bytes);
             kind
         };
         let kind = match &self.value {
             TtlvValue::Structure(items) => {
-                items.iter().for_each(|item| item.encode_into(out));
-                1
+                for item in items {
+                    item.encode_into(out);
+                }
+                item_type::STRUCTURE
             }
-            TtlvValue::Integer(number) => put(2, &number.to_be_bytes()),
-            TtlvValue::LongInteger(number) => put(3, &number.to_be_bytes()),
-            TtlvValue::BigInteger(bytes) => put(4, bytes),
-            TtlvValue::Enumeration(number) => put(5, &number.to_be_bytes()),
-            TtlvValue::Boolean(truth) => put(6, &u64::from(*truth).to_be_bytes()),
-            TtlvValue::Text(text) => put(7, text.as_bytes()),
-            TtlvValue::Bytes(bytes) => put(8, bytes),
-            TtlvValue::DateTime(seconds) => put(9, &seconds.to_be_bytes()),
-            TtlvValue::Interval(seconds) => put(10, &seconds.to_be_bytes()),
+            TtlvValue::Integer(number) => put(item_type::INTEGER, &number.to_be_bytes()),
+            TtlvValue::LongInteger(number) => put(item_type::LONG_INTEGER, &number.to_be_bytes()),
+            TtlvValue::BigInteger(bytes) => put(item_type::BIG_INTEGER, bytes),
+            TtlvValue::Enumeration(number) => put(item_type::ENUMERATION, &number.to_be_bytes()),
+            TtlvValue::Boolean(truth) => put(item_type::BOOLEAN, &u64::from(*truth).to_be_bytes()),
+            TtlvValue::Text(text) => put(item_type::TEXT, text.as_bytes()),
+            TtlvValue::Bytes(bytes) => put(item_type::BYTES, bytes),
+            TtlvValue::DateTime(seconds) => put(item_type::DATE_TIME, &seconds.to_be_bytes()),
+            TtlvValue::Interval(seconds) => put(item_type::INTERVAL, &seconds.to_be_bytes()),
         };
-        let head = u64::from(self.tag.0 << 8 | kind) << 32 | (out.len() - start - HEAD_BYTES) as u64;
+
+        let tag_and_type = (self.tag.0 << 8) | u32::from(kind);
+        let length = out.len() - start - HEAD_BYTES;
+        let head = (u64::from(tag_and_type) << 32) | length as u64;
         out[start..][..HEAD_BYTES].copy_from_slice(&head.to_be_bytes());
         out.resize(out.len().next_multiple_of(8), 0);
     }
@@ -207,10 +227,12 @@ type DecodeResult<T> = std::result::Result<T, &'static str>;
 
 fn decode_item(input: &mut &[u8], depth: usize, count: &mut usize) -> DecodeResult<TtlvItem> {
     const CUT_OFF: &str = "an item is longer than the structure that contains it";
+
     *count += 1;
     if depth > DEPTH_MAX || *count > ITEMS_MAX {
         return Err("a message may be 16 items deep, and hold 4,096 items");
     }
+
     let (head, rest) = input.split_first_chunk().ok_or(CUT_OFF)?;
     let (tag, kind, length) = parse_head(*head);
     let (mut bytes, rest) = rest.split_at_checked(length).ok_or(CUT_OFF)?;
@@ -219,23 +241,30 @@ fn decode_item(input: &mut &[u8], depth: usize, count: &mut usize) -> DecodeResu
         return Err("the padding of an item is not zero");
     }
     *input = rest;
-    Ok(tag.with_value(match kind {
-        1 => {
-            let next = || (!bytes.is_empty()).then(|| decode_item(&mut bytes, depth + 1, count));
-            TtlvValue::Structure(std::iter::from_fn(next).collect::<DecodeResult<_>>()?)
+
+    let value = match kind {
+        item_type::STRUCTURE => {
+            let mut fields = Vec::new();
+            while !bytes.is_empty() {
+                fields.push(decode_item(&mut bytes, depth + 1, count)?);
+            }
+            TtlvValue::Structure(fields)
         }
-        2 => TtlvValue::Integer(i32::from_be_bytes(to_array(bytes)?)),
-        3 => TtlvValue::LongInteger(i64::from_be_bytes(to_array(bytes)?)),
-        4 if padding.is_empty() => TtlvValue::BigInteger(bytes.into()),
-        5 => TtlvValue::Enumeration(u32::from_be_bytes(to_array(bytes)?)),
-        6 if u64::from_be_bytes(to_array(bytes)?) <= 1 => TtlvValue::Boolean(bytes[7] == 1),
-        7 if length > TEXT_BYTES_MAX => return Err("a text string has more than 1,024 bytes"),
-        7 => TtlvValue::Text(std::str::from_utf8(bytes).map_err(|_| "a text string is not UTF-8")?.into()),
-        8 => TtlvValue::Bytes(bytes.into()),
-        9 => TtlvValue::DateTime(i64::from_be_bytes(to_array(bytes)?)),
-        10 => TtlvValue::Interval(u32::from_be_bytes(to_array(bytes)?)),
+        item_type::INTEGER => TtlvValue::Integer(i32::from_be_bytes(to_array(bytes)?)),
+        item_type::LONG_INTEGER => TtlvValue::LongInteger(i64::from_be_bytes(to_array(bytes)?)),
+        item_type::BIG_INTEGER if padding.is_empty() => TtlvValue::BigInteger(bytes.into()),
+        item_type::ENUMERATION => TtlvValue::Enumeration(u32::from_be_bytes(to_array(bytes)?)),
+        item_type::BOOLEAN if u64::from_be_bytes(to_array(bytes)?) <= 1 => TtlvValue::Boolean(bytes[7] == 1),
+        item_type::TEXT if length > TEXT_BYTES_MAX => return Err("a text string has more than 1,024 bytes"),
+        item_type::TEXT => {
+            TtlvValue::Text(std::str::from_utf8(bytes).map_err(|_| "a text string is not UTF-8")?.into())
+        }
+        item_type::BYTES => TtlvValue::Bytes(bytes.into()),
+        item_type::DATE_TIME => TtlvValue::DateTime(i64::from_be_bytes(to_array(bytes)?)),
+        item_type::INTERVAL => TtlvValue::Interval(u32::from_be_bytes(to_array(bytes)?)),
         _ => return Err("an item has an unknown type, or a value that its type does not allow"),
-    }))
+    };
+    Ok(tag.with_value(value))
 }
 
 fn to_array<const N: usize>(bytes: &[u8]) -> DecodeResult<[u8; N]> {
