@@ -28,6 +28,7 @@ impl RequestFields {
         // Files that Windows has saved begin with a byte order mark.
         let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body).trim_ascii();
         check_json_limits(body)?;
+
         match serde_json::from_slice::<Option<_>>(body) {
             Ok(fields) => Ok(RequestFields(fields.unwrap_or_default())),
             Err(_) if body.is_empty() => Ok(RequestFields::default()),
@@ -138,7 +139,10 @@ impl RequestFields {
     /// Refuses these unsupported fields, unless they are false, 0 or empty: clients also send them like that.
     pub fn refuse_unsupported_if_set(&mut self, names: &[&'static str]) -> FieldResult<()> {
         let is_off = |text: &str| parse_bool(text).filter(|is_on| !is_on);
-        names.iter().try_for_each(|name| self.take_and_parse_scalar(name, "is not supported", is_off).map(drop))
+        for name in names {
+            self.take_and_parse_scalar(name, "is not supported", is_off)?;
+        }
+        Ok(())
     }
 
     /// Lets a `key_version` beside a batch hold for each item that names none.
@@ -160,6 +164,7 @@ impl RequestFields {
             Value::Null => Ok(RequestFields::default()),
             _ => Err(BAD),
         };
+
         match self.take("batch_input") {
             None => Ok(None),
             Some(Value::Array(items)) if (1..=BATCH_ITEMS_MAX).contains(&items.len()) => {
@@ -209,6 +214,7 @@ pub fn decode_base64(name: &'static str, text: &str, bytes_max: usize) -> FieldR
     if text.len() > 2 * bytes_max {
         return Err(too_long);
     }
+
     let text: Vec<u8> = text.bytes().filter(|byte| !b"\r\n".contains(byte)).collect();
     // Go ignores the unused bits before padding. Without padding they must be 0: `user12` and `user13` would be the same context.
     let encoding = if text.contains(&b'=') { &BASE64_MIME_PERMISSIVE } else { &BASE64_NOPAD };

@@ -12,7 +12,7 @@ use crate::reply::{RouteResult, TransitReply};
 use claviger_core::algorithm::{Algorithm, Family, TransitMode};
 use claviger_core::decide::KeyOptions;
 use claviger_core::error::InvalidRequest::{self, BadField};
-use claviger_core::keys::key::{KeyRecord, TransitMove};
+use claviger_core::keys::key::{KeyRecord, Labels, TransitMove};
 use claviger_core::name::KeyName;
 use claviger_server::service::{CreateKeyParams, DERIVED_LABEL};
 use claviger_server::{Session, call};
@@ -152,9 +152,10 @@ pub async fn create_missing_key_for_encryption(
         Ok(_) | Err(_) => return Err(BadField("type", "must be aes256-gcm96 for a key that encrypt creates").into()),
     };
 
-    let format = match algorithm.is_transit() {
-        true => KeyFormat::Vault { is_derived: derived },
-        false => KeyFormat::Claviger { is_derived: derived },
+    let format = if algorithm.is_transit() {
+        KeyFormat::Vault { is_derived: derived }
+    } else {
+        KeyFormat::Claviger { is_derived: derived }
     };
     // A key keeps its name for ever, so a request that is refused must not leave one behind.
     if format.check_convergence(&mut request).is_err() || !new_key_would_serve(name, format, is_convergent, request) {
@@ -172,8 +173,11 @@ async fn create_key_unless_it_exists(
     options: &NewKeyOptions,
 ) -> Result<Option<KeyRecord>, TransitReply> {
     let NewKeyOptions { algorithm, derived, rotation_period_ms, transit_move } = *options;
-    let needs_label = derived && !algorithm.is_transit();
-    let labels = needs_label.then(|| (parse_label(DERIVED_LABEL), parse_label("true"))).into_iter().collect();
+    let mut labels = Labels::default();
+    if derived && !algorithm.is_transit() {
+        labels.insert(parse_label(DERIVED_LABEL), parse_label("true"));
+    }
+
     let options =
         KeyOptions { rotation_period_ms, protected: true, transit_move: Some(transit_move), ..KeyOptions::default() };
     let req = CreateKeyParams { name: name.clone(), algorithm, labels, options, idempotency_key: None };

@@ -122,9 +122,10 @@ impl KeyFormat {
 
         // Vault ignores the context of a key that is not derived. The field stays unread, so the answer has a warning.
         let ignores_context = matches!(self, KeyFormat::Vault { is_derived: false } | KeyFormat::Rsa { .. });
-        let names: &[&str] = match ignores_context && !fields.is_absent_or_empty("context") {
-            true => &["associated_data"],
-            false => &["context", "associated_data"],
+        let names: &[&str] = if ignores_context && !fields.is_absent_or_empty("context") {
+            &["associated_data"]
+        } else {
+            &["context", "associated_data"]
         };
 
         let mut pairs = Vec::new();

@@ -62,6 +62,7 @@ fn not_found_reply() -> TransitReply {
 pub async fn read_key_metadata(session: &Session, name: KeyName, user_agent: &[u8]) -> RouteResult {
     let Some((key, _)) = get_undeleted_key(session, name).await? else { return Ok(not_found_reply()) };
     let mut reply = key_reply(session, &key).await?;
+
     // Vault's Transit has no field `algorithm`. jsign takes an answer with it for one of Vault's engine for Google Cloud KMS.
     if user_agent.starts_with(b"Jsign")
         && let Some(data) = reply.json["data"].as_object_mut()
@@ -72,29 +73,41 @@ pub async fn read_key_metadata(session: &Session, name: KeyName, user_agent: &[u
 }
 
 pub async fn list(session: &Session, tenant: Segment, query: &mut RequestFields) -> RouteResult {
-    let (after_name, limit) = (query.take_text("after")?.unwrap_or_default(), query.take_limit()?);
-    let (mut names, mut after) = (Vec::new(), None);
+    let after_name = query.take_text("after")?.unwrap_or_default();
+    let limit = query.take_limit()?;
+
+    let mut names = read_key_names_after(session, &tenant, &after_name).await?;
+    names.sort_unstable();
+    names.truncate(limit);
+
+    if names.is_empty() {
+        session.check_absence_is_final()?;
+        return Ok(not_found_reply());
+    }
+    Ok(TransitReply::with_data(json!({ "keys": names })))
+}
+
+/// The undeleted keys whose names sort after `after_name`, in no order.
+async fn read_key_names_after(
+    session: &Session,
+    tenant: &Segment,
+    after_name: &str,
+) -> Result<Vec<String>, TransitReply> {
+    let mut names = Vec::new();
+    let mut after = None;
+
     for _ in 0..PAGES_MAX {
         let req = ListKeysParams { tenant: tenant.clone(), limit: PAGE, after, read: ReadOptions::default() };
         let page = call!(session, ListKeys, |service, ctx| service.list_keys(ctx, req).await)?;
-        names.extend(
-            page.keys
-                .iter()
-                .filter(|(key, _)| {
-                    key.name.key.as_str() > after_name.as_str() && key.versions.iter().any(is_undeleted_version)
-                })
-                .map(|(key, _)| key.name.key.to_string()),
-        );
+        for (key, _) in &page.keys {
+            if key.name.key.as_str() > after_name && key.versions.iter().any(is_undeleted_version) {
+                names.push(key.name.key.to_string());
+            }
+        }
+
         after = page.next;
         if after.is_none() {
-            names.sort_unstable();
-            names.truncate(limit);
-            return Ok(if names.is_empty() {
-                session.check_absence_is_final()?;
-                not_found_reply()
-            } else {
-                TransitReply::with_data(json!({ "keys": names }))
-            });
+            return Ok(names);
         }
     }
     Err(InvalidRequest::TooMany("there are too many keys for one response; use `claviger key list`").into())
@@ -102,13 +115,14 @@ pub async fn list(session: &Session, tenant: Segment, query: &mut RequestFields)
 
 pub async fn rotate(session: &Session, name: KeyName) -> RouteResult {
     let req = KeyRequest { name, idempotency_key: None };
-    Ok(changed_key_reply(session, &call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?.0)
-        .await)
+    let (key, _) = call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?;
+    Ok(changed_key_reply(session, &key).await)
 }
 
 pub async fn update_changed_key_settings(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
     check_export_settings(read_transit_move(session, &name), fields)?;
     let (key, version) = get_undeleted_key(session, name.clone()).await?.ok_or(InvalidRequest::NotFound)?;
+
     // Terraform sends all settings each time. Only a real change should need rights and approvals.
     let period_ms = key.rotation_period_ms();
     let labels = match fields.take_number("min_encryption_version")?.filter(|new| *new != min_encryption_version(&key))
@@ -118,6 +132,7 @@ pub async fn update_changed_key_settings(session: &Session, name: KeyName, field
         }
         new => new.map(|new| with_min_encryption_version(&key, new)),
     };
+
     let change = UpdateKeyRequest {
         next_rotation: None,
         // All labels are replaced, so a change since they were read must not be lost.
@@ -190,9 +205,11 @@ pub async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
     let listed = key.min_decrypt..=key.primary;
     let usable =
         key.versions.iter().filter(|version| is_undeleted_version(version) && listed.contains(&version.number));
-    let versions: Map<String, Value> = match has_public_keys(key.algorithm) {
-        true => public_keys::describe_versions(session, key).await?,
-        false => usable.map(|version| (version.number.to_string(), (version.created.0 / 1_000).into())).collect(),
+
+    let versions: Map<String, Value> = if has_public_keys(key.algorithm) {
+        public_keys::describe_versions(session, key).await?
+    } else {
+        usable.map(|version| (version.number.to_string(), (version.created.0 / 1_000).into())).collect()
     };
     Ok(describe_key(key, versions))
 }

@@ -52,12 +52,15 @@ pub struct TransitRequest<'a> {
 pub async fn handle_request(session: &Session, request: &TransitRequest<'_>) -> TransitReply {
     let answered = async {
         session.caller()?;
-        let (mut fields, mut query) = (RequestFields::parse(request.body)?, RequestFields::from_query(request.query));
+        let mut fields = RequestFields::parse(request.body)?;
+        let mut query = RequestFields::from_query(request.query);
+
         let reply = dispatch_by_method_and_path(session, request, &mut fields, &mut query).await?;
         Ok(reply
             .with_warning(ignored_fields_warning("these fields", [&fields]))
             .with_warning(ignored_fields_warning("these parameters of the URL", [&query])))
     };
+
     match answered.await {
         Ok(reply) => reply,
         Err(refusal) => audit_refusal(session, request.method, request.path, refusal).await,
@@ -73,6 +76,7 @@ pub async fn audit_refusal(session: &Session, method: &str, path: &str, refusal:
 /// The call of the service that a request was meant to cause, if any.
 fn intended_operation(method: &str, path: &str) -> Option<Operation> {
     let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+
     Some(match (method, path.strip_prefix(&["v1"])?) {
         (_, ["auth", .., mount, "login"]) if *mount != "cert" => Operation::Login,
         (_, ["sys" | "auth", ..]) => return None,
@@ -109,6 +113,7 @@ async fn dispatch_by_method_and_path(
         "HEAD" => "GET",
         other => other,
     };
+
     let path: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
     match (method, path.strip_prefix(&["v1"]).unwrap_or_default()) {
         ("GET", ["sys", "health"]) => {
@@ -122,7 +127,7 @@ async fn dispatch_by_method_and_path(
             system::check_mount_is_usable(session, parse_segment("the mount", mount)?, fields).await
         }
         (_, ["auth", rest @ ..]) if session.connection.credential().is_some() => {
-            Box::pin(tokens::handle(session, (method, rest), request.token, fields)).await
+            Box::pin(tokens::handle(session, method, rest, request.token, fields)).await
         }
         ("GET" | "POST", ["auth", "token", "lookup-self"]) => system::describe_caller_as_token(session),
         ("POST", ["auth", "token", "create"]) => Ok(system::create_dummy_token(fields)),
@@ -197,7 +202,8 @@ fn wrong_method_reply() -> TransitReply {
 }
 
 fn is_imported(session: &Session, mount: &str, key: &str) -> bool {
-    let (Ok(caller), Ok(name)) = (session.caller(), parse_key_name(mount, key)) else { return false };
+    let Ok(caller) = session.caller() else { return false };
+    let Ok(name) = parse_key_name(mount, key) else { return false };
     session.service.has_imported_key(&caller, &name)
 }
 

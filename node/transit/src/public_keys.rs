@@ -80,7 +80,8 @@ pub async fn export(session: &Session, name: KeyName, version: Option<&str>, que
         keys.insert(number.to_string(), if is_trimmed { text.trim_end() } else { &text }.into());
     }
 
-    let (name, key_type) = (key.name.key.as_str(), key_type_name(key.algorithm));
+    let name = key.name.key.as_str();
+    let key_type = key_type_name(key.algorithm);
     Ok(TransitReply::with_data(json!({ "name": name, "type": key_type, "keys": keys })))
 }
 

@@ -50,7 +50,9 @@ impl TransitReply {
     }
 
     pub(crate) fn with_warning(mut self, warning: Option<String>) -> TransitReply {
-        if let (Some(warning), Some(all)) = (warning, self.json.get_mut("warnings")) {
+        if let Some(warning) = warning
+            && let Some(all) = self.json.get_mut("warnings")
+        {
             *all = all.as_array().into_iter().flatten().cloned().chain([warning.into()]).collect();
         }
         self

@@ -157,12 +157,13 @@ impl Signer<'_> {
                 Ok((service.sign_version(ctx, request).await?.0, key))
             }),
         }?;
-        // The key was made between the look at it and the call, so the options are not checked.
+        // The key was created between the look-up and the call, so the options were not checked.
         let key = key.ok_or(UnavailableReason::Contended)?;
 
-        let encoded = match self.options.is_jws {
-            true => BASE64URL_NOPAD.encode(&jose::signature_to_jws(key.algorithm, &signature).unwrap_or(signature)),
-            false => BASE64.encode(&signature),
+        let encoded = if self.options.is_jws {
+            BASE64URL_NOPAD.encode(&jose::signature_to_jws(key.algorithm, &signature).unwrap_or(signature))
+        } else {
+            BASE64.encode(&signature)
         };
         let text = format!("vault:v{version}:{encoded}");
         Ok(match self.route {
@@ -264,9 +265,10 @@ pub fn parse_signature(
         parts.and_then(|(version, encoded)| Some((version.parse().ok().filter(|number| *number > 0)?, encoded)));
     let (version, encoded) = parts.ok_or(BadField(field, "must have the form vault:vN:BASE64"))?;
 
-    let signature = match options.is_jws && field == "signature" {
-        true => decode_base64(field, &encoded.replace('-', "+").replace('_', "/"), VALUE_BYTES_MAX)?,
-        false => decode_base64(field, encoded, VALUE_BYTES_MAX)?,
+    let signature = if options.is_jws && field == "signature" {
+        decode_base64(field, &encoded.replace('-', "+").replace('_', "/"), VALUE_BYTES_MAX)?
+    } else {
+        decode_base64(field, encoded, VALUE_BYTES_MAX)?
     };
     Ok((VersionedSignature { signature, version }, field == "hmac"))
 }

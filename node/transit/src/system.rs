@@ -117,7 +117,9 @@ pub async fn list_mounts(session: &Session) -> RouteResult {
         "plugin_version": "", "running_plugin_version": "", "running_sha256": "",
         "config": { "default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false },
     });
-    let (mut mounts, mut after) = (Map::new(), TenantTag::default());
+
+    let mut mounts = Map::new();
+    let mut after = TenantTag::default();
     for _ in 0..PAGES_MAX {
         let (tenants, next) =
             call!(session, ListTenants, |service, ctx| service.list_visible_tenants(ctx, after).await)?;
@@ -144,6 +146,7 @@ pub async fn check_mount_is_usable(session: &Session, tenant: Segment, fields: &
     if fields.take_text("type")?.is_none_or(|kind| kind != "transit") {
         return Err(BadField("type", "must be transit: Claviger has no other secrets engine").into());
     }
+
     let req = ListKeysParams { tenant, limit: 1, after: None, read: ReadOptions::default() };
     call!(session, ListKeys, |service, ctx| service.list_keys(ctx, req).await)?;
     Ok(TransitReply::empty())

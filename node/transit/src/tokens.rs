@@ -39,7 +39,10 @@ impl StrangerRoute {
 /// The stranger's connection, with the caller that the body of a login names.
 pub async fn authenticate_login(stranger: &Session, body: &[u8]) -> Result<ClientConnection, TransitReply> {
     let mut fields = RequestFields::parse(body)?;
-    let (jwt, id, secret) = (fields.take_text("jwt")?, fields.take_text("role_id")?, fields.take_text("secret_id")?);
+    let jwt = fields.take_text("jwt")?;
+    let id = fields.take_text("role_id")?;
+    let secret = fields.take_text("secret_id")?;
+
     // Clients send files as they are, with their last line break.
     let [jwt, id, secret] =
         [&jwt, &id, &secret].map(|text| text.as_deref().map(str::trim).filter(|text| !text.is_empty()));
@@ -54,7 +57,8 @@ pub async fn authenticate_login(stranger: &Session, body: &[u8]) -> Result<Clien
 /// `path`: what follows `auth`. `token`: that of the request's header; None for a login.
 pub async fn handle(
     session: &Session,
-    (method, path): (&str, &[&str]),
+    method: &str,
+    path: &[&str],
     token: Option<&[u8]>,
     fields: &mut RequestFields,
 ) -> RouteResult {
@@ -63,6 +67,7 @@ pub async fn handle(
             for checked in ["jwt", "role_id", "secret_id"] {
                 fields.take(checked);
             }
+
             let of_mount = mount.strip_prefix(TTL_MOUNT_PREFIX).map(|ttl| {
                 parse_duration_ms(ttl)
                     .filter(|ms| *ms > 0)
@@ -123,6 +128,7 @@ pub fn refuse_restrictions_of_child(fields: &mut RequestFields) -> Result<(), In
     if take_ttl_ms(fields, "period")?.is_some() {
         return Err(BadField("period", "is not supported: a renewal does not extend a token"));
     }
+
     // There is no default policy, and no token lives longer through a renewal.
     fields.take_bool("no_default_policy")?;
     fields.take_bool("renewable")?;
