@@ -1,6 +1,7 @@
 //! The rules that an administrator sets for the keys of the cluster, or of one tenant.
 //!
-//! A rule refuses new keys and new settings. It never refuses a use of a key, or a rotation.
+//! A rule refuses new keys and new settings. It never refuses a use of a key, or a rotation. Otherwise a new rule could stop running
+//! programs, or keep a leaked version in use.
 
 use super::key::{CLOCKS_APART_MS_MAX, KeyRecord};
 use crate::algorithm::{Algorithm, AlgorithmSet, Curve, Family, HashAlgorithm, TransitCipher};
