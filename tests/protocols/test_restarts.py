@@ -90,6 +90,8 @@ def test_a_restarted_voter_is_not_ready_until_its_peers_reach_it(cluster):
     wait_until("only its peers are missing", lambda: read_own_reason() in ("not_reached_by_peers", ""))
     assert read_own_reason() == "not_reached_by_peers"
     assert node.inspect("operator", "status", "--ready").returncode == 1
+    assert "open, but not ready: restarted" in node.inspect("operator", "status").stdout
+    node.connect(node.kmip).close()
 
     relay.is_refusing = False
     node.wait_until_serving()

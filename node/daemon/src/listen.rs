@@ -92,7 +92,7 @@ pub struct ListenerConfig<I> {
     pub port: ListenerKind,
     /// The protocol name that TLS must have negotiated (ALPN).
     pub protocol: &'static [u8],
-    /// While this service is not healthy, connections are closed before their handshake.
+    /// While this service cannot answer calls, connections are closed before their handshake.
     pub only_while_healthy: Option<Arc<Service>>,
     /// Knows the callers' rights, and records refused certificates in its audit log. None at the port for peers.
     pub service: Option<Arc<Service>>,
@@ -263,7 +263,7 @@ async fn handshake_and_admit<I: ToHolder>(
     accepted_tx: mpsc::Sender<AcceptedConnection<I>>,
 ) {
     if let Some(service) = &listener_config.only_while_healthy
-        && service.check_health_apart_from_draining().is_err()
+        && service.check_can_answer().is_err()
     {
         return;
     }

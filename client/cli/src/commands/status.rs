@@ -441,6 +441,8 @@ fn describe_seal_state(status: &v1::GetSealStatusResponse) -> String {
     let mut state = seal_state_label(status.state).to_owned();
     if status.not_serving_reason == "cut_off" {
         state += ", cut off: it uses keys without a leader";
+    } else if matches!(status.not_serving_reason.as_str(), "stopping" | "not_reached_by_peers") {
+        state += &format!(", but not ready: {}", not_serving_reason_in_words(&status.not_serving_reason));
     } else if let Some(reason) =
         self_reported_not_serving_reason(status).filter(|_| status.state() == v1::SealState::Open)
     {

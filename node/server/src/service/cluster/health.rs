@@ -26,17 +26,13 @@ impl Service {
         if self.is_draining() {
             return Err(UnavailableReason::Stopping);
         }
-        self.check_health_apart_from_draining()
-    }
 
-    /// For a port whose handshake is its health check. Refusing there would fail the calls that draining is meant to save.
-    pub fn check_health_apart_from_draining(&self) -> Result<(), UnavailableReason> {
         self.check_can_answer()?;
         if self.ledger.is_found_by_voters() { Ok(()) } else { Err(UnavailableReason::NotReachedByPeers) }
     }
 
     /// The reason that a call which uses a key would fail with now, if any.
-    pub(crate) fn check_can_answer(&self) -> Result<(), UnavailableReason> {
+    pub fn check_can_answer(&self) -> Result<(), UnavailableReason> {
         self.check_own_state().map_err(|reason| self.name_expired_peer_certificate(reason))?;
         self.check_server_certificate()
     }
