@@ -71,6 +71,33 @@ def test_a_rollback_past_a_replacement_keeps_the_new_node(control: ControlPlane,
     assert list_uids(control, namespace) == before
 
 
+def test_a_rollback_past_a_growth_allows_no_eviction_until_the_next_upgrade(control: ControlPlane):
+    grown = "--set 'nodes={1,2,3,4,5}'"
+    eviction = dict(apiVersion="policy/v1", kind="Eviction", metadata=dict(name="claviger-1-0"))
+    try_evict = lambda: control.api("POST", "api/v1/namespaces/grown/pods/claviger-1-0/eviction?dryRun=All", eviction)
+    apply(control, "grown")
+    apply(control, "grown", grown)
+    for number in range(1, 6):
+        mark_ready(control, "grown", number)
+    wait_until("the budget allows an eviction", lambda: try_evict().ok)
+
+    control.shell("helm rollback claviger 1 -n grown")
+    wait_until("evictions are refused", lambda: "more than one PodDisruptionBudget" in try_evict().text)
+
+    apply(control, "grown", grown)
+    assert list_uids(control, "grown", "pdb").keys() == {"PodDisruptionBudget/claviger-of-5"}
+    wait_until("the budget allows an eviction", lambda: try_evict().ok)
+
+
+def test_an_upgrade_removes_the_network_policy_that_a_rollback_has_kept(control: ControlPlane):
+    apply(control, "locked", "--set networkPolicy.enabled=false")
+    apply(control, "locked")
+    control.shell("helm rollback claviger 1 -n locked")
+
+    apply(control, "locked", "--set networkPolicy.enabled=false")
+    assert not control.items("apis/networking.k8s.io/v1/namespaces/locked/networkpolicies")
+
+
 def test_a_failed_upgrade_and_a_forced_one_keep_the_nodes(control: ControlPlane):
     apply(control, "forced", "--server-side=false")
     before = list_uids(control, "forced")

@@ -8,11 +8,9 @@ metadata:
   name: {{ index . 1 }}
   namespace: {{ $top.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" $top | nindent 4 }}
-  {{- if eq (index . 3).privateKey.rotationPolicy "Never" }}
-  # cert-manager may delete the Secret with its Certificate, and the node's volume is useless without that key.
+  {{- if hasPrefix "node/" (index . 2) }}
+  # A kept node needs its renewals. Also, cert-manager may delete a Secret with its Certificate, and a volume is useless without the peer key.
   annotations: { helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: Prune=false }
-  {{- else if hasPrefix "node/" (index . 2) }}
-  annotations: { argocd.argoproj.io/sync-options: Prune=false }
   {{- end }}
 spec:
   secretName: {{ index . 1 }}

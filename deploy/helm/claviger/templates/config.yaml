@@ -16,7 +16,6 @@ metadata:
     {{ include "claviger.keep" . }}
     # For the next upgrade.
     claviger/audit-defaults: {{ include "claviger.auditDefaults" . | quote }}
-    claviger/network-policy: {{ (.Values.networkPolicy).enabled | default false | quote }}
 data:
   {{- /* Not toToml, which writes 90 as 90.0. Texts, numbers and lists of JSON are valid TOML. */}}
   clavigerd.toml: |

@@ -99,7 +99,7 @@ spec:
     - ports: [{ port: 7003 }]
       from: {{ toJson .metricsFrom }}
     {{- end }}
-{{- else if eq (dig "metadata" "annotations" "claviger/network-policy" "" (lookup "v1" "ConfigMap" $.Release.Namespace $fullname)) "true" }}
+{{- else if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" (lookup "networking.k8s.io/v1" "NetworkPolicy" $.Release.Namespace $fullname)) $.Release.Name }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

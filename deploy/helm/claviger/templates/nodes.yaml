@@ -175,13 +175,33 @@ spec:
         - name: none
           {{- include "claviger.image" $ | nindent 10 }}
 {{- end }}
+{{- /*
+A rollback keeps all nodes, so it must not lower their budget. Each size therefore has a budget of its own. After such a rollback the pods
+have two budgets, and Kubernetes refuses every eviction until an upgrade has removed one.
+*/}}
+{{- $budget := ternary $fullname (printf "%s-of-%d" $fullname (len .Values.nodes)) (eq (len .Values.nodes) 3) }}
+{{- range (lookup "policy/v1" "PodDisruptionBudget" .Release.Namespace "").items }}
+{{- $isOurs := eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" .) $.Release.Name }}
+{{- if and $isOurs (regexMatch (printf "^%s(-of-[0-9]+)?$" $fullname) .metadata.name) (ne .metadata.name $budget) }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .metadata.name }}
+  namespace: {{ $.Release.Namespace | quote }}
+  annotations: {{- include "claviger.removal" $ | nindent 4 }}
+spec:
+  minAvailable: 0
+  selector: { matchLabels: { claviger/retired: none } }
+{{- end }}
+{{- end }}
 ---
 # A node that is sealed or cut off is not available, so no other one is evicted until it answers again. Not maxUnavailable: that would
 # forget a node whose pod is gone.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ $fullname }}
+  name: {{ $budget }}
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" . | nindent 4 }}
   annotations: { {{ include "claviger.keep" . }} }
