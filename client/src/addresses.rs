@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Time that an address has before the next one is dialled too (RFC 8305 §5).
+/// How long to wait for one address before also dialling the next one (RFC 8305 §5).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// Pods get new addresses all the time, so older failures are forgotten.
 const FAILED_ADDRESSES_MAX: usize = 64;

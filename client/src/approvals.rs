@@ -8,8 +8,8 @@ use claviger_proto::{rpc, v1};
 /// A call that needs approval is refused with the reason `unapproved`. [`Error::approval_request`] is the number by which
 /// custodians find it. Send the same call again when it is approved.
 impl Client {
-    /// One page of the requests that wait or were carried out, and the policy that says which calls need approval. The
-    /// first page has an empty token.
+    /// Returns one page of the pending and completed requests, and the policy that says which calls need approval. Pass an empty token
+    /// for the first page.
     pub async fn approvals(&self, page_token: Bytes) -> Result<v1::ListApprovalsResponse, Error> {
         self.call(rpc::ListApprovals, v1::ListApprovalsRequest { page_token }).await
     }

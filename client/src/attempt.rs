@@ -11,7 +11,7 @@ pub(crate) type SendAttempt<'a> =
 
 pub(crate) struct AnyAnswer {
     message: Box<dyn Any + Send>,
-    /// The node has answered without a leader.
+    /// True if the node had no leader when it answered.
     pub(crate) is_cut_off: bool,
 }
 

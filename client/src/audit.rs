@@ -9,7 +9,7 @@ use claviger_proto::v1::{self, audit_client::AuditClient};
 use std::time::Duration;
 use tonic::{Response, Streaming, transport::Channel};
 
-/// Lets the node merge the records of each period of this many seconds.
+/// Allows the node to merge similar records within a period. The value is the period in seconds.
 const MERGE_HEADER: &str = "claviger-merge-seconds";
 /// Lets the node shorten records that repeat an earlier one.
 const REPEATS_HEADER: &str = "claviger-repeats";
@@ -21,7 +21,7 @@ pub struct AuditTail(Streaming<v1::TailAuditResponse>);
 pub struct AuditFeed(Streaming<v1::ReadAuditResponse>);
 
 impl AuditFeed {
-    /// The next batch, which may have no records. `None` at the end of the log, unless the call follows it. After an
+    /// Returns the next batch, which may have no records. Returns `None` at the end of the log, unless the call set `follow`. After an
     /// error, call [`Client::read_audit`] again at the same node, with the last cursor.
     pub async fn next(&mut self) -> Result<Option<v1::ReadAuditResponse>, Error> {
         self.0.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())
@@ -29,8 +29,8 @@ impl AuditFeed {
 }
 
 impl AuditTail {
-    /// The next record. `None` at the end of the log, unless the call follows it. A broken stream is not resumed:
-    /// records could be missing or repeated.
+    /// Returns the next record. Returns `None` at the end of the log, unless the call set `follow`. A broken stream is not resumed,
+    /// because records could be missing or repeated.
     pub async fn next(&mut self) -> Result<Option<v1::AuditPage>, Error> {
         loop {
             let message = self.0.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())?;
@@ -45,7 +45,7 @@ impl AuditTail {
 
 /// Each node has an audit log of its own. To read the log of a certain node, see [`Client::each`].
 impl Client {
-    /// The last records (at most 1,000), and with `follow` also each new one.
+    /// Streams the last records (up to 1,000). With `follow`, it also streams each new record.
     ///
     /// The deadline applies only to opening the stream, which can then stay open for any time.
     pub async fn tail_audit(&self, last: u32, follow: bool) -> Result<AuditTail, Error> {
@@ -56,8 +56,8 @@ impl Client {
         self.call_with_failover(rpc::TailAudit::RETRY, request, send).await
     }
 
-    /// The next records that match, 1,000 or a few more, and how far the search has come. Call again with its
-    /// `next_page_token` until that is empty. The second value is `None` if the node's release cannot search.
+    /// Returns the next matching records (1,000 or a few more), and the progress of the search. Call again with the returned
+    /// `next_page_token` until the token is empty. The second value is `None` if the node's release cannot search.
     pub async fn search_audit(
         &self,
         search: v1::AuditSearch,
@@ -68,10 +68,10 @@ impl Client {
 
     /// As [`Client::search_audit`], but faster for many records. It returns about 10,000 at once.
     ///
-    /// A program that only counts calls should pass a `period` of whole seconds, which is much faster again on a long log. Within each
-    /// period, counted from 1970, the node may then merge similar records into one. The merged record has the
-    /// sum of their counts, and the number and time of the last one. It has no revision, key versions, request id or context. Changes
-    /// of access are never merged.
+    /// A program that only counts calls should pass a `period` of whole seconds, which makes the search of a long log much faster
+    /// still. The node may then merge similar records within each period (periods are counted from 1970). The merged record has the sum
+    /// of their counts, and the number and time of the last record. It has no revision, key versions, request id or context. Changes of
+    /// access are never merged.
     pub async fn search_audit_in_bulk(
         &self,
         search: v1::AuditSearch,
@@ -107,7 +107,7 @@ impl Client {
         Ok((AuditMatches::with_repeats(full, repeats)?, searched))
     }
 
-    /// The records from a cursor on, or those of one tenant. A cursor is valid only at the node that gave it. Needs
+    /// Streams the records from a cursor on, optionally only for one tenant. A cursor is valid only at the node that issued it. Needs
     /// feature level 7.
     ///
     /// The deadline applies only to opening the stream, which can then stay open for any time.

@@ -8,9 +8,9 @@ use claviger_proto::v1::{
 use claviger_proto::{message, rpc};
 use prost::Message;
 
-/// Most items in one batch.
+/// Maximum number of items in one batch.
 pub const BATCH_ITEMS_MAX: usize = 100;
-/// Most bytes of all plaintexts, ciphertexts or signed data in one batch.
+/// Maximum total size of the plaintexts, ciphertexts or signed data in one batch, in bytes.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 
 /// One result for each item, in the order of the items.

@@ -1,4 +1,4 @@
-//! The client, and the path of every call: choose a node, send, check the outcome, then go on or stop.
+//! The client, and the path of every call: choose a node, send, check the outcome, then retry or return.
 
 use crate::attempt::{AnyAnswer, SendAttempt, erase_types};
 use crate::channel::{NodeChannel, OpenChannel};
@@ -30,7 +30,7 @@ use tonic_health::pb::HealthCheckRequest;
 /// The server's deadline is this much longer than ours, in milliseconds, so that ours ends first.
 const GRACE_MS: u64 = 100;
 
-/// While a far or cut-off node answers, the client checks this often whether a better one can answer again, in milliseconds.
+/// While it uses a far or cut-off node, the client checks at this interval whether a better node is available again. In milliseconds.
 const NEAR_PROBE_INTERVAL_MS: u64 = 10_000;
 
 /// Marks the error of a cut-off node that lacks the requested revision.
@@ -40,10 +40,10 @@ const CUT_OFF_METADATA_KEY: &str = "cut_off";
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<ClientState>,
-    /// The only node that may be asked. None: all of them.
+    /// The only node that may be asked. If this is None, any node may be asked.
     only: Option<usize>,
     signer: Option<ConfirmationSigner>,
-    /// Set in the copy that makes one signing call, which may wait for an HSM until then.
+    /// Set only in a copy of the client that makes one signing call. That call may wait for an HSM until this time.
     signing_ends_at: Option<Instant>,
     /// One of `claviger_proto::headers`, which this copy adds to its calls.
     header: Option<(&'static str, AsciiMetadataValue)>,
@@ -52,7 +52,7 @@ pub struct Client {
 struct ClientState {
     endpoints: Endpoints,
     nodes: Vec<NodeChannel>,
-    /// The first `near` of them are near nodes.
+    /// How many nodes at the start of the list are near nodes.
     near: usize,
     /// When the near nodes were last checked while a far one answered.
     last_near_probe: Mutex<Option<Instant>>,
@@ -104,8 +104,8 @@ impl Client {
         Ok(Client::assemble(config.endpoints.clone(), tls, token_file, config.deadline, config.connect))
     }
 
-    /// A client with the same settings and credentials, which shares nothing else with this one. It reads no file now. The child of a
-    /// fork can use it, if no thread of the parent was calling it.
+    /// Returns a client with the same settings and credentials that shares no other state with this one. This call reads no files. The
+    /// child of a fork can use the copy, if no thread of the parent was calling it during the fork.
     #[must_use]
     pub fn copy_without_connections(&self) -> Self {
         let ClientState { endpoints, tls, token_file, deadline, connect_timeout, .. } = &*self.shared;
@@ -170,13 +170,14 @@ impl Client {
         self.with_header(claviger_proto::headers::LEAKED, AsciiMetadataValue::from_static("true"))
     }
 
-    /// A client whose imports date each version as another server did, in seconds since 1970. Nodes before 0.6.0 ignore this.
+    /// Returns a client whose imports keep the creation time that the version had on another server, in seconds since 1970. Nodes
+    /// before 0.6.0 ignore this.
     #[must_use]
     pub fn with_creation_time(&self, seconds: u64) -> Client {
         self.with_header(claviger_proto::headers::CREATED, seconds.into())
     }
 
-    /// A client whose new access keys have logins that last this long, up to 32 days. Nodes before 0.6.0 ignore this.
+    /// Returns a client that creates access keys with this login lifetime, up to 32 days. Nodes before 0.6.0 ignore this.
     #[must_use]
     pub fn with_login_lifetime(&self, lifetime: std::time::Duration) -> Client {
         self.with_header(claviger_proto::headers::LOGIN_LIFETIME, lifetime.as_secs().into())
@@ -195,7 +196,7 @@ impl Client {
         self.shared.token_file.as_ref().map(TokenFile::current)
     }
 
-    /// The URI in the caller's own certificate. Empty with a token: ask [`Client::caller`].
+    /// Returns the URI in the caller's own certificate. It is empty if the caller uses a token; use [`Client::caller`] in that case.
     pub fn identity(&self) -> &str {
         &self.shared.identity
     }
@@ -387,7 +388,7 @@ impl Client {
         Err(refused.map_or(outcome, AttemptFailure::Fallback))
     }
 
-    /// A call that must not be sent twice gets a new connection: a kept one may be dead without our knowledge.
+    /// A call that must not be sent twice gets a new connection, because an existing connection may have died unnoticed.
     pub(crate) async fn connection_for_attempt(
         &self,
         index: usize,
@@ -406,8 +407,8 @@ impl Client {
         opened.map_err(|failure| AttemptFailure::from_connect_failure(&failure))
     }
 
-    /// A node that refuses our certificate closes the connection, and its alert may be lost. If our certificate is not
-    /// valid now, that is the reason.
+    /// A node that refuses our certificate closes the connection, and its TLS alert may be lost. So if our certificate is not valid
+    /// now, report the certificate as the cause.
     fn blame_own_certificate_if_invalid(&self, error: Error) -> Error {
         let tls = self.shared.tls.current();
         match (error, &tls.own) {
@@ -429,7 +430,7 @@ impl Client {
         }
     }
 
-    /// Call this after a cut-off node has answered. A current node is better, even a far one.
+    /// Call this after a cut-off node has answered. An up-to-date node is preferred, even if it is a far node.
     pub(crate) fn look_for_current_node(&self) {
         if self.only.is_none() {
             self.prefer_node_that_serves(0..self.shared.nodes.len());
@@ -479,15 +480,15 @@ impl Client {
         status.is_ok_and(|status| is_node_serving(&status))
     }
 
-    /// Lets the next call begin with another node, even if no node answers this one.
+    /// Makes the next call start with another node, even if no node answers the current call.
     pub(crate) fn prefer_next_node(&self, index: usize) {
         let ours = self.region_nodes(index);
         let next = if index + 1 == ours.end { ours.start } else { index + 1 };
         let _ = self.shared.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// After a call without any answer, the next one begins with the other region, which this call may have had no time
-    /// to ask. Does nothing if another call has changed the region already.
+    /// Makes the next call start in the other region after a call got no answer, because the failed call may have had no time to ask
+    /// that region. Does nothing if another call has changed the region already.
     fn prefer_other_region(&self, first: usize) {
         let others = self.other_region_nodes(first);
         let preferred = self.preferred_node();
@@ -556,7 +557,7 @@ impl Client {
     }
 }
 
-/// A denied call is sent again if the file has another token by now.
+/// A denied call is retried if the token file now holds a different token.
 fn classify_failure_with_token(status: &Status, file: &TokenFile, sent: &BearerToken) -> AttemptFailure {
     match AttemptFailure::from_status(status) {
         AttemptFailure::Final(Error::Denied { message }) => match file.reread() {

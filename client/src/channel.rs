@@ -19,7 +19,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::Channel;
 use tower::service_fn;
 
-/// Name in the TLS handshake if the address is not valid there. Nodes are identified by their URI instead.
+/// The server name for the TLS handshake if the address is not a valid server name. Nodes are identified by their URI instead.
 const SERVER_NAME: &str = "claviger.invalid";
 /// The time between two pings on an idle connection.
 const KEEP_ALIVE_MS: u64 = 10_000;
@@ -29,24 +29,24 @@ const KEEP_ALIVE_ANSWER_MS: u64 = 5_000;
 /// mistaken for silence.
 const SILENCE_MIN: Duration = Duration::from_millis(300);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// An older answer says nothing about the latency. It may be the slow last one of a node that the client has left.
+/// How long a measured latency is used. An older one may come from the last, slow answer of a node that the client no longer uses.
 const LATENCY_KEPT: Duration = Duration::from_secs(3);
-/// While no node behind an endpoint can answer, the client looks for another one only this often. Each look costs handshakes.
+/// Minimum time between two searches for another node behind an endpoint, while none of its nodes can answer. Each search costs
+/// handshakes.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
-/// A load balancer accepts a connection, and closes it if the chosen node is down. So the client tries again this often.
+/// A load balancer accepts a connection, and closes it if the chosen node is down. So the client retries up to this many times.
 const DROPPED_HANDSHAKES_MAX: usize = 3;
 
 /// A node, and the connection to it.
 pub(crate) struct NodeChannel {
     pub(crate) endpoint: Endpoint,
-    /// The newest attempt to connect, in flight or done. Calls that arrive meanwhile wait for the same attempt, each
-    /// for its own time at most.
+    /// The newest attempt to connect, in flight or done. Concurrent calls wait for the same attempt, each up to its own time limit.
     newest: Mutex<Option<watch::Receiver<Option<DialResult>>>>,
-    /// Since when all attempts to connect have got no reply. None while there is a connection.
+    /// The time since which no attempt to connect has got a reply. None while there is a connection.
     dialling_since: Arc<Mutex<Option<Instant>>>,
     last_answer: Mutex<Option<LastAnswer>>,
     failed_addresses: Mutex<FailedAddresses>,
-    /// When new connections last led only to nodes that had refused.
+    /// The last time that reconnecting reached only nodes that had already refused the call.
     last_futile_search: Mutex<Option<Instant>>,
 }
 
@@ -64,12 +64,12 @@ pub(crate) struct OpenChannel {
     number: u64,
     opened: Instant,
     address: SocketAddr,
-    /// Whether the name has another address of the same IP version. One of each version is usually a single node.
+    /// Whether the DNS name has another address of the same IP version. One IPv4 and one IPv6 address usually belong to a single node.
     pub(crate) has_other_addresses: bool,
-    /// In DER. It tells the nodes behind one address apart.
+    /// The node's certificate, in DER. It distinguishes the nodes behind one address.
     pub(crate) node_certificate: Option<Arc<[u8]>>,
     pub(crate) channel: Channel,
-    /// The alert with which the node ended it, if there was one.
+    /// The TLS alert with which the node closed the connection, if any.
     pub(crate) alert: AlertCell,
 }
 
@@ -91,8 +91,8 @@ impl NodeChannel {
         *lock(&self.last_answer) = Some(LastAnswer { at: now, latency: now - sent });
     }
 
-    /// The time at which the node counts as silent for a request that was sent at `sent`, unless it answers some call
-    /// first.
+    /// Returns the time at which the node counts as silent for a request that was sent at `sent`, unless the node answers any call
+    /// before then.
     pub(crate) fn counts_as_silent_at(&self, sent: Instant) -> Instant {
         let recent = lock(&self.last_answer).filter(|answer| sent.duration_since(answer.at) < LATENCY_KEPT);
         let answer = recent.unwrap_or(LastAnswer { at: sent, latency: Duration::ZERO });
@@ -104,7 +104,8 @@ impl NodeChannel {
         *lock(&self.dialling_since)
     }
 
-    /// The current connection, or a new one. Connecting may take `connect`, but this caller waits for `limit` at most.
+    /// Returns the current connection, or opens a new one. Connecting may take up to `connect`, but this caller waits only up to
+    /// `limit`.
     pub(crate) async fn get_or_connect(
         &self,
         tls: &Arc<ReloadingCredentials>,
@@ -131,7 +132,8 @@ impl NodeChannel {
         timeout(limit, dial(&self.endpoint, failed, tls.clone())).await.unwrap_or(Err(ConnectFailed::Late))
     }
 
-    /// Forgets a connection, unless it was replaced already. Calls in flight keep it. The next one prefers another address.
+    /// Forgets a connection, unless it was replaced already. Calls in flight keep using it. The next connection prefers another
+    /// address.
     pub(crate) fn forget_connection(&self, failed: &OpenChannel) {
         lock(&self.failed_addresses).record(failed.address);
         lock(&self.newest)
@@ -207,8 +209,8 @@ fn next_channel_number() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// TCP, TLS and HTTP/2. The TLS stream is opened before tonic gets it. So its errors keep their types, and tonic cannot
-/// reconnect by itself when the connection breaks.
+/// Connects with TCP, TLS and HTTP/2. We open the TLS stream ourselves and hand it to tonic. This way TLS errors keep their types, and
+/// tonic cannot reconnect by itself when the connection breaks.
 async fn dial(endpoint: &Endpoint, failed: FailedAddresses, tls: Arc<ReloadingCredentials>) -> DialResult {
     let tls = tls.reload_if_changed().config.clone();
     let resolved = lookup_host(endpoint.authority()).await.map_err(|e| ConnectFailed::Unreachable(e.to_string()))?;
@@ -306,7 +308,7 @@ fn server_name(authority: &str) -> ServerName<'static> {
 fn tonic_endpoint(endpoint: &Endpoint) -> Result<tonic::transport::Endpoint, ConnectFailed> {
     let bad = |_| ConnectFailed::Unreachable("the address is not a valid host and port".into());
     let origin = format!("https://{}", endpoint.authority()).parse().map_err(bad)?;
-    // `http` only for tonic, which would otherwise add its own TLS to ours.
+    // The scheme is `http` because tonic would otherwise add its own TLS on top of ours.
     let target = tonic::transport::Endpoint::from_shared(format!("http://{}", endpoint.authority()));
     let target = target.map_err(|_| ConnectFailed::Unreachable("the address is not a valid host and port".into()))?;
 

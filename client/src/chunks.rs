@@ -28,7 +28,7 @@ pub(crate) struct ChunkCipher {
     number: Option<u32>,
 }
 
-/// True if this release can open what follows the header.
+/// Returns true if this release can decrypt a stream with this header.
 pub(crate) fn is_known_format(header: &[u8]) -> bool {
     header.starts_with(b"CLAV\x01\x02\0\0") || header.starts_with(b"CLAV\x02\x02\0\0")
 }
@@ -37,7 +37,7 @@ pub(crate) fn is_known_format(header: &[u8]) -> bool {
 struct ChunkError;
 
 impl ChunkCipher {
-    /// None if one of these has a wrong length, or the header is of a format that this release does not write.
+    /// Returns None if an argument has the wrong length, or if the header has a format that this release does not write.
     pub(crate) fn new(header: &[u8], key: &[u8], associated_data: &[u8]) -> Option<Self> {
         if header.len() != STREAM_HEADER_BYTES || !is_known_format(header) {
             return None;
@@ -51,7 +51,7 @@ impl ChunkCipher {
         })
     }
 
-    /// Encrypts all of `from` into `to`, behind the header.
+    /// Writes the header to `to`, followed by the encryption of all of `from`.
     pub(crate) async fn encrypt_stream_with_header(
         mut self,
         header: &[u8],
@@ -73,7 +73,7 @@ impl ChunkCipher {
         Ok(StreamDone { version, written_bytes: written_bytes + header.len() as u64 })
     }
 
-    /// Decrypts all of `from`, which begins behind the header, into `to`.
+    /// Decrypts all of `from` into `to`. The header must already have been read from `from`.
     pub(crate) async fn decrypt_stream_after_header(
         mut self,
         version: u32,
@@ -116,7 +116,7 @@ async fn transform_chunks(
     mut to: impl AsyncWrite + Unpin,
 ) -> Result<u64, StreamError> {
     let block_bytes = chunk_bytes * CHUNKS_AT_ONCE;
-    // Neither buffer ever grows: a move would leave a copy of the plaintext behind.
+    // Neither buffer ever grows, because a reallocation would leave a copy of the plaintext in memory.
     let mut input = Zeroizing::new(Vec::with_capacity(block_bytes + 1));
     let mut output = Zeroizing::new(Vec::with_capacity((CHUNK_BYTES + TAG_BYTES) * CHUNKS_AT_ONCE));
     let mut written_bytes = 0;

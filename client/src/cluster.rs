@@ -38,9 +38,9 @@ impl Client {
         self.call(rpc::GetClusterStatus, v1::GetClusterStatusRequest {}).await
     }
 
-    /// The status of every node, as the node with the newest member list and revision sees it. Asks all nodes that this
-    /// client may ask, because a node that was just removed does not know it yet, and a node that lags shows an old
-    /// state. After the first answer, the others have half a second.
+    /// Returns the status of every node, as seen by the node with the newest member list and revision. This asks all nodes that the
+    /// client may ask, because one node's view can be stale: the node may lag, or not know yet that it was removed. After the first
+    /// answer, the other nodes have half a second to answer.
     pub async fn newest_cluster_status(&self) -> Result<v1::GetClusterStatusResponse, Error> {
         let mut newest = Err(Error::Broken { message: "no node was asked".into() });
         for (_, answer) in self.ask_each(OTHERS_WAIT, |node| async move { node.cluster_status().await }).await {
@@ -67,8 +67,8 @@ impl Client {
         self.with_header(headers::SUCCESSOR, successor.into()).transfer_leader().await
     }
 
-    /// As [`Client::create_join_ticket`], for a node that never gets the root key. Nodes before 0.6.0 return an ordinary ticket, so
-    /// check the cluster's feature level first: it must be 10 or more.
+    /// As [`Client::create_join_ticket`], for a witness, which never gets the root key. Nodes before 0.6.0 return an ordinary ticket,
+    /// so first check that the cluster's feature level is 10 or higher.
     pub async fn create_witness_ticket(
         &self,
         node: u64,
@@ -78,7 +78,7 @@ impl Client {
         client.create_join_ticket(node, good_for_seconds).await
     }
 
-    /// Creates a ticket with which one node can join, under a number that no node ever had.
+    /// Creates a ticket with which one node can join. The node gets a number that was never used before.
     pub async fn create_join_ticket(
         &self,
         node: u64,
@@ -119,8 +119,8 @@ impl Client {
             .await
     }
 
-    /// Retires a learner for ever. If another node is away, the answer takes about fifteen seconds. One node gets a
-    /// third of the client's deadline to answer, so that third must be longer.
+    /// Retires a learner permanently. If another node is unreachable, the answer takes about fifteen seconds. Each node gets a third of
+    /// the client's deadline to answer, so set a deadline of more than three times that long.
     pub async fn retire_member(&self, node: u64) -> Result<v1::RetireMemberResponse, Error> {
         self.call(rpc::RetireMember, v1::RetireMemberRequest { node, ..Default::default() }).await
     }

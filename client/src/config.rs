@@ -6,7 +6,7 @@ use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 pub const CALL_MS: u64 = 10_000;
 /// Default of [`Config::connect`], in milliseconds.
 pub const CONNECT_MS: u64 = 2_000;
-/// Most addresses in one configuration.
+/// Maximum number of addresses in one configuration.
 pub const ENDPOINTS_MAX: usize = 64;
 
 /// One node's address for callers: `host:port`.
@@ -59,7 +59,7 @@ impl fmt::Display for Endpoint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoints {
     all: Vec<Endpoint>,
-    /// The first `near` of them are near nodes.
+    /// How many addresses at the start of the list belong to near nodes.
     near: usize,
 }
 
@@ -129,12 +129,13 @@ impl TryFrom<Vec<Endpoint>> for Endpoints {
 /// The three files of mutual TLS, all PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// Certificates of the authority that issues the nodes' certificates. A workload's own authority is usually another one.
+    /// Certificates of the CA that issues the nodes' certificates. This is usually not the CA that issues the workload's own
+    /// certificate.
     pub ca: PathBuf,
     /// The caller's certificate, followed by its intermediates.
     pub cert: PathBuf,
-    /// The private key of that certificate (PKCS #8, PKCS #1 or SEC 1); it may be in the same file. Refused if other users can read
-    /// it. Its group may read it if root owns the file, or if it is a systemd credential.
+    /// The private key of the caller's certificate (PKCS #8, PKCS #1 or SEC 1). It may be in the same file as the certificate. The file
+    /// is refused if other users can read it. It may be group-readable if root owns it, or if it is a systemd credential.
     pub key: PathBuf,
 }
 
@@ -145,12 +146,11 @@ pub struct Config {
     pub endpoints: Endpoints,
     /// The files of mutual TLS.
     pub files: Files,
-    /// Longest time of one logical call, with its retries.
+    /// Time limit for one logical call, including its retries.
     pub deadline: Duration,
-    /// Longest time to connect, with the handshake.
+    /// Time limit for connecting, including the handshake.
     pub connect: Duration,
-    /// The trust domain that nodes must belong to. `None` accepts every domain for which the authority issues
-    /// certificates.
+    /// The trust domain that nodes must belong to. `None` accepts every domain for which the CA issues certificates.
     pub domain: Option<String>,
 }
 
@@ -169,8 +169,8 @@ impl Config {
 pub struct TokenConfig {
     /// The nodes' ports for tokens, `[tokens] grpc`.
     pub endpoints: Endpoints,
-    /// Certificates of the authority that issues the certificates of these ports, in PEM. A port must show a node's certificate,
-    /// or one without a URI for the host name in its address.
+    /// Certificates of the CA that issues the certificates of these ports, in PEM. A port must present either a node's certificate, or
+    /// a certificate that has no URI and is valid for the host name in the port's address.
     pub ca: PathBuf,
     /// Holds an access key, a login token or a JWT. An access key is refused if other users can read it, like [`Files::key`].
     pub token_file: PathBuf,

@@ -14,8 +14,8 @@ use tonic::{Code, Request, Status};
 const UNCONFIRMED: &str = "unconfirmed";
 
 impl Client {
-    /// Makes a call, and makes it again with a signature if the node asks for one. The client names the RPC in the statement, and
-    /// not the node: the requests of `DisableKey` and `EnableKey` have the same bytes.
+    /// Makes a call, and repeats it with a signature if the node asks for one. The client writes the RPC's name into the statement
+    /// itself instead of trusting the node, because the requests of `DisableKey` and `EnableKey` have the same bytes.
     pub(crate) async fn call_confirming_if_asked<R: Rpc>(&self, request: R::Request) -> Result<R::Response, Error> {
         let repetition = self.confirmation_signer().map(|signer| (signer, request.clone()));
         match (self.call_unchanged::<R>(self.deadline(), R::RETRY, request).await, repetition) {

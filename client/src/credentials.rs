@@ -21,7 +21,7 @@ impl SecretText {
 pub struct NewCredential {
     /// As [`Client::list_credentials`] shows it.
     pub credential: v1::Credential,
-    /// Of an access key: AppRole's `secret_id`, and AWS's secret access key. None for a subject.
+    /// The access key's secret, used as AppRole's `secret_id` and as AWS's secret access key. None for a subject.
     pub secret: Option<SecretText>,
     /// The revision of the change.
     pub revision: u64,
@@ -40,14 +40,14 @@ impl NewCredential {
 pub struct LoginToken {
     /// Stands for the same credential as the caller's own token.
     pub token: SecretText,
-    /// When it ends.
+    /// When the token expires.
     pub expire_time: Timestamp,
 }
 
-/// These calls need feature level 7, and all but [`Client::login`] a certificate.
+/// These calls need feature level 7. All of them except [`Client::login`] also need a certificate.
 impl Client {
-    /// Creates an access key, or a subject of an issuer. Refused as `unapproved` until custodians have approved it. Save the
-    /// secret: only a repetition under the same `request_id` gets it again.
+    /// Creates an access key, or a subject of an issuer. Refused as `unapproved` until custodians have approved it. Save the secret:
+    /// you can get it again only by repeating the call with the same `request_id`.
     pub async fn create_credential(&self, request: v1::CreateCredentialRequest) -> Result<NewCredential, Error> {
         let v1::CreateCredentialResponse { credential, secret, revision } =
             self.call(rpc::CreateCredential, request).await?;
@@ -55,7 +55,7 @@ impl Client {
         Ok(NewCredential { credential: credential.unwrap_or_default(), secret, revision })
     }
 
-    /// Ends a credential and all its tokens at once, on every node.
+    /// Revokes a credential and all its tokens at once, on every node.
     pub async fn delete_credential(&self, id: &str) -> Result<v1::DeleteCredentialResponse, Error> {
         self.call(rpc::DeleteCredential, v1::DeleteCredentialRequest { id: id.into(), ..Default::default() }).await
     }
@@ -83,14 +83,14 @@ impl Client {
         self.call(rpc::ListIssuers, v1::ListIssuersRequest {}).await
     }
 
-    /// Replaces the public keys of an issuer by this JSON Web Key Set. Only the issuer's refresher may.
+    /// Replaces the public keys of an issuer with this JSON Web Key Set. Only the issuer's refresher may call this.
     pub async fn set_issuer_keys(&self, name: &str, keys: &str) -> Result<v1::SetIssuerKeysResponse, Error> {
         let request = v1::SetIssuerKeysRequest { name: name.into(), keys: keys.into(), ..Default::default() };
         self.call(rpc::SetIssuerKeys, request).await
     }
 
-    /// Exchanges this client's token for one that ends after `lifetime`, or after an hour at most: to hand to another program.
-    /// The client itself needs no login.
+    /// Exchanges this client's token for a short-lived token that you can hand to another program. The new token expires after
+    /// `lifetime`, but lasts no longer than an hour. The client itself needs no login.
     pub async fn login(&self, lifetime: Option<Duration>) -> Result<LoginToken, Error> {
         let answer = self.call(rpc::Login, v1::LoginRequest { lifetime }).await?;
         Ok(LoginToken {

@@ -28,7 +28,7 @@ pub enum Error {
     /// No node can answer now. Try again later; a sealed cluster must be opened first. The client has tried every node
     /// for which the deadline left time.
     Unavailable {
-        /// The cause that says most about the cluster.
+        /// The most informative of the causes that the attempts reported.
         why: Why,
         /// The message that came with this cause, for people.
         message: String,
@@ -58,11 +58,11 @@ pub enum Why {
     /// The deadline has passed. It is unknown whether a change was made. A read, or a change with your own request id,
     /// can safely be repeated.
     Deadline,
-    /// No node could be reached, or none could prove that it is one.
+    /// No node could be reached, or no server could prove that it is a node.
     Unreachable,
     /// The connection broke during a call that must not be repeated. It is unknown whether the call was carried out.
     Unknown,
-    /// The node that was asked is the one to be removed: ask another node.
+    /// The node that was asked is the node being removed. Ask another node.
     Leaving,
     /// A node was unavailable, and gave no reason.
     Other,
@@ -102,8 +102,8 @@ impl fmt::Display for Error {
     }
 }
 
-/// Names the nodes that answered with `message`, and the last outcome of each other one. It says nothing about the cluster: a node
-/// that was not asked or not reached may be open.
+/// Writes which nodes answered with `message`, and the last outcome of each other node. The text makes no claim about the whole
+/// cluster, because a node that was not asked or not reached may be open.
 fn write_which_nodes_are_in_state(
     f: &mut fmt::Formatter<'_>,
     state: &str,
@@ -203,11 +203,11 @@ const REVISION_METADATA_KEY: &str = "revision";
 pub(crate) enum AttemptFailure {
     /// The answer is final.
     Final(Error),
-    /// This node never had a revision that the client has seen, or it refuses the client's certificate. Another node
-    /// may answer. If none does, this is the error.
+    /// This node never had a revision that the client has seen, or it refuses the client's certificate. Another node may answer. If no
+    /// node answers, the call returns this error.
     Fallback(Error),
-    /// Another node may answer. `sent`: this node may have received the call. `broken`: the connection cannot be used
-    /// any more.
+    /// Another node may answer. `sent` is true if this node may have received the call. `broken` is true if the connection cannot be
+    /// used any more.
     Retryable { why: Why, message: String, sent: bool, broken: bool },
 }
 
@@ -246,7 +246,7 @@ impl AttemptFailure {
         let retryable = |why, message| AttemptFailure::Retryable { why, message, sent: true, broken };
 
         match code {
-            // Waiting does not repair an HSM, and each repeat may be a failed login at it.
+            // Do not retry: waiting does not repair an HSM, and each retry may cause another failed login to the HSM.
             Code::Unavailable if !broken && reason == "hsm_away" => {
                 AttemptFailure::Fallback(Error::Unavailable { why: Why::Other, message, tried: Vec::new() })
             }
@@ -288,7 +288,7 @@ impl AttemptFailure {
         matches!(self, AttemptFailure::Retryable { broken: true, .. })
     }
 
-    /// The error if no other node is asked.
+    /// Returns the error to report if no other node is asked.
     pub(crate) fn into_error(self) -> Error {
         match self {
             AttemptFailure::Final(error) | AttemptFailure::Fallback(error) => error,

@@ -1,9 +1,9 @@
-//! Finds the exact cause of an error. No other code decides by the wording of a message.
+//! Finds the exact cause of an error. No other code may depend on the wording of a message.
 //!
-//! `Error` is released, so it cannot get a field for the node's metadata. Its message holds the metadata instead.
-//! Usually the phrases below imply all of it, and the message stays as the node sent it. Nodes before 0.6.0 send only
-//! these phrases. If the node's metadata differs from what the phrases imply, the library appends that metadata to the
-//! message, where it overrides the phrases.
+//! `Error` is part of the released API, so we cannot add a field for the node's metadata. The error's message carries the metadata
+//! instead. Usually the phrases below imply all of the metadata, and the message stays as the node sent it. Nodes before 0.6.0 send
+//! only these phrases. If the node's metadata differs from what the phrases imply, the library appends that metadata to the message,
+//! where it overrides the phrases.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,7 +20,7 @@ const METADATA_START: &str = " [metadata: ";
 
 macro_rules! details {
     ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
-        /// The exact cause of an error, where its reason has several.
+        /// The exact cause of an error, for reasons that can have several causes.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum Detail {
@@ -107,7 +107,7 @@ details! {
     CertificateRefused = "certificate_refused",
 }
 
-/// The variant of an `Error`, or the reason of a refusal. A phrase counts only in its own class.
+/// The variant of an `Error`, or the reason of a refusal. A phrase matches only errors of its own class.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Class<'a> {
     Refused(&'a str),
@@ -149,7 +149,7 @@ const PHRASES: &[(Class<'static>, &str, Detail)] = &[
     (Class::Unavailable, "is a witness", Detail::Witness),
     (Class::Unavailable, "the node's HSM does not work", Detail::HsmFailed),
     (Class::Unavailable, "] has expired", Detail::NodeCertificateExpired),
-    // This library and rustls write the others, when a connection fails.
+    // This library and rustls write the remaining phrases when a connection fails.
     (Class::Unavailable, "certificate has expired", Detail::NodeCertificateExpired),
     (Class::Unavailable, "not from the configured CA", Detail::OtherCa),
     (Class::Unavailable, "not valid yet", Detail::NodeCertificateNotYetValid),

@@ -28,7 +28,7 @@ pub(crate) struct ErrorInfo {
 }
 
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
-/// Longer details are ignored, in bytes.
+/// Details with more bytes than this are ignored.
 const DETAILS_BYTES_MAX: usize = 16 << 10;
 
 /// The `ErrorInfo` of a status; empty if it has none.
@@ -48,7 +48,7 @@ pub(crate) fn status_with_reason(code: tonic::Code, message: &str, reason: &str)
     status_with_metadata(code, message, reason, &[])
 }
 
-/// The same with metadata.
+/// Builds a status with metadata, as a server sends it.
 #[cfg(test)]
 pub(crate) fn status_with_metadata(
     code: tonic::Code,

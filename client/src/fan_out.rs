@@ -9,14 +9,14 @@ use std::future::Future;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// A node that has accepted no connection for this long is not awaited. It allows for one lost packet, which TCP repeats after 1 s.
+/// Stop waiting for a node that has accepted no connection for this long. This allows for one lost packet, which TCP resends after 1 s.
 const DIAL_WAIT: Duration = Duration::from_millis(1_500);
 
 impl Client {
     /// Calls `call` with each client of [`Client::each`], all at once, and returns the outcomes in that order.
     ///
-    /// After the first answer, the other nodes have `others_wait`. A node is not awaited at all once this client has tried to connect to it
-    /// for 1.5 s, so a series of such calls waits only once for a lost node.
+    /// After the first answer, the other nodes have `others_wait` to answer. The client does not wait at all for a node that it has
+    /// been trying to connect to for 1.5 s. So a series of such calls waits only once for a lost node.
     pub async fn ask_each<T, Fut>(
         &self,
         others_wait: Duration,
@@ -62,7 +62,7 @@ struct AskedNode<'a, T> {
 }
 
 impl<T> AskedNode<'_, T> {
-    /// None if the node's call has ended.
+    /// Returns the time until which to wait for this node, or None if its call has ended.
     fn awaited_until(&self, ends: Instant) -> Option<Instant> {
         if self.outcome.is_some() {
             return None;

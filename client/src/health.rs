@@ -14,8 +14,8 @@ pub(crate) async fn check_health_with_current_data(
     Ok(health.map(|health| is_current && health.status() == ServingStatus::Serving))
 }
 
-/// Whether the node that sent this status can answer calls that use a key. A node before 0.3.0 does not say so: it must be open,
-/// and reach a majority of the voters.
+/// Returns true if the node that sent this status can answer calls that use a key. Nodes before 0.3.0 do not report this directly. Such
+/// a node counts as serving if it is open and reaches a majority of the voters.
 pub(crate) fn is_node_serving(status: &GetClusterStatusResponse) -> bool {
     if let Some(serving) = status.nodes.iter().find(|node| node.node == status.node).and_then(|node| node.serving) {
         return serving;

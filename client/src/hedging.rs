@@ -1,8 +1,8 @@
-//! Runs the attempts of one logical call. If a node is silent, the next one is asked beside it, and the first answer counts.
+//! Runs the attempts of one logical call. If a node is silent, the next node is asked in parallel, and the first answer wins.
 //!
-//! Connecting and sending are raced separately. A connection costs a node no audit record and changes nothing, so every call races
-//! them. A request is sent a second time (hedged) only if that is safe, and only while its node answers no other call of this client
-//! either: a busy node keeps answering some, so overload does not multiply the load.
+//! Connecting and sending are raced separately. Every call races its connections, because connecting changes nothing and writes no
+//! audit record. A request is sent a second time (hedged) only if that is safe, and only while the first node answers no other call of
+//! this client either. A busy node still answers some calls, so hedging does not add load to an overloaded cluster.
 
 use crate::attempt::{AnyAnswer, SendAttempt};
 use crate::call::Client;
@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep_until};
 
 /// Time that the first node has to accept a connection before the next one is dialled too.
 const FIRST_DIAL_DELAY: Duration = Duration::from_millis(300);
-/// The same for each further node. With five silent near nodes, a far one is dialled after 0.7 s.
+/// The delay before each further node is dialled. With five silent near nodes, a far node is dialled after 0.7 s.
 const NEXT_DIAL_DELAY: Duration = Duration::from_millis(100);
-/// Least time from the start of a call until a far node gets a request that a near node still has.
+/// Minimum time from the start of a call until its request is hedged from a near node to a far node.
 const FAR_HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 /// A request in flight.

@@ -1,4 +1,5 @@
-//! Stays with a node that waits for a slow HSM. The nodes share that device, so a second request would only double its work.
+//! Keeps waiting for a node while it waits for a slow HSM. The nodes share the HSM, so asking a second node would only double the HSM's
+//! work.
 
 use crate::channel::{NodeChannel, OpenChannel};
 use crate::token_file::BearerToken;
@@ -11,7 +12,7 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus,
 const WAITS_FOR_HSM: &str = "claviger.hsm.waiting";
 /// Well below the time after which a node counts as silent.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// At the first question, the node may still be checking the caller's right.
+/// Allow for one negative health check: during the first check, the node may still be checking the caller's rights.
 const DENIALS_MAX: usize = 2;
 /// An attempt goes on for at least this long after the node has said that it waits.
 const EXTENSION: Duration = Duration::from_secs(1);
@@ -26,7 +27,8 @@ pub(crate) async fn wait_for_end_of_attempt(
 ) {
     let mut health = HealthClient::new(connection.channel.clone());
     let mut denials = 0;
-    // Perhaps only this node has lost its HSM. So it counts as silent for the last quarter, and another node is asked too.
+    // Perhaps only this node has lost its HSM. So in the last quarter of the call's time the node counts as silent, and another node is
+    // asked too.
     let patience_end = call_end - call_end.saturating_duration_since(Instant::now()) / 4;
 
     while denials < DENIALS_MAX && Instant::now() + ASK_EVERY < attempt_end {

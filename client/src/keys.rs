@@ -9,9 +9,9 @@ use claviger_proto::v1::RetryPolicy;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A node waits this long for the copy of a new version, if the attempt's deadline allows it.
+/// A node waits this long for a backup of the new version, if the attempt's deadline allows it.
 const ROTATION_WAIT_MAX: Duration = Duration::from_secs(15);
-/// With less time left, a further call might end with the deadline instead of the node's reason.
+/// Do not retry with less time left than this: the call might fail with a timeout instead of the node's reason.
 const ROTATION_TIME_LEFT_MIN: Duration = Duration::from_millis(1_500);
 const ROTATION_PAUSE: Duration = Duration::from_millis(250);
 
@@ -19,8 +19,8 @@ fn is_rsa(algorithm: v1::Algorithm) -> bool {
     algorithm.as_str_name().contains("RSA")
 }
 
-/// Names have the form `tenants/{tenant}/keys/{key}`. Each change gets a `request_id` here unless you give one. So the
-/// client can repeat it after any failure, and it is made only once.
+/// Names have the form `tenants/{tenant}/keys/{key}`. The client adds a `request_id` to each change unless you set one. So the client
+/// can retry after any failure, and the change is applied only once.
 impl Client {
     /// Creates a key with its first version. Fails with `AlreadyExists` if the name is taken. A node can take several
     /// seconds for an RSA key: give the client a longer deadline for that.
@@ -39,7 +39,7 @@ impl Client {
     }
 
     async fn create_key_by<R: Rpc>(&self, is_slow: bool, request: R::Request) -> Result<R::Response, Error> {
-        // A slow key takes seconds, which a second node would spend as well.
+        // Generating a slow key takes seconds. Do not hedge, because a second node would repeat that work.
         let retry_policy = if is_slow { RetryPolicy::Sequential } else { R::RETRY };
         self.call_unchanged::<R>(self.deadline(), retry_policy, self.complete_request::<R>(request)).await
     }
@@ -67,7 +67,7 @@ impl Client {
         self.call(rpc::DeleteAlias, message!(v1::DeleteAliasRequest { name: name.into() })).await
     }
 
-    /// One page of a tenant's aliases, as far as the caller may see their keys.
+    /// Returns one page of a tenant's aliases, limited to those whose keys the caller may see.
     pub async fn list_aliases(&self, request: v1::ListAliasesRequest) -> Result<v1::ListAliasesResponse, Error> {
         self.call(rpc::ListAliases, request).await
     }
@@ -77,7 +77,7 @@ impl Client {
         self.call(rpc::GetKey, v1::GetKeyRequest { name: name.into(), ..Default::default() }).await
     }
 
-    /// One page of a tenant's keys, as far as the caller may see them. `parent` is `tenants/{tenant}`.
+    /// Returns one page of the tenant's keys that the caller may see. `parent` is `tenants/{tenant}`.
     pub async fn list_keys(&self, request: v1::ListKeysRequest) -> Result<v1::ListKeysResponse, Error> {
         self.call(rpc::ListKeys, request).await
     }
@@ -100,8 +100,8 @@ impl Client {
 
     /// Adds a version, which encrypts from now on. Older versions still decrypt. For RSA, see [`Client::create_key`].
     ///
-    /// Under the rule `rotate_after_backup`, the call waits for a copy of the new version. If none comes within the deadline, it
-    /// is refused with `rotation_waiting`. Repeating it then adds no further version.
+    /// Under the rule `rotate_after_backup`, the call waits for a backup of the new version. If no backup is made within the deadline,
+    /// the call is refused with `rotation_waiting`. Repeating the call then adds no further version.
     pub async fn rotate_key(&self, name: &str) -> Result<v1::RotateKeyResponse, Error> {
         let request = v1::RotateKeyRequest { name: name.into(), ..Default::default() };
         let request = self.complete_request::<rpc::RotateKey>(request);
@@ -135,7 +135,7 @@ impl Client {
         self.call(rpc::UpdateKeyPolicy, request).await
     }
 
-    /// Gives a signing key a next version, whose public key can be published before a rotation lets it sign.
+    /// Creates the next version of a signing key, so that you can publish its public key before a rotation lets it sign.
     pub async fn prepare_key_version(&self, name: &str) -> Result<v1::PrepareKeyVersionResponse, Error> {
         let request = v1::PrepareKeyVersionRequest { name: name.into(), ..Default::default() };
         // With a second attempt in flight, two nodes would generate a key in the HSM.
@@ -148,7 +148,7 @@ impl Client {
         self.call(rpc::GetPublicKeySet, v1::GetPublicKeySetRequest { name: name.into(), ..Default::default() }).await
     }
 
-    /// The public key of a version, or of the primary one for 0, in PEM.
+    /// Returns the public key of a version, in PEM. Version 0 means the primary version.
     pub async fn get_public_key(&self, name: &str, version: u32) -> Result<v1::GetPublicKeyResponse, Error> {
         let request = v1::GetPublicKeyRequest { name: name.into(), version, ..Default::default() };
         self.call(rpc::GetPublicKey, request).await
@@ -174,7 +174,7 @@ impl Client {
         self.call(rpc::DestroyKeyVersion, request).await
     }
 
-    /// Takes a scheduled destruction back. The versions are disabled then.
+    /// Cancels a scheduled destruction. The restored versions are disabled.
     pub async fn restore_key_version(
         &self,
         request: v1::RestoreKeyVersionRequest,
@@ -182,7 +182,7 @@ impl Client {
         self.call(rpc::RestoreKeyVersion, request).await
     }
 
-    /// Creates a key from wrapped material, or adds a version to a key that was created so.
+    /// Creates a key from wrapped material, or adds a version to a key that was imported.
     pub async fn import_key(&self, request: v1::ImportKeyRequest) -> Result<v1::ImportKeyResponse, Error> {
         self.call(rpc::ImportKey, request).await
     }
@@ -192,7 +192,7 @@ impl Client {
         self.call(rpc::AttachKey, request).await
     }
 
-    /// Lets a version of an AES key in an HSM encrypt. Call this only after a backup of the HSM holds the version's object.
+    /// Allows a version of an HSM's AES key to encrypt. Call this only after a backup of the HSM holds the version's object.
     pub async fn confirm_hsm_backup(&self, name: &str, version: u32) -> Result<v1::ConfirmHsmBackupResponse, Error> {
         self.call(rpc::ConfirmHsmBackup, message!(v1::ConfirmHsmBackupRequest { name: name.into(), version })).await
     }

@@ -4,7 +4,7 @@ use crate::call::Client;
 use crate::error::Error;
 use claviger_proto::{rpc, v1};
 
-/// Names have the form `tenants/{tenant}/objects/{id}`. Each change gets a `request_id` here unless you give one.
+/// Names have the form `tenants/{tenant}/objects/{id}`. The client adds a `request_id` to each change unless you set one.
 impl Client {
     /// Generates a symmetric key.
     pub async fn create_object(&self, request: v1::CreateObjectRequest) -> Result<v1::CreateObjectResponse, Error> {
@@ -37,7 +37,7 @@ impl Client {
         self.call(rpc::RevokeObject, request).await
     }
 
-    /// Ends an object that is not active. Its material is deleted after the wait of its tenant.
+    /// Destroys an object that is not active. Its material is deleted after the tenant's waiting period.
     pub async fn destroy_object(&self, request: v1::DestroyObjectRequest) -> Result<v1::DestroyObjectResponse, Error> {
         self.call(rpc::DestroyObject, request).await
     }
@@ -73,7 +73,7 @@ impl Client {
         self.call(rpc::ListObjects, request).await
     }
 
-    /// The material in clear.
+    /// Returns the object's material in plaintext.
     pub async fn export_object(&self, request: v1::ExportObjectRequest) -> Result<v1::ExportObjectResponse, Error> {
         self.call(rpc::ExportObject, request).await
     }

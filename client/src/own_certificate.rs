@@ -39,7 +39,7 @@ impl OwnCertificate {
         self.info.as_ref().is_none_or(|info| info.from <= now && now <= info.until)
     }
 
-    /// Why a node ended the handshake with that alert. None if the alert is not about the certificate.
+    /// Explains why a node ended the handshake with this alert. Returns None if the alert is not about the certificate.
     pub(crate) fn denied_error_for_tls_alert(&self, node: &Endpoint, alert: AlertDescription) -> Option<Error> {
         let reason = match alert {
             AlertDescription::CertificateExpired => self.describe_validity(),
@@ -59,7 +59,7 @@ impl OwnCertificate {
         Some(Error::Denied { message })
     }
 
-    /// The period in which it is valid, compared with the clock.
+    /// Describes the certificate's validity period, compared with this machine's clock.
     pub(crate) fn describe_validity(&self) -> String {
         let Some(IssuerAndValidity { from, until, .. }) = &self.info else {
             return "it has expired, or is not valid yet".into();

@@ -52,8 +52,8 @@ pub enum PipelineDone {
 }
 
 impl Client {
-    /// Opens a stream to a node that answers. The deadline applies only to opening it. A broken stream is not resumed:
-    /// you can send the items without an answer again, on a new stream.
+    /// Opens a stream to a node that answers. The deadline applies only to opening it. A broken stream is not resumed, but you can
+    /// resend the unanswered items on a new stream.
     pub async fn pipeline(&self) -> Result<Pipeline, Error> {
         let PipelineHalves { frames, answers } =
             self.call_with_failover(rpc::Pipeline::RETRY, (), open_pipeline).await?;

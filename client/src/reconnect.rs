@@ -8,7 +8,7 @@ use claviger_proto::v1::RetryPolicy;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often one attempt connects again to find another node. A balancer may choose at random.
+/// How many times one attempt may reconnect to find another node. A load balancer may choose nodes at random.
 const RECONNECTS_MAX: usize = 6;
 
 impl Client {
@@ -23,7 +23,7 @@ impl Client {
     ) -> Result<AnyAnswer, AttemptFailure> {
         let end = Instant::now() + limit;
         let mut refusing = Vec::new();
-        // With several endpoints, the next one is the better guess.
+        // If there are several endpoints, trying the next endpoint is more promising than reconnecting to this one.
         let is_best_guess = self.node_indexes().len() == 1 || connection.has_other_addresses;
         let mut reconnects_left = if is_best_guess { RECONNECTS_MAX } else { 1 };
 
@@ -36,7 +36,7 @@ impl Client {
             };
 
             match why {
-                // The node has done nothing, so every call may go on.
+                // The node has not executed the call, so any call can safely be sent again.
                 Why::Sealed | Why::NotFounded | Why::Leaving => refusing.push(connection),
                 // The call's next round connects again. `Other` includes a node that is behind.
                 Why::NoQuorum | Why::Other => {

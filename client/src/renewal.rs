@@ -14,7 +14,7 @@ pub(crate) struct ReloadingCredentials {
 impl ReloadingCredentials {
     /// Reads the files for the first time. All of them must be valid.
     pub(crate) fn load(files: TlsFiles, domain: Option<&str>) -> Result<Self, ConfigError> {
-        // The kubelet may replace all files between the reading of the certificate and that of its key.
+        // Try twice: the kubelet may replace all files after we read the certificate and before we read its key.
         let first = load_credentials(&files, domain).or_else(|_| load_credentials(&files, domain))?;
         let newest = Mutex::new(Arc::new(first));
         Ok(ReloadingCredentials { files, domain: domain.map(str::to_owned), newest })

@@ -10,12 +10,12 @@ use tokio::time::Instant;
 /// First and longest pause between two rounds through all nodes, in milliseconds.
 const PAUSE_MS: u64 = 20;
 const PAUSE_MS_MAX: u64 = 250;
-/// Shortest time for one node while there are others to ask, in milliseconds; but at most half of the whole time.
+/// Minimum time for one node while there are other nodes to ask, in milliseconds. It is capped at half of the call's total time.
 const ATTEMPT_MS_MIN: u64 = 1_000;
-/// When nodes have reported a missing quorum for this long, the call fails; in milliseconds. The first of them had
-/// already waited for an election.
+/// The call fails once nodes have reported a missing quorum for this many milliseconds. The first node to report it had already waited
+/// for an election.
 const NO_QUORUM_MS: u64 = 2_500;
-/// Most attempts in an error: the last ones.
+/// An error lists up to this many of the most recent attempts.
 const TRIED_MAX: usize = 16;
 
 /// The next step.
@@ -41,12 +41,12 @@ pub(crate) struct RetryState {
     pause_ms: u64,
     /// Whether a node of this round may be able to answer soon.
     is_worth_retrying: bool,
-    /// The cause that says most about the cluster so far, with its message.
+    /// The most informative cause so far, with its message.
     best_cause: Option<(Why, String)>,
     /// When a node first reported a missing quorum.
     no_quorum_since: Option<Instant>,
-    /// The error of a node that never had a revision that the client has seen. It is returned if no other node says
-    /// more.
+    /// The error from a node that never had a revision that the client has seen. It is returned unless another node gives a more
+    /// informative answer.
     fallback_error: Option<Error>,
     tried: Vec<Tried>,
 }
@@ -71,8 +71,8 @@ impl RetryState {
         }
     }
 
-    /// The next step. After a round without an answer there is a pause. The call fails if waiting is useless, because every node was
-    /// sealed, not initialized or unreachable; but never while an attempt is in flight.
+    /// Returns the next step. After a round without an answer there is a pause. The call fails if waiting is useless, because every
+    /// node was sealed, not initialized or unreachable. It never fails while an attempt is in flight.
     pub(crate) fn next_step(&mut self) -> RetryStep {
         let now = Instant::now();
         let is_useless =
@@ -134,7 +134,7 @@ impl RetryState {
         self.is_worth_retrying |=
             broken || matches!(why, Why::NoQuorum | Why::Overloaded | Why::Deadline | Why::Unknown | Why::Other);
 
-        // A node that is sealed, belongs to no cluster or is the one to be removed has done nothing.
+        // A node has not executed the call if it is sealed, belongs to no cluster, or is being removed.
         let done_nothing = !broken && matches!(why, Why::Sealed | Why::NotFounded | Why::Leaving);
         if sent && !done_nothing && self.retry_policy == RetryPolicy::OnlyIfUnsent {
             let why = if broken { Why::Unknown } else { why };
@@ -168,7 +168,7 @@ impl RetryState {
         }
         self.tried.push(Tried { endpoint: endpoint.clone(), outcome: message.to_owned() });
 
-        // If no other node is known, no later cause says more.
+        // If the only known node is being removed, that is the most informative cause.
         let is_conclusive = why == Why::Leaving && self.node_order.len() == 1;
         let says_as_much =
             self.best_cause.as_ref().is_none_or(|(known, _)| cause_priority(why) >= cause_priority(*known));
@@ -190,7 +190,7 @@ impl RetryState {
     }
 }
 
-/// How much a cause says about the cluster. A node that answered knows more than one that did not.
+/// Ranks a cause by how informative it is. A cause from a node that answered ranks above one from a node that did not.
 fn cause_priority(why: Why) -> u8 {
     match why {
         Why::Unreachable => 0,

@@ -1,19 +1,21 @@
-//! The revision that the client's reads ask for: the newest one that it has seen, unless only cut-off nodes answer and they lack it.
+//! The minimum revision that the client's reads ask for. This is the newest revision that the client has seen, unless only cut-off
+//! nodes answer and they do not have that revision.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After a cut-off node has lacked the revision, current nodes have this long to answer instead.
+/// After a cut-off node reports that it lacks the revision, the client waits this long for an up-to-date node before it lowers the
+/// minimum.
 const CURRENT_NODE_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct RevisionFloor {
     newest_seen: AtomicU64,
-    /// The program has asked for this revision, so it is never given up.
+    /// The program has asked for this revision, so the minimum never drops below it.
     required: AtomicU64,
-    /// All calls read this, so it needs no lock.
+    /// This is an atomic so that calls need no lock: every call reads it.
     was_refused: AtomicBool,
     refused_at: Mutex<Option<Instant>>,
 }
@@ -24,7 +26,7 @@ impl RevisionFloor {
     }
 
     pub(crate) fn observe(&self, revision: u64) {
-        // Only a current node can have a revision above one that a cut-off node has lacked.
+        // A revision that is newer than the one a cut-off node lacked can only come from an up-to-date node.
         if self.newest_seen.fetch_max(revision, Ordering::AcqRel) < revision {
             self.record_read_at_current_node();
         }

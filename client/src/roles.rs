@@ -72,14 +72,14 @@ impl Client {
         self.call(rpc::AddGrants, request).await
     }
 
-    /// Takes rights in one tenant. It skips those that the grantee does not have under exactly this resource, and a prefix or a
-    /// pattern may still give a right. Needs feature level 7.
+    /// Removes rights in one tenant. Rights that the grantee does not have under exactly this resource are skipped. The grantee may
+    /// still hold a right through a prefix or a pattern. Needs feature level 7.
     pub async fn remove_grants(&self, request: v1::RemoveGrantsRequest) -> Result<v1::RemoveGrantsResponse, Error> {
         self.call(rpc::RemoveGrants, request).await
     }
 
-    /// One page of the grants in one tenant or in all; or those of one grantee and of the patterns that cover it. Needs feature
-    /// level 7.
+    /// Returns one page of grants, for one tenant or for all tenants. If a grantee is given, it returns the grants of that grantee and
+    /// of the patterns that cover it. Needs feature level 7.
     pub async fn list_grants(&self, request: v1::ListGrantsRequest) -> Result<v1::ListGrantsResponse, Error> {
         self.call(rpc::ListGrants, request).await
     }
@@ -87,7 +87,8 @@ impl Client {
     /// The caller's own roles and rights, with the patterns that give them. Needs no role. Fails with [`Error::Refused`] only
     /// below feature level 7.
     pub async fn caller(&self) -> Result<v1::GetCallerResponse, Error> {
-        // One node of an older release shows that the level is lower. Asking on could end at a sealed node, and hide that.
+        // One node of an older release proves that the feature level is too low. Asking more nodes could end at a sealed node, whose
+        // error would hide this.
         let answer = self.call_if_implemented(rpc::GetCaller, v1::GetCallerRequest {}).await?;
         answer.ok_or_else(|| Error::Refused {
             code: Code::Unimplemented,

@@ -18,8 +18,8 @@ impl Client {
         self.call(rpc::GetSealStatus, v1::GetSealStatusRequest {}).await
     }
 
-    /// Initializes the cluster. *Once*, and only once in its life. The answer contains every custodian's share,
-    /// encrypted for them. No node keeps a copy.
+    /// Initializes the cluster. Sent *once*. A cluster can be initialized only one time. The answer contains every custodian's share,
+    /// encrypted for that custodian. No node keeps a copy.
     pub async fn initialize(&self, request: v1::InitializeRequest) -> Result<v1::InitializeResponse, Error> {
         let deadline = Duration::from_millis(INITIALIZE_TIMEOUT_MS);
         self.call_unchanged::<rpc::Initialize>(deadline, rpc::Initialize::RETRY, request).await
@@ -45,8 +45,8 @@ impl Client {
         self.call(rpc::OfferShare, request).await
     }
 
-    /// Lets a node request a mandate from its custodians, so that it can go on alone. If it has requested one already,
-    /// returns its progress. Ask only this node, see [`Client::each`].
+    /// Makes a node request a mandate from its custodians, so that it can continue alone. If the node has requested a mandate already,
+    /// this returns the progress of that request. Ask only this node, see [`Client::each`].
     pub async fn begin_recovery(&self) -> Result<v1::BeginRecoveryResponse, Error> {
         self.begin_recovery_without(Vec::new()).await
     }
@@ -57,14 +57,14 @@ impl Client {
         self.call(rpc::BeginRecovery, v1::BeginRecoveryRequest { unasked, ..Default::default() }).await
     }
 
-    /// As [`Client::begin_recovery`], but only to rehearse the restore of a snapshot. Check that the mandate in the
-    /// answer says so: an older release requests a real one.
+    /// As [`Client::begin_recovery`], but only to rehearse the restore of a snapshot. Check that the mandate in the answer is marked as
+    /// a rehearsal, because an older release requests a real mandate.
     pub async fn begin_restore_rehearsal(&self) -> Result<v1::BeginRecoveryResponse, Error> {
         self.call(rpc::BeginRecovery, v1::BeginRecoveryRequest { rehearsal: true, ..Default::default() }).await
     }
 
-    /// As [`Client::begin_recovery`], for a node that goes on with the members in `stay` as learners. It can take 20
-    /// seconds, because no member may have heard a leader for ten seconds.
+    /// As [`Client::begin_recovery`], for a node that keeps the members in `stay` as learners. The call can take 20 seconds, because
+    /// all members must first have been without a leader for ten seconds.
     pub async fn begin_recovery_with(&self, stay: Vec<u64>) -> Result<v1::BeginRecoveryResponse, Error> {
         self.call(rpc::BeginRecovery, v1::BeginRecoveryRequest { stay, ..Default::default() }).await
     }
@@ -166,8 +166,8 @@ impl Client {
         self.call(rpc::SealNode, v1::SealNodeRequest {}).await
     }
 
-    /// Seals every node. Repeated until a node has done it, or all nodes that were asked are sealed. To seal twice does
-    /// no harm.
+    /// Seals every node. The call is retried until one node has carried it out, or all nodes that were asked are sealed. Sealing twice
+    /// does no harm.
     pub async fn seal_all(&self) -> Result<v1::SealAllResponse, Error> {
         self.call(rpc::SealAll, v1::SealAllRequest {}).await
     }

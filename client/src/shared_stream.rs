@@ -21,13 +21,13 @@ use tonic::Streaming;
 
 /// Calls share a stream once this many are in flight in one client. With fewer, a stream saves nothing.
 const STREAM_CALLS_MIN: usize = 8;
-/// Most calls on the stream at once, as many as a node accepts from one stream. Others wait.
+/// Maximum number of concurrent calls on the stream, which is as many as a node accepts from one stream. Further calls wait.
 const STREAM_CALLS_MAX: usize = 256;
 /// The reason that a node gives for an invalid request.
 const BAD_REQUEST: &str = "bad_request";
 /// Pause before a stream that ended or could not be opened is opened again, in milliseconds.
 const PAUSE_MS: u64 = 1_000;
-/// The same after a node has refused the stream, for example because it does not know `Pipeline`.
+/// The pause after a node has refused the stream, for example because it does not know `Pipeline`. In milliseconds.
 const REFUSED_PAUSE_MS: u64 = 60_000;
 
 /// An RPC that uses a key, and can go on a stream.
@@ -44,7 +44,7 @@ pub(crate) struct SharedStream {
 }
 
 enum SharedStreamState {
-    /// Not to be opened before this time: it was just closed, or is being opened.
+    /// Do not open the stream before this time: it was just closed, or is being opened.
     ClosedUntil(Instant),
     Open(Arc<OpenSharedStream>),
 }
@@ -80,15 +80,15 @@ struct PendingCallGuard<'a> {
     id: u64,
 }
 
-/// Reads the answers. Dropping it ends all waiting, whatever the cause.
+/// Reads the answers. When it is dropped for any reason, all pending calls stop waiting.
 struct ResponseReader(Arc<PendingCalls>);
 
 /// Counts one call in flight until it is dropped.
 struct InFlightGuard<'a>(&'a SharedStream);
 
 impl Client {
-    /// Makes a call that uses a key: on the shared stream if there are many. Otherwise, or if that gives no final
-    /// answer, as a call of its own.
+    /// Makes a call that uses a key. It goes on the shared stream if many calls are in flight. It is sent as a unary call otherwise, or
+    /// if the stream gives no final answer.
     pub(crate) async fn call_pipelined_or_unary<R: PipelinedRpc>(
         &self,
         _: R,
@@ -106,7 +106,7 @@ impl Client {
         self.call_unchanged::<R>(ends.saturating_duration_since(Instant::now()), R::RETRY, request).await
     }
 
-    /// The answer from the shared stream. None if it is not final.
+    /// Returns the answer from the shared stream, or None if the answer is not final.
     async fn try_shared_stream<R: PipelinedRpc>(&self, request: &R::Request) -> Option<Result<R::Response, Error>> {
         let open_stream = self.stream_if_open_else_schedule_reopen()?;
         let sent = Instant::now();
@@ -115,7 +115,7 @@ impl Client {
 
         let answer = match self.send_and_wait_unless_node_is_silent(&open_stream, R::into_frame(request), sent).await {
             Some(Outcome::Error(item)) => match AttemptFailure::from_item_error(&item) {
-                // This node may never have had a revision that the client has seen. A call of its own finds that out.
+                // The cause may be that this node never had a revision that the client has seen. Retry as a unary call to find out.
                 AttemptFailure::Final(Error::Refused { reason, .. }) if reason == BAD_REQUEST => return None,
                 // The file may have a new token.
                 AttemptFailure::Final(Error::Denied { .. }) if open_stream.token.is_some() => return None,
@@ -142,7 +142,8 @@ impl Client {
         answer
     }
 
-    /// None if the stream has ended, if a third of the deadline has passed, or if its node is silent and there is another one.
+    /// Returns None if the stream has ended, if a third of the deadline has passed, or if the node is silent and another node can be
+    /// asked.
     async fn send_and_wait_unless_node_is_silent(
         &self,
         stream: &OpenSharedStream,
@@ -191,7 +192,7 @@ impl Client {
         None
     }
 
-    /// Opens it to the node that answered last.
+    /// Opens the shared stream to the node that answered last.
     async fn open_shared_stream(self) {
         let index = self.preferred_node();
         let token = self.current_token();
@@ -220,7 +221,7 @@ impl SharedStream {
         }
     }
 
-    /// Counts one more call. True if there are many.
+    /// Counts one more call in flight. Also returns true if there are enough calls to share a stream.
     fn count_call_and_check_if_many(&self) -> (InFlightGuard<'_>, bool) {
         let before = self.in_flight.fetch_add(1, Ordering::Relaxed);
         (InFlightGuard(self), before + 1 >= STREAM_CALLS_MIN)
@@ -327,7 +328,7 @@ impl Drop for ResponseReader {
     }
 }
 
-/// How each request is put on a stream, and its answer taken from it.
+/// Defines how each request is put on a stream, and how its answer is taken from the stream.
 macro_rules! items {
     ($($word:ident),+) => {
         $(impl PipelinedRpc for rpc::$word {

@@ -23,7 +23,7 @@ impl Client {
         self.for_one_signature().call(rpc::SignVersion, request).await
     }
 
-    /// Succeeds only if `version`, or the primary one for 0, has made the signature. Else the reason is `bad_signature`.
+    /// Succeeds only if `version` made the signature, and fails with `bad_signature` otherwise. Version 0 means the primary version.
     pub async fn verify(
         &self,
         name: &str,
@@ -66,7 +66,8 @@ impl Client {
         self.call_with_failover(rpc::VerifyWithOptions::RETRY, request, send).await
     }
 
-    /// The shared secret of an encapsulation, or for ECDH of the other party's public key. Version 0 is the primary one.
+    /// Returns the shared secret for an encapsulation or, with ECDH, for the other party's public key. Version 0 means the primary
+    /// version.
     pub async fn decapsulate(
         &self,
         name: &str,

@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Response, Status, Streaming, transport::Channel};
 
-/// How long the other nodes have after the first answer.
+/// How long to wait for the other nodes after the first answer.
 const OTHER_NODES_WAIT: Duration = Duration::from_secs(2);
 
 /// The pieces of a snapshot as they arrive. Dropping it ends the call.
@@ -31,8 +31,8 @@ impl SnapshotPieces {
 }
 
 impl Client {
-    /// Saves the whole state as the answering node has it, as fresh as every answer. The file contains ciphertext, and
-    /// what proves that it is genuine.
+    /// Saves the whole state as the answering node has it. The state is as fresh as any other answer. The file contains ciphertext, and
+    /// proof that the file is genuine.
     ///
     /// The deadline applies only to opening the stream, which can then take any time.
     pub async fn save_snapshot(&self) -> Result<SnapshotPieces, Error> {
@@ -57,7 +57,8 @@ impl Client {
         }
     }
 
-    /// As [`Client::confirm_snapshot`], and also says which state the snapshot holds. That makes its key versions safe.
+    /// As [`Client::confirm_snapshot`], and also says which state the snapshot holds. The key versions in that state then count as
+    /// backed up.
     ///
     /// Returns false below feature level 8. The cluster records `point` from level 9 on, and only while a node is open:
     /// [`Client::backup_status`] shows whether it has.
@@ -82,7 +83,7 @@ impl Client {
         request.set_problem(problem);
 
         if !self.call(rpc::ConfirmSnapshot, request.clone()).await?.recorded {
-            // That node is sealed, but another one may be open.
+            // The node that answered is sealed, but another node may be open.
             self.ask_each(OTHER_NODES_WAIT, |node| {
                 let request = request.clone();
                 async move { node.call(rpc::ConfirmSnapshot, request).await }
@@ -102,7 +103,7 @@ impl Client {
     }
 }
 
-/// Most pieces that wait here until the connection accepts them.
+/// Maximum number of pieces that are queued until the connection accepts them.
 const PIECES_WAITING_MAX: usize = 4;
 /// Longest time for a whole snapshot.
 const RESTORE_WAIT: Duration = Duration::from_secs(3_600);
@@ -170,7 +171,7 @@ async fn send_pieces(
             Err(cause) => return Err(SnapshotReadError { cause, _frames: frames }),
         };
         if frames.send(v1::RestoreSnapshotRequest { data }).await.is_err() {
-            // The node accepts no more. Its answer says why.
+            // The node accepts no more pieces. Its answer says why.
             return Ok(());
         }
     }

@@ -1,4 +1,5 @@
-//! Files and pipes of any size: encrypted here with a message key (`chunks.rs`), or by nodes of older releases.
+//! Files and pipes of any size. This process encrypts them with a message key (`chunks.rs`), except with older releases, where the node
+//! does.
 
 use crate::call::Client;
 use crate::chunks::{ChunkCipher, STREAM_HEADER_BYTES, is_known_format};
@@ -20,9 +21,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Most bytes in one frame.
+/// Maximum number of bytes in one frame.
 const PIECE_BYTES: usize = 65_536;
-/// Most frames that wait here until the connection accepts them.
+/// Maximum number of frames that are queued until the connection accepts them.
 const PIECES_WAITING_MAX: usize = 4;
 
 /// Streams process plaintexts of any size in constant memory. The deadline applies only to opening a stream. Later, the
@@ -300,7 +301,7 @@ async fn send_input<Frame>(
     }
 }
 
-/// The next `bytes_max` bytes, or what is left.
+/// Reads the next `bytes_max` bytes, or fewer at the end of the input.
 async fn read_up_to(from: &mut (impl AsyncRead + Unpin), bytes_max: usize) -> io::Result<Bytes> {
     let mut piece = BytesMut::with_capacity(bytes_max);
     let mut rest = from.take(bytes_max as u64);

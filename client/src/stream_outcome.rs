@@ -12,7 +12,7 @@ pub struct StreamDone {
     pub written_bytes: u64,
 }
 
-/// Why a stream is not complete. What was written is of no use, and must not be taken for the whole.
+/// Why a stream is not complete. Discard the partial output, and do not mistake it for the whole.
 #[derive(Debug)]
 pub enum StreamError {
     /// The stream was not opened, and nothing was written.
@@ -21,7 +21,7 @@ pub enum StreamError {
     Midway {
         /// The cause.
         error: Error,
-        /// Bytes that were written before.
+        /// Bytes that were written before the failure.
         written_bytes: u64,
     },
     /// The input could not be read.

@@ -33,7 +33,7 @@ pub struct NodeIdentity {
     pub node: u64,
 }
 
-/// Why a certificate from the right authority is not accepted as a node's.
+/// Why a certificate from the right CA is not accepted as a node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// It has no URI, or more than one.
@@ -60,7 +60,7 @@ impl std::error::Error for Refusal {}
 #[derive(Clone)]
 pub(crate) enum TlsFiles {
     Mutual(Files),
-    /// Only the authorities: the caller has a token.
+    /// Only the CA certificates, because the caller has a token.
     Authorities(PathBuf),
 }
 
@@ -161,7 +161,7 @@ pub(crate) struct CertificateRequestRecorder {
 }
 
 impl CertificateRequestRecorder {
-    /// Changes the configuration of one handshake, unless it has a certificate.
+    /// Installs the recorder in the configuration of one handshake, unless that configuration has a client certificate.
     pub(crate) fn attach(config: &mut Arc<ClientConfig>) -> Arc<Self> {
         let recorder = Arc::new(CertificateRequestRecorder::default());
         if !config.client_auth_cert_resolver.has_certs() {
@@ -246,14 +246,14 @@ fn parse_node_identity(uri: &str) -> Result<NodeIdentity, Refusal> {
     Ok(NodeIdentity { domain: domain.to_owned(), node })
 }
 
-/// Accepts a certificate if the authority has issued it, and if its only URI names a node.
+/// Accepts a certificate if the CA has issued it, and if its only URI names a node.
 #[derive(Debug)]
 struct NodeVerifier {
     roots: RootCertStore,
     provider: Arc<CryptoProvider>,
     domain: Option<String>,
-    /// Also accepts a certificate without a URI for the host's name, as `[tls.tokens]` may have. Never one with a URI: callers
-    /// have those from the same authority.
+    /// If true, a certificate for the host name is also accepted, as `[tls.tokens]` may have. That certificate must have no URI,
+    /// because callers get certificates with a URI from the same CA.
     accepts_host_names: bool,
 }
 

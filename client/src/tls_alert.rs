@@ -1,5 +1,5 @@
-//! A TLS connection that keeps the alert with which the node ended it. In TLS 1.3 a node checks our certificate after
-//! the handshake is over for us, and gRPC only reports that the connection broke.
+//! A TLS connection that remembers the alert with which the node closed it. In TLS 1.3, a node checks our certificate only after our
+//! side of the handshake has finished, and gRPC reports only that the connection broke.
 
 use crate::socket::Socket;
 use rustls::AlertDescription;

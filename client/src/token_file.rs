@@ -40,7 +40,7 @@ pub(crate) fn new_request_with_token_of<T, U>(like: &Request<T>, message: U) -> 
     request
 }
 
-/// For a stream of answers, which may stay open for any time.
+/// Removes the deadline from the request for a response stream, which may stay open indefinitely.
 pub(crate) fn remove_deadline<T>(request: Request<T>) -> Request<T> {
     new_request_with_token_of(&request, ()).map(|()| request.into_inner())
 }
@@ -124,7 +124,7 @@ fn read_token(path: &Path) -> Result<BearerToken, ConfigError> {
     Ok(BearerToken(value))
 }
 
-/// `claviger_ID_SECRET`. A login token has one part more.
+/// An access key has the form `claviger_ID_SECRET`. A login token has one more part.
 fn is_access_key(token: &[u8]) -> bool {
     token.starts_with(b"claviger_") && token.split(|byte| *byte == b'_').count() == 3
 }

@@ -12,8 +12,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Response, Status, client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 
-/// Longest answer with the whole cluster config chain, in bytes. The chain grows by 360 bytes with each change of
-/// members, slots and root keys. A client that cannot read it cannot open the cluster.
+/// Maximum size in bytes of an answer that contains the whole cluster config chain. The chain grows by 360 bytes with each change of
+/// members, slots or root keys. A client that cannot read the chain cannot open the cluster.
 const PROOF_BYTES_MAX: usize = 256 << 20;
 
 impl Client {
@@ -56,7 +56,8 @@ impl Client {
         request
     }
 
-    /// False if the RPC has no read options. Each attempt gets the revision again, because the client may have given it up meanwhile.
+    /// Returns false if the RPC has no read options. Call this for each attempt, because the client may have lowered its minimum
+    /// revision meanwhile.
     pub(crate) fn add_seen_revision<R: Rpc>(&self, request: &mut R::Request) -> bool {
         let Some(read) = R::read(request) else { return false };
         *read = self.read_options_with_seen_revision(*read);
@@ -78,7 +79,7 @@ impl Client {
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
 
         let response = grpc.unary(request, PathAndQuery::from_static(R::PATH), ProstCodec::default()).await;
-        // A cut-off node never sends a final refusal, so this node is current.
+        // A cut-off node never sends a final refusal, so a node that sends one is up to date.
         let response = response.inspect_err(|status| {
             if is_read && matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied | Code::NotFound) {
                 self.floor().record_read_at_current_node();

@@ -159,13 +159,14 @@ pub struct FetchArgs {
     pub lineage: Option<LineageArg>,
 }
 
-/// At least a minute: each backup reads the whole state.
+/// The interval must be at least a minute, because each backup reads the whole state.
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|e| e.to_string())?;
     if time < Duration::from_secs(60) { Err("the time must be a minute or more".into()) } else { Ok(time) }
 }
 
-/// A bare number means days. `m` is refused unless hours or seconds stand beside it: here it means minutes, and to restic months.
+/// A bare number means days. The unit `m` is refused unless the text also has hours or seconds, because `m` means minutes here but
+/// months in restic.
 fn parse_days_or_duration(text: &str) -> Result<Duration, String> {
     if let Ok(days) = text.trim().parse::<u32>() {
         return Ok(DAY * days);

@@ -22,7 +22,8 @@ const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const STATUS_HINT: &str = "`claviger operator status` shows which nodes answer";
 
-/// A locked bucket can hold thousands of copies. Their locks expire oldest first, so further attempts would only take time.
+/// A locked bucket can hold thousands of copies. Their locks expire oldest first, so after a few failures the newer copies would fail
+/// too.
 const FAILED_COPY_DELETIONS_MAX: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,13 +42,13 @@ pub struct Backup {
     pub name: BackupName,
     pub lineage: Lineage,
     pub bytes: u64,
-    /// An existing backup of a later state. Then the cluster went back in time, and nothing was deleted.
+    /// An existing backup that holds a later state than this one. If set, the cluster was rolled back, and nothing was deleted.
     pub later: Option<BackupName>,
     /// An existing backup with changes that the cluster has lost. No rule deletes it.
     pub with_lost_changes: Option<BackupName>,
     /// Number of deleted backups.
     pub deleted: usize,
-    /// For each backup that is too old and could not be deleted, the reason.
+    /// One error for each expired backup that could not be deleted.
     pub undeleted: Vec<BackupFailure>,
     /// True if the bucket keeps versions, so that a deleted backup can still be fetched.
     pub versioned: bool,
@@ -65,7 +66,8 @@ impl Backup {
         self.later.is_some() || self.with_lost_changes.is_some()
     }
 
-    /// What the cluster should pass on to `doctor`. `later` proves nothing: another program's clock may be wrong.
+    /// Returns the problem that the cluster should report to `doctor`. It ignores `later`, because another program's clock may be
+    /// wrong.
     pub fn problem(&self) -> v1::BackupProblem {
         if self.with_lost_changes.is_some() {
             v1::BackupProblem::LostChanges
@@ -80,7 +82,7 @@ impl Backup {
 /// The contents of a destination.
 struct StoredNames {
     all: Vec<BackupName>,
-    /// Those that were not read back.
+    /// The backups that were not read back.
     unchecked: BTreeSet<BackupName>,
     with_lost_changes: BTreeSet<BackupName>,
 }
@@ -108,8 +110,8 @@ pub async fn fetch_peers_toml(client: &Client) -> Result<String, BackupFailure> 
     Ok(format!("[peers]\n{}", lines.collect::<String>()))
 }
 
-/// Reads a snapshot to its end. `copy` gets each piece before it is checked. The inner error means that the snapshot is
-/// not valid.
+/// Reads a snapshot to its end. Each piece is written to `copy` before it is checked. The inner error means that the snapshot is not
+/// valid.
 async fn copy_and_verify_snapshot(
     mut pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
     mut copy: impl Write,
@@ -171,7 +173,7 @@ fn check_lineage(
 /// Uploads a snapshot. A scheduled backup deletes old ones, but only after the new one was read back and checked.
 ///
 /// # Errors
-/// There is no good new backup.
+/// Returns an error if no good new backup was stored.
 pub async fn store_verify_and_prune(
     pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
     destination: &Destination,
@@ -195,7 +197,7 @@ pub async fn store_verify_and_prune(
             .with_hint("give each cluster a folder of its own: --to"));
     }
 
-    // Before the upload: afterwards, the new backup is the last one, and nothing would examine the old one again.
+    // Check this before the upload. Afterwards the new backup is the last one, so the old backup would never be examined again.
     if let Some(old) = unproven
         && old.has_lost_changes(destination, &name, &spool).await?
     {
@@ -207,7 +209,8 @@ pub async fn store_verify_and_prune(
 
     let later = before.iter().filter(|other| other.generation_and_revision() > name.generation_and_revision());
     let later = later.max_by_key(|other| other.generation_and_revision()).cloned();
-    // Only a scheduled backup proves a rollback to `fetch` and to the retention.
+    // `fetch` and the retention rules detect a rollback only from scheduled backups, so the first backup after a rollback is named as
+    // one.
     let is_new_rollback = later
         .as_ref()
         .is_some_and(|later| before.iter().all(|other| other <= later || other.on_change) && *later < name);
@@ -282,7 +285,8 @@ async fn spool_snapshot(
 ) -> Result<(File, VerifiedSnapshotFile, BackupName), BackupFailure> {
     let spool = tempfile::tempfile().map_err(|e| local_write_failure(&std::env::temp_dir(), &e))?;
 
-    // The node chooses the state just before the first piece. With that time, the names of two programs sort as their states do.
+    // The node chooses the state just before it sends the first piece. Use that time in the name, so that backups from two programs
+    // sort in the order of their states.
     let mut time = None;
     let pieces = pieces.inspect(|_| time = time.or(Some(SystemTime::now())));
     let sent =

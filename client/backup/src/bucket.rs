@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
 
-/// Longest silence of a server before it answers, or while it sends an object.
+/// How long a server may be silent before it answers, or while it sends an object.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of an upload grows by one second for every this many bytes.
 const UPLOAD_BYTES_PER_SECOND: u64 = 2_000;
-/// Longest time for one request: enough for two parts at once at 10 kB a second.
+/// Longest time for one request. It is enough to upload two parts concurrently at 10 kB per second.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(1_800);
 /// How often a request is repeated before the backup fails. The next backup tries again.
 const RETRIES: usize = 5;
@@ -40,7 +40,7 @@ const AZURE: CredentialGroups = &[
 ];
 const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 const S3_ENDPOINTS: &[&str] = &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"];
-/// Ends of the names of variables that hold a URL.
+/// Variables whose names have one of these suffixes hold a URL.
 const URL_SUFFIXES: &[&str] =
     &["_ENDPOINT", "_ENDPOINT_URL", "_URL_S3", "_URL_STS", "_BASE_URL", "_FULL_URI", "_AUTHORITY_HOST"];
 
@@ -65,7 +65,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// `instance_identity`: without credentials, ask the cloud for those of this machine.
+    /// If `instance_identity` is true and no credentials are set, the cloud is asked for this machine's credentials.
     pub fn new(url: Url, environment: &[(String, String)], instance_identity: bool) -> Result<Bucket, BackupFailure> {
         let (cloud, folder, credentials, settings) = match ObjectStoreScheme::parse(&url) {
             Ok((ObjectStoreScheme::AmazonS3, folder)) => {
@@ -123,15 +123,15 @@ impl Bucket {
         }
     }
 
-    /// The objects in the folder: at least those that this program wrote.
+    /// Lists the objects in the folder. The list may omit objects that this program did not write.
     pub async fn list(&self, client: &dyn BucketClient) -> object_store::Result<Vec<ObjectMeta>> {
         match client.list_with_delimiter(Some(&self.folder)).await {
             Err(object_store::Error::InvalidPath { .. }) => {}
             listed => return listed.map(|listed| listed.objects),
         }
 
-        // One name with a control character fails a whole listing. So ask only for names that start as a year does.
-        // This is the second choice because a policy may allow the folder as the only prefix.
+        // One name with a control character makes the whole listing fail. So ask only for names that start with "20", like a year. This
+        // is only a fallback, because an access policy may allow no prefix other than the folder.
         let prefix = self.folder.clone().join("20");
         let mut objects = Vec::new();
         let mut page_token = None;
@@ -147,14 +147,14 @@ impl Bucket {
     }
 }
 
-/// The variables that name a `Key`, without the line ends that `echo` and Windows add. Other variables are ignored.
+/// Returns the variables whose names parse as a `Key`, and strips the line endings that `echo` and Windows add.
 fn settings_from_env<Key: FromStr>(prefix: &str, environment: &[(String, String)]) -> BTreeMap<String, String> {
     let is_known = |name: &str| name.starts_with(prefix) && name.to_ascii_lowercase().parse::<Key>().is_ok();
     let set = environment.iter().filter(|(name, value)| is_known(name) && !value.trim().is_empty());
     set.map(|(name, value)| (name.clone(), value.trim().to_owned())).collect()
 }
 
-/// Refuses values that cannot stand in a URL or a header, because `object_store` panics on them. Shows no value.
+/// Refuses values that are invalid in a URL or a header, because `object_store` panics on them. Errors never include the value.
 fn validate_settings(settings: &BTreeMap<String, String>) -> Result<(), BackupFailure> {
     let has_endpoint = S3_ENDPOINTS.iter().any(|name| settings.contains_key(*name));
     for (name, value) in settings {

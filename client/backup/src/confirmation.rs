@@ -22,7 +22,7 @@ pub async fn confirm(
     }
 
     let mut confirmed = client.confirm_backup_with_problem(&lineage.0, name.point(), problem).await;
-    // Nodes before 0.6.0 refuse the problem.
+    // Nodes before 0.6.0 refuse a request that reports a problem.
     if problem != v1::BackupProblem::Unspecified && matches!(confirmed, Err(Error::Refused { .. })) {
         confirmed = client.confirm_backup(&lineage.0, name.point()).await;
     }

@@ -22,9 +22,9 @@ use url::Url;
 pub const PART_BYTES: usize = 8 << 20;
 /// Parts that are uploaded at once.
 const PARTS_AT_ONCE: usize = 2;
-/// A partial file that is unchanged for so long was left by a crash. Another program may still write a newer one.
+/// A partial file that has not changed for this long was left by a crash. Another program may still be writing a newer file.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
-/// Words, in lower case, by which a service other than Amazon's refuses an upload with a checksum.
+/// If an error contains one of these lower-case words, a service other than Amazon's has refused an upload because of its checksum.
 const CHECKSUM_REFUSALS: &[&str] = &["checksum", "notimplemented", "not implemented", "invalidargument", "invalidpart"];
 /// A file beside the backups with the addresses of the nodes: a restore needs them, and a snapshot does not contain
 /// them.
@@ -34,14 +34,14 @@ const PEERS: &str = "peers.toml";
 pub struct Destination {
     store: Arc<dyn ObjectStore>,
     folder: Path,
-    /// As it was given, for messages.
+    /// The destination as the user wrote it, for messages.
     given: String,
     kind: DestinationKind,
     uploaded_backups: Cell<u64>,
 }
 
 enum DestinationKind {
-    /// With the device that it was on when it was opened.
+    /// A folder, with the ID of the device that it was on when it was opened.
     Folder {
         path: PathBuf,
         device: u64,
@@ -59,13 +59,13 @@ pub struct StoredBackup {
     pub bytes: u64,
     /// True if it was uploaded, but not read back.
     pub unchecked: bool,
-    /// True if the cluster has lost changes that it holds. Only a person may remove such a backup.
+    /// True if this backup holds changes that the cluster has lost. Only a person may remove such a backup.
     pub has_lost_changes: bool,
 }
 
 impl Destination {
-    /// Opens `to`: a path, or a URL such as `s3://bucket/folder`. Does not connect yet. `environment` has the settings
-    /// and credentials of a cloud. `instance_identity`: without credentials, ask the cloud for those of this machine.
+    /// Opens `to`: a path, or a URL such as `s3://bucket/folder`. Does not connect yet. `environment` has the settings and credentials
+    /// of a cloud. If `instance_identity` is true and no credentials are set, the cloud is asked for this machine's credentials.
     pub fn open(
         to: &str,
         environment: &[(String, String)],
@@ -107,7 +107,7 @@ impl Destination {
     fn check_folder_mounted(&self) -> Result<(), BackupFailure> {
         let DestinationKind::Folder { path, device } = &self.kind else { return Ok(()) };
 
-        // A disk that was mounted again may have another number, but it has the file of earlier backups.
+        // A remounted disk may have another device ID. Recognize it by the peers file that earlier backups wrote.
         if device_id(&self.given, path)? != *device && !path.join(PEERS).exists() {
             return Err(BackupFailure::new(&self.given, "is now on another disk, which has no backups")
                 .with_hint("mount the disk that has them; or start the program again, to use this one"));
@@ -141,11 +141,11 @@ impl Destination {
         })
     }
 
-    /// Backups that another program has given a further extension, such as `.gz`.
+    /// Lists the backups that another program has renamed by adding an extension, such as `.gz`.
     pub async fn list_renamed(&self) -> Result<Vec<String>, BackupFailure> {
         let files = self.list_file_sizes().await?;
 
-        // A file beside its backup is a checksum or a copy.
+        // If the original backup still exists, the file with the extra extension is only a checksum or a copy.
         let is_lost_backup = |stem: &str| stem.parse::<BackupName>().is_ok() && !files.contains_key(stem);
         let renamed = files.keys().filter(|name| name.rsplit_once('.').is_some_and(|(stem, _)| is_lost_backup(stem)));
         Ok(renamed.cloned().collect())
@@ -166,8 +166,8 @@ impl Destination {
         Ok(backups)
     }
 
-    /// Removes what crashed uploads left in a folder: `object_store` writes to `NAME#1`, and then renames it. It cannot
-    /// list the unfinished uploads of a bucket.
+    /// Removes the partial files that crashed uploads left in a folder: `object_store` writes to `NAME#1`, and then renames the file.
+    /// Buckets are not cleaned, because `object_store` cannot list their unfinished uploads.
     pub fn remove_partial_files(&self) {
         let DestinationKind::Folder { path, .. } = &self.kind else { return };
         for (name, file) in list_files(path).unwrap_or_default() {
@@ -196,12 +196,13 @@ impl Destination {
         self.uploaded_backups.get()
     }
 
-    /// Google gives a version to every object, the others only if the bucket keeps versions.
+    /// Returns true if uploads do not show whether the bucket keeps versions. Google gives every object a version, while the other
+    /// clouds do so only in versioned buckets.
     pub fn hides_versioning(&self) -> bool {
         matches!(&self.kind, DestinationKind::Bucket { bucket, .. } if bucket.cloud == Cloud::Google)
     }
 
-    /// S3 requires a checksum in a bucket with Object Lock, and some other services refuse one: they get a second try.
+    /// S3 requires a checksum in a bucket with Object Lock, but some other services refuse checksums. If so, this retries without one.
     async fn upload_with_checksum_fallback(
         &self,
         name: &str,
@@ -263,7 +264,7 @@ impl Destination {
         }
     }
 
-    /// Notes beside a backup that it was not read back.
+    /// Writes a marker file beside a backup, to record that the backup was not read back.
     pub async fn mark_unchecked(&self, name: &BackupName) -> Result<(), BackupFailure> {
         self.put_text(&name.unchecked_marker(), "The backup of this name was uploaded, but not read back.\n").await
     }
@@ -295,7 +296,7 @@ impl Destination {
     pub async fn delete(&self, name: &BackupName, unchecked: bool) -> Result<(), BackupFailure> {
         for file in [name.to_string()].into_iter().chain(unchecked.then(|| name.unchecked_marker())) {
             match self.store.delete(&self.folder.clone().join(file.as_str())).await {
-                // Another program may have been faster.
+                // Another program may have deleted it first.
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(e) => return Err(storage_failure(self.display_path(&file), &e)),
             }
@@ -315,7 +316,8 @@ impl Destination {
     }
 }
 
-/// The files in a folder that may be ours. The listing of `object_store` fails at any file whose name it cannot hold.
+/// Lists the files in a folder that may be ours. The listing of `object_store` is not used, because it fails if it cannot represent one
+/// file's name.
 fn list_files(folder: &std::path::Path) -> io::Result<Vec<(String, fs::Metadata)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {

@@ -72,7 +72,7 @@ impl From<Error> for BackupFailure {
 const WRITABLE_HINT: &str = "let the program's user write there; under systemd, also add ReadWritePaths= with that folder: \
                              `systemctl edit claviger-backup`";
 
-/// An error of a file on this host that is not a backup.
+/// Describes an error with a local file that is not a backup.
 pub fn local_write_failure(path: &Path, error: &io::Error) -> BackupFailure {
     let failure = BackupFailure::new(path.display(), error);
     match error.kind() {
@@ -111,8 +111,8 @@ pub fn storage_failure(place: impl fmt::Display, error: &(dyn std::error::Error 
         .with_hint(hint.map_or("check --to and the network connection, then try again", |(_, hint)| hint))
 }
 
-/// Words in an error, and what to do about it; the first match counts. The text decides, because the errors of a list
-/// request have no variants of their own.
+/// Maps words in an error to a hint. The first match wins. We must match on text, because the errors of a list request have no variants
+/// of their own.
 const HINTS: &[(&[&str], &str)] = &[
     (
         &["illegal character sequence", "contained empty path segment"],

@@ -1,4 +1,4 @@
-//! Tells a new destination from one that has lost its backups, such as a mount point without its disk. Both are empty.
+//! Distinguishes a new destination from one that has lost its backups, such as a mount point without its disk. Both are empty.
 
 use crate::destination::Destination;
 use crate::metrics::BackupMetrics;
@@ -15,7 +15,7 @@ const SEARCH_WAIT: Duration = Duration::from_secs(10);
 
 /// Whether an empty destination should hold backups.
 pub enum EarlierBackups {
-    /// With the evidence, in words.
+    /// Earlier backups were made, but are missing. The string describes the evidence.
     Gone(String),
     NotFound,
     /// An audit log could not be searched.
@@ -40,7 +40,7 @@ pub async fn find_sign_of_earlier_backups(
 
 /// The audit logs do not say where a backup was stored. Only an open cluster can search them.
 async fn search_audit_logs(client: &Client) -> EarlierBackups {
-    // Without any node the backup fails next, with a better message.
+    // If no node answers, the backup itself will fail next, with a better message.
     let Ok(status) = client.cluster_status().await else { return EarlierBackups::NotFound };
 
     let (operation, done) = if status.feature_level >= FeatureLevel::SNAPSHOT_CONFIRMATIONS.0 {

@@ -1,7 +1,7 @@
 //! Finds a stored backup that holds changes which the cluster has lost, because its disks were rolled back.
 //!
-//! The cluster then gives the same revisions to other changes. Once it has passed the backup's revision, the names show nothing, and
-//! the new backups would replace the only copy of a lost key.
+//! After a rollback, the cluster reuses revisions for other changes. Once it has passed the backup's revision, the file names no longer
+//! reveal the rollback, and new backups would replace the only copy of a lost key.
 
 use crate::destination::{Destination, StoredBackup};
 use crate::failure::BackupFailure;
@@ -66,7 +66,8 @@ impl UnprovenBackup {
         Ok(self.differs_from_history(destination, &versions).await.unwrap_or(self.is_unrecorded))
     }
 
-    /// In one history, a record's version only rises. A new snapshot therefore has no older record that this backup lacks.
+    /// Without a rollback, a record's version only rises. So every record in the new snapshot that is older than this backup must also
+    /// be in this backup.
     async fn differs_from_history(
         &self,
         destination: &Destination,
@@ -99,14 +100,15 @@ impl UnprovenBackup {
             }
         }
 
-        // Destroyed material leaves a tombstone. When that may have expired, only a second sign makes the absence a loss.
+        // Destroyed material leaves a tombstone. If tombstones may have expired, missing material counts as lost only if the cluster
+        // has also not recorded this backup.
         let has_all_tombstones = new.txn_count.saturating_sub(txn_count) < OUTCOME_RETENTION_TXNS;
         let has_lost_material = misses_material && (has_all_tombstones || self.is_unrecorded);
         Ok((unmatched > 0 || has_lost_material) && reader.finish_and_verify().is_ok())
     }
 }
 
-/// The version of each record and tombstone of a snapshot. With hashes for keys, a million records take under 40 MB.
+/// The version of each record and tombstone of a snapshot. The map is keyed by hashes, so a million records take under 40 MB.
 struct RecordVersions {
     hasher: RandomState,
     by_hash: HashMap<u64, Version>,

@@ -37,9 +37,9 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use watch::ChangeWatcher;
 
-/// Exit code if the new backup is good, but an older one has a later state.
+/// Exit code if the new backup is good, but an older backup holds a later state.
 const EXIT_WENT_BACK: u8 = 4;
-/// Longest wait of `run` after a scheduled backup has failed.
+/// The longest time that `run` waits before it retries a failed scheduled backup.
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
 
 fn main() -> ExitCode {
@@ -131,7 +131,8 @@ async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
     let signal_error = |e| BackupFailure::new("signals", e);
     let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
-    // SIGHUP would end a process without a handler, and systemd would not restart it. Each connection reads the certificates again anyway.
+    // Without a handler, SIGHUP would end the process, and systemd would not restart it. No reload is needed, because each connection
+    // reads the certificates again.
     let _hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
 
     let mut watcher = ChangeWatcher::new(args, &destination);
@@ -170,7 +171,7 @@ async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
     }
 }
 
-/// The age of the newest scheduled backup decides, because the program may be restarted often.
+/// The wait depends on the age of the newest scheduled backup, because the program may be restarted often.
 async fn wait_for_first_backup(destination: &Destination, every: Duration) -> Duration {
     let stored = destination.list().await.unwrap_or_default();
     let newest = stored.iter().rfind(|backup| !backup.unchecked && !backup.name.on_change);
@@ -210,7 +211,7 @@ async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The backup with the latest state. Refuses if the cluster went back in time after it.
+/// Returns the backup with the latest state. Fails if the cluster was rolled back after that backup.
 async fn latest_backup_unless_went_back(destination: &Destination, given: &str) -> Result<BackupName, BackupFailure> {
     warn_of_renamed_backups(destination).await?;
 
@@ -218,7 +219,8 @@ async fn latest_backup_unless_went_back(destination: &Destination, given: &str) 
     let newest = names.iter().max_by_key(|name| name.generation_and_revision());
     let newest = newest.ok_or_else(|| BackupFailure::new(given, "there is no backup"))?;
 
-    // The copies of two programs can be out of order. The first backup after a rollback is never named as a copy.
+    // Ignore copies on change, because copies from two programs can be out of order. The first backup after a rollback is never named
+    // as a copy.
     match names.last() {
         Some(last) if names.iter().any(|name| name > newest && !name.on_change) => {
             let reason = format!(

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// The values. They are read back from the file, so they survive a restart.
+/// The metric values. They are read back from the file, so they survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupMetrics {
     last_success: u64,

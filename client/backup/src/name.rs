@@ -10,9 +10,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const EXTENSION: &str = "snapshot";
 /// 0.4.0 does not recognize names with this part, so its retention neither counts nor deletes copies on change.
 const ON_CHANGE: &str = "change.";
-/// Hexadecimal digits of the lineage in a name.
+/// How many hex digits of the lineage appear in a name.
 const CLUSTER_DIGITS: usize = 8;
-/// Bytes of a time, as `2027-01-03T04-00-00Z`.
+/// Length in bytes of a timestamp such as `2027-01-03T04-00-00Z`.
 const TIME_BYTES: usize = 20;
 
 /// `2027-01-03T04-00-00Z.c8d2c5f0a.g1.r123456.s2.snapshot`. Ordered by time.
@@ -25,7 +25,7 @@ pub struct BackupName {
     /// The cluster's generation: one higher after each recovery.
     pub generation: u64,
     pub revision: u64,
-    /// The epoch of the shares that open it; 0 if a key file does.
+    /// The epoch of the shares that open this backup, or 0 if a key file opens it.
     pub share_epoch: u64,
     /// True for a copy on change, whose name ends in `.change.snapshot`.
     pub on_change: bool,
@@ -69,7 +69,7 @@ impl BackupName {
     }
 }
 
-/// The digits of a lineage that stand in the names of backups.
+/// Returns the first digits of a lineage, as they appear in backup names.
 fn lineage_prefix(lineage: &Lineage) -> String {
     lineage.to_string()[..CLUSTER_DIGITS].to_owned()
 }

@@ -4,25 +4,27 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 pub const HOUR: Duration = Duration::from_secs(3_600);
-/// Copies take up to one part in this many of the program's time.
+/// Copies may take up to 1/`TIME_PARTS` of the program's running time.
 const TIME_PARTS: u32 = 10;
-/// Copies can take this long without a pause, so that a rotation just after a creation does not time out.
+/// Copies may run for this long without a pause, so that a key rotation right after a key creation does not time out.
 const BURST: Duration = Duration::from_secs(2);
-/// A stalled upload must not stop the copies for nine times as long. Copies that always take over 30 seconds exceed their tenth.
+/// The most that one copy is charged. Without this cap, a stalled upload would pause copies for nine times its duration. With it,
+/// copies that always take over 30 seconds use more than a tenth of the time.
 const CHARGE_MAX: Duration = Duration::from_secs(300);
-/// The default limit where deleting a copy frees no space.
+/// The default limit for destinations where deleting a copy frees no space.
 const KEPT_BYTES_PER_HOUR: u64 = 1 << 30;
 /// However large the copies are, the default limit allows one after this time.
 const KEPT_COPY_SPACING_MAX: Duration = Duration::from_secs(120);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Two leaky buckets: one for the time that copies take, and one for their bytes or their number. Each is the instant at which it is empty.
+/// Two leaky buckets: one for the time that copies take, and one for their bytes or their number. Each bucket is stored as the instant
+/// at which it will be empty.
 pub struct CopyBudget {
     time_repaid: Instant,
     space_repaid: Instant,
-    /// None to count bytes.
+    /// If this is None, the limit applies to bytes instead.
     copies_per_hour: Option<NonZeroU32>,
-    /// The last copy's part of an hour's allowance. The next copy will be about as large.
+    /// How much of the hourly allowance the last copy used. The next copy will be about as large.
     spacing: Duration,
 }
 
@@ -47,13 +49,13 @@ impl CopyBudget {
         self.space_repaid = (self.space_repaid.max(now) + self.spacing).min(now + HOUR);
     }
 
-    /// Zero if the limit allows another copy.
+    /// Returns the time until the limit allows another copy, or zero if it allows one now.
     pub fn wait_for_copy(&self, now: Instant) -> Duration {
         (self.space_repaid + self.spacing).saturating_duration_since(now + HOUR)
     }
 }
 
-/// Repeats an attempt after a tenth of the time for which it has been failing, so a short outage adds only a short delay.
+/// Delays each retry by a tenth of the time since the first failure, so a short outage adds only a short delay.
 #[derive(Default)]
 pub struct AttemptBackoff {
     failing_since: Option<Instant>,

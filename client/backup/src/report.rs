@@ -47,7 +47,7 @@ async fn make_backup(
     Ok(backup)
 }
 
-/// Without `client`, it connects with the current certificates.
+/// If `client` is None, this creates a new client with the current certificates.
 pub async fn make_and_report_backup(
     args: &BackupArgs,
     destination: &Destination,

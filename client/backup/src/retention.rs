@@ -1,12 +1,12 @@
 //! Decides from the names alone which backups can be deleted.
 //!
-//! Ages are measured from the new backup, only days with a backup count, and the newest seven stay. So neither a pause nor a clock that runs
-//! ahead deletes old backups before new ones have replaced them.
+//! Ages are measured from the new backup, only days that have a backup are counted, and the newest seven backups are kept. So old
+//! backups are not deleted before new ones replace them, even after a pause or with a clock that runs ahead.
 //!
-//! A recovery or old disks can take a cluster back to an earlier state. Then only the last backup before that contains
-//! the keys that were lost, so no rule deletes it.
+//! A recovery or old disks can roll a cluster back to an earlier state. Only the last backup before the rollback contains the lost
+//! keys, so no rule deletes that backup.
 //!
-//! Copies on change count for none of these rules. Later backups replace them.
+//! These rules ignore copies on change, which are replaced by later backups.
 
 use crate::name::BackupName;
 use std::cmp::Reverse;
@@ -16,7 +16,7 @@ use std::time::Duration;
 const DAY_SECONDS: u64 = 86_400;
 /// This many of the newest backups are never deleted for their age.
 const NEWEST_KEPT: usize = 7;
-/// Another program may still be reading a replaced copy. So this many stay, if they are younger than [`SPARE_COPY_SECONDS`].
+/// Another program may still be reading a replaced copy. So this many copies are kept, if they are younger than [`SPARE_COPY_SECONDS`].
 const SPARE_COPIES: usize = 2;
 const SPARE_COPY_SECONDS: u64 = 600;
 
@@ -27,14 +27,13 @@ pub struct Retention {
     pub every: Option<Duration>,
     /// The last backup of each of this many days.
     pub days: Option<u64>,
-    /// How long backups for older shares are kept once newer shares open a backup. Overrides the other rules.
+    /// How long to keep backups that need older shares, after the first backup for newer shares. Overrides the other rules.
     pub old_shares: Option<Duration>,
 }
 
 impl Retention {
-    /// The scheduled backups in `all` that can be deleted now. Never `new_backup` itself, and none with a later time. The
-    /// `unchecked` backups were not read back, so they count neither among the newest seven nor as the backup of their
-    /// day.
+    /// Returns the scheduled backups in `all` that can be deleted now. The result never includes `new_backup` or a backup with a later
+    /// time. The `unchecked` backups were not read back, so they count neither among the newest seven nor as the backup of their day.
     pub fn deletable_backups<'a>(
         &self,
         new_backup: &BackupName,
@@ -101,7 +100,7 @@ impl Retention {
         earlier.filter(|name| !name.on_change).filter(is_expired).collect()
     }
 
-    /// The last backup of each of the last days that have one.
+    /// Returns the last backup of each kept day. Days without a backup are not counted.
     fn last_backup_of_each_kept_day<'a>(
         &self,
         new_backup: &'a BackupName,
@@ -127,14 +126,14 @@ impl Retention {
     }
 }
 
-/// For each time that the cluster went back to an earlier state: the last backup before, and the first one after, which
-/// proves it.
+/// Returns two backups for each rollback of the cluster: the last one before the rollback, and the first one after it. The second
+/// backup is the evidence of the rollback.
 fn backups_around_rollbacks<'a>(new_backup: &'a BackupName, all: &'a [BackupName]) -> BTreeSet<&'a BackupName> {
     let mut names: Vec<_> = all.iter().chain([new_backup]).collect();
     names.sort_unstable();
     let scheduled: Vec<_> = names.iter().copied().filter(|name| !name.on_change).collect();
 
-    // The copies of two programs can be out of order, so a copy with a lower revision proves nothing.
+    // Copies from two programs can be out of order, so a copy with a lower revision does not prove a rollback.
     names.dedup_by(|next, last| next.on_change && next.generation_and_revision() < last.generation_and_revision());
 
     let mut kept = BTreeSet::new();

@@ -1,7 +1,8 @@
 //! Keeps the destination up to date between scheduled backups: polls the cluster, and makes a copy when it has new key material, new
 //! shares, other slots or a new generation.
 //!
-//! The cluster's confirmed backup may be in another program's destination. So only a backup that this program has verified counts.
+//! The backup that the cluster has confirmed may be in another program's destination. So this program relies only on backups that it
+//! has verified itself.
 
 use crate::args::RunArgs;
 use crate::backup::{self, Backup, BackupReason};
@@ -18,9 +19,10 @@ use claviger_core::name::Lineage;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-/// This pace tells the nodes that a new key will be copied. Under `rotate_after_backup`, they accept KMIP keys only then.
+/// Polling this often tells the nodes that a new key will be copied. Under `rotate_after_backup`, nodes accept KMIP keys only while
+/// they are polled this often.
 const POLL_EVERY: Duration = Duration::from_secs(1);
-/// The pace of a program that cannot copy.
+/// The polling interval while this program cannot make copies.
 const SLOW_POLL_EVERY: Duration = Duration::from_secs(3);
 /// How often a lasting problem is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(300);
@@ -31,7 +33,7 @@ struct VerifiedBackup {
     lineage: Lineage,
     problem: BackupProblem,
     was_recorded: bool,
-    /// Each confirmation leaves audit records, also in a sealed cluster.
+    /// Limits repeated confirmations, because each one writes audit records, even in a sealed cluster.
     confirmation: AttemptBackoff,
 }
 
@@ -101,7 +103,7 @@ impl<'a> ChangeWatcher<'a> {
         if can_copy { POLL_EVERY } else { SLOW_POLL_EVERY }
     }
 
-    /// None below feature level 9, and if the cluster does not answer.
+    /// Returns None if the cluster is below feature level 9 or does not answer.
     pub async fn poll_cluster(&mut self) -> Option<GetBackupStatusResponse> {
         // After a failure, a new client reads the certificates again.
         let status = async {
@@ -135,7 +137,7 @@ impl<'a> ChangeWatcher<'a> {
 
     /// Trusts only the backup that the cluster has recorded: any other may come from a history that the cluster has lost.
     async fn resume_from_destination(&mut self, status: &GetBackupStatusResponse) {
-        // If the destination cannot be read, the next copy says why.
+        // If the destination cannot be read, the next copy will report the error.
         let stored = self.destination.list().await.unwrap_or_default();
         for backup in &stored {
             if backup.name.on_change && backup.name.time().elapsed().is_ok_and(|age| age < HOUR) {
@@ -190,10 +192,10 @@ impl<'a> ChangeWatcher<'a> {
         let started = Instant::now();
         let uploads_before = self.destination.uploaded_backups();
         let reason = BackupReason::Change { generation: status.generation, revision: status.revision };
-        // The client that polls is connected to a node that responds.
+        // Reuse the polling client, because it is already connected to a node that responds.
         let result = make_and_report_backup(&self.args.backup, self.destination, self.client.clone(), reason).await;
 
-        // Without an upload, the time went into waiting for an outage to end.
+        // If nothing was uploaded, the time was spent waiting for an outage to end, so it is not charged to the budget.
         if self.destination.uploaded_backups() > uploads_before {
             self.budget.spend_time(started, started.elapsed());
 

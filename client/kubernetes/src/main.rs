@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 
-/// kube-apiserver waits 3 s by default, and should learn the reason of a failure.
+/// Shorter than kube-apiserver's default timeout of 3 s, so that kube-apiserver learns why a call failed.
 const DEADLINE: Duration = Duration::from_secs(2);
 /// Leaves time for other nodes if the first does not answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
@@ -81,7 +81,7 @@ async fn serve_until_signal(cli: Cli) -> Result<(), Box<dyn std::error::Error>> 
 
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    // SIGHUP would end a process without a handler. Each new connection reads renewed certificates anyway.
+    // Without a handler, SIGHUP would end the process. No reload is needed, because each new connection reads renewed certificates.
     let _hangup = signal(SignalKind::hangup())?;
 
     let listener =
@@ -89,7 +89,7 @@ async fn serve_until_signal(cli: Cli) -> Result<(), Box<dyn std::error::Error>> 
     log(format_args!("serving {} on {}", cli.key, cli.socket.display()));
 
     let plugin = Plugin { client, key: cli.key.to_string(), context: cli.context };
-    // No call changes anything, and kube-apiserver repeats one that is cut off.
+    // Stopping at once is safe: no call changes anything, and kube-apiserver retries an interrupted call.
     tokio::select! {
         served = tonic::transport::Server::builder().serve_with_incoming(plugin.into_server(), UnixListenerStream::new(listener)) => served?,
         _ = terminate.recv() => {}

@@ -1,5 +1,5 @@
-//! The three calls of kube-apiserver. A `key_id` is `{id of the key}.{version}`: when Status names a new one, the apiserver makes a new data
-//! key, and keeps it only if Encrypt names the same.
+//! The three calls that kube-apiserver makes. A `key_id` is `{id of the key}.{version}`. When Status returns a new `key_id`, the
+//! apiserver makes a new data key. It keeps that data key only if Encrypt returns the same `key_id`.
 
 use crate::log;
 use claviger_client::{Client, Error, PLAINTEXT_BYTES_MAX, v1};
@@ -27,11 +27,11 @@ impl Plugin {
         KeyManagementServiceServer::new(self)
     }
 
-    /// The read is linearizable, so all plugins name a new version at once.
+    /// The read is linearizable, so all plugins report a new version at the same time.
     async fn current_key_id(&self) -> Result<String, String> {
         let key = self.client.get_key(&self.key).await.map_err(|error| error.to_string())?.key.unwrap_or_default();
         let primary = key.versions.iter().find(|version| version.number == key.primary_version);
-        // Older nodes do not name the states of versions.
+        // Older nodes do not report the states of versions.
         let is_enabled = |version: &v1::KeyVersion| {
             matches!(version.state(), v1::KeyVersionState::Enabled | v1::KeyVersionState::Unspecified)
         };

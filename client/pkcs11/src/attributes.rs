@@ -15,11 +15,11 @@ const DER_OCTET_STRING: u8 = 4;
 pub enum Object {
     PrivateKey(Arc<KeyVersion>),
     PublicKey(Arc<KeyVersion>),
-    /// It has the label and ID of its key. A CA's certificate may have no key in the cluster.
+    /// A certificate has the label and ID of its key. A CA's certificate may have no key in the cluster.
     Certificate(Arc<Certificate>, Option<Arc<KeyVersion>>),
 }
 
-/// An attribute's value, or the return value that says why there is none.
+/// An attribute's value, or the error code that says why it has no value.
 pub type Attribute = Result<Vec<u8>, CK_RV>;
 
 /// True if the attribute of a key comes from its public key, which costs a call to a node.
@@ -86,7 +86,7 @@ fn key_attribute(key: &KeyVersion, public_key: Option<&PublicKey>, attribute: CK
         (CKA_PUBLIC_KEY_INFO, _) => public_key?.info.clone(),
         (CKA_EC_PARAMS, KeyKind::Ec(curve)) => curve.oid.to_vec(),
         (CKA_EC_PARAMS, KeyKind::Ed25519) => ED25519_OID.to_vec(),
-        // An octet string for Ed25519 too, because GnuTLS refuses the bare bytes.
+        // Use an octet string for Ed25519 too, because GnuTLS refuses the bare bytes.
         (CKA_EC_POINT, KeyKind::Ec(_) | KeyKind::Ed25519) => encode_der(DER_OCTET_STRING, &public_key?.raw),
         (CKA_MODULUS_BITS, KeyKind::Rsa { bits, .. }) => number(bits as CK_ULONG),
         (CKA_MODULUS, _) => public_key?.rsa.as_ref()?.modulus.clone(),

@@ -16,11 +16,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Programs read every public key that they find, one call each.
+/// The list is limited because programs read every public key that they find, and each read costs one call.
 const VERSIONS_MAX: usize = 1_024;
-/// A program's searches come in bursts, and one list serves a burst.
+/// How long the key list is cached. A program's searches come in bursts, so one list can serve a whole burst.
 const LIST_AGE_MAX: Duration = Duration::from_secs(2);
-/// The same for a search that names a known label or ID. Some programs repeat such a search for every signature.
+/// How long the key list is cached for a search by a known label or ID. Some programs repeat such a search for every signature.
 const LIST_AGE_MAX_FOR_KNOWN_KEY: Duration = Duration::from_secs(60);
 const SLOW_FAILURE: Duration = Duration::from_secs(1);
 const LIST_PAGE_KEYS: u32 = 256;
@@ -44,9 +44,10 @@ pub struct Catalog {
 #[derive(Clone, Default)]
 struct CatalogState {
     listing: Arc<Listing>,
-    /// When the list was last renewed, or when that last failed. None before the first list.
+    /// The time of the last attempt to refresh the list, successful or not. None before the first list.
     listed_at: Option<Instant>,
-    /// The last failure to get the first list. A program that goes on searching must not wait for the nodes each time.
+    /// The last error from fetching the first list. It is cached so that a program that keeps searching does not wait for the nodes
+    /// each time.
     first_failure: Option<(Error, Instant)>,
     /// By the version's ID.
     public_keys: BTreeMap<Vec<u8>, Arc<PublicKey>>,
@@ -67,7 +68,8 @@ impl Catalog {
         Catalog { log: Log::new(settings.log.clone()), settings, cluster, state: Mutex::default() }
     }
 
-    /// A copy for the child of a fork. If a thread of the parent held the lock, it is never released here, and the copy starts empty.
+    /// Returns a copy for the child of a fork. If a thread of the parent held the lock, the child can never get it, so the copy starts
+    /// empty.
     pub fn inherit(&self, cluster: Box<dyn Cluster>) -> Self {
         let state = self.state.try_lock().map(|state| state.clone()).unwrap_or_default();
         Catalog { state: Mutex::new(state), ..Catalog::new(self.settings.clone(), cluster) }
@@ -127,7 +129,8 @@ impl Catalog {
                 None
             };
 
-            // A disabled version keeps its private key, so that using it logs the reason. OpenSSH and Java must not offer it.
+            // A disabled version still lists its private key, so that an attempt to use it logs why it fails. OpenSSH and Java must not
+            // offer that version.
             let mut objects = vec![private_key];
             // ssh-agent exits when it meets a secp256k1 key, so only a search that names such a key finds it.
             let is_hidden = version.algorithm == v1::Algorithm::EcSignSecp256k1Sha256 && !names_key;
@@ -141,7 +144,8 @@ impl Catalog {
             found.extend(objects.into_iter().filter(|object| matches(object, public_key.as_deref(), template.iter())));
         }
 
-        // Java builds a chain with searches by subject. In other searches, OpenSSH would take a CA's certificate for a key.
+        // Java builds a chain by searching by subject. Hide CA certificates from other searches, because OpenSSH would mistake them for
+        // keys.
         if found.is_empty() && template.iter().any(|(attribute, _)| *attribute == CKA_SUBJECT) {
             let issuers =
                 listing.certificates.iter().filter(|one| one.is_ca).map(|one| Object::Certificate(one.clone(), None));
@@ -152,7 +156,8 @@ impl Catalog {
         Ok(found.into_iter().map(|object| state.register(object)).collect())
     }
 
-    /// Programs that look for a public key would only say that it is missing. Other keys of the tenant are not their concern.
+    /// Logs why a version cannot sign, because a program would only report that its public key is missing. The tenant's other keys do
+    /// not concern the program, so they get no warning.
     fn warn_if_unusable(&self, version: &KeyVersion) {
         if !version.can_sign {
             let KeyVersion { label, name, .. } = version;
@@ -195,7 +200,7 @@ impl Catalog {
                 self.log.report(&error);
                 lock(&self.state).listing.versions.clone()
             }
-            // A quick failure is not kept, so that a program notices a repair at once.
+            // Only slow failures are cached. After a quick failure, the next search retries and notices a repair at once.
             Err(error) if started_at.elapsed() >= SLOW_FAILURE => {
                 lock(&self.state).first_failure = Some((error.clone(), Instant::now()));
                 return Err(error);

@@ -12,7 +12,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub struct Certificate {
     pub der: Vec<u8>,
-    /// The two names, in DER.
+    /// The subject and issuer names, in DER.
     pub subject: Vec<u8>,
     pub issuer: Vec<u8>,
     pub serial: Vec<u8>,
@@ -43,7 +43,7 @@ impl Certificate {
     }
 }
 
-/// Each certificate once. Those that are valid now come first, and among them the newest. Unusable files are logged and skipped.
+/// Returns each certificate once. Currently valid certificates come first, newest first. Unusable files are logged and skipped.
 pub fn read_certificates(folder: &Path, log: &Log) -> Vec<Arc<Certificate>> {
     let mut all = Vec::new();
     for path in list_files(folder, log) {

@@ -1,4 +1,4 @@
-//! The calls to the nodes. The threads of the program drive them, so nothing runs between two calls.
+//! The calls to the nodes. They run on the program's own threads, so nothing runs between two calls.
 
 use crate::config::{Connection, Settings};
 use crate::error::{Error, Result};
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// What the module asks of the nodes. The fuzz target answers without a network.
+/// The calls that the module makes to the nodes. The fuzz target implements them without a network.
 pub trait Cluster: Send + Sync {
     fn list_keys(&self, request: v1::ListKeysRequest) -> Result<v1::ListKeysResponse>;
     fn get_key(&self, name: &str) -> Result<v1::Key>;
@@ -23,27 +23,28 @@ pub trait Cluster: Send + Sync {
     fn disconnect(&self) {}
 }
 
-/// Nodes close a connection after 30 idle seconds. If a NAT or a change of network has dropped it silently, a call would wait in vain.
+/// Nodes close a connection after 30 idle seconds. Do not reuse a connection that was idle for longer: if a NAT or a network change has
+/// dropped it silently, a call would wait in vain.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 pub struct RemoteCluster {
     connection: Connection,
     allow_stale_ms: u32,
-    /// Built by the first call that can read the credentials. The time of its last use is from the wall clock, which also runs while
-    /// the machine sleeps.
+    /// The client, and the time of its last use. The first call that can read the credentials builds it. The time is from the wall
+    /// clock, which also runs while the machine sleeps.
     client: Mutex<Option<(Arc<BlockingClient>, SystemTime)>>,
 }
 
 struct BlockingClient {
     client: Client,
-    /// None only while it is dropped.
+    /// None only during `drop`.
     runtime: Option<Runtime>,
 }
 
-/// Reads the credentials. A server that has changed its root folder or its user cannot, so it goes on with those that it or its parent
-/// read last.
+/// Reads the credentials and builds a client. A server that has changed its root folder or its user can no longer read the files. It
+/// then uses the credentials that it or its parent read last.
 fn build_client(connection: &Connection) -> std::result::Result<Client, ClientError> {
-    /// Never makes a call, so it has no descriptor that a child would share.
+    /// This client never makes a call, so it has no descriptor that a child would share.
     static SPARE: Mutex<Option<Client>> = Mutex::new(None);
 
     let built = match connection {
@@ -88,7 +89,7 @@ impl Drop for BlockingClient {
     }
 }
 
-/// Exit handlers run after the thread's local variables are gone, and tokio needs those.
+/// Exit handlers run after the thread-local variables are destroyed, and tokio needs those variables.
 fn is_thread_exiting() -> bool {
     Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
 }
@@ -123,7 +124,7 @@ impl RemoteCluster {
             return self.client()?.run(call);
         }
 
-        // With its own runtime: if a signal handler has called `exit`, the interrupted call still holds the shared one.
+        // Use a separate runtime: if a signal handler has called `exit`, the interrupted call still holds the shared runtime.
         let result =
             std::thread::scope(|scope| scope.spawn(|| BlockingClient::new(&self.connection)?.run(call)).join());
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -28,7 +28,7 @@ pub struct Settings {
     /// How old a node's data may be when it signs, in milliseconds. 0 for linearizable.
     pub allow_stale_ms: u32,
     pub tenant: String,
-    /// The only keys to list, in this order. None lists all.
+    /// The only keys to list, in this order. If this is None, all keys are listed.
     pub keys: Option<Vec<String>>,
     pub certificates: Option<PathBuf>,
     pub log: Option<PathBuf>,
@@ -43,7 +43,7 @@ pub enum Connection {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SettingsFile {
-    /// A text or a list.
+    /// A string or a list.
     addr: toml::Value,
     ca: String,
     cert: Option<String>,
@@ -59,7 +59,7 @@ struct SettingsFile {
     log: Option<String>,
 }
 
-/// None if there is no file. This reads no credentials, because p11-kit loads the module into programs that never sign.
+/// Returns None if there is no settings file. Reads no credentials, because p11-kit loads the module into programs that never sign.
 pub fn load_settings(environment: Environment) -> Result<Option<Settings>> {
     let Some(path) = find_file(environment) else { return Ok(None) };
     // Daemons change their working directory later.
@@ -176,7 +176,7 @@ fn parse_key_names(names: &[String], tenant: &str) -> std::result::Result<Vec<St
     if full_names.is_empty() { Err("`keys` is empty; remove it to use all keys".into()) } else { Ok(full_names) }
 }
 
-/// Catches common slips early. The nodes apply the exact rules.
+/// Catches common mistakes early. The nodes apply the exact rules.
 fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

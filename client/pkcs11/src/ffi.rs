@@ -30,8 +30,8 @@ unsafe extern "C" {
     fn pthread_setcancelstate(state: c_int, old_state: *mut c_int) -> c_int;
 }
 
-// aws-lc uses these allocator functions if the program has them. With `RTLD_DEEPBIND`, it would then give memory from the C library to
-// the program's jemalloc. The linker resolves a hidden weak symbol to null, so aws-lc never finds them.
+// aws-lc uses these allocator functions if the program defines them. With `RTLD_DEEPBIND`, aws-lc would then pass memory allocated by
+// the C library to the program's jemalloc. The linker resolves a hidden weak symbol to null, so aws-lc never finds the functions.
 std::arch::global_asm!(
     ".irp name, sdallocx, OPENSSL_memory_alloc, OPENSSL_memory_free, OPENSSL_memory_get_size, OPENSSL_memory_realloc",
     ".weak \\name",
@@ -39,7 +39,7 @@ std::arch::global_asm!(
     ".endr",
 );
 
-/// Runs one call, and logs its failure. After a panic the state may be inconsistent, so all further calls fail.
+/// Runs one call, and logs its failure. After a panic the state may be inconsistent, so all later calls fail.
 fn guard(call: impl FnOnce() -> Result<()>) -> CK_RV {
     static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
     if HAS_PANICKED.load(Ordering::Relaxed) {
@@ -97,7 +97,8 @@ unsafe fn write_list<T: Copy>(items: &[T], buffer: *mut T, count: *mut CK_ULONG)
     Ok(())
 }
 
-/// Ignores the flags and the program's mutex functions: native locks and the short thread of a name lookup work in every program.
+/// Ignores the flags and the program's mutex functions, because native locks and a short-lived thread for name lookups work in every
+/// program.
 unsafe extern "C" fn initialize(arguments: *mut c_void) -> CK_RV {
     guard(|| {
         if !arguments.is_null() {
@@ -258,7 +259,7 @@ unsafe fn start_operation(
 ) -> CK_RV {
     guard(|| {
         let module = process::module()?;
-        // Programs for version 3.0 cancel an operation with a null mechanism.
+        // Programs written for PKCS #11 3.0 cancel an operation by passing a null mechanism.
         let mechanism = check(mechanism).inspect_err(|_| drop(module.take_operation(session, purpose)))?.read();
         let parameter = read_slice(mechanism.pParameter.cast(), mechanism.ulParameterLen, PARAMETER_BYTES_MAX)?;
         module.start_operation(session, purpose, mechanism.mechanism, parameter, key)

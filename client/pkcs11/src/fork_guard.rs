@@ -1,5 +1,5 @@
-//! Keeps a fork out of the short steps in which libraries initialize themselves. A child would wait for ever for an initialization
-//! that a thread of its parent had begun. None of these steps uses the network.
+//! Delays a fork while a library is initializing itself. Otherwise the child would wait forever for an initialization that a thread of
+//! its parent had begun. These initializations are short and never use the network.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

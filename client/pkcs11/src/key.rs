@@ -52,7 +52,7 @@ const SECP256K1: Curve = Curve {
 };
 
 impl KeyKind {
-    /// None if the module cannot sign with such keys.
+    /// Returns None if the module cannot sign with keys of this algorithm.
     fn from_algorithm(algorithm: Algorithm) -> Option<KeyKind> {
         let rsa = |bits, scheme| KeyKind::Rsa { bits, scheme };
         Some(match algorithm {
@@ -114,7 +114,7 @@ pub struct KeyVersion {
 }
 
 impl KeyVersion {
-    /// The versions up to the primary one that are not destroyed. Empty if the module cannot sign with the key.
+    /// Returns the versions up to the primary version, except destroyed ones. The list is empty if the module cannot sign with the key.
     pub fn list(key: &v1::Key) -> Vec<KeyVersion> {
         let Some(kind) = KeyKind::from_algorithm(key.algorithm()) else { return Vec::new() };
         let short_name = key.name.rsplit('/').next().unwrap_or_default();
@@ -140,7 +140,7 @@ impl KeyVersion {
         key.versions.iter().filter(is_listed).map(convert).collect()
     }
 
-    /// As the command line writes it, such as `rsa_sign_2048`.
+    /// Returns the algorithm's name as the command line writes it, such as `rsa_sign_2048`.
     pub fn algorithm_name(&self) -> String {
         self.algorithm.as_str_name().trim_start_matches("ALGORITHM_").to_ascii_lowercase()
     }

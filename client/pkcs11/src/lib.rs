@@ -29,7 +29,7 @@ mod verify;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Poison needs no handling here: after a panic, `ffi` refuses every call.
+/// Ignores mutex poisoning, because `ffi` refuses every call after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

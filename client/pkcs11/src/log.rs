@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::SystemTime;
 
-/// At four bytes each, a line still fits into `PIPE_BUF`, so one write takes it whole.
+/// Even at four bytes per character, a line fits into `PIPE_BUF`, so it is written atomically.
 const MESSAGE_CHARS_MAX: usize = 700;
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ impl Log {
         }
     }
 
-    /// Logs a problem that every search would find again, but only once.
+    /// Logs a problem only once, although every search would find it again.
     pub fn warn(&self, message: String) {
         let is_new = lock(&self.warnings).insert(message.clone());
         if is_new {
@@ -57,7 +57,8 @@ impl Log {
     }
 }
 
-/// If the program has closed its standard error, descriptor 2 may be the module's own connection. That one closes on `exec`.
+/// If the program has closed its standard error, descriptor 2 may be the module's own connection. The connection has the
+/// close-on-`exec` flag, so this writes only if that flag is not set.
 fn write_to_standard_error(text: &str) {
     let stderr = std::io::stderr();
     if fcntl(&stderr, FcntlArg::F_GETFD) == Ok(0) {

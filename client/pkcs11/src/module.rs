@@ -21,7 +21,7 @@ pub struct Module {
 #[derive(Default)]
 struct Sessions {
     open: BTreeMap<CK_SESSION_HANDLE, Session>,
-    /// A login gives no right. It is recorded only because programs check the state of their session.
+    /// A login grants no rights. It is recorded only because programs check the state of their session.
     logged_in: BTreeSet<Token>,
 }
 
@@ -187,7 +187,7 @@ impl Module {
         })
     }
 
-    /// Takes the operation out of its session. So every error ends it, unless the caller puts it back.
+    /// Takes the operation out of its session. Any error therefore ends the operation, unless the caller puts it back.
     pub fn take_operation(&self, handle: CK_SESSION_HANDLE, purpose: Purpose) -> Result<SignOperation> {
         self.with_session(handle, |session| {
             session.operation(purpose).take().ok_or(CKR_OPERATION_NOT_INITIALIZED.into())

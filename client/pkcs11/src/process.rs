@@ -15,7 +15,7 @@ use std::sync::{Mutex, OnceLock};
 use x509_parser::oid_registry::OID_X509_COMMON_NAME;
 use x509_parser::prelude::{FromDer, X509Extension, oid_registry, oid2abbrev};
 
-/// The first process that called `C_Initialize`. This process is that one, or one of its descendants.
+/// The first process that called `C_Initialize`: either the current process or one of its ancestors.
 static FIRST: OnceLock<Box<Process>> = OnceLock::new();
 
 #[derive(Default)]
@@ -24,11 +24,12 @@ struct Process {
     is_initialized: Mutex<bool>,
     /// Empty while there is no settings file.
     module: OnceLock<Module>,
-    /// Set only in the memory of a descendant. With this list, a child never waits for a lock of its parent.
+    /// Set only in the memory of a descendant. Each child appends its own state to this list, so it never waits for a lock of its
+    /// parent.
     descendant: OnceLock<Box<Process>>,
 }
 
-/// From the first process to the newest one.
+/// Iterates from the first process to its newest descendant.
 fn lineage() -> impl Iterator<Item = &'static Process> {
     std::iter::successors(FIRST.get(), |process| process.descendant.get()).map(|process| &**process)
 }
@@ -95,7 +96,7 @@ pub fn finalize() -> Result<()> {
     Ok(())
 }
 
-/// None without a settings file. The module then has no slots.
+/// Returns None if there is no settings file. The module then has no slots.
 pub fn configured_module() -> Result<Option<&'static Module>> {
     let process = this_process().filter(|process| *lock(&process.is_initialized));
     Ok(process.ok_or(CKR_CRYPTOKI_NOT_INITIALIZED)?.module.get())

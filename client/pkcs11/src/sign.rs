@@ -19,7 +19,7 @@ pub struct SignOperation {
 #[derive(Clone)]
 pub struct SignRequest {
     pub message: SignVersionRequest,
-    /// None if the key's default scheme serves. Nodes at feature level 7 can then sign too.
+    /// None if the key's default scheme applies. In that case, nodes at feature level 7 can sign too.
     pub scheme: Option<SignatureScheme>,
 }
 

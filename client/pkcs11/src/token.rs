@@ -8,7 +8,7 @@ use cryptoki_sys::*;
 pub const CRYPTOKI_VERSION: CK_VERSION = CK_VERSION { major: 2, minor: 40 };
 const MANUFACTURER: &str = "Claviger";
 
-/// Ed25519 keys have their own token, because libp11 0.4.12 lists no key of a token that holds one.
+/// Ed25519 keys have their own token, because libp11 0.4.12 lists no keys at all if a token holds an Ed25519 key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Token {
     Main = 0,
@@ -37,7 +37,7 @@ impl Token {
             manufacturerID: pad(MANUFACTURER),
             model: pad("cluster"),
             serialNumber: pad(&(self.slot() + 1).to_string()),
-            // Without the protected path, OpenSSH asks for a PIN when a token has no keys.
+            // Without the flag for a protected authentication path, OpenSSH asks for a PIN when a token has no keys.
             flags: CKF_TOKEN_INITIALIZED
                 | CKF_USER_PIN_INITIALIZED
                 | CKF_WRITE_PROTECTED
@@ -63,7 +63,8 @@ impl Token {
     }
 
     pub fn mechanism_info(self, id: CK_MECHANISM_TYPE) -> Result<CK_MECHANISM_INFO> {
-        // Java signs with PSS only if this call knows the hash. The list leaves the hashes out, or Java would hash through the module.
+        // Java signs with PSS only if this call knows the hash. The mechanism list omits the hashes, because Java would otherwise hash
+        // through the module.
         if self == Token::Main && HASHES.iter().any(|hash| hash.in_pss.0 == id) {
             return Ok(CK_MECHANISM_INFO { ulMinKeySize: 0, ulMaxKeySize: 0, flags: 0 });
         }

@@ -1,4 +1,4 @@
-//! Verifies a signature with the key's public key. No node sees it.
+//! Verifies a signature locally with the key's public key. The signature is not sent to a node.
 
 use crate::error::Result;
 use crate::key::{KeyKind, PublicKey};

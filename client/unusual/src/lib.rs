@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub type Hour = u32;
 pub type Day = u32;
 
-/// A day is compared with this many whole days before it. Its own hours are not among them: else a thief could raise the limit
-/// hour by hour.
+/// A day is compared with this many whole days before it. The day's own hours are excluded, because a thief could otherwise raise the
+/// limit hour by hour.
 pub const HISTORY_DAYS: u32 = 28;
 /// Nothing is found in the first days of a log, nor in the first days of a new right or key.
 pub const LEARNING_DAYS: u32 = 7;
@@ -25,9 +25,10 @@ pub struct Limits {
     pub signatures_min: u64,
 }
 
-/// Chosen on the development seeds (`make unusual-table TUNE=1`). A factor of 2 raises four times the false alarms for decryptions; 4 finds
-/// nothing at five times the usual volume; a minimum of 1,000 misses one theft in twenty at twenty times. The minimum of signatures was not
-/// measured: it is low because a release key signs only a few files at a time.
+/// These limits were chosen on the development seeds (`make unusual-table TUNE=1`). A factor of 2 raises four times as many false
+/// alarms for decryptions. A factor of 4 detects no theft at five times the usual volume. A minimum of 1,000 misses one theft in twenty
+/// at twenty times the usual volume. The minimum for signatures was not measured: it is low because a release key signs only a few
+/// files at a time.
 pub const LIMITS: Limits = Limits { factor: 3, decryptions_min: 300, refusals_min: 50, signatures_min: 10 };
 
 /// What an audit record means to the rules.
@@ -60,13 +61,13 @@ pub enum UsageEvent<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rule {
-    /// More decryptions of one caller with one key than ever.
+    /// A caller decrypts with one key more often than ever before.
     ManyDecryptions,
-    /// More refused calls of one caller than ever.
+    /// A caller has more refused calls than ever before.
     ManyRefusals,
     /// A caller decrypts with a key that it has not used.
     FirstUse,
-    /// More signatures of one caller with one key than ever.
+    /// A caller signs with one key more often than ever before.
     ManySignatures,
     /// A caller signs with a key that it has not signed with.
     FirstSignature,
@@ -75,7 +76,7 @@ pub enum Rule {
 /// A rule applies at most once a day to a caller and a key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
-    /// The first hour of the day in which it applies.
+    /// The day's first hour in which the rule applies.
     pub hour: Hour,
     pub rule: Rule,
     pub caller: String,
@@ -91,7 +92,8 @@ pub struct Finding {
 pub struct Usage {
     /// The hour of the oldest event.
     began: Option<Hour>,
-    /// The same, but later if the counts were begun by 0.4.0, which did not count signatures.
+    /// The hour from which signatures were counted. It is later than `began` if 0.4.0 began the counts, because 0.4.0 did not count
+    /// signatures.
     #[serde(default)]
     signatures_began: Option<Hour>,
     callers: BTreeMap<String, CallerUsage>,
@@ -102,7 +104,7 @@ pub struct Usage {
 struct CallerUsage {
     rights_changed: BTreeSet<Day>,
     refusals: HourlyCounts,
-    /// Decryptions by key. An hour with other uses only is there with 0.
+    /// Decryptions by key. An hour in which the key had only other uses has a count of 0.
     keys: BTreeMap<String, HourlyCounts>,
     /// By key.
     #[serde(default)]
@@ -203,8 +205,8 @@ impl Usage {
         all
     }
 
-    /// True if the caller did not use the key before, and either the key or a right is new. A right may be granted to the caller
-    /// or to a pattern above it. A change of rights does not excuse the keys that a caller has used for long.
+    /// Returns true if the caller did not use the key before, and either the key or a right is new. The right may be granted to the
+    /// caller or to a pattern that covers the caller. A change of rights does not excuse keys that the caller has used for a long time.
     fn is_use_excused_by_new_key_or_right(&self, caller: &str, key: &str, counts: &HourlyCounts, day: Day) -> bool {
         let week = day.saturating_sub(LEARNING_DAYS)..=day;
 
@@ -218,8 +220,8 @@ impl Usage {
         changed && counts.0.range(day.saturating_sub(HISTORY_DAYS) * 24..week.start() * 24).next().is_none()
     }
 
-    /// Drops the data that findings from `day` on do not need: all but the busiest hour of each earlier day, and the
-    /// days before their history.
+    /// Drops the data that is not needed for findings from `day` on. It keeps only the busiest hour of each earlier day, and drops the
+    /// days that are older than the history of `day`.
     pub fn drop_counts_not_needed_from_day(&mut self, day: Day) {
         let oldest = day.saturating_sub(HISTORY_DAYS);
         self.keys_created.retain(|_, created| *created >= oldest);
@@ -260,8 +262,8 @@ impl HourlyCounts {
         peaks
     }
 
-    /// Each day with calls, from the day of the hour `from` on, with the count of the busiest hour in its history, if
-    /// there were calls in it.
+    /// Returns each day that has calls, starting with the day of the hour `from`. Each day comes with the count of the busiest hour in
+    /// its history, or None if its history has no calls.
     fn days_with_history_peak(&self, from: Hour) -> Vec<(Day, Option<u64>)> {
         let peaks = self.daily_peaks((from / 24).saturating_sub(HISTORY_DAYS));
         let most = |day: Day| peaks.range(day.saturating_sub(HISTORY_DAYS)..day).map(|(_, (count, _))| *count).max();
@@ -273,7 +275,7 @@ impl HourlyCounts {
         hours.find(|(_, count)| **count > limit).map(|(hour, count)| (*hour, *count))
     }
 
-    /// False if nothing is left.
+    /// Returns false if no counts are left.
     fn keep_only_peaks_of_earlier_days(&mut self, oldest: Day, whole_from: Day) -> bool {
         let peaks = self.daily_peaks(oldest);
         self.0

@@ -1,4 +1,4 @@
-//! Our rules, and two simpler rivals.
+//! Our rules, and two simpler detectors for comparison.
 
 use crate::usage::{REFUSALS, SCORED, SimulatedCaller, WEEK_HOURS};
 use claviger_unusual::{Limits, Rule, Usage, UsageEvent};
@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug)]
 pub enum Detector {
     Ours(Limits),
-    /// One limit an hour for all callers.
+    /// One hourly limit for all callers.
     Fixed {
         decryptions: u64,
         refusals: u64,
     },
-    /// The mean and three standard deviations of the same hour in the four weeks before, with the minimums of these limits.
+    /// The limit is the mean plus three standard deviations of the same hour in the previous four weeks. The minimums come from the
+    /// given limits.
     Deviations(Limits),
 }
 

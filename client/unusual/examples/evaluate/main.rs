@@ -1,5 +1,5 @@
-//! Measures the rules on invented usage, beside two rivals, and prints the table of `docs/unusual-use.md`. With `--tune` it tries other
-//! limits on the development seeds instead.
+//! Measures the rules and two simpler detectors on simulated usage, and prints the table in `docs/unusual-use.md`. With `--tune` it
+//! tries other limits on the development seeds instead.
 
 mod detector;
 mod usage;
@@ -11,19 +11,19 @@ use std::ops::RangeInclusive;
 use usage::{Abuse, PlantedAbuse, SCORED, UsagePrng, WEEK_HOURS, generate_callers_of_organization};
 
 const DEVELOPMENT: RangeInclusive<u64> = 1..=200;
-/// Do not tune on these seeds. After a change of the rules or of the usage, take the next 400.
+/// Do not tune on these seeds. After a change to the rules or to the simulated usage, take the next 400 seeds.
 const HELD_OUT: RangeInclusive<u64> = 1_001..=1_400;
 /// Abuses of each kind in each organisation.
 const PLANTED: usize = 3;
 /// Minutes between two runs of the command.
 const RUN_EVERY: usize = 10;
-/// The lowest limits of `--tune` with at most one false alarm a week each.
+/// The lowest limits from `--tune` that each raise at most one false alarm per week.
 const FIXED: Detector = Detector::Fixed { decryptions: 300_000, refusals: 200 };
 
 /// What a detector did in some organisations.
 #[derive(Default)]
 struct Score {
-    /// For each of [`Abuse::ALL`], the minutes until each was found.
+    /// For each kind in [`Abuse::ALL`], the minutes until each planted abuse was detected.
     delays: [Vec<Option<usize>>; Abuse::ALL.len()],
     /// The rule of each false alarm, for each organisation.
     false_alarms: Vec<Vec<Rule>>,
@@ -135,7 +135,7 @@ fn print_detector_comparison_table(out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Prints a line for each setting: the share found of each abuse, and the false alarms of each of [`RULES`].
+/// Prints a line for each setting: the detection rate for each kind of abuse, and the false alarms for each of [`RULES`].
 fn print_tuning_results(out: &mut impl Write) -> io::Result<()> {
     let minimums = [(100, 20), (300, 50), (1_000, 200)];
     let ours = [2, 3, 4].map(|factor| {

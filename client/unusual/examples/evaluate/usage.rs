@@ -1,4 +1,4 @@
-//! Invented usage of an organisation, from a seed, and the abuse that is planted in it. No number here was measured anywhere.
+//! Simulates an organisation's usage from a seed, and plants abuse in it. None of the numbers here come from measurements.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -11,7 +11,7 @@ pub const WEEK_HOURS: usize = 7 * 24;
 pub const REFUSALS: usize = 0;
 /// The hours in which alarms count: four weeks, after five weeks of history.
 pub const SCORED: Range<usize> = 35 * 24..DAYS * 24;
-/// Callers below this number work every day, and get the abuse.
+/// Callers below this number work every day. Abuse is planted only in these callers.
 const REGULAR: usize = 90;
 
 pub struct UsagePrng(ChaCha8Rng);
@@ -33,7 +33,7 @@ impl UsagePrng {
         self.uniform(0.0, 1.0) < probability
     }
 
-    /// Every order of magnitude is as likely.
+    /// Every order of magnitude is equally likely.
     fn log_uniform(&mut self, low: f64, high: f64) -> f64 {
         self.uniform(low.ln(), high.ln()).exp()
     }
@@ -47,7 +47,7 @@ impl UsagePrng {
 
 #[derive(Clone)]
 pub struct SimulatedCaller {
-    /// Calls in each hour. The first series has the refused calls, each further one the decryptions with one key.
+    /// Calls per hour. The first series counts refused calls. Each further series counts the decryptions with one key.
     pub series: Vec<Vec<u64>>,
     /// The days on which its rights changed.
     pub rights_changed: Vec<usize>,
@@ -67,7 +67,7 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
         (0..5, 8..18) => 1.0,
         _ => 0.1,
     };
-    // The share of its busiest hour's calls that the caller makes in each hour.
+    // The caller's calls in each hour, as a fraction of its busiest hour.
     let shape = |hour: usize| match number {
         0..50 => office(hour),
         50..75 => 0.8 + 0.2 * ((hour + shift) as f64 / 24.0 * std::f64::consts::TAU).sin(),
@@ -84,7 +84,7 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
 
     let peak = prng.log_uniform(30.0, 100_000.0);
     let growth = prng.uniform(1.0, 1.01);
-    // Three in ten fill a cache at each restart, every ten days or so.
+    // Three in ten callers fill a cache at each restart, about every ten days.
     let cache = if number < 75 && prng.true_with_probability(0.3) { peak * prng.uniform(1.0, 6.0) } else { 0.0 };
     let failing = if prng.true_with_probability(0.2) { 0.001 } else { 0.0 };
 
@@ -114,7 +114,7 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
     let keys = shares.iter().map(|share| load.iter().map(|calls| (calls * share).round() as u64).collect());
     let mut series: Vec<Vec<u64>> = [refused].into_iter().chain(keys).collect();
 
-    // One in twenty reads from an archive about once a month.
+    // One in twenty callers reads from an archive about once a month.
     if number < REGULAR && prng.true_with_probability(0.05) {
         series.push((0..DAYS * 24).map(|_| 20 * u64::from(prng.true_with_probability(1.0 / 720.0))).collect());
     }
@@ -126,7 +126,7 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
 pub enum Abuse {
     /// Two hours with this many times the decryptions of the caller's usual busiest hour.
     Bulk(u64),
-    /// For two weeks, a tenth of that hour more in every hour.
+    /// For two weeks, every hour has extra decryptions: a tenth of the caller's usual busiest hour.
     Slow,
     /// 200 decryptions in an hour with a key that the caller never used.
     OtherKey,
