@@ -125,7 +125,7 @@ fn verify_log_files(args: &VerifyArgs) -> Result<CommandReport, Failure> {
     Ok(report)
 }
 
-/// The newest signed head of this node's log that the snapshot holds.
+/// Returns the newest signed head of this node's log in the snapshot.
 fn head_from_snapshot(path: &Path, signer: &VerifyingKey) -> Result<AuditLogHead, Failure> {
     let heads = snapshot::read_and_verify(path)?.audit_heads;
     heads.iter().find(|signed| signed.is_signed_by(signer)).map(|signed| signed.head).ok_or_else(|| {
@@ -135,7 +135,7 @@ fn head_from_snapshot(path: &Path, signer: &VerifyingKey) -> Result<AuditLogHead
     })
 }
 
-/// Checks that the files hold the newest record that the snapshot knows.
+/// Checks that the log files contain `known`, the newest record according to the snapshot.
 fn check_contains_head(summary: &AuditLogSummary, known: &AuditLogHead) -> Result<(), Failure> {
     let number = known.number;
     let last = summary.first + summary.records.saturating_sub(1);
@@ -175,7 +175,7 @@ struct SignedCoverage {
     removed: u64,
     /// Records in these files that the head covers.
     records: u64,
-    /// Records after the head. The hash chain does not prove them: anyone can compute it.
+    /// Records after the head. They are not proven, because anyone can compute the hash chain.
     uncovered: u64,
 }
 

@@ -1,5 +1,6 @@
-//! `claviger console`: web pages about the cluster, served on this machine and read with the caller's own certificate. Nodes authorize
-//! and record every call as usual. No page makes a call that changes anything: each shows the command instead.
+//! `claviger console`: serves web pages about the cluster on this machine, and reads the data with the caller's own
+//! certificate. Nodes authorize and record every call as usual. The pages are read-only: for each change, they show the command
+//! to run.
 
 mod access;
 mod attention;
@@ -45,9 +46,10 @@ Examples:
   claviger console
   claviger console --port 7080 --no-open     # to connect remotely: ssh -L 7080:127.0.0.1:7080";
 
-/// Most connections at once. Further ones wait.
+/// Maximum number of concurrent connections. Further connections wait.
 const CONNECTIONS_MAX: usize = 64;
-/// Longest head of a request, in bytes, and the time that a browser has for it. It includes the cookies of other local programs.
+/// Limits for the request headers: their size in bytes, and the time to send them. The headers also contain the cookies of
+/// other local programs.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HTML: &str = "text/html; charset=utf-8";
@@ -175,7 +177,7 @@ impl ConsoleServer<'_> {
     }
 }
 
-/// The report reads all audit records of its period, so it is made only on request.
+/// The report reads all audit records of its period, so it is generated only on request.
 async fn report_page(client: &Client, query: &Query) -> Markup {
     let since = query.non_empty_value("since");
     let body = match since {

@@ -56,8 +56,8 @@ Examples:
 const LAST_PLAN: &str = ".last-plan.toml";
 /// `init.sh` writes this copy after it has initialized the cluster.
 const INITIAL_PLAN: &str = ".initial-plan.toml";
-/// Only a new directory gets this file. `configure.sh` then sets the key policy and deletes the file, so it changes neither an older
-/// cluster nor an administrator's later choice.
+/// This file is written only into a new directory. If it exists, `configure.sh` sets the key policy and deletes the file. So
+/// the script never changes the policy of an older cluster, or overrides an administrator's later choice.
 const PENDING_KEY_POLICY: &str = ".pending-key-policy";
 /// Marks the directory of a node whose settings have changed, until `deploy.sh` has installed them.
 const RESTART_NEEDED: &str = ".restart-needed";
@@ -159,7 +159,7 @@ fn take_over(plan: &ClusterPlan, out: &Path) -> Result<CommandReport, Failure> {
     Ok(build_report(plan, warnings, &folders, &steps))
 }
 
-/// Writes the CAs, and the choices that only a new cluster gets without asking.
+/// Writes the CAs, and the defaults that apply only to a new cluster.
 fn create_directory(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     ensure_authorities(out, plan.callers_ca)?;
     AuditLimits::OF_NEW_CLUSTER.save_as_default(out)?;
@@ -168,7 +168,8 @@ fn create_directory(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     write_generated_files(out, &[(PENDING_KEY_POLICY, note.into())]).map(drop)
 }
 
-/// True if the CAs can renew. Only the first step of a change goes on without that, because it leads to CAs that can.
+/// Returns true if the CAs can renew certificates. If they cannot, only the first step of a CA change may proceed, because that
+/// step creates working CAs.
 fn prepare_authorities(plan: &ClusterPlan, out: &Path, step: Option<CaChangeStep>) -> Result<bool, Failure> {
     if let Some(step) = step {
         for authority in AuthorityFolders::both(out) {

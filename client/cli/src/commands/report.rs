@@ -1,4 +1,4 @@
-//! `claviger report`: what the cluster can show of itself to an auditor. It lists evidence, and never says that a standard is met.
+//! `claviger report`: collects evidence about the cluster for an auditor. The report never claims that a standard is met.
 
 mod access;
 mod activity;
@@ -68,7 +68,7 @@ pub struct EvidenceReport {
     made_by: String,
     since: UnixMs,
     created: UnixMs,
-    /// Why audit records of members are missing; empty if none are.
+    /// Reasons why audit records of members are missing. Empty if no records are missing.
     incomplete: Vec<String>,
     areas: Vec<(&'static str, Vec<EvidenceLine>)>,
 }
@@ -82,7 +82,7 @@ pub async fn run(args: &ReportArgs, settings: &CliSettings, out: &Printer) -> Re
         EvidenceReport::gather(&settings.new_client()?, &args.since, ReadProgress::on_terminal()).await?;
     let mut text = evidence.to_text();
     if let Some(path) = &args.html {
-        // It names people and keys.
+        // Only the owner may read the file, because the report names people and keys.
         files::write_atomically(path, page::render_document(&evidence).as_bytes(), ReadableBy::Owner)?;
         text += &format!("\nwritten to {}", path.display());
     }

@@ -30,7 +30,7 @@ struct CallCount {
     calls: u64,
     refused: u64,
     last_time: UnixMs,
-    /// Of the last call that has one.
+    /// The certificate expiry of the last call whose record has an expiry.
     certificate_expire_time: Option<UnixMs>,
 }
 
@@ -39,9 +39,9 @@ impl CallCounts {
         CallCounts { by, by_name: BTreeMap::new() }
     }
 
-    /// Records must come in the order of time.
+    /// Add records in chronological order.
     pub fn add_record(&mut self, record: &v1::AuditPage) {
-        // Its `count` is a number of records.
+        // Skip a removal record: its `count` is the number of removed records, not of calls.
         if record.outcome == OutcomeCode::Removed.to_string() {
             return;
         }
@@ -65,7 +65,7 @@ impl CallCounts {
         self.by_name.values().map(|count| count.calls).sum()
     }
 
-    /// One line for each name, most calls first.
+    /// Formats one line per name, sorted by the number of calls, highest first.
     pub fn format(&self, format: OutputFormat) -> String {
         let columns: &[&str] = match self.by {
             CountBy::Caller => &["caller", "calls", "refused", "last_time", "certificate_expire_time"],

@@ -1,4 +1,4 @@
-//! Says which nodes and times an answer from the audit logs does not cover.
+//! Reports which nodes and periods an audit log search did not cover.
 
 use crate::display::{format_timestamp, to_unix_ms};
 use crate::failure::Failure;
@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 pub struct SearchGaps {
     /// A sentence about nodes that have left the cluster, if there are any.
     pub retired: Option<String>,
-    /// Why records of present members are missing; empty if none are.
+    /// Reasons why records of current members are missing. Empty if no records are missing.
     pub missing: Vec<String>,
-    /// By node, the logs that begin later than the searched period.
+    /// For each node whose log begins after the start of the searched period, where that log begins.
     pub late_starts: BTreeMap<u64, v1::AuditLogStart>,
     /// A sentence about nodes that do not say where their logs begin.
     pub unknown_starts: Option<String>,
@@ -29,19 +29,20 @@ impl SearchGaps {
             .with_next_step("name every member in --addr or CLAVIGER_ADDR; ask again when all of them answer"))
     }
 
-    /// Sentences about the records that no member has. They are no failure, because retention and the replacement of nodes are routine.
+    /// Describes the records that no member has any more. This is not a failure, because it is routine to delete old records
+    /// and to replace nodes.
     pub fn notes(&self, since: UnixMs) -> Vec<String> {
         self.describe_cut_logs(since).chain(self.unknown_starts.clone()).chain(self.retired.clone()).collect()
     }
 
-    /// One sentence for each log that may have lost records from `since` on.
+    /// Returns one sentence for each log that may have lost records written after `since`.
     pub fn describe_cut_logs(&self, since: UnixMs) -> impl Iterator<Item = String> {
         let later = self.late_starts.iter().filter(move |(_, start)| to_unix_ms(start.time.as_ref()) > since);
         later.filter_map(|(node, start)| describe_cut_log(*node, start))
     }
 }
 
-/// None if the log still has its first record.
+/// Returns None if the log still has its first record.
 pub fn describe_cut_log(node: u64, start: &v1::AuditLogStart) -> Option<String> {
     (start.number > 1).then(|| {
         format!(

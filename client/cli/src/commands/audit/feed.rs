@@ -26,7 +26,7 @@ pub async fn run(
     out: &Path,
     follow: bool,
 ) -> Result<CommandReport, Failure> {
-    // Rotation scripts send SIGHUP, which ends a process that has no handler. The feed has nothing to reopen.
+    // Log rotation scripts send SIGHUP, which by default kills the process. Ignore it: the feed has no file to reopen.
     claviger_host::signals::ignore_hangup().map_err(|e| Failure::new(format!("cannot handle SIGHUP: {e}")))?;
     let client = &settings.new_client()?;
 
@@ -45,7 +45,7 @@ pub async fn run(
         return Err(Failure::new("--cursor and --out name the same file"));
     }
 
-    // A feed that starts during an outage cannot ask for its rights.
+    // Prefer the tenant in the cursor file: a feed that starts during an outage cannot ask the cluster for its rights.
     let tenant = match settings.configured_tenant()? {
         Some(tenant) if cursors.is_of_tenant(tenant.as_str()) => Some(tenant),
         Some(_) | None => tenant_to_read(client, settings).await?,

@@ -1,4 +1,4 @@
-//! Reads the audit logs of all nodes in `--addr` as they grow. After an interruption, it goes on where it was.
+//! Follows the audit logs of all nodes in `--addr`. After an interruption, reading resumes where it stopped.
 
 use super::logs::Members;
 use super::scope::read_audit_failure;
@@ -12,21 +12,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The pause before the next attempt to reach a node doubles between these bounds. A node records each attempt.
+/// The delay before reconnecting to a node doubles from the minimum to the maximum, because the node records each attempt.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 const RETRY_DOUBLINGS_MAX: u32 = 8;
-/// Most batches that wait to be shown or stored.
+/// Maximum number of batches that wait to be shown or stored.
 const QUEUED_BATCHES_MAX: usize = 32;
-/// Most old records that `TailAudit` sends before it follows the log.
+/// Maximum number of old records that `TailAudit` sends before it follows the log.
 const LAST_MAX: u32 = 1_000;
 
-/// The call that each node gets.
+/// The RPC that is used to read each node's log.
 #[derive(Clone)]
 pub enum LogCall {
     /// `TailAudit`, which works with every release and without a quorum, but may skip records.
     Tail { last: u32 },
-    /// `ReadAudit`. A node's cursor, once there is one, takes the place of `last`.
+    /// `ReadAudit`. Once a node has returned a cursor, requests send that cursor instead of `last`.
     Read(Box<v1::ReadAuditRequest>),
 }
 
@@ -35,26 +35,26 @@ pub enum FollowEvent {
     Batch { lineage: Bytes, batch: v1::ReadAuditResponse },
     /// The node has refused the cursor that it was given.
     CursorRefused { node: u64, failure: Failure },
-    /// Trying again would not help.
+    /// A permanent failure: retrying would not help.
     Failed(Failure),
 }
 
-/// The readers of all nodes. It warns of interruptions, and of members that it does not read.
+/// Merges the events of all nodes' readers. Warns about interruptions, and about members whose logs are not being read.
 pub struct LogFollower {
     reports: mpsc::Receiver<(usize, Report)>,
     addresses: Vec<AddressState>,
     members: BTreeSet<u64>,
-    /// The former members that a warning has named.
+    /// Former members that have already been reported in a warning.
     retired_members: BTreeSet<u64>,
-    /// The members of the last warning.
+    /// The members that were missing at the last check. A warning has already named them.
     missing_members: Vec<u64>,
-    /// Whether it is an error if no node answers at first.
+    /// If true, it is an error when no node answers the first attempt.
     needs_first_answer: bool,
 }
 
 struct AddressState {
     endpoint: Endpoint,
-    /// The node whose records came last.
+    /// The node that most recently sent records from this address.
     node: Option<u64>,
     interruption: Option<Failure>,
 }
@@ -64,7 +64,7 @@ enum Report {
     Interrupted(Failure),
 }
 
-/// How far the log of each node was read. None while a reader has taken it: two addresses may lead to one node.
+/// The read position in each node's log. A position is None while a reader holds it, because two addresses may lead to the same node.
 type Positions = Arc<Mutex<BTreeMap<u64, Option<Position>>>>;
 
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl LogFollower {
         }
     }
 
-    /// Everything that has arrived. None once all readers have ended.
+    /// Returns all events that have arrived. Returns None once all readers have ended.
     pub async fn next_events(&mut self) -> Option<Vec<FollowEvent>> {
         let mut reports = Vec::new();
         if self.reports.recv_many(&mut reports, QUEUED_BATCHES_MAX).await == 0 {
@@ -118,7 +118,7 @@ impl LogFollower {
             match report {
                 Report::Interrupted(failure) => {
                     if address.interruption.as_ref().is_none_or(|known| known.reason != failure.reason) {
-                        // Other nodes may answer.
+                        // Remove the "unreachable" prefix, because other nodes may still answer.
                         let message = failure.message.trim_start_matches(&format!("{}: ", Why::Unreachable));
                         warn(&format!("{}: {message}", address.endpoint));
                     }
@@ -142,7 +142,7 @@ impl LogFollower {
         }
 
         if self.needs_first_answer && self.addresses.iter().all(|address| address.interruption.is_some()) {
-            // A sealed node has its own exit status.
+            // Report the failure with the highest exit status, because a sealed node has its own status.
             let failures = self.addresses.iter_mut().filter_map(|address| address.interruption.take());
             events.extend(failures.max_by_key(|failure| failure.exit).map(FollowEvent::Failed));
         }
@@ -150,7 +150,7 @@ impl LogFollower {
         Some(events)
     }
 
-    /// The members whose logs were not read, or not to the end.
+    /// Returns the members whose logs were not read completely.
     pub fn unread_members(&self) -> Vec<u64> {
         let is_read = |node| self.addresses.iter().any(|one| one.node == Some(node) && one.interruption.is_none());
         self.members.iter().copied().filter(|node| !is_read(*node)).collect()
@@ -248,7 +248,7 @@ impl AddressReader {
 
         let mut feed = self.client.read_audit(request).await?;
         while let Some(batch) = feed.next().await? {
-            // Behind a load balancer, another node may answer than a moment ago.
+            // Behind a load balancer, this answer may come from a different node than the status did.
             if batch.node != status.node {
                 let message = "another node answers at this address now; give the nodes' own addresses".into();
                 return Err(Error::Unavailable { why: Why::Other, message, tried: Vec::new() });
@@ -270,7 +270,7 @@ impl AddressReader {
         let members = Vec::from_iter(known.present);
         let retired_members = Vec::from_iter(known.retired);
 
-        // With `--last 0`, one old record is asked for and not shown: its number says where to go on after an interruption.
+        // With `--last 0`, request one old record but do not show it. Its number is needed to resume after an interruption.
         let mut tail = self.client.tail_audit(position.number.map_or(last.max(1), |_| LAST_MAX), true).await?;
         self.report_batch(status, v1::ReadAuditResponse { node, members, retired_members, ..Default::default() }).await;
         while let Some(record) = tail.next().await? {
@@ -289,9 +289,10 @@ impl AddressReader {
         Ok(())
     }
 
-    /// One node's trouble must not stop the records of the others. A certificate that has worked may be renewed late.
+    /// Decides whether to retry, so that a problem on one node does not stop the records of the other nodes. A refused
+    /// certificate is retried if it worked before, because its renewal may just be late.
     fn classify(&self, failure: Failure) -> Report {
-        // A node that ends a running call gives no detail. The next attempt gets one.
+        // When a node denies a call that is already running, the error has no detail. The next attempt will get the detail.
         let is_unexplained = &*failure.reason == "denied" && failure.detail().is_none();
         let may_be_renewed = self.has_read && (failure.is_certificate_refused() || is_unexplained);
         if failure.is_transient || &*failure.reason == "broken" || may_be_renewed {

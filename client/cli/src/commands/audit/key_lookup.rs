@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const LISTED_KEYS_MAX: u32 = 256;
 
-/// The full name of a key, an object or an alias. A name that both a key and an alias can have becomes a key's name.
+/// Returns the full name of a key, an object or an alias. A name that is valid for both a key and an alias is expanded as a key name.
 pub fn to_full_name(typed: &str, settings: &CliSettings) -> Result<String, Failure> {
     if typed.parse::<ObjectPath>().is_ok() || typed.parse::<AliasName>().is_ok() {
         return Ok(typed.to_owned());
@@ -34,7 +34,7 @@ pub fn to_full_name(typed: &str, settings: &CliSettings) -> Result<String, Failu
 pub struct KeyLookup {
     /// The full name that the user gave. Empty without `--key`.
     name: String,
-    /// The alias that has this name, or would have it.
+    /// The name, interpreted as an alias. That alias may not exist.
     alias: Option<AliasName>,
     /// The key that the alias points to now.
     target: Option<String>,
@@ -70,8 +70,8 @@ impl KeyLookup {
         self.has_successful_call |= record.outcome == "ok" && record.resource_name == self.name;
     }
 
-    /// Sentences that name the present and former keys of an alias, or say that the name is unknown. Call this after the search,
-    /// because looking up a key may leave an audit record about that key.
+    /// Returns sentences that name the current and former keys of an alias, or say that the name is unknown. Call this after
+    /// the search, because looking up a key may leave an audit record about that key.
     pub async fn explain(
         &self,
         client: &Client,
@@ -94,7 +94,7 @@ impl KeyLookup {
         }];
 
         if let Some(alias) = &self.alias {
-            // Without `until`, because the alias may have moved after the period.
+            // Search without `until`, because the alias may have been moved after the searched period.
             let changes = v1::AuditSearch { key: alias.to_string(), since: search.since, ..Default::default() };
             let query = LogQuery { search: changes, tenant: tenant.cloned(), merge_period: None };
             notes.extend(self.describe_former_keys(client, query, time_limit).await);
@@ -114,7 +114,7 @@ impl KeyLookup {
             return matches!(answer, Err(Error::Refused { reason, .. }) if reason == "not_found");
         }
 
-        // The list comes first, because `GetKey` would add a record to the next search for this name.
+        // Try `ListKeys` first: a `GetKey` call would itself appear in the next search for this name.
         let parent = self.name.rsplit_once("/keys/").map_or("", |(parent, _)| parent).to_owned();
         match client.list_keys(v1::ListKeysRequest { parent, page_size: LISTED_KEYS_MAX, ..Default::default() }).await {
             Ok(page) if page.keys.iter().any(|key| key.name == self.name) => false,
@@ -126,7 +126,7 @@ impl KeyLookup {
     async fn describe_former_keys(&self, client: &Client, changes: LogQuery, time_limit: Duration) -> Vec<String> {
         let mut last_change_by_key = BTreeMap::new();
         let scanned = scan(client, changes, time_limit, |record| {
-            // `from KEY` or `to KEY`. An alias that has ended with its destroyed key has only the latter.
+            // The field is `from KEY` or `to KEY`. An alias that was removed together with its destroyed key has only a `to KEY` record.
             if let Some((direction, key)) = record.destination_name.split_once(' ')
                 && record.outcome == "ok"
                 && self.target.as_deref() != Some(key)
@@ -150,7 +150,8 @@ impl KeyLookup {
     }
 }
 
-/// The changes of an alias are recorded under its full name. So are the refusals of APIs that took the alias for a key.
+/// Changes to an alias are recorded under the alias's full name. Refusals by APIs that treated the alias as a key are also
+/// recorded under the name itself.
 fn may_match_the_name_itself(search: &v1::AuditSearch) -> bool {
     match search.key.parse::<AliasName>() {
         Ok(_) => search.operations.is_empty() || search.operations.iter().any(|call| call.ends_with("Alias")),
@@ -162,7 +163,7 @@ async fn fetch_target(client: &Client, alias: &AliasName) -> Result<Option<Strin
     let name = alias.to_string();
     match list_all_aliases(client, alias.tenant.as_str()).await {
         Ok(all) => Ok(all.into_iter().find(|listed| listed.name == name).map(|listed| listed.key)),
-        // Older clusters have no aliases. A caller who is denied here is also denied the search, with a better message.
+        // Older clusters have no aliases. If the caller is denied here, the search will be denied too, and its error message is better.
         Err(Error::Refused { .. } | Error::Denied { .. }) => Ok(None),
         Err(error) => Err(error),
     }

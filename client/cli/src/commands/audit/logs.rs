@@ -1,4 +1,4 @@
-//! Reads the audit logs of all nodes as one, in the order of time.
+//! Merges the audit logs of all nodes in chronological order.
 
 pub use super::coverage::SearchGaps;
 use super::progress::ReadProgress;
@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Longest wait for the other nodes after the first one has answered. A node waits a second for its silent peers.
+/// How long to wait for the other nodes after the first node has answered. A node itself waits one second for unresponsive peers.
 pub const OTHERS_WAIT: Duration = Duration::from_millis(1_500);
 
-/// Longer than any log, and a whole number of hours.
+/// A merge period that is longer than any log. It is a whole number of hours.
 pub const WHOLE_PERIOD: Duration = Duration::from_hours(1_000_000);
 
 /// What to ask each node for.
@@ -41,7 +41,7 @@ impl LogQuery {
     }
 }
 
-/// One search, at every node in `--addr`.
+/// A search that runs on every node in `--addr`.
 pub struct MergedLogs {
     client: Client,
     query: LogQuery,
@@ -58,7 +58,7 @@ impl MergedLogs {
         let mut logs: Vec<NodeLog> =
             client.each().into_iter().map(|(endpoint, node)| NodeLog::new(endpoint, node, progress.clone())).collect();
 
-        // A long search may take its whole deadline. Only nodes that accept no connection are given up early.
+        // Set no extra timeout: a long search may need its whole deadline. Give up early only on nodes that accept no connection.
         let first = client.ask_each(Duration::MAX, |node| fetch_page(node, query.clone(), None));
         for (log, (_, found)) in logs.iter_mut().zip(first.await) {
             log.store_response(found, &query);
@@ -70,7 +70,7 @@ impl MergedLogs {
             return Err(failure.unwrap_or_else(|| Failure::new("no node was asked")));
         }
 
-        // Two addresses may lead to one node.
+        // Remove duplicates: two addresses may lead to the same node.
         let mut nodes = BTreeSet::new();
         logs.retain(|log| log.failure.is_some() || nodes.insert(log.node));
 
@@ -91,7 +91,7 @@ impl MergedLogs {
         }
     }
 
-    /// The oldest record that was not returned yet.
+    /// Returns the oldest record that has not been returned yet.
     pub async fn next_record(&mut self) -> Option<v1::AuditPage> {
         if self.must_ask_a_node() {
             join_all(self.logs.iter_mut().map(|log| log.fill_buffer(&self.query))).await;
@@ -106,7 +106,7 @@ impl MergedLogs {
         self.logs.iter().any(|log| log.head.is_none() && !log.next_page.is_empty())
     }
 
-    /// The first record that was found at each node. Call this before [`MergedLogs::next_record`].
+    /// Returns the first matching record of each node. Call this before [`MergedLogs::next_record`].
     pub fn first_record_of_each_node(&self) -> Vec<v1::AuditPage> {
         self.logs.iter().filter_map(|log| log.head.clone()).collect()
     }
@@ -154,7 +154,7 @@ impl MergedLogs {
             return Ok(Members::from_status(&self.client.newest_cluster_status().await?));
         }
 
-        // A tenant's administrator may not ask for the status.
+        // A tenant's administrator is not allowed to read the status, so use the member lists that came with the records.
         let mut all = Members::default();
         for log in &self.logs {
             all.present.extend(&log.members.present);
@@ -208,10 +208,10 @@ struct NodeLog {
     endpoint: Endpoint,
     client: Client,
     node: u64,
-    /// The first record that was found and not shown yet, and the records after it.
+    /// `head` is the first match that has not been shown yet. `records` holds the matches after it.
     head: Option<v1::AuditPage>,
     records: AuditMatches,
-    /// The request for the next page, which runs while the records before it are shown. Empty at the end of the log.
+    /// The request for the next page. It runs while earlier records are shown. Empty at the end of the log.
     next_page: JoinSet<Result<Page, Error>>,
     scanned_count: u64,
     start: Option<v1::AuditLogStart>,
@@ -225,7 +225,7 @@ struct NodeLog {
 /// One answer of a node.
 struct Page {
     records: AuditMatches,
-    /// None if the node's release cannot search.
+    /// None if the node runs a release that cannot search.
     searched: Option<v1::AuditSearched>,
     /// For a tenant: the stream with the next pages, and the members of the cluster.
     feed: Option<AuditFeed>,
@@ -233,7 +233,7 @@ struct Page {
     gap: Option<v1::AuditGap>,
 }
 
-/// Asks for the whole log with `TailAudit`, which every release knows, and for a tenant's records with `ReadAudit`.
+/// Reads the whole log with `TailAudit`, which every release supports. Reads a tenant's records with `ReadAudit`.
 async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) -> Result<Page, Error> {
     let LogQuery { mut search, tenant, merge_period } = query;
     let Some(tenant) = tenant else {
@@ -241,7 +241,7 @@ async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) 
         return Ok(Page { records, searched, feed: None, members: Members::default(), gap: None });
     };
 
-    // The node may have closed a stream that was not read while other nodes had older records.
+    // The stream was idle while older records of other nodes were read, so the node may have closed it.
     let mut batch = match &mut feed {
         Some(feed) => feed.next().await.ok().flatten(),
         None => None,

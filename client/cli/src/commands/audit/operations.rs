@@ -5,7 +5,7 @@ use claviger_client::v1;
 use claviger_core::audit::OutcomeCode;
 use claviger_core::policy::{AuditCategory, Operation};
 
-/// The operations that a word on the command line stands for.
+/// Returns the operations that a word on the command line selects.
 pub fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
     let plain = normalize(word);
     let is_meant = |call: Operation| match plain.as_str() {
@@ -15,8 +15,8 @@ pub fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
         name => call.as_str().eq_ignore_ascii_case(name),
     };
 
-    // A batch that is denied as a whole has no records of its items. See `repeats_its_items`.
-    // Older nodes refuse the name `BatchSign`, so newer nodes add it to the search themselves.
+    // Also search for batch calls, because a batch that is denied as a whole has no item records. See `repeats_its_items`. Omit
+    // `BatchSign`: older nodes refuse that name, and newer nodes add it to the search themselves.
     let is_meant_batch =
         |call: Operation| call != Operation::BatchSign && item_of_batch(call.as_str()).is_some_and(is_meant);
     let meant: Vec<Operation> =
@@ -30,7 +30,7 @@ pub fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
     Ok(meant)
 }
 
-/// The calls that change access. Nodes below feature level 7 refuse the names of newer calls.
+/// Returns the operations that change access. Omits newer operations below feature level 7, because nodes refuse their names.
 pub fn access_operations(has_level_7: bool) -> impl Iterator<Item = Operation> {
     Operation::ALL.iter().copied().filter(move |call| match has_level_7 {
         true => call.audit_category().changes_access(),
@@ -38,7 +38,7 @@ pub fn access_operations(has_level_7: bool) -> impl Iterator<Item = Operation> {
     })
 }
 
-/// One sentence for each batch call that the search names without its items.
+/// Returns a hint for each batch operation that the search includes without the operation of its items.
 pub fn explain_batch_operations(search: &v1::AuditSearch) -> impl Iterator<Item = String> {
     search.operations.iter().filter_map(|batch| {
         let item = item_of_batch(batch)?.as_str();
@@ -47,7 +47,7 @@ pub fn explain_batch_operations(search: &v1::AuditSearch) -> impl Iterator<Item 
     })
 }
 
-/// True for the record of a batch that `words` have found only because of its items, if those have their own records.
+/// Returns true for a redundant batch record: `words` matched the batch only through its items, and the items have their own records.
 pub fn repeats_its_items(record: &v1::AuditPage, words: &[String]) -> bool {
     !words.is_empty()
         && item_of_batch(&record.operation).is_some()

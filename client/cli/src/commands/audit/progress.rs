@@ -1,4 +1,4 @@
-//! Shows on a terminal how far a long read of the audit logs has come.
+//! Shows the progress of a long audit log search on a terminal.
 
 use crate::display::format_timestamp_seconds;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
@@ -6,10 +6,10 @@ use prost_types::Timestamp;
 use std::time::Duration;
 
 const LINE: &str = "{spinner} {human_pos} audit records read in {elapsed_precise}{msg}";
-/// A quick search shows nothing.
+/// Progress appears only after this delay, so a quick search shows none.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 
-/// The line is removed when this is dropped.
+/// The progress line. Dropping this value clears the line.
 #[derive(Clone)]
 pub struct ReadProgress {
     bar: ProgressBar,

@@ -1,4 +1,4 @@
-//! Formats an audit record as text, JSON and CSV. Contexts and request ids are callers' text, and are escaped.
+//! Formats an audit record as text, JSON and CSV. Contexts and request ids are escaped, because callers choose them.
 
 use crate::display::{audit_record_subjects, format_timestamp, to_unix_ms};
 use claviger_client::v1;
@@ -26,7 +26,7 @@ pub fn audit_record_json(record: &v1::AuditPage) -> Value {
 
 pub fn audit_record_line(record: &v1::AuditPage) -> String {
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-    // Nodes of earlier releases do not send their number.
+    // Nodes of earlier releases do not send their node number.
     let node = if record.node == 0 { String::new() } else { format!("  node {}", record.node) };
     let [subject, detail] = audit_record_subjects(record);
     let detail = if detail.is_empty() { detail } else { format!("  {detail}") };
@@ -41,7 +41,7 @@ pub fn audit_record_line(record: &v1::AuditPage) -> String {
     format!("{when}{node}  {number}  {operation}  {outcome}  {caller}  {subject}{detail}{times}{details}")
 }
 
-/// What the record has of address, key versions, request id and context, each with a label.
+/// Returns the record's address, key versions, request id and context, each with a label. Omits empty fields.
 pub fn call_details(record: &v1::AuditPage) -> Vec<String> {
     let details = [
         ("from", record.address.clone()),
@@ -78,7 +78,7 @@ pub fn csv_row(cells: &[String]) -> String {
     row
 }
 
-/// Text that begins like a formula gets a `'` in front: else a spreadsheet computes it.
+/// Prefixes text that looks like a formula with `'`, so that a spreadsheet does not evaluate it.
 fn write_csv_cells(cells: &[impl AsRef<str>], out: &mut String) {
     for (column, text) in cells.iter().map(AsRef::as_ref).enumerate() {
         if column > 0 {
@@ -113,8 +113,8 @@ fn format_context(record: &v1::AuditPage) -> String {
     record.context.iter().map(pair).collect::<Vec<_>>().join(" ")
 }
 
-/// A caller's text must not steer the terminal, or pass for another field. Spreadsheets in some languages split a row
-/// at each `;`, also inside quotes, so that is escaped too.
+/// Escapes a caller's text so that it cannot control the terminal or imitate another field. Also escapes `;`, because
+/// spreadsheets in some locales split a row at each `;`, even inside quotes.
 fn quote_unless_plain(text: &str) -> String {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:@+".contains(c));
     if is_plain { text.to_owned() } else { format!("{text:?}").replace(';', "\\u{3b}") }

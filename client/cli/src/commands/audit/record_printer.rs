@@ -1,4 +1,4 @@
-//! Prints batches of audit records on a second thread, so that the nodes search on meanwhile.
+//! Prints batches of audit records on a second thread, so that the nodes can keep searching in the meantime.
 
 use super::progress::ReadProgress;
 use super::record_format::{CSV_HEADER, audit_record_json, audit_record_line, write_audit_record_csv};
@@ -8,10 +8,10 @@ use crate::output_format::OutputFormat;
 use claviger_client::v1;
 use tokio::task::JoinHandle;
 
-/// A little more than a usual record takes as CSV.
+/// Slightly more than the size of a typical record in CSV.
 const LINE_BYTES: usize = 320;
 
-/// False if the output was closed. The records come back, because freeing them on the other thread is slower.
+/// The result is false if the output was closed. The printing thread returns the records, because freeing them there is slower.
 type PrintedBatch = (Result<bool, Failure>, Vec<v1::AuditPage>);
 
 pub struct RecordPrinter {
@@ -26,9 +26,9 @@ impl RecordPrinter {
         RecordPrinter { format, progress, needs_header: format == OutputFormat::Csv, printing: None }
     }
 
-    /// Waits only for the previous batch. False if the output was closed.
+    /// Waits only until the previous batch is printed. Returns false if the output was closed.
     pub async fn start_printing(&mut self, records: Vec<v1::AuditPage>) -> Result<bool, Failure> {
-        // The previous batch may be done already, and other tasks must get a turn all the same.
+        // Yield so that other tasks can run even if the previous batch is already done.
         tokio::task::yield_now().await;
         if !self.await_previous_batch().await? {
             return Ok(false);

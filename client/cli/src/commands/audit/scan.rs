@@ -1,4 +1,4 @@
-//! Reads the audit logs for a page or a check, which must not wait for a log of any length.
+//! Reads the audit logs with a time limit, because console pages and checks must not wait for a very long log.
 
 use crate::commands::audit::logs::{LogQuery, MergedLogs, OTHERS_WAIT, SearchGaps};
 use crate::commands::audit::progress::ReadProgress;
@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use claviger_client::{Client, v1};
 use std::time::Duration;
 
-/// Gives the matches to `each`, oldest first. Returns None if the time ran out before the end of the logs.
+/// Calls `each` for every match, oldest first. Returns None if the time ran out before the end of the logs.
 pub async fn scan(
     client: &Client,
     query: LogQuery,
@@ -28,8 +28,8 @@ pub async fn scan(
     }
 }
 
-/// The last `count` matches among the newest 100,000 records of each node that answers, oldest first. Empty below
-/// feature level 7.
+/// Searches the newest 100,000 records of each node that answers, and returns the last `count` matches, oldest first. Returns
+/// nothing below feature level 7.
 pub async fn fetch_newest(
     client: &Client,
     LogQuery { search, tenant, .. }: LogQuery,

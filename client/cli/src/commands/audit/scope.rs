@@ -7,14 +7,14 @@ use claviger_client::{Client, Detail, Error};
 use claviger_core::name::Segment;
 use claviger_core::policy::Operation;
 
-/// None for the whole log. An auditor gets fewer records only with a typed `--tenant`: the variable and the
-/// configuration file also say where short key names belong.
+/// Returns None to read the whole log. Only an explicit `--tenant` limits an auditor to one tenant. The environment variable
+/// and the configuration file do not, because they also set the default tenant for short key names.
 pub async fn tenant_to_read(client: &Client, settings: &CliSettings) -> Result<Option<Segment>, Failure> {
     if let Some(tenant) = settings.tenant_option() {
         return Ok(Some(tenant.clone()));
     }
     let Some(tenant) = settings.configured_tenant()? else { return Ok(None) };
-    // If no node can answer this, the command tries the whole log: `audit tail` needs no quorum.
+    // If no node can report the caller's rights, try the whole log: `audit tail` must work without a quorum.
     let rights = OwnRights::fetch(client).await.ok();
     Ok(rights.is_some_and(|rights| rights.reads_only_own_tenants()).then_some(tenant))
 }

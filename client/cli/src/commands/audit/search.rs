@@ -46,10 +46,10 @@ Examples:
   claviger audit search --operation decrypt --by caller
   claviger audit search --caller spiffe://example.org/claviger/service/app --output csv";
 
-/// Records that are printed at once. The request for the next page goes out between two batches.
+/// Maximum number of records to print at once. The request for the next page is sent between batches.
 const BATCH_RECORDS_MAX: usize = 500;
 
-/// True for a `SetIssuerKeys` that changed nothing. A refresher makes one each minute.
+/// Returns true for a `SetIssuerKeys` call that changed nothing. A program that refreshes issuer keys makes such a call every minute.
 pub fn is_idle_refresh(record: &v1::AuditPage) -> bool {
     record.operation == Operation::SetIssuerKeys.as_str() && record.outcome == "ok" && record.destination.is_empty()
 }
@@ -164,7 +164,8 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
     gaps.check_complete().map(|()| CommandReport::silent())
 }
 
-/// Returns how many records it has printed. None if the output was closed: after `| head` has ended, the rest of a long log is not read.
+/// Returns the number of printed records. Returns None if the output was closed, for example by `| head`. The rest of the log
+/// is then not read.
 async fn print_records(
     logs: &mut MergedLogs,
     mut printer: RecordPrinter,
@@ -190,7 +191,7 @@ async fn print_records(
     Ok(Some(found))
 }
 
-/// Leaves out `--rights`, whose operations depend on the cluster.
+/// Ignores `--rights`, because the operations that it selects depend on the cluster.
 pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> Result<v1::AuditSearch, Failure> {
     let role = args.role.as_deref().map(str::parse::<Grantee>).transpose();
     let role = role.map_err(|bad| Failure::new(format!("--role: {bad}")))?;
@@ -221,7 +222,7 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
     })
 }
 
-/// Reads a date, or how long ago it was, as `7d`.
+/// Parses a date, or an age such as `7d`.
 pub fn parse_time(text: &str, option: &str, now: UnixMs) -> Result<Timestamp, Failure> {
     let ago = || {
         let (unit, seconds) = [('m', 60), ('h', 3_600), ('d', 86_400), ('w', 604_800)]
@@ -240,7 +241,7 @@ pub fn parse_time(text: &str, option: &str, now: UnixMs) -> Result<Timestamp, Fa
 
 /// Describes the search in words: nodes, time and filters.
 fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>, gaps: &SearchGaps) -> String {
-    // The period begins where the oldest log does.
+    // The covered period starts no earlier than the oldest log.
     let starts = nodes.iter().map(|node| gaps.late_starts.get(node).map_or(search.since, |start| start.time));
     let since = starts.map(|time| to_unix_ms(time.as_ref())).min().unwrap_or_default();
     let until = search.until.as_ref().map_or_else(|| "now".into(), |until| format_timestamp(Some(until)));
@@ -259,7 +260,7 @@ fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>, gaps: &Searc
     if !search.operations.is_empty() {
         text += &format!(", {}", search.operations.join(" or "));
     }
-    // The nodes add these.
+    // The nodes add these operations to a search for `SetRole`.
     let names = |call: Operation| search.operations.iter().any(|name| name == call.as_str());
     if names(Operation::SetRole) && !names(Operation::AddGrants) {
         text += " or AddGrants or RemoveGrants";
@@ -267,7 +268,7 @@ fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>, gaps: &Searc
     if search.refused { text + ", refused" } else { text }
 }
 
-/// Where the logs begin that are whole, but younger than the period.
+/// Lists the start times of the logs that are complete but begin after the start of the period.
 fn describe_young_logs(gaps: &SearchGaps) -> String {
     let whole = gaps.late_starts.iter().filter(|(_, start)| start.number == 1);
     let starts: Vec<String> =

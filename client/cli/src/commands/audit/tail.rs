@@ -93,7 +93,7 @@ pub async fn run(args: &TailArgs, settings: &CliSettings, out: &Printer) -> Resu
     Ok(CommandReport::silent())
 }
 
-/// Fewer records than were asked for look like all records of the tenant.
+/// Explains why there are fewer records than requested. Otherwise the user would assume that the tenant has no more records.
 fn explain_short_answer(batch: &v1::ReadAuditResponse) {
     warn(&format!(
         "looked at the newest {} of node {}; `claviger audit search` reads any period, at {}",

@@ -40,7 +40,7 @@ Examples:
   claviger audit unusual --state unusual.json --metrics claviger-unusual.prom
   claviger audit unusual export.jsonl";
 
-/// A later run reads this much again, in milliseconds, because the nodes' clocks differ from ours.
+/// Each run overlaps the previous run by this many milliseconds, because the nodes' clocks differ from the local clock.
 const OVERLAP_MS: u64 = 3_600_000;
 
 /// Which records.
@@ -89,11 +89,12 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         shown += 1;
     }
 
-    // `keep_days` never deletes records of the last day. Later runs notice lost records by their numbers.
+    // `keep_days` never deletes records of the last day. Only the first run checks log starts: later runs detect lost records
+    // by gaps in the record numbers.
     let is_first_run = state.read_until().is_none();
     let lost: Vec<String> = search_gaps.describe_cut_logs(from.max(yesterday)).filter(|_| is_first_run).collect();
 
-    // Later runs with nothing new print nothing, so that cron sends no mail.
+    // Print the summary only on the first run. A later run without findings prints nothing, so that cron sends no mail.
     if is_first_run {
         warn(&summary_text(&state.history, to_hour(from), shown));
         let notes = search_gaps.describe_cut_logs(history_start(from)).chain(search_gaps.unknown_starts.clone());
@@ -136,7 +137,7 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         .map(|()| CommandReport { exit: if shown > 0 { EXIT_UNUSUAL } else { 0 }, ..CommandReport::silent() })
 }
 
-/// The time of the oldest record that is needed to compute findings from `from` on.
+/// Returns how far back the logs must be read to compute the findings since `from`.
 pub fn history_start(from: UnixMs) -> UnixMs {
     hour_start((to_hour(from) / 24).saturating_sub(HISTORY_DAYS) * 24)
 }
@@ -152,7 +153,7 @@ async fn read_node_logs_into_history(
     let since = state.read_until().map_or(history_start(from), |until| UnixMs(until.0.saturating_sub(OVERLAP_MS)));
     let search = v1::AuditSearch { since: Some(to_timestamp(since)), ..Default::default() };
     let mut logs = MergedLogs::open(&client, search.into(), ReadProgress::on_terminal()).await?;
-    // A busy cluster may write faster than this reads.
+    // Stop at a fixed time, because a busy cluster may write records faster than this loop reads them.
     while let Some(record) =
         logs.next_record().await.filter(|record| to_unix_ms(record.time.as_ref()) <= now.plus_ms(OVERLAP_MS))
     {
@@ -164,7 +165,7 @@ async fn read_node_logs_into_history(
 /// The finding as one sentence.
 pub fn describe_finding(finding: &Finding) -> String {
     let Finding { count, most_before, .. } = finding;
-    // Names from a file must not steer the terminal.
+    // Escape the names: they may come from a file, and must not control the terminal.
     let caller = if finding.caller.is_empty() {
         "a caller without identity".to_owned()
     } else {

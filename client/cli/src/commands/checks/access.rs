@@ -16,7 +16,7 @@ pub fn never_expires(credential: &v1::Credential) -> bool {
     credential.subject.is_none() && credential.expire_time.is_none()
 }
 
-/// An expired credential gives no access any more.
+/// An expired credential does not count as unused, because it no longer gives access.
 pub fn is_unused(credential: &v1::Credential, now: UnixMs) -> bool {
     let last_active = to_unix_ms(credential.last_use_time.or(credential.create_time).as_ref());
     let works = credential.expire_time.is_none_or(|end| to_unix_ms(Some(&end)) > now);
@@ -75,14 +75,14 @@ pub(super) fn find_credential_risk(one: &v1::Credential, all: &[v1::Credential],
     Some(finding.due_at(time))
 }
 
-/// As for certificates, but for at least two weeks: no tool replaces a credential by itself.
+/// Uses the same warning period as for certificates, but at least two weeks, because no tool replaces a credential automatically.
 fn is_expiring(credential: &v1::Credential, now: UnixMs) -> bool {
     let Some(end) = credential.expire_time.map(|time| to_unix_ms(Some(&time))) else { return false };
     let lifetime_ms = end.ms_since(to_unix_ms(credential.create_time.as_ref()));
     end.ms_since(now) < warning_period_ms(lifetime_ms, WARNING_MS_MAX).max(EXPIRES_SOON_MS)
 }
 
-/// Creates a credential like `old`. A subject cannot have two credentials with the same claims.
+/// Returns the command that creates a replacement for `old`. A subject cannot have two credentials with the same claims.
 fn replace_command(old: &v1::Credential) -> String {
     let tenant = if old.tenant.is_empty() { String::new() } else { format!(" --tenant {}", shell_quote(&old.tenant)) };
     let create = format!("claviger credential create {}{tenant}", shell_quote(&old.identity));
@@ -110,7 +110,7 @@ pub async fn check_issuers(client: &Client, rights: &OwnRights) -> Result<CheckR
     Ok(CheckResult::new(find_issuer_risks(&issuers, &credentials), all_clear))
 }
 
-/// The risks of a subject are notes, because its issuer may have rules that we cannot see.
+/// Reports a subject's risks only as notes, because its issuer may have rules that we cannot see.
 pub fn find_issuer_risks(issuers: &[v1::Issuer], credentials: &[v1::Credential]) -> Vec<CheckFinding> {
     let mut findings = Vec::new();
     for issuer in issuers {

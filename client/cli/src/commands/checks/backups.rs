@@ -16,11 +16,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const BACKUP_AGE_MS_MAX: u64 = 2 * DAY_MS;
-/// `claviger-backup run` copies new material within this time.
+/// `claviger-backup run` backs up new key material within this time.
 const COPY_WAIT: Duration = Duration::from_secs(10);
-/// A backup program reports an empty destination only once. A daily check must see that.
+/// Slightly more than a day, so that a daily check sees every report. A backup program reports an empty destination only once.
 const PROBLEM_AGE_MS_MAX: u64 = DAY_MS + DAY_MS / 20;
-/// Regular backups are found without reading a week of records.
+/// Short periods are searched first, so that a recent backup is found without reading a week of records.
 const SEARCH_PERIODS_MS: [u64; 3] = [PROBLEM_AGE_MS_MAX, BACKUP_AGE_MS_MAX, 7 * DAY_MS];
 /// How many of the newest records are fetched if a search runs out of time.
 const NEWEST_RECORDS: u32 = 10;
@@ -64,11 +64,11 @@ impl BackupHistory {
         }
     }
 
-    /// What the backup programs have found in their destinations.
+    /// Lists the problems that the backup programs have found in their destinations.
     pub(super) fn list_reported_problems(&self, now: UnixMs) -> Vec<CheckFinding> {
         let mut with_lost_changes =
             Vec::from_iter(self.last_of_programs.values().filter(|record| reports(record, BackupProblem::LostChanges)));
-        // Each pod of a CronJob has another address.
+        // Keep only the newest report per identity, because each pod of a CronJob has a different address.
         with_lost_changes.sort_by_key(|record| (&record.caller, Reverse(record_time(record))));
         with_lost_changes.dedup_by_key(|record| &record.caller);
 
@@ -95,7 +95,7 @@ impl BackupHistory {
         findings
     }
 
-    /// The last request for a snapshot, if no confirmation followed it.
+    /// Returns the last snapshot request, if no confirmation followed it.
     pub fn unconfirmed(&self) -> Option<&v1::AuditPage> {
         self.requested.as_ref().filter(|request| Some(record_time(request)) > self.confirmed.as_ref().map(record_time))
     }
@@ -111,7 +111,7 @@ pub async fn check_backups(
     now: UnixMs,
     time_limit: Duration,
 ) -> Result<CheckResult, Failure> {
-    // Nodes of earlier releases refuse names that they do not know.
+    // Nodes of earlier releases refuse a search for unknown operation names.
     let operations = [Operation::SaveSnapshot]
         .into_iter()
         .chain(can_confirm_snapshots(members).then_some(Operation::ConfirmSnapshot));
@@ -143,7 +143,7 @@ pub async fn check_backups(
     let mut result = judge_backups(&history, gap, members, now);
     let Some(status) = client.backup_status().await? else { return Ok(result) };
     let gap = BackupGap::find_after_waiting(client, status.clone(), COPY_WAIT.min(time_limit / 2)).await?;
-    // A cluster without any backup has its finding already.
+    // Do not report a missing backup twice.
     if gap != Some(BackupGap::NoBackup) || result.findings.is_empty() {
         result.findings.extend(gap.map(describe_gap));
     }
@@ -155,7 +155,7 @@ pub async fn check_backups(
     if !rotates_after_backup(&status) {
         let mut message =
             "Rotations do not wait for a backup, so a restore can lose data that was just re-encrypted.".to_owned();
-        // Any finding replaces the all-clear, which has the time of the last backup.
+        // The all-clear text has the time of the last backup, but any finding hides that text. So copy it into this note.
         if result.findings.is_empty() && result.unchecked.is_none() {
             message = format!("{} {message}", result.all_clear);
         }

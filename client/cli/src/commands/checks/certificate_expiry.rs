@@ -10,7 +10,8 @@ use claviger_host::expiry;
 pub(super) const RENEW: &str =
     "claviger cert renew FILE --ca DIR  # with a plan, run its renew.sh and deploy.sh instead";
 
-/// None until the warning period, which lasts up to `longest_warning_ms`. Without `start`, only the time that is left counts.
+/// Returns None before the warning period, which lasts up to `longest_warning_ms`. If `start` is None, only the remaining time
+/// is considered.
 pub(super) fn judge_expiry(
     start: Option<UnixMs>,
     end: UnixMs,
@@ -19,7 +20,7 @@ pub(super) fn judge_expiry(
 ) -> Option<Severity> {
     let left_ms = end.ms_since(now);
     let lifetime_ms = start.map_or(u64::MAX, |start| end.ms_since(start));
-    // Two days of 90, and the same part of a shorter lifetime.
+    // Critical in the last 2 days of a 90-day certificate, and proportionally later for a shorter lifetime.
     let critical_ms = (lifetime_ms / 45).min(2 * DAY_MS);
 
     if left_ms <= critical_ms {
@@ -28,14 +29,15 @@ pub(super) fn judge_expiry(
     (left_ms < expiry::warning_period_ms(lifetime_ms, longest_warning_ms)).then_some(Warning)
 }
 
-/// Nodes before 0.5.0 report no lifetimes. Most of their callers have 90 days, which must not be due after 30.
+/// Uses a short warning period if a node is older than 0.5.0 and so reports no lifetimes. Most callers of such nodes have
+/// 90-day certificates, which must not be reported as due after only 30 days.
 pub(super) fn is_caller_due(status: &GatheredStatus, caller: &str, end: UnixMs, now: UnixMs) -> bool {
     let knows_lifetimes = status.seal_statuses().all(|seal| !seal.certificates.is_empty());
     let longest_ms = if knows_lifetimes { expiry::WARNING_MS_MAX } else { EXPIRES_SOON_MS };
     judge_expiry(find_start_of_certificate(status, caller, end), end, longest_ms, now).is_some()
 }
 
-/// The start of a caller's certificate, if a node remembers it.
+/// Returns the start of validity of a caller's certificate, if a node remembers it.
 pub(super) fn find_start_of_certificate(status: &GatheredStatus, caller: &str, end: UnixMs) -> Option<UnixMs> {
     let mut known = status.seal_statuses().flat_map(|seal| &seal.caller_certificates);
     let found = known.find(|one| one.name == caller && to_unix_ms(one.expire_time.as_ref()) == end)?;

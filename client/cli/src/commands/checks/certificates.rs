@@ -20,7 +20,7 @@ use claviger_host::expiry::{self, is_renewal_due};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A busy cluster has too many records in a day to wait for all.
+/// Limits the search, because reading a whole day of records takes too long on a busy cluster.
 const CALLERS_TIME_MAX: Duration = Duration::from_secs(3);
 const CHANGE_CA: &str = "sh PLAN_DIRECTORY/renew.sh --change-ca trust  # see deploy/runbooks/change-authority.md";
 
@@ -69,7 +69,7 @@ pub async fn check_certificates(
 }
 
 fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<CheckFinding> {
-    // Nodes before 0.5.0 report only their first expiry.
+    // Nodes before 0.5.0 report only the earliest expiry among their certificates.
     let first = [v1::CertificateValidity { expire_time: seal.certificate_expire_time, ..Default::default() }];
     let all = if seal.certificates.is_empty() { &first[..] } else { &seal.certificates };
 
@@ -96,8 +96,8 @@ fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<C
     all.iter().filter_map(find).collect()
 }
 
-/// Judges the newest certificate that each caller has used in the last day. Workloads are left out, because their mesh
-/// renews them, and so are logins.
+/// Checks the newest certificate that each caller has used in the last day. Skips workload certificates, because the service
+/// mesh renews them. Also skips login certificates.
 async fn find_expiring_callers(
     client: &Client,
     status: &GatheredStatus,
@@ -108,7 +108,7 @@ async fn find_expiring_callers(
     let mut expiries = BTreeMap::<String, (UnixMs, UnixMs)>::new();
     let mut add_record = |record: v1::AuditPage| {
         if let Some(time) = record.certificate_expire_time.map(|time| to_unix_ms(Some(&time))) {
-            // A restarted node has forgotten when the certificate began, but it was before this call.
+            // A restarted node no longer knows when the certificate became valid. Use the time of this call as an upper bound.
             let start =
                 find_start_of_certificate(status, &record.caller, time).unwrap_or(to_unix_ms(record.time.as_ref()));
             if expiry::is_login(&record.caller, start.0, time.0) {
@@ -130,7 +130,8 @@ async fn find_expiring_callers(
     }
 
     for (caller, (first, last)) in expiries {
-        // A restarted node has forgotten the lifetimes. A certificate that was renewed today then counts as short-lived.
+        // A restarted node no longer knows the lifetimes. In that case, treat a certificate that was renewed today as
+        // short-lived, and skip it.
         let start = find_start_of_certificate(status, &caller, last);
         let is_judged = (start.is_some() || first == last) && matches!(caller.parse(), Ok(SpiffeId::Claviger(_)));
         if is_judged && caller != client.identity() && is_caller_due(status, &caller, last, now) {

@@ -11,7 +11,7 @@ use claviger_core::time::UnixMs;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// The limit of the alert ClavigerClockOffset: half of what nodes allow for a JWT.
+/// The threshold of the alert ClavigerClockOffset. It is half of the clock skew that nodes allow for a JWT.
 const OFFSET_MS_MAX: u64 = 30_000;
 const CONSEQUENCE: &str = "A node with a wrong clock refuses JWTs, AWS calls and security keys.";
 
@@ -48,7 +48,7 @@ pub async fn check_clocks(client: &Client) -> Result<CheckResult, Failure> {
     })
 }
 
-/// The nodes have read their clocks while this machine's clock went through `own`.
+/// `own` is the range of this machine's time during which the nodes read their `clocks`.
 pub(super) fn find_wrong_clocks(clocks: &BTreeMap<u64, UnixMs>, own: RangeInclusive<UnixMs>) -> Vec<CheckFinding> {
     let closest_own = |time: UnixMs| time.max(*own.start()).min(*own.end());
     let distance_from_own = |time: UnixMs| time.0.abs_diff(closest_own(time).0);
@@ -71,7 +71,7 @@ pub(super) fn find_wrong_clocks(clocks: &BTreeMap<u64, UnixMs>, own: RangeInclus
     findings
 }
 
-/// "7 minutes ahead of". None if the clocks agree.
+/// Returns a phrase such as "7 minutes ahead of", or None if the clocks agree.
 fn describe_offset(time: UnixMs, reference: UnixMs) -> Option<String> {
     let offset_ms = time.0.abs_diff(reference.0);
     let span = match offset_ms {

@@ -1,4 +1,4 @@
-//! Warns before the cluster deletes key material: when a caller has been refused, and shortly before the deadline.
+//! Warns before the cluster deletes key material. It warns when a caller tried to use the key, and shortly before the deadline.
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, FindingSubject, describe_due_time};
@@ -15,11 +15,11 @@ use claviger_core::time::{DAY_MS, UnixMs};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A daily check then warns at least a day ahead.
+/// Two days, so that a daily check warns at least one day ahead.
 const LAST_WARNING_MS: u64 = 2 * DAY_MS;
-/// How long a refused call counts.
+/// How far back to search for refused calls.
 const REFUSALS_SEARCHED_MS: u64 = 7 * DAY_MS;
-/// A client that only checks whether its object is gone does not need it.
+/// The operations that show that a client needs an object. Merely checking whether the object is gone does not count.
 const OBJECT_USES: [Operation; 4] =
     [Operation::ExportObject, Operation::EncryptRaw, Operation::DecryptRaw, Operation::MacRaw];
 
@@ -45,7 +45,7 @@ enum Target {
 pub(super) type Refusals = BTreeMap<String, v1::AuditPage>;
 
 impl PendingDestruction {
-    /// `short` is the key's name for people.
+    /// `short` is the key's display name.
     pub fn list_for_key(key: &v1::Key, short: &str) -> Vec<PendingDestruction> {
         let is_scheduled = |version: &&v1::KeyVersion| version_state_label(version) == "destroy_scheduled";
         let is_deleted = primary_version(key).filter(is_scheduled).is_some();
@@ -92,7 +92,7 @@ impl PendingDestruction {
 }
 
 impl Target {
-    /// A repeated `key destroy` is refused too, but shows no need for the key.
+    /// Counts only attempts to use the key. A repeated `key destroy` is refused too, but does not show that the key is needed.
     fn is_refused_use(self, record: &v1::AuditPage) -> bool {
         let Some(operation) = Operation::from_name(&record.operation) else { return false };
         let failed_with = |kind: InvalidRequestKind| record.outcome == kind.as_str();
@@ -104,7 +104,7 @@ impl Target {
 
         match self {
             Target::Version => uses_key && failed_with(InvalidRequestKind::DestroyScheduled),
-            // People often disable a key before they destroy it, and its refusals then name only that.
+            // People often disable a key before they destroy it. Refusals then give only "disabled" as the reason.
             Target::WholeKey => {
                 uses_key
                     && (failed_with(InvalidRequestKind::DestroyScheduled) || failed_with(InvalidRequestKind::Disabled))
@@ -114,7 +114,7 @@ impl Target {
     }
 }
 
-/// Adds to `refusals`. Returns why some audit records were not read, if so.
+/// Adds the refused calls to `refusals`. If some audit records were not read, returns the reason.
 pub(super) async fn search_refusals(
     client: &Client,
     pending: &[PendingDestruction],

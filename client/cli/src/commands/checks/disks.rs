@@ -33,7 +33,7 @@ pub fn check_disks(status: &GatheredStatus, now: UnixMs) -> CheckResult {
     }
 }
 
-/// Two addresses may lead to the same node.
+/// Returns one status per node, even if two addresses lead to the same node.
 fn each_node(status: &GatheredStatus) -> impl Iterator<Item = &GetSealStatusResponse> {
     BTreeMap::from_iter(status.seal_statuses().map(|seal| (seal.node, seal))).into_values()
 }
@@ -90,7 +90,7 @@ fn find_small_disk(seal: &GetSealStatusResponse) -> Option<CheckFinding> {
     (free < needed).then(|| Severity::critical_when(free < for_rewrite).finding(message, fix))
 }
 
-/// An operator who sets `keep_days` expects that much history.
+/// Warns if `keep_bytes` is too small for `keep_days`, because an operator who sets `keep_days` expects that much history.
 fn find_short_history(node: u64, budget: &DiskBudget) -> Option<CheckFinding> {
     let days = budget.keep_bytes.checked_div(budget.audit_bytes_per_day)?.max(budget.keep_days_min);
     let message = format!(
@@ -126,7 +126,7 @@ fn format_days(days: f64) -> String {
     if days < 1.0 { "less than 1 day".to_owned() } else { pluralize(days as u64, "day") }
 }
 
-/// The figures of a node, whether or not they are a problem.
+/// Reports a node's disk usage as a note, even if there is no problem.
 fn note_budget(node: u64, budget: &DiskBudget) -> CheckFinding {
     let outlook = match budget.days_until_full {
         _ if budget.reserve_in_use => "The disk is full".to_owned(),

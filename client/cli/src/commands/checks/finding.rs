@@ -83,7 +83,7 @@ impl CheckFinding {
     }
 }
 
-/// The console links to the page about it.
+/// What a finding is about. The console links to the subject's page.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FindingSubject {
     Key(String),
@@ -97,7 +97,7 @@ pub struct CheckResult {
     pub findings: Vec<CheckFinding>,
     /// What to say if there is no finding.
     pub all_clear: String,
-    /// Why the check, or a part of it, was not made.
+    /// Why the check, or a part of it, did not run.
     pub unchecked: Option<String>,
 }
 
@@ -111,7 +111,7 @@ impl CheckResult {
     }
 }
 
-/// "expires in 3 days", "expired 5 hours ago".
+/// Returns a phrase such as "expires in 3 days" or "expired 5 hours ago".
 pub fn describe_expiry(time: UnixMs, now: UnixMs) -> String {
     format!("{} {}", if time > now { "expires" } else { "expired" }, format_relative(time, now))
 }
@@ -120,7 +120,8 @@ pub(super) fn describe_due_time(due: UnixMs, now: UnixMs) -> String {
     if due > now { format_relative(due, now) } else { "any time now".into() }
 }
 
-/// For a key that only a person can rotate, and that breaks the rule at `due`. Under a short rule, a new key must not warn at once.
+/// Chooses the severity for a key that must be rotated manually before `due`. The warning covers up to half of the allowed
+/// period, so that a short period does not cause a warning for a new key.
 pub(super) fn choose_severity_before_breach(due: UnixMs, period_max_ms: u64, now: UnixMs) -> Severity {
     if due.ms_since(now) <= EXPIRES_SOON_MS.min(period_max_ms / 2) { Severity::Warning } else { Severity::Note }
 }

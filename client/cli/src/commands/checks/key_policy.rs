@@ -1,5 +1,5 @@
-//! Finds the keys and KMIP objects that break a rule of the key policy. Nodes refuse new ones, so these are older than the rule, or
-//! only a person can rotate them.
+//! Finds the keys and KMIP objects that break a rule of the key policy. Nodes refuse to create such keys, so a violation means
+//! that the key is older than the rule or must be rotated manually.
 
 use super::objects::{is_object_in_use, object_age_ms};
 use super::rotation_age::{RotationAge, rotation_age};
@@ -23,7 +23,7 @@ pub struct RuleViolation {
     pub fix: String,
 }
 
-/// Only keys in use count. A disabled key makes no new data.
+/// Checks only keys that are in use, because a disabled key protects no new data.
 pub fn find_key_violations(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Vec<RuleViolation> {
     let Some(algorithm) = Algorithm::from_number(key.algorithm).filter(|_| rotation_age(key, rules, now).is_some())
     else {
@@ -59,7 +59,7 @@ fn describe_property(rule: BrokenRule) -> &'static str {
     }
 }
 
-/// True if the rule `max_rotation_period` gives this key a schedule. The nodes decide that in `can_rotate_by_rule`.
+/// Returns true if the rule `max_rotation_period` gives this key a schedule. This mirrors `can_rotate_by_rule` in the nodes.
 pub fn is_rotated_by_rule(key: &v1::Key) -> bool {
     let is_only_here = !is_in_hsm(key) && !key.exportable && key.versions.iter().all(|version| !version.imported);
     let encrypts = key.state() == v1::KeyState::Enabled
@@ -68,7 +68,7 @@ pub fn is_rotated_by_rule(key: &v1::Key) -> bool {
     key.algorithm() == v1::Algorithm::Aes256Gcm && is_only_here && encrypts && key.exempt_time.is_none()
 }
 
-/// A clause about the key.
+/// Returns a clause for use in a sentence about the key.
 pub(super) fn describe_old_signer(age: &RotationAge) -> String {
     format!("callers still sign with version {}, which is {} old", age.version, pluralize(age.ms / DAY_MS, "day"))
 }
@@ -134,7 +134,8 @@ pub fn suggest_rotation(key: &v1::Key) -> String {
     format!("claviger key rotate {name}")
 }
 
-/// For a Transit key whose outputs programs usually look up. After a rotation, they would find no stored row.
+/// Suggests an exemption for a Transit key whose outputs are typically used for lookups. After a rotation, those lookups would
+/// no longer find the stored rows.
 pub(super) fn suggest_exemption_for_lookups(key: &v1::Key) -> Option<String> {
     let is_looked_up = is_convergent(key) || key.algorithm == Algorithm::TransitHmac as i32;
 

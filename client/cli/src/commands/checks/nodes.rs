@@ -61,7 +61,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
     }
     findings.extend(status.diverged_members().into_iter().map(describe_diverged_node));
 
-    // A node with an expired certificate has its finding above.
+    // A node with an expired certificate was already reported above.
     let has_expired = |node| {
         status.seal_statuses().any(|seal| seal.node == node && seal.not_serving_reason == "peer_certificate_expired")
     };
@@ -110,7 +110,7 @@ pub(super) fn describe_diverged_node(node: u64) -> CheckFinding {
     Critical.finding(message, on_host("sudo systemctl stop clavigerd", node))
 }
 
-/// Snapshots do not hold these keys, so they may be lost unless some voter has all of them.
+/// Snapshots do not contain HSM keys, so the keys may be lost unless at least one voter has all of them.
 pub(super) fn find_missing_hsm_keys(members: &[NodeStatus]) -> impl Iterator<Item = CheckFinding> {
     let severity = Severity::critical_when(!members.iter().any(|node| node.votes && node.hsm_keys_missing == Some(0)));
     members.iter().filter_map(move |node| {
@@ -139,7 +139,7 @@ pub fn find_rehearsals(status: &GatheredStatus) -> impl Iterator<Item = CheckFin
     })
 }
 
-/// A number that no member has had.
+/// Returns a node number that no member has ever had.
 pub fn next_node_number(status: &GatheredStatus) -> u64 {
     let all = status.newest_cluster_status().into_iter().flat_map(|cluster| &cluster.nodes);
     all.map(|node| node.node).max().unwrap_or_default().saturating_add(1)
@@ -201,7 +201,7 @@ fn describe_unreachable(members: &[NodeStatus]) -> Option<String> {
     (!missing.is_empty()).then(|| format!("The other nodes cannot reach {}.", format_nodes(missing.iter())))
 }
 
-/// Names the members that have not reported a value themselves.
+/// Names the members that have not directly reported the value that `has_value` tests for.
 pub fn describe_unasked_members(
     status: &GatheredStatus,
     has_value: fn(&GetSealStatusResponse) -> bool,

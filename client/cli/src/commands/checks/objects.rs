@@ -14,7 +14,7 @@ pub fn object_age_ms(object: &v1::Object, now: UnixMs) -> u64 {
     now.ms_since(to_unix_ms(object.create_time.as_ref()))
 }
 
-/// Some clients use their keys without activating them.
+/// Pre-active objects count as in use, because some clients use their keys without activating them.
 pub fn is_object_in_use(object: &v1::Object) -> bool {
     matches!(object.state(), v1::ObjectState::PreActive | v1::ObjectState::Active)
 }
@@ -23,7 +23,7 @@ pub fn is_secret_key_in_use(object: &v1::Object) -> bool {
     is_object_in_use(object) && ObjectKind::from_number(object.kind.into()).is_some_and(ObjectKind::is_secret_key)
 }
 
-/// Without a rule, as for an AES key without a schedule.
+/// If no rule is set, a symmetric key gets the same age limit as an AES key without a schedule.
 pub fn is_object_overdue(object: &v1::Object, rules: KeyRules, now: UnixMs) -> bool {
     let allowed_ms = match rules.rotation_period_max_ms {
         0 if object.kind() == v1::ObjectKind::SymmetricKey => UNSCHEDULED_MS,
@@ -37,7 +37,7 @@ pub(super) fn describe_object(object: &v1::Object) -> String {
     if object.names.is_empty() { object.name.clone() } else { format!("{} ({})", quote_names(object), object.name) }
 }
 
-/// For an object that does not break the rule `max_rotation_period`.
+/// Call this only for an object that does not break the rule `max_rotation_period`.
 pub fn find_old_object(object: &v1::Object, rules: KeyRules, now: UnixMs) -> Option<CheckFinding> {
     const ADVICE: &str = "Rotate it in the product that uses it, and then revoke it if the product allows.";
 

@@ -1,5 +1,5 @@
-//! Finds custodians and administrators whose certificates are denied or expire. They call rarely, and only the audit log ties a
-//! certificate to a person.
+//! Finds custodians and administrators whose certificates are denied or about to expire. These people make calls rarely, and
+//! only the audit log shows which certificate a person uses.
 
 use super::certificate_expiry::{RENEW, is_caller_due};
 use super::finding::Severity::{Critical, Note, Warning};
@@ -15,13 +15,14 @@ use claviger_core::time::{DAY_MS, UnixMs};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The search stops at the first period that has a call, because a script with an administrator's role may have millions.
+/// The search stops at the first period that contains a call, because a script with the administrator role may have made
+/// millions of calls.
 const SEARCH_PERIODS_MS: [u64; 3] = [DAY_MS, 30 * DAY_MS, u64::MAX];
 
 /// The certificate of a person's last call.
 struct LastCertificate {
     used_at: UnixMs,
-    /// Records below feature level 7 lack it.
+    /// None for records that were written below feature level 7.
     expires_at: Option<UnixMs>,
     is_denied: bool,
 }
@@ -54,7 +55,7 @@ pub(super) async fn find_locked_out_people(
             custodians.add(&person.grantee, last.as_ref(), now);
         }
 
-        // Some administrators get a certificate for one day whenever they log in.
+        // Skip one-day certificates: some administrators get a new one at each login.
         let is_judged = |last: &LastCertificate| is_custodian || last.is_denied || !last.may_be_for_one_day();
         if let Some(last) = last.filter(is_judged).filter(|_| person.grantee != client.identity()) {
             findings.extend(judge_person(&person.grantee, &last, status, now));
@@ -72,7 +73,7 @@ impl LastCertificate {
     }
 }
 
-/// A thief may keep using a denied certificate, so any other certificate of the same period counts first.
+/// Within a period, prefers a certificate that is not denied, because the calls with a denied certificate may come from a thief.
 async fn find_last_certificate(
     client: &Client,
     caller: &str,

@@ -1,4 +1,4 @@
-//! The check of the locations: what the loss of each would do, and which learners use keys without a leader.
+//! Checks what the loss of each location would do, and which learners use keys without a leader.
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult};
@@ -71,7 +71,7 @@ fn find_unconfirmed_learner(node: &NodeStatus, seal_command: String, has_current
         return Some(Critical.finding(message + " To stop that, seal it.", seal_command));
     }
 
-    // The learners are all that programs have left, and a sealed one cannot open again without a majority.
+    // Programs can now use only the learners, and a sealed learner cannot be opened again without a majority.
     let advice = format!(" Programs depend on it now, so run `{seal_command}` only if a revocation cannot wait.");
     Some(Critical.finding(message + &advice, "claviger operator status"))
 }
@@ -100,7 +100,7 @@ fn has_reachable_majority_without(lost_voters: &[u64], cluster: &GetClusterStatu
     2 * remaining.count() > voters().count()
 }
 
-/// Finds the learners that would stop during a cut, although the rule lets them continue.
+/// Finds the learners that would stop while cut off from the voters, although the rule allows them to continue.
 fn find_unprepared_learners(members: &[MemberReport<'_>], rule_ms: u64, slots: &[Slot]) -> Vec<CheckFinding> {
     let mut findings = Vec::new();
     for learner in members.iter().filter(|member| rule_ms > 0 && member.is_learner()) {
@@ -110,7 +110,8 @@ fn find_unprepared_learners(members: &[MemberReport<'_>], rule_ms: u64, slots: &
     findings
 }
 
-/// A cut-off node cannot delete audit files, and the learners then take all calls.
+/// Checks that a learner has room for its audit log while it is cut off. During that time it cannot delete audit files, and the
+/// learners serve all calls.
 fn find_small_disk(members: &[MemberReport<'_>], learner: &MemberReport<'_>, rule_ms: u64) -> Option<CheckFinding> {
     let node = learner.status.node;
     let free = learner.seal?.disk_free_bytes?;
@@ -128,7 +129,7 @@ fn find_small_disk(members: &[MemberReport<'_>], learner: &MemberReport<'_>, rul
     (free < needed).then(|| Warning.finding(message, on_host("df -h /var/lib/claviger", node)))
 }
 
-/// A node cannot know where its HSM stands. So this looks for a slow HSM whose key was first used in another location.
+/// A node cannot know where its HSM is located. So this function looks for a slow HSM whose key was first used in another location.
 fn find_far_hsm(members: &[MemberReport<'_>], learner: &MemberReport<'_>, slots: &[Slot]) -> Option<CheckFinding> {
     let node = learner.status.node;
     let probe_us = learner.seal?.needed_hsm_probe_us?;

@@ -1,4 +1,4 @@
-//! Judges whether a key is rotated in time. A signing key is judged by the versions that really sign.
+//! Decides whether a key is rotated on time. For a signing key, it checks the versions that callers actually sign with.
 
 use crate::display::{primary_version, to_unix_ms, version_state_label};
 use crate::{key_rules, period};
@@ -7,7 +7,7 @@ use claviger_core::algorithm::{Algorithm, Family};
 use claviger_core::keys::rules::KeyRules;
 use claviger_core::time::{DAY_MS, UnixMs};
 
-/// The standards leave a key's period to its owner. For AES keys without a schedule we take a year.
+/// The standards let a key's owner choose its rotation period. For AES keys without a schedule, we assume one year.
 pub(super) const UNSCHEDULED_MS: u64 = 365 * DAY_MS;
 /// A schedule may be a little late, for example while the cluster is sealed.
 const SCHEDULE_SLACK_MS: u64 = DAY_MS;
@@ -19,7 +19,7 @@ pub struct RotationAge {
     pub is_overdue: bool,
 }
 
-/// None for a key that is not in use, and for a wrapping key, which protects no data.
+/// Returns None for a key that is not in use, and for a wrapping key, which protects no data.
 pub fn rotation_age(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Option<RotationAge> {
     let primary = primary_version(key).filter(|primary| is_enabled(primary))?;
     if key.state() != v1::KeyState::Enabled
@@ -33,7 +33,7 @@ pub fn rotation_age(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Option<Rotat
         return Some(RotationAge { version: primary.number, ms: age_of(primary), is_overdue: false });
     };
 
-    // A caller may sign rarely. Its last signature counts for one period.
+    // A caller may sign rarely, so a version counts as in use for one period after its last signature.
     let signs_too_late = |version: &&v1::KeyVersion| {
         version.last_old_signature_time.map(|day| to_unix_ms(Some(&day))).is_some_and(|day| {
             now.ms_since(day) <= period_ms.saturating_add(DAY_MS)
@@ -67,7 +67,7 @@ fn creation_time(version: &v1::KeyVersion) -> UnixMs {
     to_unix_ms(version.create_time.as_ref())
 }
 
-/// None if only the key's owner decides when it rotates, because a rotation breaks verifiers and senders that were not told.
+/// Returns None if only the key's owner decides when to rotate. An unannounced rotation of such a key would break verifiers and senders.
 fn find_allowed_period_ms(key: &v1::Key, rules: KeyRules) -> Option<u64> {
     match key_rules::for_key(rules, key).limit_rotation_period(period::to_ms(key.rotation_period)) {
         0 => (is_cipher(key) && key.exempt_time.is_none()).then_some(UNSCHEDULED_MS),

@@ -46,7 +46,7 @@ impl ImportTraces {
     }
 }
 
-/// The nodes decide that in `is_shared_key`.
+/// This mirrors `is_shared_key` in the nodes.
 pub fn is_rotation_paused(key: &v1::Key, transit_move: v1::TransitMove) -> bool {
     let exists_in_vault = Algorithm::from_number(key.algorithm).is_some_and(Algorithm::exists_in_vault);
     transit_move == v1::TransitMove::Shared && exists_in_vault && !is_in_hsm(key)
@@ -57,7 +57,7 @@ pub fn is_convergent(key: &v1::Key) -> bool {
     matches!(family, Some(Family::Transit(_, TransitMode::Convergent)))
 }
 
-/// None for a convergent key, because it exists for lookups, and a rotation breaks them.
+/// Returns None for a convergent key: such a key is used for lookups, and a rotation would break them.
 pub fn find_imported_primary(key: &v1::Key, short: &str) -> Option<CheckFinding> {
     let primary = primary_version(key).filter(|primary| version_state_label(primary) == "enabled")?;
     if !primary.imported || !is_transit_cipher(key) || is_convergent(key) {
@@ -71,7 +71,7 @@ pub fn find_imported_primary(key: &v1::Key, short: &str) -> Option<CheckFinding>
     Some(Note.finding(message, format!("claviger key rotate {}", shell_quote(&key.name))))
 }
 
-/// For a finding that asks for a rotation of an imported key in a shared tenant.
+/// Amends a finding that asks to rotate an imported key: the key cannot rotate while its tenant is shared.
 pub fn explain_pause(finding: CheckFinding, key: &v1::Key) -> CheckFinding {
     let tenant = key.name.split('/').nth(1).unwrap_or_default();
     let message = format!("{} It cannot rotate while its tenant is shared with the old server.", finding.message);

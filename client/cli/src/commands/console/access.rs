@@ -32,7 +32,7 @@ pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
         Err(failure) => (Vec::new(), Some(failure)),
     };
 
-    // A custodian may see the calls that wait, whatever else they are.
+    // A custodian may see the calls that wait for approval, regardless of their other roles.
     let is_custodian = caller.is_custodian();
     let is_central = !caller.reads_only_own_tenants();
     let tenant =
@@ -85,7 +85,7 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
 }
 
 fn role_table(roles: &[GranteeRights], tenant: Option<Segment>) -> Markup {
-    // The command must not take more than the page shows.
+    // Limit the command to the tenant, so that it removes only the rights that the page shows.
     let limit = tenant.map(|tenant| format!(" --tenant {tenant}")).unwrap_or_default();
     let rows = roles.iter().map(|role| {
         let texts = role.to_row().into_iter().skip(1).map(|words| words.replace(' ', "\n"));

@@ -14,7 +14,7 @@ use std::time::Duration;
 const CHECK_TIME_MAX: Duration = Duration::from_secs(3);
 const FINDINGS_SHOWN_MAX: usize = 5;
 
-/// A note with a deadline counts too: a scheduled destruction, or a request that waits for custodians.
+/// A note needs attention too if it has a deadline, such as a scheduled destruction or a request that waits for custodians.
 fn needs_attention(finding: &CheckFinding) -> bool {
     finding.severity != Severity::Note || finding.due.is_some()
 }

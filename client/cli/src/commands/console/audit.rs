@@ -25,7 +25,7 @@ use std::time::Duration;
 const READ_TIME_MAX: Duration = Duration::from_secs(8);
 const DEFAULT_SINCE: &str = "24h";
 
-/// The names in the form are those of the command's options.
+/// The form fields have the same names as the command's options.
 const FIELDS: [(&str, &str); 5] = [
     ("key", "Key"),
     ("caller", "Caller (service/app, or a URI)"),
@@ -48,7 +48,7 @@ pub async fn render_page(client: &Client, settings: &CliSettings, query: &Query)
     }
 }
 
-/// True for the calls that looking at the console causes, unless they were refused. None of them returns key material.
+/// Returns true for the read calls that the console itself makes, unless they were refused. None of these calls returns key material.
 fn is_console_read(record: &v1::AuditPage) -> bool {
     use Operation::{
         GetCaller, GetClusterStatus, GetKey, GetRecovery, GetResharing, GetSealStatus, GetTenant, ReadAudit, TailAudit,
@@ -65,12 +65,12 @@ fn is_console_read(record: &v1::AuditPage) -> bool {
         TailAudit,
     ];
 
-    // The console hangs up when a check takes too long, or when the viewer leaves the page.
+    // `deadline` is normal too: the console cancels a call when a check takes too long or the viewer leaves the page.
     matches!(record.outcome.as_str(), "ok" | "deadline")
         && (record.operation.starts_with("List") || reads.iter().any(|read| read.as_str() == record.operation))
 }
 
-/// Takes an identity in the short form that the pages show. `own` is the viewer's URI.
+/// Expands an identity from the short form that the pages show. `own` is the viewer's URI.
 fn expand_identity(typed: &str, own: &str) -> String {
     match typed.split_once('/') {
         Some((kind, _)) if kind.parse::<IdentityKind>().is_ok() => {
@@ -96,7 +96,7 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
 
     let mut search = build_search(&args, settings, clock::now())?;
     let tenant = tenant_to_read(client, settings).await?;
-    // A tenant's administrator may read nothing else.
+    // A tenant's administrator may read only the records of their own tenants.
     let own_tenant = OwnRights::fetch(client).await.ok().filter(OwnRights::reads_only_own_tenants).and_then(|rights| {
         let own = rights.administered_tenants();
         let of_key = search.key.split('/').nth(1).unwrap_or_default();

@@ -11,9 +11,9 @@ use claviger_core::time::UnixMs;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A page has this many records, and all others of the oldest one's millisecond.
+/// A page shows this many records, plus any others from the same millisecond as its oldest record.
 const PAGE_ROWS: usize = 200;
-/// The first window of time that is searched for records, and how much longer each earlier window is.
+/// The width of the first time window to search, and the factor by which each earlier window grows.
 const FIRST_WINDOW_MS: u64 = 1_000;
 const WINDOW_GROWTH: u64 = 16;
 /// Up to this many calls, one search for all records is faster than several windows.
@@ -31,7 +31,7 @@ pub struct PageRecords {
 }
 
 impl PageRecords {
-    /// Also fills the chart.
+    /// Reads the records for the page, and also fills the chart.
     pub async fn read(
         client: &Client,
         query: LogQuery,
@@ -122,7 +122,7 @@ impl NewestCalls {
         self.0.push_back((time, calls));
     }
 
-    /// No more than a page of records is newer than this. None if all records fit on one page.
+    /// Returns a time after which there is no more than one page of records. Returns None if all records fit on one page.
     fn time_of_full_page(&self) -> Option<UnixMs> {
         let mut calls = 0_u64;
         let fills_page = |(_, more): &&(UnixMs, u64)| {

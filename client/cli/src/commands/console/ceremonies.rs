@@ -14,8 +14,8 @@ use claviger_core::cluster::config_chain::compute_lineage;
 use maud::{Markup, html};
 
 pub async fn render_page(client: &Client) -> Markup {
-    // Asking for a resharing or a recovery that does not exist would leave a refused call in the audit log. Nodes before 0.4.0
-    // do not say whether they have one.
+    // Check the status first: asking for a resharing or a recovery that does not exist would leave a refusal in the audit log.
+    // Nodes before 0.4.0 do not report whether a resharing or a recovery is in progress.
     let statuses = fetch_each_seal_status(client).await;
     let resharing = statuses.iter().filter_map(|(_, status)| status.as_ref().ok()?.has_resharing).max();
 
@@ -85,7 +85,7 @@ async fn resharing_section(client: &Client) -> Result<Markup, Failure> {
     })
 }
 
-/// Only the node that would go on alone knows of a recovery.
+/// Asks each node, because only the node that would continue alone knows about a recovery.
 async fn recovery_section(nodes: &[Client]) -> Markup {
     let mut results = Vec::new();
     for node in nodes {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const BARS_MAX: u64 = 60;
 const MINUTE_MS: u64 = 60_000;
-/// The widths of a bar, in minutes. Longer periods get whole days.
+/// The possible widths of a bar, in minutes. For longer periods, the width is a whole number of days.
 const STEPS: [(u64, &str); 7] = [
     (1, "minute"),
     (5, "5 minutes"),
@@ -39,7 +39,7 @@ pub struct CallChart {
     step_ms: u64,
     step_name: String,
     bars: Vec<CallCount>,
-    /// The bar of the last record.
+    /// The index of the bar that contains the last added record.
     reached: usize,
 }
 
@@ -57,13 +57,13 @@ impl CallChart {
         CallChart { start, step_ms, step_name, bars, reached: 0 }
     }
 
-    /// The width of a bar. Bars begin at multiples of it since 1970, as the periods of merged records do.
+    /// Returns the width of a bar. Bars are aligned to multiples of this width since 1970, like the periods of merged records.
     pub fn step(&self) -> Duration {
         Duration::from_millis(self.step_ms)
     }
 
     pub fn add_record(&mut self, record: &v1::AuditPage) {
-        // Its `count` is a number of records.
+        // Skip a removal record: its `count` is the number of removed records, not of calls.
         if record.outcome != OutcomeCode::Removed.to_string() {
             let place = to_unix_ms(record.time.as_ref()).ms_since(self.start) / self.step_ms;
             self.reached = (place as usize).min(self.bars.len() - 1);

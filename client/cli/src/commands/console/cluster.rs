@@ -27,8 +27,8 @@ pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
     }
 }
 
-/// The parts of the page that `live.js` replaces, each by its id. The checks take many calls, so it gets them only
-/// with its last update.
+/// Renders the parts of the page that `live.js` replaces by id. The checks need many calls, so they run only on the first load
+/// and in the last update, when the cluster has stopped changing.
 pub async fn render_live_parts(client: &Client, settings: &CliSettings, is_first: bool) -> Markup {
     let status = GatheredStatus::gather(client).await;
     let (is_healthy, summary) = status.as_ref().map_or((false, "No node answers.".to_owned()), summarize_health);
@@ -76,7 +76,7 @@ fn sealed_node_count(status: &GatheredStatus) -> usize {
     status.members().filter(|node| node.reachable && !node.witness && node.state() == v1::SealState::Sealed).count()
 }
 
-/// True if every member can answer, and the state of the cluster in a few words.
+/// Returns whether every member can answer, and a short summary of the cluster's state.
 fn summarize_health(status: &GatheredStatus) -> (bool, String) {
     let open = status.members().filter(|node| node.reachable && node.state() == v1::SealState::Open).count();
     let all = status.members().filter(|node| !node.witness).count();
@@ -188,7 +188,7 @@ fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Fail
             ("Lineage", hex::encode(first.lineage)),
         ]))
         (table_or_empty_note("Addresses that were asked", &["address", "node", "answer"], status.nodes.iter().map(endpoint_row).map(text_cells), ""))
-        // These need a majority.
+        // These commands need a majority.
         @if status.voter_counts_if_majority_lost().is_none() {
             (command_list(&[
                 ("Add a node", format!("claviger operator join {next} --ticket node{next}.ticket")),

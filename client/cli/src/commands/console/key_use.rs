@@ -39,7 +39,7 @@ pub async fn key_use_section(client: &Client, name: &str) -> Result<Markup, Fail
     let now = clock::now();
     let since = UnixMs(now.0.saturating_sub(PERIOD_MS));
     let search = v1::AuditSearch { since: Some(to_timestamp(since)), key: name.into(), ..Default::default() };
-    // Not in the search: nodes of earlier releases refuse names that they do not know.
+    // Filter the operations here, not in the search: nodes of earlier releases refuse unknown operation names.
     let uses = Operation::ALL.iter().filter(|call| call.rpc_path().contains(".Crypto/"));
     let uses = BTreeSet::from_iter(uses.map(|call| call.as_str()));
 

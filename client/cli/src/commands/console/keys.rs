@@ -22,7 +22,7 @@ use claviger_client::{Client, v1};
 use claviger_core::keys::rules::KeyRules;
 use maud::{Markup, html};
 
-/// Keys and tenants on a page, at most.
+/// Maximum number of keys or tenants on a page.
 const ROWS_MAX: usize = 500;
 
 pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Query) -> Markup {
@@ -82,14 +82,14 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
     })
 }
 
-/// The state, and what else needs attention: a destruction of an older version, an overdue rotation.
+/// Renders badges for the key's state, for an older version that is scheduled for destruction, and for an overdue rotation.
 fn key_state_badges(key: &v1::Key) -> Markup {
     let is_doomed = |version: &&v1::KeyVersion| {
         version.number != key.primary_version && version_state_label(version) == "destroy_scheduled"
     };
     html! {
         @let state = key_row(key).swap_remove(1);
-        // That is the state of the primary version, if it does not work.
+        // If the primary version is unusable, `state` describes that version. So show separately that the key itself is disabled.
         @if key.state() == v1::KeyState::Disabled && state != "disabled" { (state_badge("disabled")) " " }
         (state_badge(&state))
         @match key.versions.iter().filter(is_doomed).count() {

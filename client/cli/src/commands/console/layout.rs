@@ -6,7 +6,7 @@ use crate::html::{self, Tone};
 use claviger_client::Client;
 use maud::{Markup, html};
 
-/// No script runs but our own file, and nothing is loaded from elsewhere.
+/// Allows only our own script file to run, and loads nothing from other origins.
 pub const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'";
 
 const PAGES: [(&str, &str); 6] = [
@@ -33,7 +33,7 @@ pub fn wrap_in_page_frame(name: &str, title: &str, cluster: &str, identity: &str
     html::document(&format!("{title} - {cluster} - Claviger"), CONTENT_POLICY, &page)
 }
 
-/// A state of a node, key, version or share, or the outcome of a call, in its colour.
+/// Renders a coloured badge for the state of a node, key, version or share, or for the outcome of a call.
 pub fn state_badge(state: &str) -> Markup {
     let tone = match state {
         "open" | "enabled" | "ok" | "offered" | "signed" => Tone::Good,
@@ -46,7 +46,7 @@ pub fn state_badge(state: &str) -> Markup {
     html::badge(tone, state)
 }
 
-/// Cells of text, of which the one at `column` is a state.
+/// Renders text cells, and renders the cell at `column` as a state badge.
 pub fn row_with_state(texts: impl IntoIterator<Item = String>, column: usize) -> Vec<Markup> {
     let cell = |(place, text): (usize, String)| {
         if place == column { state_badge(&text) } else { html::readable(&text) }
@@ -59,7 +59,8 @@ pub fn refusal_page(sentence: &str) -> String {
     html::document("Claviger", CONTENT_POLICY, &html! { main { h1 { "Claviger" } p { (sentence) } } })
 }
 
-/// A part of a page, or why it cannot be shown. The other parts do not depend on it: roles differ, and the cluster may be sealed.
+/// Renders a section of a page, or the reason why it cannot be shown. One section can fail while the others work, because they
+/// need different roles and the cluster may be sealed.
 pub fn section_or_error(title: Option<&str>, body: Result<Markup, Failure>) -> Markup {
     html! {
         @if let Some(title) = title { h2 { (title) } }
@@ -78,7 +79,7 @@ pub fn render_backticks_as_code(text: &str) -> Markup {
     html! { @for (number, part) in text.split('`').enumerate() { @if number % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
-/// A table, or the sentence `none` if it has no rows.
+/// Renders a table, or the sentence in `none` if there are no rows.
 pub fn table_or_empty_note(
     caption: &str,
     head: &[&str],
@@ -98,7 +99,7 @@ pub fn text_cells(texts: impl IntoIterator<Item = String>) -> Vec<Markup> {
     texts.into_iter().map(|text| html::readable(&text)).collect()
 }
 
-/// Cells of text, and a last one with a command, if there is one.
+/// Renders text cells, followed by a cell for the optional command.
 pub fn row_with_command(texts: impl IntoIterator<Item = String>, command: impl Into<Option<String>>) -> Vec<Markup> {
     let mut cells = text_cells(texts);
     cells.push(command.into().map(|line| html::shell_command(&line)).unwrap_or_default());
@@ -134,7 +135,7 @@ impl Query {
         Query(form_urlencoded::parse(query.unwrap_or_default().as_bytes()).into_owned().collect())
     }
 
-    /// None for an empty field. Blanks around a pasted value do not count.
+    /// Returns the value without surrounding whitespace, or None if the field is empty.
     pub fn non_empty_value(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
     }

@@ -1,4 +1,4 @@
-//! Lets only the caller's own browser in. Other users of this machine can reach the port, and so can any web page in the browser.
+//! Admits only the caller's own browser. The port is also reachable by other users of this machine, and by any web page in the browser.
 
 use crate::random;
 use claviger_core::crypto::constant_time_eq;
@@ -9,17 +9,18 @@ use std::net::SocketAddr;
 
 pub struct Login {
     address: SocketAddr,
-    /// In the address that was printed last. It works once, because other users can see it in the browser's arguments.
+    /// The token in the most recently printed URL. It works only once, because other users can see it in the browser's command line.
     token: RefCell<String>,
     cookie: String,
-    /// A random first part of every path. Browsers send a cookie to all ports of a host, but only for its path.
+    /// A random prefix for every path. Browsers send a cookie to all ports of a host, so the secret path keeps it from other
+    /// local servers.
     folder: String,
 }
 
 pub enum LoginDecision<'a> {
     /// The name of the page that is asked for.
     Page(&'a str),
-    /// The one-time address was used. Set this cookie, and send the browser home.
+    /// The one-time URL was used. Set this cookie, and redirect the browser to the home page.
     LoggedIn {
         cookie: String,
         home: String,
@@ -41,7 +42,7 @@ impl Login {
         }
     }
 
-    /// The one-time address.
+    /// Returns the login URL, which works only once.
     pub fn one_time_login_url(&self) -> String {
         format!("http://{}/login/{}", self.address, self.token.borrow())
     }
@@ -49,7 +50,7 @@ impl Login {
     pub fn authenticate_request<'a>(&self, request: &'a Request<()>) -> LoginDecision<'a> {
         let header = |name| request.headers().get_all(name).into_iter().filter_map(|value| value.to_str().ok());
 
-        // Against DNS rebinding. The port may differ behind `ssh -L`.
+        // Check the host name to prevent DNS rebinding. Ignore the port, which may differ behind `ssh -L`.
         let host_name = header(HOST).next().and_then(|host| host.split(':').next());
         if !matches!(host_name, Some("127.0.0.1" | "localhost")) {
             return LoginDecision::Refused;

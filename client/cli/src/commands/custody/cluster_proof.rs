@@ -1,4 +1,4 @@
-//! The state of a cluster, as a node proves it: verified from the genesis on, and by the signatures of the members.
+//! Verifies a node's proof of the cluster's state, starting from the genesis and checking the members' signatures.
 
 use crate::commands::custody::rollback_check::ProvenClusterState;
 use claviger_client::v1;
@@ -19,7 +19,7 @@ pub struct VerifiedCluster {
 }
 
 impl VerifiedCluster {
-    /// None if the proof is missing or invalid.
+    /// Returns None if the proof is missing or invalid.
     pub fn from_proof(proof: Option<&v1::ClusterProof>) -> Option<VerifiedCluster> {
         let proof = proof?;
         let configs = proof
@@ -37,7 +37,7 @@ impl VerifiedCluster {
         Some(VerifiedCluster { chain, configs, heads })
     }
 
-    /// The custodians with this digest. The chain must name it, now or in the past.
+    /// Returns the set of custodians that has this digest. The digest must appear in the current or an earlier config of the chain.
     pub fn custodians_with_digest(&self, digest: Digest, present: &[u8]) -> Option<Custodians> {
         let is_named = |custodians: &Custodians| sha256(&[&custodians.to_bytes()]) == digest;
         let current_digest = self.chain.newest_config().map(|head| head.config.custodians);
@@ -56,7 +56,7 @@ impl VerifiedCluster {
         self.custodians_with_digest(self.chain.newest_config()?.config.custodians, encoded)
     }
 
-    /// The state to compare with the one that a custodian has saved.
+    /// Returns the proven state, for comparison with the state that a custodian has saved.
     pub fn proven_state(&self) -> Option<ProvenClusterState> {
         let config_digests = self.configs.iter().map(|signed_config| sha256(&[&signed_config.to_bytes()])).collect();
 
@@ -71,7 +71,7 @@ impl VerifiedCluster {
     }
 }
 
-/// None unless the member that the head names has signed it.
+/// Returns None if the head was not signed by the member that it names.
 fn verify_audit_head(chain: &ConfigChain, head: &SignedHead) -> Option<AuditLogHead> {
     let key = chain.member_list()?.member(head.head.node)?.key;
     let good = head.is_signed_by(&key) && head.head.lineage == chain.lineage();

@@ -260,7 +260,7 @@ fn show(path: &Path) -> Result<CommandReport, Failure> {
             json["duties"] = json!(DUTIES);
             return Ok(CommandReport::new(json, format!("file          {kind}\n{}{duties}", keys_text(&keys))));
         }
-        // The error of gpg, or about the file's mode, says more than the one below.
+        // For a private file, return the error from gpg or about the file's mode. It is more useful than the generic error below.
         Err(error) if describe_private_or_public(path)? != PUBLIC => return Err(error),
         Err(_) => {}
     }
@@ -270,7 +270,7 @@ fn show(path: &Path) -> Result<CommandReport, Failure> {
     Ok(CommandReport::new(share_json(&file), share_text(&file)))
 }
 
-/// Says whether a custodian's file is private, for people who are about to give it away.
+/// Says whether a custodian's file is private, so that people do not give away the wrong file.
 pub fn describe_private_or_public(path: &Path) -> Result<&'static str, Failure> {
     let text = files::normalize_line_ends_and_bom(&files::read_text(path, SHARE_FILE_BYTES_MAX)?);
     if custodian_files::public_keys_in_private_file(&text).is_some() {
@@ -328,7 +328,7 @@ async fn verify_share_file(
             Ok(()) => text += "it also opens the newest verified backup\n",
             Err(cause) if opened.file.context.epoch() > 1 => {
                 let warning = format!("KEEP YOUR OLD SHARE: {cause}. Ask an operator for a new backup.");
-                // The runbook overwrites the old share if this command succeeds.
+                // Ask for confirmation, because the runbook overwrites the old share if this command succeeds.
                 confirm_only_if_interactive(&warning, "continue anyway")?;
                 warn(&warning);
                 text += &format!("{cause}\n");
@@ -342,7 +342,7 @@ async fn verify_share_file(
     Ok(CommandReport::new(json, text))
 }
 
-/// The error says why the current shares are not known to open a backup.
+/// Fails, with the reason, unless the current shares are known to open a backup.
 async fn check_shares_open_backup(client: &Client) -> Result<(), String> {
     let status = client.backup_status().await.map_err(|error| format!("the backups were not checked: {error}"))?;
     let status = status.ok_or("below feature level 9, the cluster does not know which shares open its backups")?;

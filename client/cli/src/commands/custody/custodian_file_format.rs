@@ -1,9 +1,9 @@
-//! Custodians' key files: a title and then exactly the expected lines `name = "value"`, so the files are TOML as well.
-//! A TOML library would leave copies of private keys in memory, so none is used.
+//! The format of custodians' key files: a title, followed by a fixed list of `name = "value"` lines. The files are valid TOML,
+//! but we use no TOML library, because it would leave copies of private keys in memory.
 
 use zeroize::Zeroizing;
 
-/// The values, in the order of `names`. None if the text is anything but the title and these lines.
+/// Returns the values in the order of `names`. Returns None unless the text consists of exactly the title and these lines.
 pub fn parse_fields<'a, const N: usize>(text: &'a str, title: &str, names: [&str; N]) -> Option<[&'a str; N]> {
     let mut rest = text.strip_prefix("# ")?.strip_prefix(title)?.strip_prefix('\n')?;
     let mut values = [""; N];
@@ -18,7 +18,7 @@ pub fn parse_fields<'a, const N: usize>(text: &'a str, title: &str, names: [&str
     rest.is_empty().then_some(values)
 }
 
-/// Writes the text that [`parse_fields`] reads. The buffer never moves, so no copy of a secret is left in memory.
+/// Writes the text that [`parse_fields`] reads. The buffer is never reallocated, so no copy of a secret is left in memory.
 pub fn format_fields<const N: usize>(title: &str, fields: [(&str, &str); N]) -> Zeroizing<String> {
     let length: usize = fields.iter().map(|(name, value)| name.len() + value.len() + 6).sum();
     let mut text = Zeroizing::new(String::with_capacity(title.len() + 3 + length));

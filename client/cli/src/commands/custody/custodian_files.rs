@@ -28,7 +28,7 @@ const PRIVATE_TITLE: &str =
 const PRIVATE_NAMES: [&str; 5] = ["identity", "recipient", "signing_key", "age_identity", "signing_seed"];
 const PUBLIC_TITLE: &str = "claviger custodian, format 1. Public: for whoever founds the cluster.";
 const PUBLIC_NAMES: [&str; 4] = ["identity", "recipient", "signing_key", "duties"];
-/// Longest key file, in bytes, in clear and encrypted to an OpenPGP key.
+/// Maximum size of a key file in bytes: first as plaintext, then when encrypted to an OpenPGP key.
 const KEY_FILE_BYTES_MAX: usize = 4_096;
 const MESSAGE_BYTES_MAX: usize = 16_384;
 /// Longest plaintext in a share file, in bytes. Real ones are shorter.
@@ -83,7 +83,7 @@ impl CustodianPrivateKeys {
 
 /// A share file that was decrypted and checked.
 pub struct DecryptedShare {
-    /// The clear part.
+    /// The unencrypted part of the file.
     pub file: ShareFile,
     pub share: Share,
 }
@@ -128,8 +128,8 @@ pub fn generate_and_write_key_files(
     Ok((private_file, public_file, keys))
 }
 
-/// Renames a share file or a private file before another file replaces it, and prints the new name: it may be the only
-/// file that still opens something. Other files may be overwritten.
+/// Renames a share file or a private file that is about to be replaced, and prints the new name. The old file may be the only
+/// one that can still open something. Other kinds of files are not backed up.
 pub fn back_up_if_share_or_private_file(path: &Path) -> Result<(), Failure> {
     let Ok(text) = files::read_text(path, SHARE_FILE_BYTES_MAX) else { return Ok(()) };
     let text = files::normalize_line_ends_and_bom(&text);
@@ -209,7 +209,7 @@ fn parse_public_key_file(text: &str) -> Option<CustodianKeys> {
     keys.has_signed_duties(DUTIES).then_some(keys)
 }
 
-/// Reads the public files of the custodians who get a share each. `threshold` shares will open the cluster.
+/// Reads the public files of the custodians, who get one share each. `threshold` is the number of shares needed to open the cluster.
 pub fn read_custodians_and_check_threshold(
     files: &[PathBuf],
     threshold: u32,
@@ -262,7 +262,7 @@ pub fn keys_to_proto(keys: &CustodianKeys) -> v1::CustodianKeys {
     }
 }
 
-/// The public keys in the text of a private file; None if it is no valid one.
+/// Extracts the public keys from the text of a private file. Returns None if the text is not a valid private file.
 pub fn public_keys_in_private_file(text: &str) -> Option<CustodianKeys> {
     parse_private_key_file(text)?.ok().map(|private| private.keys)
 }
@@ -270,7 +270,7 @@ pub fn public_keys_in_private_file(text: &str) -> Option<CustodianKeys> {
 /// Error: the keys in a private file do not belong together.
 struct KeyMismatch;
 
-/// Reads the text of a private file; None if it is not one.
+/// Parses the text of a private file. Returns None if the text is not a private file.
 fn parse_private_key_file(text: &str) -> Option<Result<CustodianPrivateKeys, KeyMismatch>> {
     let [identity, recipient, public, age, seed] =
         custodian_file_format::parse_fields(text, PRIVATE_TITLE, PRIVATE_NAMES)?;
@@ -308,7 +308,7 @@ pub fn read_private_key_file(path: &Path) -> Result<CustodianPrivateKeys, Failur
         .map_err(|KeyMismatch| file_error(path, "is damaged: its public key does not belong to its private key"))
 }
 
-/// Reads the clear part of a share file.
+/// Reads the unencrypted part of a share file.
 pub fn read_share_file_clear_part(path: &Path) -> Result<ShareFile, Failure> {
     let text = files::read_text(path, SHARE_FILE_BYTES_MAX)?;
     files::normalize_line_ends_and_bom(&text).parse().map_err(|_| {
@@ -318,7 +318,7 @@ pub fn read_share_file_clear_part(path: &Path) -> Result<ShareFile, Failure> {
     })
 }
 
-/// Decrypts a share file, and checks that the share matches the clear part.
+/// Decrypts a share file, and checks that the share matches the file's unencrypted part.
 pub fn decrypt_and_verify_share_file(path: &Path, private: &CustodianPrivateKeys) -> Result<DecryptedShare, Failure> {
     let file = read_share_file_clear_part(path)?;
     if file.holder != private.keys.identity {
@@ -357,14 +357,14 @@ fn share_failure(path: &Path, error: ShareError) -> Failure {
     }
 }
 
-/// True if the share was dealt to exactly these keys. Decrypting a share does not prove that: the dealer could have
-/// encrypted it to their own keys, read it, and encrypted it again to these.
+/// Returns true if the share was dealt to exactly this custodian's keys. Successful decryption does not prove that: the dealer
+/// could have encrypted the share to their own keys, read it, and then re-encrypted it to the custodian's keys.
 pub fn is_dealt_to(dealt: Option<&CustodianKeys>, private: &CustodianPrivateKeys) -> bool {
     dealt == Some(&private.keys)
 }
 
-/// Decrypts an armored age file. None if that fails, or if the content is longer than `PAYLOAD_BYTES_MAX`. Reads into
-/// one buffer, which is wiped.
+/// Decrypts an armored age file into a single buffer that is wiped on drop. Returns None if decryption fails, or if the content
+/// is longer than `PAYLOAD_BYTES_MAX`.
 fn decrypt_age(armor: &str, identity: &x25519::Identity) -> Option<Zeroizing<Vec<u8>>> {
     let decryptor = age::Decryptor::new_buffered(ArmoredReader::new(armor.as_bytes())).ok()?;
     let reader = decryptor.decrypt(std::iter::once(identity as &dyn age::Identity)).ok()?;

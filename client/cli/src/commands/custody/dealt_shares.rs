@@ -7,8 +7,8 @@ use claviger_client::v1;
 use claviger_core::name::Identity;
 use std::path::{Path, PathBuf};
 
-/// Makes the folder and checks that it can be written to, before the node deals the shares. Fails if a file of one of
-/// these holders exists; without holders, if any share file exists.
+/// Creates the folder and checks that it is writable, before the node deals the shares. Fails if the folder already has a share
+/// file for one of `holders`. If `holders` is empty, any existing share file is an error.
 pub fn prepare_output_folder(folder: &Path, holders: &[&Identity]) -> Result<(), Failure> {
     files::create_private_dir(folder)?;
 
@@ -37,8 +37,8 @@ fn share_file_path(folder: &Path, holder: &Identity) -> PathBuf {
     folder.join(format!("{}.share", holder.name))
 }
 
-/// Writes all share files and returns their paths. Prints a file that cannot be written, since it would be lost: it is
-/// encrypted to its custodian.
+/// Writes all share files and returns their paths. If a file cannot be written, prints its content so that the share is not
+/// lost. Printing is safe, because the share is encrypted to its custodian.
 pub fn write_share_files(
     folder: &Path,
     shares: &[v1::ShareFile],

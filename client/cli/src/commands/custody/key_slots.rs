@@ -1,4 +1,4 @@
-//! `claviger operator slot`: the key slots that can open the root key, beside the custodians' shares.
+//! `claviger operator slot`: manages the key slots that can open the root key, in addition to the custodians' shares.
 
 use crate::commands::status::describe_auto_unseal_problem;
 use crate::confirm::confirm_only_if_interactive;
@@ -160,7 +160,8 @@ async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
     Ok(CommandReport::new(json!({ "slots": json }), text))
 }
 
-/// Whether the key of the slot's node unlocks the slot; the error says why not. None if that node does not say.
+/// Checks that the slot's node can unlock the slot with its key. The error gives the reason. Returns None if the node does not
+/// report this.
 fn check_key_fits(slot: &v1::Slot, nodes: &[v1::NodeStatus]) -> Option<Result<(), &'static str>> {
     let node = nodes.iter().find(|node| node.node == slot.node)?;
     Some(match node.auto_unseal.as_str() {

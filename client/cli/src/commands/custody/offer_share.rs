@@ -1,4 +1,4 @@
-//! Offers a share to a ceremony, after the cluster's signed genesis has proven that the ceremony is its own.
+//! Offers a share to a ceremony, after verifying against the signed genesis that the ceremony belongs to this cluster.
 
 use crate::clock::now;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
@@ -27,9 +27,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-/// With `--stay`: pause between two checks whether the share is needed again.
+/// With `--stay`, how long to wait between checks of whether the share is needed again.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How often to check whether the shares of others have opened the cluster, once every [`POLL_INTERVAL`].
+/// How many times to check whether other custodians' shares have opened the cluster. The checks are [`POLL_INTERVAL`] apart.
 const OPEN_POLLS_MAX: u32 = 8;
 const STAY_HINT: &str = "With --stay that happens by itself";
 
@@ -37,7 +37,7 @@ const STAY_HINT: &str = "With --stay that happens by itself";
 pub struct VerifiedCeremony {
     /// Shares are encrypted to this key.
     pub key: CeremonyKey,
-    /// The ceremony's progress, as the server says.
+    /// The ceremony's progress, as reported by the server.
     pub ceremony: v1::Ceremony,
     /// The generation that begins when the host is opened, if custodians let it continue alone.
     pub next_generation: Option<u64>,
@@ -120,7 +120,7 @@ fn to_timestamp(at: UnixMs) -> prost_types::Timestamp {
 
 #[derive(Clone, Copy, Default)]
 pub struct OfferOptions {
-    /// The ceremony that the user named; None for any.
+    /// The ceremony that the user named. None accepts any ceremony.
     pub ceremony: Option<CeremonyId>,
     /// Offer the share only to a node that continues under this mandate.
     pub mandate: Option<Digest>,
@@ -166,7 +166,7 @@ pub async fn offer_decrypted_share(
         Err(error) if options.stays && error.is_transient => None,
         Err(error) => return Err(error),
     };
-    // Only one node says so, and another one may know better: offer the share anyway.
+    // Only one node has reported the mismatch, and that node may be wrong. Offer the share anyway.
     if let Some(Failure { message, next, .. }) = &mismatch {
         warn(&format!("{message}. It is offered anyway. Next: {}", next.as_deref().unwrap_or_default()));
     }
@@ -188,8 +188,8 @@ pub async fn offer_decrypted_share(
     }
 }
 
-/// Offers the share, and offers it again if its ceremony is gone, until a node is open that was not open before. Then
-/// the command ends: a node that is sealed later was probably sealed on purpose.
+/// Offers the share, and offers it again whenever its ceremony disappears. Stops as soon as a previously sealed node is open,
+/// because a node that is sealed after that was probably sealed on purpose.
 async fn offer_until_open(
     client: &Client,
     offer: &PendingShareOffer<'_>,
@@ -198,7 +198,7 @@ async fn offer_until_open(
     let mut last_progress = String::new();
     let mut opening_polls = 0;
     loop {
-        // Asking for a ceremony while the last one opens the nodes would begin another.
+        // Do not ask for a ceremony while the last one is still opening the nodes: the request would start a new ceremony.
         let is_opening = offer.is_last_ceremony_complete(client).await;
         if let Some(report) = offer.report_if_opened(client).await {
             return Ok(report);
@@ -215,7 +215,7 @@ async fn offer_until_open(
                 let text = report.text.lines().filter(|line| !line.ends_with(STAY_HINT));
                 format!("{}\nleave this running until the cluster is open", Vec::from_iter(text).join("\n"))
             }
-            // `--stay` is for exactly this: a lost node, or an election. Try again.
+            // Retry: `--stay` exists to survive transient errors such as a lost node or an election.
             Err(error) if error.is_transient => format!("not offered yet: {}. Trying again", error.message),
             Err(error) => return Err(error),
         };
@@ -234,7 +234,7 @@ async fn offer_with_one_retry(
 ) -> Result<CommandReport, Failure> {
     match try_offer(client, offer, out).await? {
         Ok(report) => Ok(report),
-        // The ceremony ended after it was found, so another one runs now: try once more.
+        // The ceremony ended after we found it, and a new one has replaced it. Try once more.
         Err(_) => try_offer(client, offer, out).await?.map_err(|error| Failure { is_transient: true, ..error.into() }),
     }
 }
@@ -246,9 +246,9 @@ struct PendingShareOffer<'a> {
     is_current: bool,
     bearer: Identity,
     options: OfferOptions,
-    /// The cluster's last state is saved beside it.
+    /// The cluster's last known state is saved next to this file.
     private_file: &'a Path,
-    /// The ceremony that had the share last.
+    /// The ceremony to which the share was last offered.
     last_ceremony: Cell<Option<CeremonyIdentity>>,
     open_before: OnceCell<BTreeSet<u64>>,
 }
@@ -268,7 +268,7 @@ impl PendingShareOffer<'_> {
         answer.is_ok_and(|answer| answer.ceremony.is_some_and(|ceremony| ceremony.complete))
     }
 
-    /// A report if a node is open that was not open when this was first called.
+    /// Returns a report if a node has opened since the first call of this method.
     async fn report_if_opened(&self, client: &Client) -> Option<CommandReport> {
         if let Some(report) = status::report_if_all_open(client).await {
             return Some(report);
@@ -276,7 +276,7 @@ impl PendingShareOffer<'_> {
 
         let status = GatheredStatus::gather_seal_statuses(client).await.ok()?;
         let open = status.open_nodes();
-        // A survivor was sealed a moment ago.
+        // With a mandate, the survivor was sealed a moment ago, so any open node counts as newly opened.
         let before = self
             .open_before
             .get_or_init(|| if self.options.mandate.is_some() { BTreeSet::new() } else { open.clone() });
@@ -293,8 +293,8 @@ impl PendingShareOffer<'_> {
         Some(CommandReport::new(json!({ "ceremony": null, "opened": true, "opened_nodes": open }), text))
     }
 
-    /// True if a first share was dealt to other keys than its holder's. Holders of later shares checked that when they
-    /// proved them.
+    /// Returns true if this is an initial share (epoch 1) that was not dealt to its holder's keys. Later shares need no check
+    /// here, because their holders checked the keys when they proved those shares.
     fn was_dealt_to_other_keys(&self, founders: &[CustodianKeys]) -> bool {
         let DecryptedShare { file, share } = &self.opened;
         let dealt = founders.get(usize::from(share.index()).saturating_sub(1));
@@ -302,13 +302,12 @@ impl PendingShareOffer<'_> {
     }
 }
 
-/// When the share is offered, this is only a warning: withholding the share no longer protects anything, and the
-/// cluster may need it.
+/// During an offer, this is only a warning: withholding an exposed share protects nothing, and the cluster may need the share.
 pub const SHARE_EXPOSED_WARNING: &str = "your share was first encrypted to another person's keys, so that person may have read \
                                it: tell the other custodians, and ask for new shares (`claviger operator rekey`), \
                                dealt to public files that you have all checked";
 
-/// The identity in the certificate, which must be that of the share's holder.
+/// Returns the identity in the caller's certificate. Fails if the caller is not the share's holder.
 pub fn check_caller_is_holder(client: &Client, opened: &DecryptedShare) -> Result<Identity, Failure> {
     let holder = &opened.file.holder;
     let caller = client.identity();
@@ -379,7 +378,7 @@ pub fn check_share_is_current(
     ))
 }
 
-/// One attempt. The inner error says that the ceremony is over.
+/// Makes one attempt to offer the share. The inner error means that the ceremony has ended.
 async fn try_offer(
     client: &Client,
     offer: &PendingShareOffer<'_>,
@@ -388,7 +387,7 @@ async fn try_offer(
     let PendingShareOffer { opened, private_file, options, .. } = offer;
 
     if let Some(wanted) = options.ceremony {
-        // `begin_unseal` would begin a ceremony if none runs, so look for the named one first.
+        // Look up the named ceremony first, because `begin_unseal` would start a new ceremony if none is running.
         let response =
             client.ceremony(wanted.to_bytes()).await.map_err(|error| ceremony_lookup_failure(error, wanted))?;
         if response.ceremony.is_some_and(|ceremony| ceremony.complete) {
@@ -412,7 +411,7 @@ async fn try_offer(
     }
 
     if let Some(wanted) = options.ceremony.filter(|wanted| *wanted != verified.key.ceremony_id()) {
-        // Do not show the number that runs: the custodian must hear it from the operator who leads the ceremony.
+        // Do not show the number of the running ceremony: the custodian must get it from the operator who leads the ceremony.
         let host = verified.key.host;
         return Err(Failure::new(format!(
             "your share was not sent: you named ceremony {wanted}, but another one runs on node {host}"
@@ -440,7 +439,7 @@ async fn try_offer(
             .with_next_step("ask the operators for the reason, and do not open the cluster until you know it"));
     }
 
-    // `--rolled-back` counts for the first ceremony only: the user has not seen the later ones.
+    // `--rolled-back` applies only to the first ceremony, because the user has not seen the later ones.
     let trust = if before.is_none() { options.trust } else { RollbackArgs::default() };
     verified.cluster_state.check_rollback_and_save(private_file, trust, verified.next_generation)?;
     offer.last_ceremony.set(Some(current));
@@ -455,7 +454,7 @@ async fn try_offer(
     }
 
     let is_own = |one: &v1::AcceptedShare| one.holder == offer.bearer.to_string();
-    // If this share does not count, offer it all the same: the node refuses it, and says why.
+    // If this share is not current, offer it anyway: the node refuses it and gives the reason.
     if offer.is_current && verified.ceremony.accepted.iter().any(is_own) {
         return Ok(Ok(offer_report(&v1::OfferShareResponse {
             ceremony: Some(verified.ceremony),
@@ -515,7 +514,8 @@ fn ceremony_lookup_failure(error: Error, wanted: CeremonyId) -> Failure {
     }
 }
 
-/// Waits until a node is open, since others have offered enough shares. None if that takes too long: then their shares are spent.
+/// Waits for a node to open after other custodians have offered enough shares. Returns None on timeout, which means that their
+/// shares were used up.
 async fn wait_until_opened_by_others(client: &Client) -> Option<CommandReport> {
     for _ in 0..OPEN_POLLS_MAX {
         let open =
@@ -565,7 +565,7 @@ fn describe_next_generation(mandate: &Mandate) -> String {
     format!("opening node {} begins generation {} of the cluster {members}", mandate.survivor.node, mandate.generation)
 }
 
-/// The encrypted share, with the proof that its bearer has it.
+/// Builds a request with the encrypted share and the proof that the caller holds it.
 fn build_offer_request(key: &CeremonyKey, offer: &PendingShareOffer<'_>) -> Result<v1::OfferShareRequest, Failure> {
     let PendingShareOffer { private, opened, bearer, .. } = offer;
     let index = opened.share.index();
@@ -573,7 +573,7 @@ fn build_offer_request(key: &CeremonyKey, offer: &PendingShareOffer<'_>) -> Resu
     let sealed = seal_share_to_ceremony_key(key, bearer, &opened.share, &mut drbg);
     let sealed = sealed.ok_or_else(|| Failure::new("your share was not sent: the ceremony's key is damaged"))?;
 
-    // The host may pass a share on to another ceremony. Not if the custodian named this one, or will offer it again.
+    // The host may pass a share on to another ceremony. Forbid that if the custodian named this ceremony, or will offer the share again.
     let stays = offer.options.ceremony.is_some() || offer.options.stays;
     let presence = PresenceProof::sign(key, (index, bearer), stays, |message| private.sign(message));
     Ok(v1::OfferShareRequest {
@@ -586,7 +586,7 @@ fn build_offer_request(key: &CeremonyKey, offer: &PendingShareOffer<'_>) -> Resu
     })
 }
 
-/// Names the nodes that did not open with the others: one may have been sealed just before the first share came.
+/// Names the nodes that are still sealed. Such a node may have been sealed just before the first share arrived.
 fn still_sealed_text(nodes: &BTreeSet<u64>) -> String {
     let nodes: Vec<String> = nodes.iter().map(u64::to_string).collect();
     format!(

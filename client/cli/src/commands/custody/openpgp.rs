@@ -1,5 +1,5 @@
-//! Private files that are encrypted to a custodian's OpenPGP key, often on a smartcard. gpg does that: it can use the
-//! card, and asks its holder for a touch or a PIN. The share itself stays an age file, so nodes need no OpenPGP
+//! Handles private files that are encrypted to a custodian's OpenPGP key, which is often on a smartcard. We call gpg, because
+//! gpg can use the card and ask its holder for a touch or a PIN. The share itself stays an age file, so nodes need no OpenPGP
 //! library.
 
 use crate::failure::Failure;
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 /// The first and the last line of an armored message (RFC 9580 §6.2).
 const ARMOR_BEGIN: &str = "-----BEGIN PGP MESSAGE-----";
 const ARMOR_END: &str = "-----END PGP MESSAGE-----";
-/// Longest output of gpg about keys, in bytes.
+/// Maximum size of gpg's key listings, in bytes.
 const KEYS_BYTES_MAX: usize = 1 << 20;
 /// Positions in a line of `gpg --with-colons` (GnuPG's doc/DETAILS).
 const RECORD_TYPE_FIELD: usize = 0;
@@ -23,13 +23,13 @@ pub fn starts_like_pgp_message(text: &str) -> bool {
     text.starts_with(ARMOR_BEGIN)
 }
 
-/// Checks the end, too.
+/// Checks both the beginning and the end.
 pub fn is_whole_pgp_message(text: &str) -> bool {
     starts_like_pgp_message(text) && text.trim_end().ends_with(ARMOR_END)
 }
 
-/// The fingerprint of the custodian's own key with this name. Searches only keys whose secret half gpg has, or whose
-/// card it knows, and fetches none: so another person's key is never chosen.
+/// Returns the fingerprint of the custodian's own key with this name. Searches only keys for which gpg has the secret key or
+/// knows the smartcard, and downloads no keys. So it never chooses another person's key.
 pub fn find_own_key_fingerprint(name: &str) -> Result<String, Failure> {
     let gpg_args = ["--batch", "--quiet", "--with-colons", "--list-secret-keys", "--", name];
     let listed = run_gpg(&gpg_args, None, KEYS_BYTES_MAX)?.unwrap_or_default();
@@ -72,7 +72,7 @@ pub fn encrypt(text: &str, fingerprint: &str, bytes_max: usize) -> Result<Zeroiz
     Ok(message)
 }
 
-/// The number of keys that open a message. `--list-only` decrypts nothing, so gpg needs no card.
+/// Returns the number of keys that can decrypt the message. `--list-only` decrypts nothing, so gpg needs no card.
 fn count_recipients(message: &str) -> Result<usize, Failure> {
     let gpg_args = ["--batch", "--quiet", "--status-fd", "1", "--list-only", "--decrypt"];
     let listed = run_gpg(&gpg_args, Some(message), KEYS_BYTES_MAX)?.unwrap_or_default();
@@ -103,8 +103,8 @@ pub fn decrypt_if_encrypted(
     run_gpg(&["--quiet", "--decrypt", "--", name], None, bytes_max)?.ok_or_else(decrypt_error)
 }
 
-/// Runs gpg and returns its output. None if gpg fails, after it has printed the reason. Without `input`, gpg gets this
-/// program's standard input, by which it finds the terminal of the card's holder.
+/// Runs gpg and returns its output. Returns None if gpg fails; gpg prints the reason itself. Without `input`, gpg inherits this
+/// program's standard input, which it uses to find the card holder's terminal.
 fn run_gpg(gpg_args: &[&str], input: Option<&str>, bytes_max: usize) -> Result<Option<Zeroizing<String>>, Failure> {
     let stdin = if input.is_some() { Stdio::piped() } else { Stdio::inherit() };
     let spawned = Command::new("gpg").args(gpg_args).stdin(stdin).stdout(Stdio::piped()).spawn();

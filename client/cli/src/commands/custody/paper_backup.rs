@@ -1,5 +1,5 @@
-//! Prints a custodian's file on a page, as a QR code and as lines to type. Each line has check characters, so that
-//! `retype` can name a mistyped one.
+//! Prints a custodian's file on a page, as a QR code and as lines to type. Each line has check characters, so that `retype` can
+//! report which line was mistyped.
 
 mod page;
 
@@ -120,7 +120,7 @@ struct SheetHeading {
 
 const RESTORE_HINT: &str = "To restore the file: scan the code, or type the lines (`claviger custodian retype`).";
 
-/// The heading for a file. None if the file does not belong on a page.
+/// Returns the heading for a file, or None if this kind of file cannot be printed.
 fn heading_for_file_text(text: &str) -> Option<SheetHeading> {
     if let Ok(file) = text.parse::<claviger_core::custody::share::ShareFile>() {
         let context = &file.context;
@@ -155,11 +155,11 @@ fn heading_for_file_text(text: &str) -> Option<SheetHeading> {
     Some(SheetHeading { title: "PRIVATE keys of a custodian".to_owned(), details })
 }
 
-/// The lines of a page: number, bytes in groups of letters, check characters.
+/// Encodes the bytes as lines. Each line has a line number, groups of letters, and check characters.
 fn encode_lines(bytes: &[u8]) -> Vec<Zeroizing<String>> {
     let line = |(at, bytes): (usize, &[u8])| {
         let text = Zeroizing::new(LETTERS.encode(bytes));
-        // The buffer never moves, so no copy of a secret is left in memory.
+        // The buffer is never reallocated, so no copy of a secret is left in memory.
         let mut line = Zeroizing::new(String::with_capacity(96));
         line.push_str(&format!("{:02} ", at + 1));
         for group in text.as_bytes().chunks(GROUP_CHARS) {
@@ -172,7 +172,7 @@ fn encode_lines(bytes: &[u8]) -> Vec<Zeroizing<String>> {
     bytes.chunks(LINE_BYTES).enumerate().map(line).collect()
 }
 
-/// Depends on the line's number, too, so it finds typos and lines in the wrong order.
+/// The checksum also covers the line number, so it detects both typos and lines in the wrong order.
 fn line_checksum(number: usize, bytes: &[u8]) -> String {
     let digest = sha256(&[b"claviger/v1/sheet\0", &(number as u64).to_be_bytes(), bytes]);
     LETTERS.encode(&digest.0)[..CHECK_CHARS].to_owned()
@@ -187,13 +187,12 @@ fn normalize_char(typed: char) -> char {
     }
 }
 
-/// The bytes of typed lines. Text that was copied with them, before the first line and after the last, is left out. The error names
-/// the line that is wrong.
+/// Decodes the typed lines. Ignores any other text before the first line and after the last line. The error names the line that is wrong.
 fn decode_lines(typed: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(typed.len()));
     let lines: Vec<&str> = typed.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let first = lines.iter().position(|line| decode_line(1, line).is_ok());
-    // If line 1 is wrong, report that, and not the title.
+    // If line 1 has a typo, start at that line anyway, so that the error is about line 1 and not about the title.
     let first = first.or_else(|| lines.iter().position(|line| line.starts_with(|c: char| c.is_ascii_digit())));
 
     for (number, line) in (1_usize..).zip(&lines[first.unwrap_or(0)..]) {

@@ -37,8 +37,8 @@ Examples:
   claviger operator shares
   claviger operator shares --output json";
 
-/// Largest difference between this machine's clock and the cluster's at which a share signs, in milliseconds. Wrong
-/// clocks are common, but a time that is days away may be an attack.
+/// The command refuses to sign if this machine's clock differs from the cluster's by more than this many milliseconds. Wrong
+/// clocks are common, but a difference of days may be an attack.
 const CLOCKS_MS_MAX: u64 = 86_400_000;
 
 /// A share that is shown.
@@ -63,7 +63,7 @@ pub async fn prove_share_to_cluster(args: &RehearseArgs, settings: &CliSettings)
     state.check_rollback_and_save(&files.private, args.trust, None)?;
 
     let holder = custodians.holders.iter().find(|holder| holder.index == opened.share.index());
-    // The node lists the keys that shares were dealt to only for the current shares.
+    // Only a current share can be checked, because the node does not list the keys to which other shares were dealt.
     let present = opened.file.context.epoch() == custodians.epoch;
     if present && !custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), &private) {
         return Err(Failure::new(format!("nothing is signed: {}", offer_share::SHARE_EXPOSED_WARNING)));
@@ -91,7 +91,7 @@ pub async fn show_shares(settings: &CliSettings) -> Result<CommandReport, Failur
     Ok(CommandReport::new(json, format!("{opens}\n\n{}", shares_table(&answer.shares))))
 }
 
-/// The proven state of the cluster, and the holders of its present shares.
+/// Verifies the answer. Returns the proven state of the cluster, and the holders of its current shares.
 fn verify_share_list(
     answer: &v1::ListSharesResponse,
     lineage: &Lineage,
@@ -149,7 +149,7 @@ fn shares_json(shares: &[v1::Share]) -> Vec<Value> {
 
 const BARRED_NOTE: &str = "; does not count: its holder no longer has the custodian's role (`claviger role get URI`)";
 
-/// The holders whose shares are missing in a ceremony, one a line. Marks those whose shares do not count.
+/// Lists the holders whose shares a ceremony is still missing, one per line. Marks the holders whose shares do not count.
 pub fn missing_holders_text(holders: &[String], shares: &[v1::Share]) -> String {
     let barred = |holder: &str| shares.iter().any(|share| share.barred && share.holder == holder);
     let line = |holder: &String| format!("\n  {holder}{}", if barred(holder) { BARRED_NOTE } else { "" });

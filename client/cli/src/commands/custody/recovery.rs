@@ -136,7 +136,7 @@ async fn choose_survivor(args: &RecoverArgs, settings: &CliSettings) -> Result<(
     }
 }
 
-/// Programs may depend on such a node.
+/// Warns about reachable nodes that the mandate removes, because programs may depend on them.
 fn warn_about_omitted_nodes(mandate: &Mandate, status: &v1::GetClusterStatusResponse) {
     let is_omitted = |node: &u64| NodeId(*node) != mandate.survivor.node && !mandate.stay.contains(&NodeId(*node));
     let running = status.nodes.iter().filter(|node| survivor::has_its_data(node)).map(|node| node.node);
@@ -284,12 +284,11 @@ fn check_typed_digest(mandate: &Mandate, typed_digest: &str) -> Result<(), Failu
     .with_next_step("ask the operator to read the digest out again; `claviger operator recover` shows it"))
 }
 
-/// Longest validity of a mandate, in milliseconds: a node asks for an hour, and another hour allows for clocks that
-/// differ.
+/// Maximum validity of a mandate, in milliseconds. A node asks for one hour, and the second hour allows for clock skew.
 const MANDATE_MS_MAX: u64 = 2 * 3_600_000;
 
-/// Verifies the mandate with the node's proof. The mandate must be for this cluster and its next generation, and for a
-/// node that is in the member list, or comes from outside with a snapshot.
+/// Verifies the mandate against the node's proof. The mandate must be for this cluster and its next generation. Its node must
+/// either be in the member list, or be an outside node that has a snapshot.
 fn verify_mandate(
     answer: &v1::BeginRecoveryResponse,
     opened: Option<&DecryptedShare>,
@@ -349,7 +348,7 @@ fn describe_mandate(
     recovery: &v1::Recovery,
     status: &v1::GetClusterStatusResponse,
 ) -> Result<MandateDescription, Failure> {
-    // The `region` of the genesis is the same for all nodes.
+    // Take the location from the node's status, because the `region` in the genesis is the same for all nodes.
     let location = status.nodes.iter().find(|one| one.node == status.node).map_or("", |own| &own.location);
     let genesis = chain.signed_genesis().map(|founding| &founding.genesis);
     let (cluster, region) = genesis.map(|g| (g.cluster.to_string(), g.region.to_string())).unwrap_or_default();
@@ -445,7 +444,7 @@ fn describe_mandate(
     Ok(MandateDescription { json, text })
 }
 
-/// How much data the survivor has, and what is known to be lost. Empty if the node does not say.
+/// Describes how much data the survivor has, and what is known to be lost. Returns an empty string if the node does not report this.
 fn describe_data_loss(recovery: &v1::Recovery) -> String {
     let Some(at) = recovery.time.as_ref() else { return String::new() };
     let has = format!(

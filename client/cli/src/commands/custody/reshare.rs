@@ -171,7 +171,7 @@ async fn begin_resharing(
     let pending = match client.resharing().await {
         Ok(answer) => answer.resharing,
         Err(error) if is_no_resharing_error(&error) => None,
-        // New shares may have been dealt already, and custodians may have signed for them: stop here.
+        // Stop here: new shares may already have been dealt, and custodians may have signed for them.
         Err(error) => return Err(error.into()),
     };
 
@@ -214,8 +214,8 @@ async fn begin_resharing(
     Ok(CommandReport::new(json, format!("{}\n{how}", description.text)))
 }
 
-/// Asks before new shares are discarded. The next ones count only if enough holders sign with their old shares. If
-/// those are lost, the shares discarded here are the last that can open the cluster.
+/// Asks for confirmation before the pending shares are discarded. Their replacements take effect only if enough holders sign
+/// with their old shares. If the old shares are lost, only the pending shares could still open the cluster.
 fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<bool>) -> Result<(), Failure> {
     let Some(lost) = progress::describe_discard_loss(pending) else { return Ok(()) };
     warn(&format!("this discards the new shares that were dealt already: {lost}"));
@@ -239,12 +239,13 @@ fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<
     }
 }
 
-/// True if no more proofs are accepted, by this machine's clock.
+/// Returns true if the deadline for proofs has passed, according to this machine's clock.
 fn has_expired(resharing: &Resharing) -> bool {
     resharing.expires <= clock::now()
 }
 
-/// Shows the progress of new shares. With `--without`, puts them in force although these holders have not proven theirs.
+/// Shows the progress of a resharing. With `--without`, activates the new shares even though the named holders have not proven
+/// their shares.
 pub async fn show_or_force_finish_resharing(
     args: &ResharingArgs,
     settings: &CliSettings,
@@ -340,7 +341,7 @@ fn resharing_failure(error: Error) -> Failure {
         .with_next_step("each custodian sees which of their files counts: `claviger custodian verify SHARE_FILE --private-file FILE --online`")
 }
 
-/// No new shares wait for signatures. That is a success if one of the given shares opens the cluster now, else an error.
+/// Handles the case that no resharing is pending. Succeeds if one of the given shares is current, and fails otherwise.
 async fn report_no_resharing(
     error: Error,
     given_files: &[(&Path, DecryptedShare)],
@@ -379,7 +380,7 @@ struct GivenShares<'a> {
     old: Option<&'a DecryptedShare>,
 }
 
-/// Verifies a node's answer with the config chain, and the chain with the lineage in the share file.
+/// Verifies a node's answer against the config chain, and verifies the chain against the lineage in the share file.
 fn verify_resharing(
     answer: &v1::GetResharingResponse,
     lineage: Option<&Lineage>,
@@ -436,7 +437,7 @@ impl VerifiedResharing {
         Ok(given)
     }
 
-    /// Signs with the new share, which proves that the custodian has it, and with the old share, which agrees to the new ones.
+    /// Signs with the new share to prove that the custodian has it. Signs with the old share to agree to the resharing.
     fn build_consent_request(
         &self,
         private: &CustodianPrivateKeys,
@@ -448,9 +449,9 @@ impl VerifiedResharing {
         v1::ConsentToResharingRequest { resharing: digest.to_bytes().into(), proof, consent, ..Default::default() }
     }
 
-    /// Refuses a new share that was first encrypted to other keys. The person who begins a resharing names the keys. With
-    /// their own keys, they could read the share and encrypt it again to its holder. Only the holder can notice that, and
-    /// the new shares do not count without the holder's proof.
+    /// Refuses a new share that was first encrypted to another person's keys. The person who begins a resharing chooses the
+    /// keys, so they could choose their own, read the share, and re-encrypt it to its holder. Only the holder can detect this
+    /// attack, and the new shares do not take effect without the holder's proof.
     fn check_dealt_to_own_keys(&self, new: &DecryptedShare, private: &CustodianPrivateKeys) -> Result<(), Failure> {
         let holder = self.resharing.next.holders.iter().find(|holder| holder.index == new.share.index());
         if custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), private) {

@@ -1,5 +1,5 @@
-//! The last state that a cluster proved to a custodian, in a file beside the custodian's private file. A cluster that
-//! shows an older state is a copy, or its disks were rolled back.
+//! Saves the last state that a cluster proved to a custodian, in a file next to the custodian's private file. If a cluster
+//! later shows an older state, it is a copy or its disks were rolled back.
 
 use crate::commands::custody::custodian_file_format;
 use crate::failure::Failure;
@@ -58,10 +58,11 @@ impl ProvenClusterState {
         ProvenClusterState::new(lineage, 1, Vec::new(), BTreeMap::new())
     }
 
-    /// Refuses a cluster whose state is older than the saved one; else saves its state.
+    /// Refuses a cluster whose state is older than the saved state. Otherwise, saves the cluster's state.
     ///
-    /// `next_generation` is the generation that one node will begin alone, with the custodians' consent. That node may
-    /// have less data, and the custodians were told so; but the saved state must be of an earlier generation.
+    /// `next_generation` is the generation that one node will begin alone, with the custodians' consent. That node may have
+    /// less data than the saved state, because the custodians were warned about the loss. However, the saved state must be from
+    /// an earlier generation.
     pub fn check_rollback_and_save(
         &self,
         identity: &Path,
@@ -116,9 +117,9 @@ impl ProvenClusterState {
         Ok(())
     }
 
-    /// Saves that the custodian signs this mandate, or opens the node that has one. The nodes that the mandate leaves
-    /// out must then stay sealed. If they opened, they would form a second cluster, in which keys still work that the
-    /// first has disabled.
+    /// Records that the custodian signed this mandate, or opened the node that has a mandate. The nodes that the mandate leaves
+    /// out must then stay sealed. If they opened, they would form a second cluster, which would still accept keys that the
+    /// first cluster has disabled.
     pub fn remember_signed_mandate(&self, identity: &Path, generation: u64, signed: Option<&Digest>) {
         let text = format!("{generation} {}\n", signed.map(Digest::to_string).unwrap_or_default());
         let path = self.mandate_file_path(identity);
@@ -156,8 +157,8 @@ impl ProvenClusterState {
         Ok(saved.is_some_and(|saved| saved.generation >= generation && saved.digest != mandate.to_string()))
     }
 
-    /// Refuses a generation that is older than a mandate which the custodian has signed. `--rolled-back` skips this
-    /// check for one command only.
+    /// Refuses a generation that is older than the generation of a mandate that the custodian has signed. `--rolled-back` skips
+    /// this check for one command only.
     fn check_not_superseded_by_mandate(
         &self,
         identity: &Path,
@@ -185,8 +186,8 @@ impl ProvenClusterState {
         Ok(read_saved_state(&self.state_file_path(identity))?.is_some_and(|saved| !self.contains_saved_state(&saved)))
     }
 
-    /// True if the cluster still has all that was saved. A later generation always does: custodians agreed to begin it,
-    /// and to what was lost with it.
+    /// Returns true if the cluster has lost nothing since the saved state. A later generation always passes, because the
+    /// custodians agreed to begin it and accepted the data loss.
     fn contains_saved_state(&self, saved: &SavedClusterState) -> bool {
         let same = || {
             self.generation == saved.generation && self.config_digests.get(saved.config_number) == Some(&saved.digest)
@@ -194,8 +195,8 @@ impl ProvenClusterState {
         self.generation > saved.generation || (same() && !self.has_fewer_audit_records(saved))
     }
 
-    /// True if some audit logs have become shorter and none longer: then all disks were rolled back. A single node that
-    /// lies about its log cannot lock the custodians out.
+    /// Returns true if some audit logs have become shorter and none has grown, which means that all disks were rolled back. The
+    /// second condition prevents a single node from locking the custodians out by lying about its log.
     fn has_fewer_audit_records(&self, saved: &SavedClusterState) -> bool {
         let both = || {
             saved
@@ -206,7 +207,7 @@ impl ProvenClusterState {
         both().any(|(now, then)| now < then) && !both().any(|(now, then)| now > then)
     }
 
-    /// The path of the saved state: beside the custodian's private file, one for each cluster.
+    /// Returns the path of the saved state. Each cluster has its own file, next to the custodian's private file.
     fn state_file_path(&self, identity: &Path) -> PathBuf {
         let cluster: String = self.lineage.to_string().chars().take(16).collect();
         let mut name = identity.as_os_str().to_owned();

@@ -213,7 +213,7 @@ fn write_error(e: std::io::Error) -> Failure {
     Failure::new(format!("the plaintext cannot be written: {e}"))
 }
 
-/// The key material of a ciphertext. Warns if the cluster would have refused to decrypt with this key, but uses it.
+/// Returns the key material for a ciphertext. If the cluster would have refused to decrypt with this key, warns but still returns it.
 fn find_key_material(opened: &OpenedSnapshot, path: &Path, header: &CiphertextHeader) -> Result<Material, Failure> {
     let found = opened.find_key_and_material_for_ciphertext(header).map_err(|error| file_error(path, error))?;
     let missing = || {

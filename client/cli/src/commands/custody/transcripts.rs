@@ -172,7 +172,7 @@ fn verify_and_report(transcripts: &TranscriptFile, wanted: Option<&LineageArg>) 
     Ok(CommandReport { exit, ..CommandReport::new(json, text) })
 }
 
-/// Describes an action of custodians, as a phrase that their names can follow.
+/// Describes an action of custodians. The caller appends the custodians' names to the returned phrase.
 pub fn describe_action(action: &CustodianAction) -> String {
     match action {
         CustodianAction::Opened { host, opener, .. } => {

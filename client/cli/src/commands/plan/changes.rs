@@ -13,7 +13,7 @@ use std::path::Path;
 /// Refuses a plan for another cluster, and a node whose certificate does not fit the plan.
 pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out: &Path) -> Result<(), Failure> {
     let Some(last) = last else {
-        // For example a directory of `cert bootstrap`, whose nodes have keys in other places.
+        // The directory may come from `cert bootstrap`, for example, which keeps the nodes' keys in other places.
         return match std::fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_some()) {
             true => Err(file_error(out, format!("is not empty, and has no {} from a finished run", super::LAST_PLAN))
                 .with_next_step("for a new cluster, name a new directory with --out")),
@@ -61,7 +61,7 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
     check_certificates(plan, out)
 }
 
-/// Notices a CA that was changed by hand, before the directory's CAs replace the files of hosts and callers.
+/// Detects a CA that was changed by hand, before the CAs in this directory overwrite the files of hosts and callers.
 fn check_certificates(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     let [callers, peers] = AuthorityFolders::both(out);
     if let Some(key) = [&callers, &peers].map(|ca| ca.signer().join("ca.key")).iter().find(|key| !key.exists()) {
@@ -88,7 +88,8 @@ fn check_certificates(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
         .try_for_each(|(file, authority)| check_signer(file, authority))
 }
 
-/// The sections in which two configurations of a node differ. A running node needs neither the founders nor the other nodes' addresses.
+/// Returns the sections that differ between two configurations of a node. Ignores the founders and the other nodes' addresses,
+/// because a running node does not need them.
 pub fn list_changed_sections(number: u32, old: &str, new: &str) -> BTreeSet<String> {
     let [old, new] = [old, new].map(|text| {
         let mut config: toml::Table = text.parse().unwrap_or_default();

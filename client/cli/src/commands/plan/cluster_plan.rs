@@ -93,7 +93,7 @@ pub struct ClusterPlan {
     source: (PathBuf, String),
 }
 
-/// What opens a restarted node. Custodians always can.
+/// How a restarted node is opened. Custodians can always open it.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OpenBy {
@@ -110,7 +110,8 @@ pub struct BackupPlan {
 }
 
 impl BackupPlan {
-    /// The destination goes into a unit file, an environment file and a script, so it has no character that needs quoting.
+    /// The destination is written into a unit file, an environment file and a script, so it must not contain characters that
+    /// need quoting.
     fn check_destination(&self) -> Result<(), PlanProblem> {
         let Located { value: to, offset } = &self.to;
         let problem = if !self.is_bucket()
@@ -179,11 +180,11 @@ impl ClusterPlan {
         &self.source.1
     }
 
-    /// `file:line: message`.
+    /// Formats the message as `file:line: message`.
     pub fn locate(&self, offset: usize, message: impl Display) -> String {
         let line = toml_file::line_at(self.text(), offset);
 
-        // renew.sh reads the hidden copy, but people must edit their own file.
+        // Do not name the hidden copy that renew.sh reads: people must edit their own file.
         if self.source.0.ends_with(super::LAST_PLAN) {
             return format!("line {line} of your plan: {message}");
         }
@@ -304,7 +305,7 @@ impl ClusterPlan {
         }
     }
 
-    /// Choices that work, but are risky.
+    /// Returns warnings about settings that work but are risky.
     pub fn warnings(&self) -> Vec<String> {
         let voters = self.planned_nodes().iter().filter(|node| node.votes).count();
         let hosts_offset = self.hosts_offset();
@@ -472,7 +473,7 @@ pub struct PlannedCaller<'a> {
     pub backup: Option<PlannedBackup<'a>>,
 }
 
-/// The next step after the parser's `message` about the plan's `text`.
+/// Returns a hint on how to fix the parser error `message` in the plan's `text`.
 fn hint_at_layout(text: &str, message: &str) -> &'static str {
     if message.contains("`hosts`, `backup`, `witness`") {
         "check the spelling. Nodes belong under [regions.NAME.hosts], and other settings above the first [section]"
@@ -489,7 +490,7 @@ pub fn host_folder(number: u32) -> String {
     format!("host-{number}")
 }
 
-/// The host as it is written before a colon.
+/// Formats the host for use in `host:port`.
 pub fn bracket_ipv6(host: &Host) -> String {
     if matches!(host, Host::Address(IpAddr::V6(_))) { format!("[{host}]") } else { host.to_string() }
 }

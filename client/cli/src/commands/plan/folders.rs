@@ -61,7 +61,7 @@ fn needs_restart(out: &Path, number: u32, generated: &[(&str, String)]) -> bool 
     let may_be_running = out.join(super::INITIAL_PLAN).exists() || !folder.join("tls/peer.key").exists();
 
     let differs = |(name, new): &(&str, String)| match (*name, fs::read_to_string(folder.join(name))) {
-        // A running node rereads the limits of its audit log.
+        // A change in `[audit]` needs no restart, because a running node rereads the limits of its audit log.
         ("clavigerd.toml", Ok(old)) => {
             changes::list_changed_sections(number, &old, new).iter().any(|section| section != "audit")
         }
@@ -105,9 +105,9 @@ pub fn write_callers(
     Ok(folders)
 }
 
-/// `config.toml` asks the voters first. Each region gets another file, which asks its own nodes first.
+/// `config.toml` lists the voters first. Each region gets an additional file that lists the region's own nodes first.
 fn render_caller_configs(plan: &ClusterPlan, caller: &PlannedCaller<'_>, folder: &Path) -> Vec<(String, String)> {
-    // A custodian with an older file may run 0.5.0, which refuses these settings.
+    // Do not add these settings to an older file: that custodian may run 0.5.0, which refuses them.
     let knows_files = fs::read_to_string(folder.join("config.toml")).map_or(true, |old| old.contains("share_file"));
     let files = match caller.kind {
         IdentityKind::Custodian if knows_files => {
@@ -129,7 +129,7 @@ fn render_caller_configs(plan: &ClusterPlan, caller: &PlannedCaller<'_>, folder:
 }
 
 impl PlannedFolder {
-    /// A directory that an earlier run wrote may now be with its owner. Writing it again would give the owner a second key.
+    /// Skips a directory that may have been handed to its owner after an earlier run. Writing it again would give the owner a second key.
     fn moved_away(path: PathBuf, owner: String) -> PlannedFolder {
         PlannedFolder { path, owner, certificate: None, certificate_expiry: None, has_changed: false }
     }
@@ -159,7 +159,7 @@ impl PlannedFolder {
     }
 }
 
-/// True if a file has changed. The old text of a configuration is kept beside it, because people edit those.
+/// Returns true if a file has changed. Keeps a backup of each replaced configuration file, because people edit these files by hand.
 pub fn write_generated_files(folder: &Path, generated: &[(&str, String)]) -> Result<bool, Failure> {
     let mut has_changed = false;
     for (name, text) in generated {

@@ -9,7 +9,7 @@ use claviger_core::name::IdentityKind;
 use std::net::IpAddr;
 
 const HEADER: &str = "# Written by `claviger plan`.";
-/// The longest that nodes accept. With less, some calls would still wait for the voters.
+/// The highest value that nodes accept. With a lower value, some calls would still wait for the voters.
 const ALLOW_STALE_MS: u64 = 2_000;
 const INSTALL_COMMON: &str = include_str!("scripts/install-common.sh");
 
@@ -98,7 +98,7 @@ administrators = {founders}
 pub fn render_backup(plan: &ClusterPlan, backup: &PlannedBackup<'_>) -> Vec<(&'static str, String)> {
     let to = &backup.settings.to.value;
     let addresses = plan.format_addresses(backup.region, true);
-    // People also read this file with a shell, where `;` ends a command.
+    // Quote the value, because people also source this file in a shell, where `;` ends a command.
     let addresses = if addresses.contains(';') { format!("'{addresses}'") } else { addresses };
     let environment = format!(
         "{HEADER} Put the credentials of a bucket into /etc/claviger-backup/credentials.env.

@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, de};
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// The limits for a plan without `[audit]`. A directory of 0.4.0 lacks this file, so an upgrade never starts deleting records.
+/// This file holds the limits for a plan without `[audit]`. Directories written by 0.4.0 lack the file, so an upgrade never
+/// starts deleting records.
 const DEFAULT_AUDIT_LIMITS: &str = ".audit-limits.toml";
 const LIMITS_FILE_BYTES_MAX: usize = 4 << 10;
 const KEEP_BYTES_MIN: u64 = 1 << 20;
@@ -36,7 +37,7 @@ pub struct KmipPlan {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransitPlan {
-    /// None if only the port for tokens serves Transit.
+    /// None if Transit is served only on the port for tokens.
     listen: Option<Located<SocketAddr>>,
     #[serde(default)]
     tls12: bool,
@@ -60,7 +61,7 @@ impl TokensPlan {
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditLimits {
-    /// 0 removes nothing.
+    /// 0 means that no records are removed.
     #[serde(deserialize_with = "deserialize_size")]
     keep_bytes: u64,
     #[serde(default = "default_keep_days_min")]
@@ -70,7 +71,7 @@ pub struct AuditLimits {
 fn deserialize_size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let bytes = match toml::Value::deserialize(from)? {
         toml::Value::Integer(number) => number.try_into().ok(),
-        // The node's file gets a TOML integer, which is signed.
+        // The size must fit into an i64, because it is written to the node's configuration as a TOML integer.
         toml::Value::String(text) => parse_size(&text).filter(|bytes| i64::try_from(*bytes).is_ok()),
         _ => None,
     };
@@ -84,7 +85,7 @@ fn default_keep_days_min() -> u16 {
 impl AuditLimits {
     pub const OF_NEW_CLUSTER: Self = Self { keep_bytes: 7 << 30, keep_days_min: 3 };
 
-    /// The plan's limits, or else the directory's. None if the nodes remove nothing.
+    /// Returns the limits in the plan, or else the directory's default limits. Returns None if the nodes never remove records.
     pub fn read(plan: &ClusterPlan, out: &Path) -> Result<Option<Self>, Failure> {
         if let Some(limits) = &plan.audit {
             return Ok(Some(*limits.get_ref()).filter(|limits| limits.keep_bytes > 0));
@@ -113,14 +114,14 @@ fn list_addresses(plan: &ClusterPlan) -> impl Iterator<Item = &Located<SocketAdd
     kmip.chain(transit).chain(plan.tokens.addresses().map(|(_, address)| address))
 }
 
-/// A caller of gRPC asks for local answers itself.
+/// gRPC is excluded because a gRPC caller can request local (possibly stale) answers itself.
 pub fn has_protocol_besides_grpc(plan: &ClusterPlan) -> bool {
     let TokensPlan { transit, aws, .. } = &plan.tokens;
     let has_transit_port = plan.transit.as_ref().is_some_and(|transit| transit.listen.is_some());
     plan.listen.google || plan.kmip.is_some() || has_transit_port || transit.is_some() || aws.is_some()
 }
 
-/// Such as "7001, 8200".
+/// Returns a list such as "7001, 8200".
 pub fn format_caller_ports(plan: &ClusterPlan) -> String {
     list_addresses(plan).fold(CLIENTS_PORT.to_string(), |text, address| format!("{text}, {}", address.value.port()))
 }

@@ -1,4 +1,4 @@
-//! Where a plan's nodes and backups stand, which nodes vote, and what the loss of each region would do.
+//! Works out where a plan's nodes and backups are located, which nodes vote, and what the loss of each region would do.
 
 use super::cluster_plan::{BackupPlan, CLIENTS_PORT, ClusterPlan, HostList, HostNumber, PlanProblem, bracket_ipv6};
 use crate::commands::cert::host::Host;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use toml::Spanned;
 
-/// The nodes get a quarter more, and accept up to a second.
+/// Nodes accept up to 1,000 ms, and their setting is the plan's value plus 25%.
 const ROUND_TRIP_MS_MAX: u64 = 800;
 
 #[derive(Deserialize)]
@@ -72,7 +72,7 @@ pub struct PlannedBackup<'a> {
 }
 
 impl PlannedBackup<'_> {
-    /// Each host has its own identity, because the program looks for its earlier backups in the audit log.
+    /// Each backup host has its own identity, because the backup program looks for its own earlier backups in the audit log.
     pub fn service_name(&self) -> Segment {
         let name = self.region.map_or(BACKUP_NAME.into(), |region| format!("{REGIONAL_BACKUP_PREFIX}{region}"));
         name.parse().expect("check_regions has checked the length")
@@ -128,7 +128,8 @@ impl ClusterPlan {
         self.regions.iter().filter(|(_, region)| !region.witness).map(|(name, _)| name.value.as_str())
     }
 
-    /// For a caller in `region`, or else near the voters. Only `doctor` and the status need the witnesses.
+    /// Formats the addresses with the nodes in `region` first, or with the voters first if there is no region. Only `doctor`
+    /// and the status command need the witnesses.
     pub fn format_addresses(&self, region: Option<&str>, with_witnesses: bool) -> String {
         let region = region.filter(|region| self.serving_regions().any(|serving| serving == *region));
         let is_near = |node: &PlannedNode<'_>| !node.is_witness && region.map_or(node.votes, |_| node.region == region);
@@ -139,7 +140,7 @@ impl ClusterPlan {
         if far.is_empty() { join(&near) } else { format!("{};{}", join(&near), join(&far)) }
     }
 
-    /// Such as "1,2,3".
+    /// Returns a list such as "1,2,3".
     pub fn format_voters(&self) -> String {
         Vec::from_iter(self.planned_nodes().iter().filter(|node| node.votes).map(|node| node.id().to_string()))
             .join(",")
@@ -153,12 +154,12 @@ impl ClusterPlan {
         self.serve_cut_off.as_ref().map(|setting| setting.get_ref().ms)
     }
 
-    /// With room for jitter and for a disk sync.
+    /// Returns the plan's round-trip time plus a margin for jitter and for a disk sync.
     pub fn raft_round_trip_ms(&self) -> Option<u64> {
         self.round_trip_ms.as_ref().map(|ms| ms.get_ref() + ms.get_ref() / 4)
     }
 
-    /// Where the plan lists its first hosts.
+    /// Returns the offset in the plan file of the first list of hosts.
     pub fn hosts_offset(&self) -> usize {
         let regions = self.regions.keys().map(|name| name.offset);
         self.hosts.iter().map(|hosts| hosts.span().start).chain(regions).min().unwrap_or(0)
@@ -195,7 +196,7 @@ impl ClusterPlan {
         warnings
     }
 
-    /// Empty if the plan has chosen this risk with `serve_cut_off = 0`.
+    /// Returns no advice if the plan has accepted this risk with `serve_cut_off = 0`.
     fn advise_on(&self, loss: &LocationLoss<'_>) -> &'static str {
         match loss.effect {
             LossEffect::OnlyBackupsRemain => " Add a region that is not a witness",
@@ -273,7 +274,7 @@ fn check_regions(plan: &ClusterPlan) -> Result<(), PlanProblem> {
 }
 
 fn check_buckets(plan: &ClusterPlan) -> Result<(), PlanProblem> {
-    // As paths, "s3://bucket/acme" and "s3://bucket/acme/" are equal.
+    // Compare the destinations as paths, so that "s3://bucket/acme" and "s3://bucket/acme/" are equal.
     let mut folders = BTreeSet::new();
 
     for backup in plan.backups().iter().filter(|backup| backup.settings.is_bucket()) {

@@ -15,7 +15,7 @@ use claviger_core::time::DAY_MS;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// With less time left, a CA would shorten the certificates of next year's renewal.
+/// If a CA has less time left than this, the certificates of next year's renewal would get a shorter lifetime.
 const CA_CHANGE_DUE_DAYS: u64 = RENEWED_DAYS_MAX + 365;
 
 fn change_command(out: &Path, step: CaChangeStep) -> String {
@@ -43,7 +43,7 @@ pub fn check_can_sign(out: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The owner of a missing folder has no certificate from the new CA, and would be locked out.
+/// Fails if a folder is missing: its owner has no certificate from the new CA, and would be locked out.
 pub fn check_no_folder_is_missing(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     let mut names: Vec<String> = plan.nodes().map(|(number, _)| host_folder(number)).collect();
     names.extend(plan.callers().into_iter().map(|caller| caller.folder));
@@ -55,7 +55,7 @@ pub fn check_no_folder_is_missing(plan: &ClusterPlan, out: &Path) -> Result<(), 
     )))
 }
 
-/// For certificates that will not reach next year's appointment, such as the 90 days of version 0.4.0.
+/// Returns a renewal step if a certificate expires before next year's renewal, as the 90-day certificates of version 0.4.0 do.
 pub fn overdue_renewal_step(out: &Path, folders: &[PlannedFolder]) -> Option<PlanStep> {
     let first_expiry = folders.iter().filter_map(|folder| folder.certificate_expiry).min()?;
     let days = first_expiry.ms_since(clock::now()) / DAY_MS;
@@ -98,7 +98,7 @@ pub fn list_warnings(out: &Path, folders: &[PlannedFolder], renews: bool) -> Res
     Ok(warnings)
 }
 
-/// A run never replaces a key, so an existing directory needs some steps before an appliance sees only RSA.
+/// Lists the manual steps that an existing directory needs before an appliance sees only RSA keys. A run never replaces a key itself.
 pub fn list_rsa_warnings(plan: &ClusterPlan, out: &Path) -> Result<Vec<String>, Failure> {
     let callers = AuthorityFolders::callers(out);
     if plan.callers_ca != Some(CallersCa::Rsa3072) || callers.pending_step().is_some() {

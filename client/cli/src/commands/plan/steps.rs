@@ -33,11 +33,11 @@ fn quote_path(out: &Path, name: &str) -> String {
     shell_quote(&out.join(name).to_string_lossy())
 }
 
-/// `claviger` with the configuration of the first administrator.
+/// Formats a `claviger` command that uses the first administrator's configuration.
 fn administrator_command(plan: &ClusterPlan, out: &Path, arguments: &str) -> String {
     let config = format!("operator-{}/config.toml", plan.administrators.get_ref()[0].value);
 
-    // Once the key has left this directory, the administrator's default configuration applies.
+    // If the key was moved out of this directory, the command uses the administrator's default configuration.
     if !out.join(&config).with_file_name("tls.key").exists() {
         return format!("claviger {arguments}");
     }
@@ -101,7 +101,7 @@ fn describe_regional_configs(plan: &ClusterPlan) -> &'static str {
     }
 }
 
-/// For a cluster that is not initialized.
+/// Lists the steps for a cluster that is not initialized yet.
 pub fn list_first_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
     let public_files = quote_path(out, "public-files");
     let shares = quote_path(out, "shares");
@@ -135,7 +135,7 @@ pub fn list_first_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
     steps
 }
 
-/// For a cluster that was initialized with the plan `initial`.
+/// Lists the steps for a cluster that was initialized with the plan `initial`.
 pub fn list_later_steps(plan: &ClusterPlan, initial: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
     let hand_out = "Give new people and programs a copy of their directory. If the hosts have changed, send the others\n\
                     their new config.toml.";
@@ -211,7 +211,7 @@ fn list_steps_for_new_voter(plan: &ClusterPlan, node: &PlannedNode<'_>, out: &Pa
     ]
 }
 
-/// A later step moves all votes at once, so that no region has half of them in between.
+/// The new nodes join as learners. A later step moves all votes at once, so that no region temporarily has half of the votes.
 fn list_steps_for_new_learners(plan: &ClusterPlan, nodes: &[PlannedNode<'_>], out: &Path) -> Vec<PlanStep> {
     if nodes.is_empty() {
         return Vec::new();

@@ -61,7 +61,7 @@ pub fn adopt_hosts(plan: &ClusterPlan, out: &Path) -> Result<Vec<String>, Failur
         authority.apply_step(CaChangeStep::Trust, plan.callers_ca)?;
     }
 
-    // No host gets a limit that it does not have yet.
+    // Adopt the audit limits only if all hosts have the same limits, so that no host gets a new limit.
     let read_limits = |config: &toml::Table| config.get("audit")?.clone().try_into::<AuditLimits>().ok();
     let limits = read_limits(&configs[0]);
     if let Some(shared) = limits.filter(|_| configs.iter().all(|config| read_limits(config) == limits)) {
@@ -84,7 +84,7 @@ pub fn adopt_hosts(plan: &ClusterPlan, out: &Path) -> Result<Vec<String>, Failur
     Ok(warnings)
 }
 
-/// Refuses a plan with which the node could not start again.
+/// Reads the node's fetched configuration. Fails if the node could not restart with the plan's settings.
 fn read_config(plan: &ClusterPlan, out: &Path, number: u32) -> Result<toml::Table, Failure> {
     let file = fetched_path(out, number, "clavigerd.toml");
     let config: toml::Table =
@@ -124,7 +124,7 @@ fn check_certificate_names(plan: &ClusterPlan, out: &Path) -> Result<(), Failure
     Ok(())
 }
 
-/// The CAs that every node trusts, as PEM. One host therefore cannot add a CA to the others.
+/// Returns, as PEM, only the CAs that every node trusts. This prevents one host from adding a CA to the other hosts.
 fn read_shared_cas(plan: &ClusterPlan, out: &Path, authority: &AuthorityFolders) -> Result<String, Failure> {
     let mut shared: Option<Vec<pem::Pem>> = None;
     for (number, _) in plan.nodes() {

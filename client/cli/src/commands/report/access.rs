@@ -87,7 +87,7 @@ fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
 }
 
 fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    // Custodians may have nothing to do for a year: the line about shares covers them.
+    // Skip custodians, who may have nothing to do for a year. The evidence line about shares covers them.
     let is_custodian = |role: &GranteeRights| role.has_role(v1::RoleKind::Custodian) && role.rights.len() == 1;
     let is_young = facts.transcripts.signed_genesis.genesis.initialized_at >= facts.start_of_log_coverage();
     let is_idle = |role: &&GranteeRights| !is_young && !is_custodian(role) && !facts.activity.is_active(&role.grantee);

@@ -1,4 +1,4 @@
-//! What the report keeps of the audit records of its period. It reads them once, oldest first.
+//! Summarizes the audit records of the report's period. The records are read once, oldest first.
 
 use crate::commands::audit::search::is_idle_refresh;
 use crate::commands::checks::backups::BackupHistory;
@@ -15,7 +15,7 @@ pub struct AuditActivity {
     pub callers: BTreeSet<String>,
     /// Identities and patterns whose rights were changed.
     pub changed_grantees: BTreeSet<String>,
-    /// The changes of rights that succeeded. A call that changes several has a record for each.
+    /// The successful changes of rights. A call that changes several rights has one record per right.
     pub rights: Vec<v1::AuditPage>,
     /// By caller and outcome.
     pub refusals: BTreeMap<(String, String), RefusalCount>,
@@ -31,7 +31,7 @@ pub struct RefusalCount {
 impl AuditActivity {
     /// True if the grantee's rights were changed, or if it made a call. For a pattern, any workload below it counts.
     pub fn is_active(&self, grantee: &str) -> bool {
-        // Sorted, the workloads below a pattern directly follow its text without the `*`.
+        // In sorted order, the workloads that match a pattern come directly after the pattern's prefix (its text without the `*`).
         let next_caller = self.callers.range(grantee.trim_end_matches('*').to_owned()..).next();
         self.changed_grantees.contains(grantee) || next_caller.is_some_and(|caller| resource_covers(grantee, caller))
     }

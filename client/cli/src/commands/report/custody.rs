@@ -54,7 +54,7 @@ fn split_root_key_evidence(facts: &ClusterFacts) -> EvidenceLine {
         ),
     };
 
-    // One person may be able to run the program.
+    // The cluster cannot prove this: a single person may be able to run the program that opens a slot.
     if count("program") > 0 && !together { EvidenceLine { status: EvidenceStatus::NotFromHere, ..line } } else { line }
 }
 

@@ -1,9 +1,10 @@
-//! One line of the report: a piece of evidence, what was found, and the controls that it bears on.
+//! One line of the report: a piece of evidence, what was found, and the controls that it relates to.
 
 use claviger_core::time::UnixMs;
 use serde_json::{Map, Value, json};
 
-/// The JSON name and the title of each standard. `docs/report.md` says against which copies the numbers were checked.
+/// The JSON name and the title of each standard. `docs/report.md` lists the copies of the standards that the control numbers
+/// were checked against.
 pub const STANDARDS: [(&str, &str); 5] = [
     ("pci_dss", "PCI DSS 4.0.1"),
     ("iso_27001", "ISO/IEC 27001:2022"),
@@ -12,7 +13,7 @@ pub const STANDARDS: [(&str, &str); 5] = [
     ("gdpr", "GDPR (article)"),
 ];
 
-/// For each of [`STANDARDS`], numbers that are separated by spaces.
+/// The control numbers for each of [`STANDARDS`], separated by spaces.
 #[derive(Clone, Copy)]
 pub struct Controls {
     pub pci_dss: &'static str,
@@ -35,9 +36,9 @@ impl Controls {
 pub enum EvidenceStatus {
     /// The cluster shows what the title says.
     Shown,
-    /// It does not.
+    /// The cluster does not show what the title says.
     Missing,
-    /// No key store can show it.
+    /// No key store can provide this evidence.
     NotFromHere,
 }
 
@@ -52,13 +53,13 @@ impl EvidenceStatus {
 }
 
 pub struct EvidenceLine {
-    /// Its name in JSON and in links. It never changes.
+    /// The line's name in JSON and in links. It never changes.
     pub id: &'static str,
     pub title: &'static str,
     pub controls: Controls,
     pub status: EvidenceStatus,
     pub finding: String,
-    /// Since when the finding holds, or from when it counts. None if it is only about the present.
+    /// The start of the period that the finding covers. None if the finding is only about the present.
     pub since: Option<UnixMs>,
     /// Commands that reproduce the finding.
     pub commands: Vec<String>,

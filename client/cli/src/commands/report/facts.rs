@@ -29,14 +29,14 @@ pub struct TenantInventory {
     pub name: String,
     pub keys: TenantKeys,
     pub objects: TenantObjects,
-    /// Its own rules, combined with the cluster's.
+    /// The tenant's own rules, combined with the cluster's rules.
     pub rules: KeyRules,
-    /// For its own rules, by name.
+    /// When each of the tenant's own rules was last changed, by rule name.
     pub rule_change_times: BTreeMap<String, prost_types::Timestamp>,
 }
 
 pub struct ClusterFacts {
-    /// The period.
+    /// The start of the report's period.
     pub since: UnixMs,
     pub now: UnixMs,
     pub seal: v1::GetSealStatusResponse,
@@ -62,7 +62,7 @@ pub struct ClusterFacts {
     /// The oldest record that each node keeps.
     pub oldest: Vec<v1::AuditPage>,
     pub activity: AuditActivity,
-    /// It begins four weeks before the period.
+    /// The usage history, starting four weeks before the report's period.
     pub history: UsageHistory,
     pub gaps: SearchGaps,
 }
@@ -74,7 +74,7 @@ impl ClusterFacts {
         now: UnixMs,
         progress: ReadProgress,
     ) -> Result<ClusterFacts, Failure> {
-        // First, so that a caller without the role is refused at once.
+        // Fetch the rights first, so that a caller without the role is refused at once.
         let caller = OwnRights::fetch(client).await?;
         let (roles, _) = list_grantees(client, &caller, None).await?;
         let issuers = credential::issuer::fetch_all_if_supported(client, &caller).await?;
@@ -94,7 +94,7 @@ impl ClusterFacts {
         let mut tenants = Vec::new();
         for tenant in list_all_tenants(client).await? {
             let mut keys = TenantKeys::fetch(client, &tenant).await?;
-            // A list does not say which attached objects are exportable under wrap.
+            // Fetch these keys individually, because the key list does not say which attached objects are exportable under wrap.
             for key in keys.keys.iter_mut().filter(|key| key.hsm_objects.iter().any(|object| object.attached)) {
                 key.hsm_objects = client.get_key(&key.name).await?.key.unwrap_or_default().hsm_objects;
             }
@@ -111,7 +111,7 @@ impl ClusterFacts {
             });
         }
 
-        // After the lists, because a node counts an unreadable record when it skips it.
+        // Read the status after the lists, because a node counts an unreadable record only when it skips that record.
         let mut members = client.newest_cluster_status().await?.nodes;
         members.retain(|node| node.wanted() != v1::MemberRole::Retired);
 
@@ -156,7 +156,7 @@ impl ClusterFacts {
         cut.chain(began).fold(self.since, UnixMs::max)
     }
 
-    /// Completes a line that is based on the audit logs. It is never `shown` while records of a member are missing.
+    /// Adds the log coverage to a line that is based on the audit logs. The line is never `shown` if records of a member are missing.
     pub fn add_log_coverage_to_line(&self, mut line: EvidenceLine) -> EvidenceLine {
         if !self.gaps.missing.is_empty() {
             line.status = EvidenceStatus::Missing;

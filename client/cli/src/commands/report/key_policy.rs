@@ -8,10 +8,10 @@ use crate::key_rules::list_values;
 use claviger_core::keys::rules::KeyRules;
 use std::collections::BTreeSet;
 
-/// The finding names this many keys. The details name all.
+/// Maximum number of keys that the finding names. The details list all keys.
 const NAMES_SHOWN_MAX: usize = 5;
 
-/// The lines about violations and exemptions are left out if there is no rule, or no exempt key.
+/// Omits the line about violations if there is no rule, and the line about exemptions if no key is exempt.
 pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
     let violations = has_rules(facts).then(|| violation_evidence(facts));
     [policy_evidence(facts)].into_iter().chain(violations).chain(exemption_evidence(facts)).collect()
@@ -21,12 +21,12 @@ fn has_rules(facts: &ClusterFacts) -> bool {
     facts.key_rules != KeyRules::default() || facts.tenants.iter().any(|tenant| tenant.rules != KeyRules::default())
 }
 
-/// A rule has no date if it has not changed since feature level 10.
+/// A rule has no date if it was last changed before the cluster reached feature level 10.
 fn format_rule_date(time: Option<&prost_types::Timestamp>) -> String {
     time.map_or("unknown".to_owned(), |time| format_timestamp_seconds(Some(time)))
 }
 
-/// The rules of the cluster, or those that hold in one tenant.
+/// Lists the rules of the cluster, or the rules that apply in `tenant`.
 fn list_rule_rows(facts: &ClusterFacts, tenant: Option<&TenantInventory>) -> Vec<Vec<String>> {
     let scope = tenant.map_or("cluster".to_owned(), |tenant| format!("tenants/{}", tenant.name));
     let values = list_values(tenant.map_or(facts.key_rules, |tenant| tenant.rules));

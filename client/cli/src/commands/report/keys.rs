@@ -19,7 +19,7 @@ use claviger_core::time::{DAY_MS, UnixMs};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Tenants that get a command of their own in a line, at most.
+/// Maximum number of per-tenant commands in one evidence line.
 const COMMANDS_MAX: usize = 3;
 
 pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
@@ -41,7 +41,7 @@ fn list_commands<'a>(noun: &str, tenants: impl Iterator<Item = &'a TenantInvento
     ["claviger tenant list".to_owned()].into_iter().chain(tenants.take(COMMANDS_MAX).map(list)).collect()
 }
 
-/// No statement about all keys is `shown` while a record is unreadable.
+/// If any record is unreadable, a line that makes a statement about all keys must not be `shown`.
 fn mark_incomplete_lines(lines: &mut [EvidenceLine], tenants: &[TenantInventory], members: &[v1::NodeStatus]) {
     let mut gaps = String::new();
     for tenant in tenants {
@@ -167,7 +167,7 @@ fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
         gdpr: "32(1)(a)",
     };
     let except = if facts.keys().any(is_in_hsm) { ", except for the keys in an HSM" } else { "" };
-    // Nodes report their clock from the same release on.
+    // A node that reports no clock is older than 0.5.0.
     let has_older_node = facts.members.iter().any(|node| node.reachable && node.clock_time.is_none());
     let gap = if has_older_node {
         " Nodes before 0.5.0 omit tenants that have only objects, so this report may omit them too."
@@ -186,13 +186,13 @@ fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
         .with_details_table(&["tenant", "algorithm", "keys", "exportable"], rows)
 }
 
-/// A key without a schedule is never on time: nothing in the cluster says when it should rotate.
+/// A key without a schedule never counts as rotated on time, because nothing in the cluster says when it should rotate.
 fn rotation_evidence(tenants: &[TenantInventory], now: UnixMs) -> EvidenceLine {
     let mut in_use = Vec::new();
     let mut old_objects = Vec::new();
     for TenantInventory { keys, objects, rules, .. } in tenants {
         let with_age = |key| Some((rotation_age(key, *rules, now)?, key, keys.aliases.of_key(&key.name).join(" ")));
-        // The line `rotation_exemptions` lists the others.
+        // Skip exempt keys without a schedule: the line `rotation_exemptions` lists them.
         let must_rotate = keys.keys.iter().filter(|key| key.exempt_time.is_none() || key.rotation_period.is_some());
         in_use.extend(must_rotate.filter_map(with_age));
         old_objects.extend(objects.objects.iter().filter(|object| is_object_overdue(object, *rules, now)));

@@ -1,5 +1,6 @@
-//! Evidence of the tenants in which a program with a token can decrypt, besides its own. AWS's `Decrypt` without `KeyId` takes the
-//! key from the ciphertext. So a team that gives such a right, even unasked, can make the program accept a plaintext of that team's choice.
+//! Lists the other tenants in which a program with a token can decrypt. This matters because AWS's `Decrypt` without `KeyId`
+//! takes the key from the ciphertext. So another team can grant the program that right without being asked, and then make the
+//! program accept a plaintext that the team chose.
 
 use super::evidence_line::{Controls, EvidenceLine};
 use crate::display::pluralize_with_is_or_are;
@@ -9,7 +10,7 @@ use claviger_core::policy::GrantUse;
 use claviger_core::spiffe::Grantee;
 use std::collections::BTreeSet;
 
-/// Grants that the finding names. The details have all.
+/// Maximum number of grants that the finding names. The details list all grants.
 const NAMED_GRANTS_MAX: usize = 3;
 
 pub fn evidence_line(credentials: &[v1::Credential], roles: &[GranteeRights]) -> EvidenceLine {
@@ -37,7 +38,7 @@ pub fn evidence_line(credentials: &[v1::Credential], roles: &[GranteeRights]) ->
     .with_details_table(&["identity", "own tenant", "keys", "granted to"], grants.into_iter().map(Vec::from))
 }
 
-/// The identity, its credential's tenant, the keys, and the grantee, which may be a pattern.
+/// Each result holds the identity, its credential's tenant, the keys, and the grantee, which may be a pattern.
 fn find_grants(credentials: &[v1::Credential], roles: &[GranteeRights]) -> BTreeSet<[String; 4]> {
     let holders: Vec<(Grantee, &GranteeRights)> =
         roles.iter().filter_map(|role| Some((role.grantee.parse().ok()?, role))).collect();

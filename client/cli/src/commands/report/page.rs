@@ -1,4 +1,4 @@
-//! The report as HTML: one file without scripts or anything to load.
+//! Renders the report as a single HTML file without scripts or external resources.
 
 use super::evidence_line::{EvidenceLine, EvidenceStatus, STANDARDS};
 use super::{EvidenceReport, SCOPE};
@@ -6,7 +6,7 @@ use crate::display::{format_time_to_the_second, pluralize};
 use crate::html::{self, Tone};
 use maud::{Markup, html};
 
-/// Rows of one line's details on a page, at most. JSON has all.
+/// Maximum number of detail rows per evidence line in HTML. The JSON output has all rows.
 const ROWS_MAX: usize = 200;
 
 pub fn render_document(evidence: &EvidenceReport) -> String {
@@ -15,7 +15,8 @@ pub fn render_document(evidence: &EvidenceReport) -> String {
     html::document(&title, "default-src 'none'; style-src 'unsafe-inline'", &page)
 }
 
-/// Everything below the title. `show` renders findings and details: a printed report needs their exact values.
+/// Renders everything below the title. `show` renders the findings and details. It is a parameter because a printed report
+/// needs their exact values.
 pub fn render_body(evidence: &EvidenceReport, show: fn(&str) -> Markup) -> Markup {
     let count = |status: EvidenceStatus| {
         format!("{} {}", evidence.evidence_lines().filter(|line| line.status == status).count(), status.label())

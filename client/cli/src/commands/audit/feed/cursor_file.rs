@@ -1,4 +1,4 @@
-//! The file of `--cursor`: how far the log of each node is stored in the output.
+//! The `--cursor` file. It records how much of each node's log has been written to the output.
 
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, TempFile, file_error};
@@ -11,7 +11,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 const FORMAT: u32 = 1;
-/// A cursor takes about 420 bytes, and those of former members stay.
+/// A cursor takes about 420 bytes, and the file also keeps the cursors of former members.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 pub const SWAPPED_HINT: &str = "check whether --cursor and --out are swapped";
 const DIRECTORY_HINT: &str = "each save replaces the cursor file, so its directory must be writable and have free space; in a \
@@ -21,7 +21,7 @@ const START_OVER_HINT: &str =
 
 pub struct CursorFile {
     path: PathBuf,
-    /// As the file has them; None if there is no file yet.
+    /// The cursors that are in the file. None if there is no file yet.
     saved: Option<Cursors>,
     current: Cursors,
     _lock: File,
@@ -30,16 +30,17 @@ pub struct CursorFile {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Cursors {
     format: u32,
-    /// Hexadecimal.
+    /// Hex-encoded.
     lineage: String,
-    /// Empty for the whole log.
+    /// Empty if the feed reads the whole log.
     tenant: String,
-    /// Hexadecimal, by node.
+    /// The hex-encoded cursor of each node.
     nodes: BTreeMap<u64, String>,
 }
 
 impl CursorFile {
-    /// Fails if the file is damaged, if another feed uses it, or if it cannot be saved: each run would then repeat the same records.
+    /// Fails if the file is damaged or another feed uses it. Also fails if the file cannot be saved, because each run would
+    /// then repeat the same records.
     pub fn lock_and_read(path: &Path) -> Result<CursorFile, Failure> {
         // Docker creates a directory if it is asked to mount a file that does not exist.
         if path.is_dir() {
@@ -47,9 +48,9 @@ impl CursorFile {
                 .with_next_step("name a file in it; in a container, mount the directory, not the file"));
         }
 
-        // The file itself cannot be locked: each save replaces it.
+        // Lock a separate file, because each save replaces the cursor file.
         let lock_path = path.canonicalize().unwrap_or_else(|_| path.to_owned()).with_added_extension("lock");
-        // Windows locks only a file that is open for reading or writing, and appending is neither.
+        // Windows can lock a file only if it is open for reading or writing. Append mode alone is not enough.
         let lock =
             File::options().read(true).append(true).create(true).open(&lock_path).map_err(|e| match e.kind() {
                 ErrorKind::NotFound => {
@@ -63,7 +64,8 @@ impl CursorFile {
             TryLockError::Error(e) => file_error(&lock_path, e),
         })?;
 
-        // To mount a single file, people create an empty one. The mount is then the cause to name.
+        // People create an empty file in order to mount it as a single file. Try to replace it now, so that the error names the
+        // mount as the cause.
         if path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0) {
             files::write_atomically(path, b"", ReadableBy::Owner).map_err(explain_failed_save)?;
         }
@@ -94,7 +96,7 @@ impl CursorFile {
         self.current.tenant == tenant
     }
 
-    /// Fails if the file was written for other records: those before its cursors would be missing.
+    /// Fails if the file was written for a different `tenant`, because the feed would miss the records before the saved cursors.
     pub fn remember_or_check_tenant(&mut self, tenant: &str) -> Result<(), Failure> {
         let describe = |tenant: &str| {
             if tenant.is_empty() { "the whole log".to_owned() } else { format!("the tenant {tenant:?}") }

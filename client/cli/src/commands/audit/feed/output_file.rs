@@ -1,4 +1,4 @@
-//! The file of `--out`. It is opened for each write, so it can be rotated at any time, without a signal.
+//! The `--out` file. The feed reopens it for each write, so it can be rotated at any time, without a signal.
 
 use crate::failure::Failure;
 use crate::files::{file_error, sync_parent_folder};
@@ -23,7 +23,7 @@ pub fn append_lines(path: &Path, lines: &str) -> Result<(), Failure> {
     })
 }
 
-/// If `file` was rotated during the write, the new file gets the lines too: a collector may have finished the old one.
+/// If `file` was rotated during the write, also appends the lines to the new file: a collector may have stopped reading the old file.
 fn append_across_rotations(file: File, path: &Path, lines: &str) -> io::Result<()> {
     append_and_sync(&file, path, lines)?;
 
@@ -40,8 +40,8 @@ fn append_and_sync(mut file: &File, path: &Path, lines: &str) -> io::Result<()> 
         None => sync_parent_folder(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?,
     }
 
-    // A line that a crash has cut off is ended, not removed: a collector may have read a part of it, and would then
-    // join that part with the middle of another record.
+    // If a crash left a partial line, end it with a newline instead of removing it. A collector may have read the partial line
+    // already, and after a removal would join it with the middle of another record.
     if last_byte != [b'\n'] {
         file.write_all(b"\n")?;
     }

@@ -49,7 +49,7 @@ pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), 
         }
 
         let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
-        // The history notices by itself if the record of a skipped line, or those of a feed's `gap` line, are missing.
+        // Skipping a line is safe, because the history detects missing records itself. The same applies to a feed's `gap` lines.
         if line.ends_with(b"\n") && is_cut_off(text) {
             warn(&format!(
                 "{}:{number}: skipped a record that is cut off, as a feed leaves it in a crash",

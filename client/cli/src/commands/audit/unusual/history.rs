@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 const HOUR_MS: u64 = 3_600_000;
 
 pub fn to_hour(time: UnixMs) -> Hour {
-    // A quarter of the range is still 120,000 years, and leaves room to add days.
+    // Cap the hour at a quarter of the type's range (still 120,000 years), so that adding days cannot overflow.
     (time.0 / HOUR_MS).min(u64::from(Hour::MAX / 4)) as Hour
 }
 
@@ -24,7 +24,7 @@ pub struct UsageHistory {
     pub usage: Usage,
     /// The hour of the newest record.
     pub newest: Hour,
-    /// By node, the runs of record numbers that were counted: first and last.
+    /// For each node, the ranges of record numbers that were counted, as a map from first to last number.
     counted: BTreeMap<u64, BTreeMap<u64, u64>>,
 }
 
@@ -35,7 +35,7 @@ impl UsageHistory {
         }
     }
 
-    /// Counts a record that may stand for others of the same hour. Missing and repeated records cannot be noticed then.
+    /// Counts a record that may represent several records of the same hour. Gaps and duplicates cannot be detected in merged records.
     pub fn add_merged_record(&mut self, record: &v1::AuditPage) {
         let hour = to_hour(to_unix_ms(record.time.as_ref()));
         let caller = &record.caller;
@@ -44,7 +44,7 @@ impl UsageHistory {
             matches!(Operation::from_name(&record.operation), Some(Operation::SetRole | Operation::AddGrants));
 
         let event = match record.outcome.as_str() {
-            // A refused handshake: any stranger who reaches the port can cause these.
+            // Ignore refused handshakes: anyone who can reach the port can cause them.
             _ if record.operation.is_empty() && record.key_hash.is_empty() => UsageEvent::Other,
             outcome if is_refusal_outcome(outcome) => UsageEvent::Refused { caller, calls: record.count },
             "ok" if subject.is_empty() => UsageEvent::Other,
@@ -69,7 +69,7 @@ impl UsageHistory {
         self.newest = self.newest.max(hour);
     }
 
-    /// Notes the number. False if it was counted before.
+    /// Marks the record number as counted. Returns false if it was already counted.
     fn mark_if_new(&mut self, node: u64, number: u64) -> bool {
         let runs = self.counted.entry(node).or_default();
         let before = runs.range(..=number).next_back().map(|(first, last)| (*first, *last));
@@ -87,7 +87,7 @@ impl UsageHistory {
         self.counted.keys()
     }
 
-    /// Describes the records that are missing between those that were counted, if any. Each gap is reported once.
+    /// Describes the gaps between the counted records, if any. Each gap is reported once.
     pub fn take_gap_description(&mut self) -> Option<String> {
         let mut gaps = Vec::new();
         for (node, runs) in &mut self.counted {

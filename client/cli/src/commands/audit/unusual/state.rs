@@ -1,4 +1,4 @@
-//! The file of `--state`: what earlier runs have counted and shown. If it is lost, the next run counts the logs again.
+//! The `--state` file stores what earlier runs have counted and shown. If the file is lost, the next run counts the logs again.
 
 use super::{UsageHistory, to_hour};
 use crate::failure::Failure;
@@ -17,7 +17,7 @@ const START_OVER_HINT: &str = "name another file, or delete this one: the next r
 #[derive(Default, Serialize, Deserialize)]
 pub struct UnusualState {
     format: u32,
-    /// Lineage and generation. A recovered cluster may have nodes whose logs begin again.
+    /// The cluster's lineage and generation. The generation matters because a node's log may restart after a recovery.
     cluster: Option<(String, u64)>,
     /// The start of the last run that read the logs of all members, in milliseconds since 1970.
     read_until: Option<u64>,
@@ -28,7 +28,7 @@ pub struct UnusualState {
 }
 
 impl UnusualState {
-    /// An empty state if there is no file.
+    /// Returns an empty state if the file does not exist.
     pub fn read(path: &Path) -> Result<UnusualState, Failure> {
         let bytes = match std::fs::read(path) {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(UnusualState::default()),
@@ -40,7 +40,8 @@ impl UnusualState {
         })
     }
 
-    /// `read_until`: the start of this run, if it read all logs. The next run looks for findings from `from` on, at the latest.
+    /// `read_until` is the start time of this run, or None if this run did not read all logs. Keeps enough counts for the next
+    /// run to look for findings since `from` or earlier.
     pub fn write(&mut self, path: &Path, read_until: Option<UnixMs>, from: UnixMs) -> Result<(), Failure> {
         (self.format, self.read_until) = (FORMAT, read_until.map(|until| until.0).or(self.read_until));
         let day = to_hour(self.read_until().map_or(from, |until| until.min(from))) / 24;
@@ -53,7 +54,7 @@ impl UnusualState {
         self.read_until.map(UnixMs)
     }
 
-    /// Fails if the counts are those of another cluster.
+    /// Fails if the saved counts belong to another cluster.
     pub fn remember_or_check_cluster(&mut self, status: &v1::GetSealStatusResponse) -> Result<(), Failure> {
         let current = (hex::encode(&status.lineage), status.generation);
         match status.lineage.is_empty() || *self.cluster.get_or_insert_with(|| current.clone()) == current {
@@ -63,7 +64,7 @@ impl UnusualState {
         }
     }
 
-    /// Marks the finding as shown. False if the same finding was already shown for that day.
+    /// Marks the finding as shown. Returns false if the same finding was already shown for that day.
     pub fn mark_shown_if_new(&mut self, finding: &Finding) -> bool {
         self.shown.insert((finding.hour / 24, finding.rule, finding.caller.clone(), finding.key.clone()))
     }

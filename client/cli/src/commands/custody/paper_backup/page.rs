@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 const CODE_MM: f32 = 90.0;
 /// Distance of the QR code from the top of the page.
 const CODE_TOP_MM: f32 = 48.0;
-/// Distance between two lines: usual, and smallest that people can still read.
+/// Line spacing: the default, and the minimum that is still readable.
 const LINE_MM: f32 = 3.5;
 const LINE_MM_MIN: f32 = 2.9;
 /// Lowest position of the last line: printers leave a margin.
@@ -24,7 +24,7 @@ const TITLE_FONT_MM: f32 = 7.0;
 const DETAIL_FONT_MM: f32 = 3.6;
 const LINE_FONT_MM: f32 = 2.7;
 
-/// None if the text is too long for one page.
+/// Returns None if the text is too long for one page.
 pub fn render_svg(heading: &SheetHeading, text: &str, lines: &[Zeroizing<String>]) -> Option<Zeroizing<String>> {
     let code = QrCode::with_error_correction_level(text, EcLevel::M).ok()?;
     let top = CODE_TOP_MM + CODE_MM + CODE_GAP_MM;
@@ -33,7 +33,7 @@ pub fn render_svg(heading: &SheetHeading, text: &str, lines: &[Zeroizing<String>
         return None;
     }
 
-    // The buffer never moves, so no copy of a secret is left in memory.
+    // The buffer is never reallocated, so no copy of a secret is left in memory.
     let mut page = Zeroizing::new(String::with_capacity(1 << 20));
     page.push_str(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"210mm\" height=\"297mm\" viewBox=\"0 0 210 297\">\n\
@@ -67,7 +67,7 @@ fn push_text_element(page: &mut String, y: f32, size: f32, font: &str, text: &st
     page.push_str("</text>\n");
 }
 
-/// The dark squares, row by row.
+/// Draws the dark squares of the QR code, row by row.
 fn push_qr_code(page: &mut String, code: &QrCode) {
     let width = code.width();
     let scale = CODE_MM / width as f32;

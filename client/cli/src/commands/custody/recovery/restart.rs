@@ -1,4 +1,4 @@
-//! After a custodian has signed: waits until the survivor has restarted, and needs shares.
+//! After a custodian has signed the mandate, waits until the survivor has restarted and needs shares.
 
 use crate::clock;
 use crate::failure::Failure;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// False if the survivor has opened without this custodian's share.
+/// Returns false if the survivor has opened without this custodian's share.
 pub async fn await_need_for_share(survivor: &Client, mandate: &Mandate, out: &Printer) -> Result<bool, Failure> {
     let node = mandate.survivor.node;
     let mut shown = String::new();
@@ -43,7 +43,7 @@ pub async fn await_need_for_share(survivor: &Client, mandate: &Mandate, out: &Pr
     .with_next_step("ask the operator"))
 }
 
-/// A node that does not answer may be exiting with the last signature.
+/// No answer is not an error, because the node may be exiting after it received the last signature.
 async fn check_still_asks_for(survivor: &Client, mandate: &Mandate) -> Result<(), Failure> {
     let asked = survivor.recovery().await.ok().and_then(|answer| answer.recovery);
     if asked.is_some_and(|asked| asked.mandate != mandate.to_bytes()) { Err(withdrawn_error()) } else { Ok(()) }

@@ -1,4 +1,4 @@
-//! Finds the node that a recovery is about, if the command has several addresses.
+//! Finds the survivor of a recovery when the command has several addresses.
 
 use crate::commands::status::GatheredStatus;
 use crate::failure::Failure;
@@ -11,7 +11,7 @@ pub struct Survivor {
     pub client: Client,
 }
 
-/// None if the client has several addresses.
+/// Returns None if the client has several addresses.
 pub fn from_single_address(client: &Client) -> Option<Survivor> {
     let [(endpoint, client)] = client.each().try_into().ok()?;
     Some(Survivor { endpoint, client })
@@ -33,7 +33,7 @@ pub async fn propose(client: &Client) -> Result<(Survivor, Vec<u64>), Failure> {
     Ok((survivor, stay))
 }
 
-/// For a custodian.
+/// Finds the node that asks for a mandate, so that a custodian can sign it.
 pub async fn find_node_that_asks(client: &Client) -> Result<Survivor, Failure> {
     if let Some(survivor) = from_single_address(client) {
         return Ok(survivor);
@@ -58,10 +58,11 @@ pub fn has_its_data(node: &NodeStatus) -> bool {
     node.reachable && node.state() != SealState::Uninitialized
 }
 
-/// A node that asks for a mandate already stays the survivor, so that a repeated command keeps the signatures.
+/// If a node is already asking for a mandate, it remains the survivor. So repeating the command keeps the signatures.
 fn choose(remaining: &[&NodeStatus], asking: Option<u64>) -> Option<(u64, Vec<u64>)> {
-    // A leader without a majority keeps leading, and the nodes refuse a mandate in which it only stays.
-    // The survivor restarts and is sealed for a while, so programs lose least if it is sealed already.
+    // Prefer the leader: it keeps leading without a majority, and the nodes refuse a mandate that keeps it but not as the
+    // survivor. Also prefer a sealed node: the survivor restarts and is sealed for a while, so a sealed node disrupts programs
+    // least.
     let rank = |node: &&&NodeStatus| {
         (
             Some(node.node) == asking,

@@ -1,4 +1,4 @@
-//! Shows the progress of new shares, and says which shares open the cluster until they count.
+//! Shows the progress of a resharing, and says which shares open the cluster until the new shares take effect.
 
 use crate::display::{join_short_names, signers_json, signers_text};
 use claviger_client::v1;
@@ -20,13 +20,13 @@ pub enum Audience {
 const VERIFY_HINT: &str =
     "`claviger custodian verify NEW_SHARE_FILE --private-file FILE --online` says when the new one counts";
 
-/// For the custodian whose signature was the last one. The others were told to keep their old shares, and learn it from
-/// this custodian.
+/// Shown to the custodian who signed last. The other holders were told to keep their old shares, so this custodian must tell
+/// them that the resharing is complete.
 const DONE_TEXT: &str = "\
 From now on the new shares open the cluster, and the old ones do not. Tell the other holders.
 Destroy the old ones only when a new snapshot is saved (`claviger operator snapshot save`): older snapshots open only with them.";
 
-/// Expired shares are shown only if enough old holders have agreed to them.
+/// An expired resharing is shown only if enough old holders have agreed to it.
 const EXPIRED_TEXT: &str = "\
 They have expired: no more proofs are accepted, and only the old shares open the cluster.
 Ask each holder whether they still have their old share. If enough do, deal new ones (--discard). If too few do, follow \
@@ -58,8 +58,8 @@ pub fn to_text(state: &v1::Resharing, reader: Audience) -> String {
     format!("{proven}{unproven}{agreed}{missing}\n{}", keep_old_share_advice(state, reader))
 }
 
-/// Reminds an old holder who has signed with their new share only, and whose consent is still needed: they may think
-/// that they are done.
+/// Returns a reminder for an old holder who has signed only with their new share. They may think that they are done, but their
+/// consent with the old share is still needed.
 pub fn consent_reminder(state: &v1::Resharing, holder: &str) -> &'static str {
     let needed = !state.done && missing_consent_count(state) > 0 && state.missing.iter().any(|one| one == holder);
     if needed { CONSENT_REMINDER } else { "" }
@@ -73,7 +73,7 @@ fn missing_consent_count(state: &v1::Resharing) -> usize {
     usize::try_from(state.threshold).unwrap_or_default().saturating_sub(state.agreed.len())
 }
 
-/// What to do with the old share. Comes last on the screen: people stop reading after their own part.
+/// Says what to do with the old share. This advice is printed last, because people stop reading after their own part.
 fn keep_old_share_advice(state: &v1::Resharing, reader: Audience) -> String {
     let until = describe_remaining_steps(state);
     match reader {
@@ -86,7 +86,7 @@ fn keep_old_share_advice(state: &v1::Resharing, reader: Audience) -> String {
     }
 }
 
-/// What must happen before the new shares count.
+/// Describes what must happen before the new shares take effect.
 pub fn describe_remaining_steps(state: &v1::Resharing) -> String {
     let needed = missing_consent_count(state);
     let late = &state.unproven;
@@ -114,7 +114,7 @@ pub fn to_json(state: &v1::Resharing) -> Value {
     })
 }
 
-/// What is lost if other shares are dealt instead of these. None if no custodian has signed for them.
+/// Describes what is lost if the pending shares are discarded. Returns None if no custodian has signed for them.
 pub fn describe_discard_loss(state: &v1::Resharing) -> Option<String> {
     let who =
         |signers: &[v1::Signer]| join_short_names(&signers.iter().map(|one| one.identity.clone()).collect::<Vec<_>>());
