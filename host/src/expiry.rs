@@ -4,21 +4,21 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The longest warning before a certificate or a credential expires.
 pub const WARNING_MS_MAX: u64 = 60 * DAY_MS;
-/// A new CA must reach every caller, and people may meet only once a year.
+/// A CA gets a longer warning: a new CA must reach every caller, and the people in charge may meet only once a year.
 const CA_WARNING_MS_MAX: u64 = 365 * DAY_MS;
 
-/// The longest warning for the file of a node's setting, such as `tls.peers.ca`.
+/// Returns the longest warning period for the file that a node's setting names, such as `tls.peers.ca`.
 pub fn longest_warning_ms(setting: &str) -> u64 {
     if setting.rsplit('.').next() == Some("ca") { CA_WARNING_MS_MAX } else { WARNING_MS_MAX }
 }
 
-/// Up to the last sixth of a lifetime: 15 days of 90. Tools that renew by themselves do so earlier, cert-manager after two thirds and
-/// SPIRE after half.
+/// The warning period is the last sixth of the lifetime (15 days of 90), up to `longest_ms`. Automatic tools renew earlier:
+/// cert-manager after two thirds of the lifetime, and SPIRE after half.
 pub fn warning_period_ms(lifetime_ms: u64, longest_ms: u64) -> u64 {
     (lifetime_ms / 6).min(longest_ms)
 }
 
-/// For a certificate that is no CA. All times are in milliseconds.
+/// True if a certificate is due for renewal. Not for CA certificates. All times are in milliseconds.
 pub fn is_renewal_due(valid_from: u64, expires_at: u64, now: u64) -> bool {
     expires_at.saturating_sub(now) < warning_period_ms(expires_at.saturating_sub(valid_from), WARNING_MS_MAX)
 }

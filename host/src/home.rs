@@ -10,8 +10,8 @@ pub fn find_home_folder() -> Option<PathBuf> {
     env::var_os(HOME_VARIABLE).filter(|home| !home.is_empty()).map(PathBuf::from)
 }
 
-/// Resolves a path in a configuration file of the folder `base`. None if it begins in the home folder and there is
-/// none. An existing folder named `~` is used as it is: 0.1.0 created one.
+/// Resolves a path from a configuration file in the folder `base`. Returns None if the path begins in the home folder, but the user
+/// has no home folder. An existing folder named `~` is used as it is, because release 0.1.0 created such a folder.
 pub fn resolve_against_home_or_base(base: &Path, given: &str) -> Option<PathBuf> {
     let literal = base.join(given);
     match HOME.into_iter().find_map(|home| given.strip_prefix(home)?.strip_prefix(is_separator)) {

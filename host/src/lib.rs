@@ -1,5 +1,5 @@
-//! claviger-host: reads files, certificates, paths and environment variables, so that the node, the client library and every program accept
-//! the same ones. It also holds everything that differs between Unix and Windows.
+//! claviger-host: reads files, certificates, paths and environment variables, so that the node, the client library and every program
+//! accept the same input. It also holds everything that differs between Unix and Windows.
 //!
 //! Must not contain: anything about keys of the cluster, or the network.
 

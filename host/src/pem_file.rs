@@ -6,7 +6,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 const BEGIN: &[u8] = b"-----BEGIN ";
 const ENCRYPTED: [&[u8]; 2] = [b"-----BEGIN ENCRYPTED PRIVATE KEY", b"Proc-Type: 4,ENCRYPTED"];
 
-/// All certificates of a file, in order. None if one of them is damaged.
+/// Returns all certificates of a file, in order, or None if one of them is damaged.
 pub fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     // The parser looks for a certificate only at the beginning of a line.
     let mut lines = Vec::with_capacity(pem.len() + BEGIN.len());
@@ -20,7 +20,7 @@ pub fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(&lines).collect::<Result<_, _>>().ok()
 }
 
-/// The first private key of a file, or what the file lacks.
+/// Returns the first private key of a file. The error says what the file lacks.
 pub fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
     let finds = |part: &[u8]| pem.windows(part.len()).position(|window| window == part);
     let begin = finds(BEGIN).unwrap_or(0);

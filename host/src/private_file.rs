@@ -3,9 +3,9 @@
 use std::fs::Metadata;
 use std::path::Path;
 
-/// True if the file's permissions let other users read or change it. Its group may read it if root owns the file, as
-/// Kubernetes mounts secrets for a pod's `fsGroup`, or if it is a systemd credential, in a folder that only the service
-/// can enter.
+/// True if the file's permissions let other users read or change it. Read access for the group is allowed in two cases. The first is
+/// a file that root owns, because Kubernetes mounts secrets that way for a pod's `fsGroup`. The second is a systemd credential,
+/// because only the service can enter its folder.
 #[cfg(unix)]
 pub fn is_accessible_to_other_users(file: &Path, metadata: &Metadata) -> bool {
     use std::os::unix::fs::MetadataExt;

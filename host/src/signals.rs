@@ -2,7 +2,8 @@
 
 use std::io;
 
-/// Ends with a reason when the user or the system asks the program to stop. From this call on, those requests no longer end it.
+/// Returns a future that completes, with the reason, when the user or the system asks the program to stop. After this call, such
+/// requests no longer terminate the program.
 #[cfg(unix)]
 pub fn listen_for_stop() -> io::Result<impl Future<Output = &'static str>> {
     use tokio::signal::unix::{SignalKind, signal};
@@ -39,7 +40,7 @@ pub fn listen_for_stop() -> io::Result<impl Future<Output = &'static str>> {
     })
 }
 
-/// Holds for the rest of the process's life. Windows has no such signal.
+/// Ignores SIGHUP for the rest of the process's life. Windows has no such signal.
 pub fn ignore_hangup() -> io::Result<()> {
     #[cfg(unix)]
     drop(tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?);

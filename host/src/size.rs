@@ -1,6 +1,6 @@
-//! Reads sizes in settings, so that a plan accepts the same ones as a node.
+//! Parses sizes in settings, so that a plan and a node accept the same syntax.
 
-/// The bytes in a text such as `7GiB`, `10Gi` or `500MB`.
+/// Parses a size such as `7GiB`, `10Gi` or `500MB` into a number of bytes.
 pub fn parse_size(text: &str) -> Option<u64> {
     let digits_end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(digits_end);

@@ -1,8 +1,8 @@
 //! Text in UTF-16, as Windows PowerShell writes it for `>` and `Out-File`.
 
-/// The text of a file that begins with UTF-16's byte order mark. None for all other files, and for a damaged one.
+/// Decodes a file that begins with the UTF-16 byte order mark. Returns None if the mark is missing or the file is damaged.
 ///
-/// The buffer never moves, so a caller that wipes it leaves no copy of a secret.
+/// The buffer is never reallocated, so a caller that wipes it leaves no copy of a secret.
 pub fn decode_if_marked(bytes: &[u8]) -> Option<String> {
     let (units, []) = bytes.as_chunks::<2>() else { return None };
     let (mark, units) = units.split_first()?;

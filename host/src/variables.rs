@@ -1,4 +1,4 @@
-//! Environment variables of options.
+//! Environment variables that set command-line options.
 
 use clap::Command;
 use clap::builder::Resettable;

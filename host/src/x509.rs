@@ -17,7 +17,7 @@ pub struct KeyUsage {
 }
 
 impl<'a> CertificateFields<'a> {
-    /// None if the certificate or its alternative names are malformed, or if bytes follow it.
+    /// Returns None if the certificate or its alternative names are malformed, or if there are trailing bytes.
     pub fn from_der(der: &'a [u8]) -> Option<Self> {
         let (rest, certificate) = X509Certificate::from_der(der).ok()?;
         (rest.is_empty() && certificate.subject_alternative_name().is_ok()).then_some(CertificateFields(certificate))
@@ -53,7 +53,7 @@ impl<'a> CertificateFields<'a> {
         self.0.is_ca()
     }
 
-    /// None without the extension, which leaves every use allowed. A malformed extension allows none.
+    /// Returns None if the extension is absent, which means that every use is allowed. A malformed extension allows no use.
     pub fn key_usage(&self) -> Option<KeyUsage> {
         let usage = self.0.key_usage().transpose()?.ok().map(|extension| extension.value);
         Some(KeyUsage {
@@ -79,7 +79,7 @@ impl<'a> CertificateFields<'a> {
         self.0.raw_serial()
     }
 
-    /// The SubjectPublicKeyInfo in DER (§4.1.2.7). Its SHA-256 is the key hash, by which certificates are denied.
+    /// The SubjectPublicKeyInfo in DER (§4.1.2.7). Its SHA-256 is the key hash, which is used to deny a certificate.
     pub fn public_key_info(&self) -> &[u8] {
         self.0.public_key().raw
     }
@@ -89,7 +89,7 @@ impl<'a> CertificateFields<'a> {
         &self.0.public_key().subject_public_key.data
     }
 
-    /// None for other algorithms, and for an Ed25519 key with parameters, which RFC 8410 §3 forbids.
+    /// Returns None for other algorithms, and for an Ed25519 key with parameters, which RFC 8410 §3 forbids.
     pub fn ed25519_key(&self) -> Option<[u8; 32]> {
         let algorithm = &self.0.public_key().algorithm;
         let is_ed25519 = algorithm.algorithm == OID_SIG_ED25519 && algorithm.parameters.is_none();

@@ -1,7 +1,8 @@
 //! The build script of every crate whose programs or tests link RocksDB.
 //!
-//! With `ROCKSDB_LIB_DIR` they link the shared library in that folder, and must find it and its `libstdc++` there when they
-//! start. Cargo applies a linker argument only to the crate whose script prints it, so each of these crates names this file.
+//! If `ROCKSDB_LIB_DIR` is set, the programs and tests link the shared library in that folder. When they start, they must find the
+//! library and its `libstdc++` there. Cargo applies a linker argument only to the crate whose script prints it, so each of these
+//! crates uses this file as its build script.
 
 #![allow(clippy::print_stdout, reason = "cargo reads a build script's standard output")]
 

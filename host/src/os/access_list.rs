@@ -3,13 +3,14 @@
 /// The system, the administrators, the built-in administrator, and the file's owner. Like root, they can take any file anyway.
 const TRUSTED: [&str; 4] = ["SY", "BA", "LA", "OW"];
 
-/// A list that inherits nothing from its folder. `user` is a SID.
+/// Returns an access list that inherits nothing from the parent folder. `user` is a SID.
 pub fn for_owner_only(user: &str, is_folder: bool) -> String {
     let inherited_by = if is_folder { "OICI" } else { "" };
     format!("D:P(A;{inherited_by};FA;;;{user})(A;{inherited_by};FA;;;SY)")
 }
 
-/// False also for a text that this function does not understand, and for a file without a list, as on FAT.
+/// True if the list gives access only to `user` and the trusted accounts. Returns false if the text cannot be parsed, or if the file
+/// has no access list, as on FAT.
 pub fn allows_only(list: &str, user: &str) -> bool {
     let Some(list) = list.strip_prefix("D:") else { return false };
     let mut parts = list.split('(');
@@ -17,7 +18,7 @@ pub fn allows_only(list: &str, user: &str) -> bool {
         return false;
     }
 
-    // The lists have short names for the accounts of services.
+    // Access lists use short names for service accounts.
     let user = match user {
         "S-1-5-19" => "LS",
         "S-1-5-20" => "NS",

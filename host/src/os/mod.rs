@@ -15,7 +15,7 @@ pub use windows::*;
 use std::fs::File;
 use std::path::Path;
 
-/// Equal for two names or handles of one file.
+/// Identifies a file. Two names or handles of the same file have equal IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {
     device: u64,
@@ -23,13 +23,13 @@ pub struct FileId {
 }
 
 impl FileId {
-    /// None unless this is a regular file.
+    /// Returns None if this is not a regular file.
     pub fn of_file(file: &File) -> Option<FileId> {
         file.metadata().ok().filter(|metadata| metadata.is_file())?;
         identify_file(file)
     }
 
-    /// None unless this is a regular file.
+    /// Returns None if this is not a regular file.
     pub fn of_path(path: &Path) -> Option<FileId> {
         path.metadata().ok().filter(|metadata| metadata.is_file())?;
         identify_path(path)

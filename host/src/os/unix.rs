@@ -13,7 +13,7 @@ use std::process::Command;
 pub const HOME_VARIABLE: &str = "HOME";
 pub const NULL_DEVICE: &str = "/dev/null";
 
-/// How to make a file private, for a message that has named the file.
+/// Advice on how to make a file private. The message must name the file before this advice.
 pub const MAKE_PRIVATE: &str = "run: chmod 600 on it; in Kubernetes, give its volume the defaultMode 0440";
 /// What to do if the file system has no permissions.
 pub const ADVICE_FOR_FAT: &str = if cfg!(target_os = "macos") {
@@ -42,7 +42,7 @@ pub fn is_owner_only(path: &Path) -> io::Result<bool> {
     Ok(fs::metadata(path)?.mode() & 0o077 == 0)
 }
 
-/// Such as `mode 0600`.
+/// Describes the permissions, for example `mode 0600`.
 pub fn describe_access(path: &Path) -> io::Result<String> {
     Ok(format!("mode {:04o}", fs::metadata(path)?.mode() & 0o777))
 }
@@ -51,7 +51,7 @@ pub fn make_private_command(path: &Path) -> String {
     format!("chmod 600 {}", path.display())
 }
 
-/// Gives `new`, which is open as `new_file`, the owner and the permissions of `old`.
+/// Copies the owner and the permissions of `old` to the new file. `new` is its path, and `new_file` is its open handle.
 pub fn copy_access(old: &Path, _new: &Path, new_file: &File) -> io::Result<()> {
     let old = fs::metadata(old)?;
     fchown(new_file, Some(old.uid()), Some(old.gid()))?;
@@ -64,7 +64,7 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-/// `sync_all` is F_FULLFSYNC here, which network shares lack.
+/// On this platform `sync_all` uses F_FULLFSYNC, which network shares do not support.
 #[cfg(target_os = "macos")]
 pub fn sync_file(file: &File) -> io::Result<()> {
     use rustix::io::Errno;
@@ -82,17 +82,17 @@ pub fn sync_folder(folder: &Path) -> io::Result<()> {
     sync_file(&File::open(folder)?)
 }
 
-/// The program's arguments, with `~` replaced. Here the shell has done that.
+/// Returns the program's arguments, with `~` expanded. On Unix, the shell has already expanded it.
 pub fn read_arguments() -> impl Iterator<Item = OsString> {
     std::env::args_os()
 }
 
-/// True if the shell may change binary data on its way from the standard output.
+/// True if the shell may alter binary data that the program writes to standard output.
 pub fn may_garble_output() -> bool {
     false
 }
 
-/// None where files have no numeric owner.
+/// Returns None on platforms where files have no numeric owner.
 pub fn owner_id(metadata: &Metadata) -> Option<u32> {
     Some(metadata.uid())
 }
@@ -102,7 +102,7 @@ pub fn duplicate_stream(stream: impl AsFd) -> io::Result<File> {
     Ok(stream.as_fd().try_clone_to_owned()?.into())
 }
 
-/// The person's terminal, even if the standard input is a pipe.
+/// Opens the user's terminal, even if standard input is a pipe.
 pub fn open_terminal() -> io::Result<File> {
     File::open("/dev/tty")
 }
@@ -120,7 +120,7 @@ pub fn browser_command(url: &str) -> Command {
     command
 }
 
-/// Runs `main` with 8 MiB of stack, which is what the main thread has here.
+/// Runs `main` with 8 MiB of stack. On Unix, the main thread already has that much.
 pub fn run_with_full_stack<T: Send + 'static>(main: fn() -> T) -> T {
     main()
 }

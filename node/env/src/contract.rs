@@ -7,7 +7,7 @@ use crate::hsm::{HSM_SECRET_BYTES_MAX, Hsm, HsmFailed};
 use claviger_core::secret::SecretBytes;
 use std::sync::Arc;
 
-/// Tests a disk. `open` must open the same disk each time; it is called only after the last one was dropped.
+/// Tests a disk. `open` must open the same disk each time. It is called only after the previous handle was dropped.
 ///
 /// # Panics
 /// If the disk breaks its contract.
@@ -54,7 +54,7 @@ pub fn check_entropy(entropy: &dyn Entropy) {
 /// Tests an HSM.
 ///
 /// # Panics
-/// If it unlocks something that it should not, or fails to unlock what it has locked.
+/// If the HSM unlocks data that it should refuse, or fails to unlock data that it has locked.
 pub async fn check_hsm(hsm: &dyn Hsm) {
     assert_eq!(hsm.probe().await, Ok(()));
 

@@ -15,8 +15,8 @@ pub enum Space {
     Log = 1,
     /// Raft's vote, committed and purged positions.
     Raft = 2,
-    /// Records, by record key. Records and Machine exist twice, as even and odd copy: one is the state, the other
-    /// receives snapshots. This is the even copy.
+    /// Records, by record key. `Records` and `Machine` each have an even and an odd copy. One copy holds the current state, and the
+    /// other copy receives snapshots. This is the even copy.
     Records = 3,
     /// Internal data of the state machine: applied position, outcomes, tombstones, collection versions, hashes. Even
     /// copy.
@@ -89,7 +89,7 @@ pub enum CompactionFailed {
         free_bytes: u64,
         needed_bytes: u64,
     },
-    /// This many of the files that the compaction should have replaced are still on the disk.
+    /// The number of files that the compaction should have replaced, but that are still on the disk.
     OldFilesRemain(usize),
     Disk(DiskFailed),
 }
@@ -144,14 +144,14 @@ pub trait Disk: DiskReader + 'static {
     /// A view of everything that is durable now.
     fn pin_view(&self) -> Arc<dyn DiskReader>;
 
-    /// Succeeds when no table file contains values any more that were replaced or deleted before the call. Values in a
-    /// pinned view may remain. A disk that keeps no such values need not implement this.
+    /// Succeeds once the table files no longer contain any value that was replaced or deleted before the call. Values in a pinned
+    /// view may remain. A disk that keeps no old values need not implement this.
     fn compact(&self) -> BoxFuture<'static, Result<(), CompactionFailed>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Marks the disk durably, so that releases that do not support this feature level refuse to open it, also those
-    /// older than feature levels. Marking the same level again is allowed. A disk that no other release opens need not
+    /// Marks the disk durably, so that a release without support for this feature level refuses to open it. This includes releases
+    /// from before feature levels existed. Marking the same level again is allowed. A disk that no other release opens need not
     /// implement this.
     fn mark_feature_level(&self, _: u32) -> BoxFuture<'static, Result<(), DiskFailed>> {
         Box::pin(async { Ok(()) })
@@ -173,8 +173,8 @@ pub trait Disk: DiskReader + 'static {
 }
 
 pub trait AppendFile: Send + Sync {
-    /// Appends bytes, in the order of the calls: all, or none if it fails. If a part was written and cannot be removed,
-    /// every later call fails too. The bytes are durable only after a later `sync`.
+    /// Appends bytes, in the order of the calls. A failed call appends nothing. If a partial write cannot be undone, every later
+    /// call fails too. The bytes are durable only after a later `sync`.
     fn append(&self, bytes: &[u8]) -> Result<(), DiskFailed>;
 
     /// Completes when everything that was appended before the call is durable.
@@ -190,7 +190,7 @@ pub trait AppendFile: Send + Sync {
     /// Up to `count` bytes from `offset`; fewer only at the end of the file.
     fn read_at(&self, offset: u64, count: usize) -> Result<Vec<u8>, DiskFailed>;
 
-    /// Truncates the file to `length`. Only for a torn end that was found at start.
+    /// Truncates the file to `length`. Use this only to remove a torn write that was found at startup.
     fn truncate(&self, length: u64) -> Result<(), DiskFailed>;
 
     /// If an open file was deleted from the disk, writes it again, completely and durably. Returns true in that case.

@@ -26,12 +26,12 @@ pub trait Hsm: Send + Sync + 'static {
     /// Checks that the HSM can use its key now.
     fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>>;
 
-    /// False if it only holds the callers' keys.
+    /// False if the HSM holds only the callers' keys, and no key that locks slots.
     fn has_slot_key(&self) -> bool {
         true
     }
 
-    /// None if it cannot hold the callers' keys.
+    /// Returns None if the HSM cannot hold the callers' keys.
     fn signer(&self) -> Option<&dyn HsmSigner> {
         None
     }
@@ -40,8 +40,8 @@ pub trait Hsm: Send + Sync + 'static {
 /// The future does not have to be polled: the work is queued by the call.
 pub type HsmKeyFuture<T> = BoxFuture<'static, Result<T, HsmKeyFailed>>;
 
-/// Signing keys and HMAC keys in a token that the nodes share. A key is named by its `CKA_ID`. A key that could leave the token is used only if
-/// its reference allows that.
+/// Signing keys and HMAC keys in a token that the nodes share. A key is identified by its `CKA_ID`. An extractable key is used only
+/// if the reference to the key allows extractable keys.
 pub trait HsmSigner: Send + Sync {
     /// Generates a key with `id` as its `CKA_ID`.
     fn generate(&self, key_type: HsmKeyType, id: MaterialId) -> HsmKeyFuture<HsmKey>;
@@ -52,19 +52,20 @@ pub trait HsmSigner: Send + Sync {
     /// Checks that the token holds exactly one such key. Does not use the key.
     fn find(&self, key_type: HsmKeyType, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<()>;
 
-    /// A SubjectPublicKeyInfo in DER, or the check value of an HMAC key.
+    /// Returns a SubjectPublicKeyInfo in DER, or the check value of an HMAC key.
     fn read_public_key(&self, key_type: HsmKeyType, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<Vec<u8>>;
 
     fn sign(&self, request: HsmSignRequest) -> HsmKeyFuture<VerifiedSignature>;
 
-    /// None if the object is the right one, and the ciphertext commits to another key.
+    /// Returns None if the token holds the right object, but the ciphertext commits to a different key.
     fn derive(&self, key: HsmKey, derivation: KeyDerivation) -> HsmKeyFuture<Option<DerivedKey>>;
 
-    /// True while the device has left a probe, or all signing threads, without an answer for [`HSM_SIGN_WAIT`].
+    /// True while a probe, or every signing thread, has been waiting for the device for at least [`HSM_SIGN_WAIT`].
     fn is_stuck(&self) -> bool;
 }
 
-/// How long a node waits for a signature of its own test. A small device needs seconds for each, and other nodes may be ahead.
+/// How long a node waits for its own test signature. A small device needs seconds per signature, and requests of other nodes may be
+/// ahead in the queue.
 pub const HSM_SIGN_WAIT: Duration = Duration::from_secs(10);
 
 /// Why an operation on a key in the token failed.
@@ -76,15 +77,15 @@ pub enum HsmKeyFailed {
     WrongSignature,
     WrongCheckValue,
     NoPublicKey,
-    /// With the device's error.
+    /// Contains the device's error.
     Unsupported(String),
     TokenFull,
-    /// With the device's error. The next attempt may succeed.
+    /// Contains the device's error. The next attempt may succeed.
     Unavailable(String),
 }
 
 impl HsmKeyFailed {
-    /// The reason and the remedy, without the device's own words.
+    /// Returns the reason and the remedy, without the device's error message.
     pub fn explanation(&self) -> &'static str {
         match self {
             HsmKeyFailed::Missing => {
@@ -128,7 +129,7 @@ impl fmt::Display for HsmKeyFailed {
 pub enum HsmFailed {
     /// The data was locked with another key or context, or was changed.
     CannotDecrypt,
-    /// The HSM does not work at the moment; the caller may try again. With its message.
+    /// The HSM does not work at the moment. The caller may try again. Contains the HSM's message.
     Unavailable(String),
     /// An operator must act: the PIN is wrong, or there is no such key. Says what to do.
     NeedsOperator(String),

@@ -1,7 +1,7 @@
 //! claviger-env: the node's environment as traits, each with a contract test: clocks, randomness, disk, network, HSM;
 //! and the async runtime.
 //!
-//! The daemon implements them with the operating system, the simulator with seeded ones. The node's code is the same
+//! The daemon implements the traits with the operating system. The simulator has seeded implementations. The node's code is the same
 //! for both.
 
 pub mod clock;

@@ -41,12 +41,12 @@ impl DiskReader for MemoryPairs {
     }
 }
 
-/// Each write of pairs and each sync of a file takes a millisecond. The fields are public, so that a test can damage them.
+/// Each batch write and each file sync takes a millisecond. The fields are public, so that a test can corrupt them.
 #[derive(Default)]
 pub struct MemoryDisk {
     pub pairs: Mutex<MemoryPairs>,
     pub files: Mutex<BTreeMap<String, Arc<MemoryFile>>>,
-    /// The result of every compaction, if it is a failure.
+    /// If set, every compaction fails with this error.
     pub compaction_failure: Mutex<Option<CompactionFailed>>,
     is_full: Arc<AtomicBool>,
     sync_delay: Arc<Mutex<Duration>>,
@@ -75,7 +75,7 @@ impl MemoryDisk {
         self.is_full.store(is_full, Ordering::Relaxed);
     }
 
-    /// Makes writes and syncs take this long, also those that have begun. With `Duration::MAX` the disk hangs.
+    /// Sets how long writes and syncs take, including those in flight. With `Duration::MAX` the disk hangs.
     pub fn set_sync_delay(&self, delay: Duration) {
         *self.sync_delay.lock() = delay;
     }

@@ -74,8 +74,7 @@ pub enum PeerCallFailed {
     /// There is no connection, or it broke.
     Unreachable,
     TimedOut,
-    /// The peer refused the call: it is of another cluster, this node is not in its member list, or it cannot read the
-    /// frame.
+    /// The peer refused the call: it belongs to another cluster, its member list lacks this node, or it cannot read the frame.
     Refused(String),
 }
 
@@ -107,12 +106,12 @@ pub trait Network: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerCallFailed>>;
 
-    /// Completes when the connection to `to` has ended, or none can be made. A network without connections need not implement this.
+    /// Completes when the connection to `to` has closed or cannot be opened. A connectionless network need not implement this.
     fn disconnected(&self, _to: &str) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }
 
-    /// Why the connection to `to` last failed, unless a call has been answered since.
+    /// Returns why the connection to `to` last failed, or None if a call has been answered since then.
     fn dial_failure(&self, _to: &str) -> Option<DialFailure> {
         None
     }
@@ -126,7 +125,7 @@ pub trait Network: Send + Sync + 'static {
 /// Why there is no connection to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DialFailure {
-    /// Also if DNS does not answer.
+    /// The name cannot be resolved. This includes a DNS server that does not answer.
     UnknownName,
     Silent,
     NoListener,
@@ -136,7 +135,7 @@ pub enum DialFailure {
 }
 
 impl DialFailure {
-    /// For operators, after the peer's name or number.
+    /// Returns a description for operators, worded to follow the peer's name or number.
     pub fn describe(self) -> &'static str {
         match self {
             DialFailure::UnknownName => "its name does not resolve; check the address and DNS",

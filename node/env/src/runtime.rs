@@ -36,8 +36,8 @@ pub struct NodeContext {
     starvation: Starvation,
 }
 
-/// Simulates a lack of processors: before one in `once_in` steps, a task waits for up to `us_max` microseconds. 0:
-/// never.
+/// Simulates CPU starvation: before one in `once_in` steps, a task waits for up to `us_max` microseconds. If `once_in` is 0, tasks
+/// never wait.
 #[derive(Default)]
 struct Starvation {
     once_in: AtomicU64,
@@ -92,8 +92,8 @@ impl<F: Future> Future for StoppableTask<F> {
 }
 
 impl NodeContext {
-    /// The context of a node from its start to its end. `seed` starts its random stream. Its clock starts at `offset`
-    /// and gains `rate_ppm` microseconds a second. Must be called inside a tokio runtime.
+    /// Creates the context for one run of a node. `seed` starts its random stream. Its clock starts at `offset` and gains `rate_ppm`
+    /// microseconds per second. Must be called inside a tokio runtime.
     pub fn new(id: u64, seed: u64, rate_ppm: i64, offset: Duration) -> Arc<NodeContext> {
         Arc::new(NodeContext {
             id,
@@ -151,8 +151,8 @@ impl NodeContext {
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
-    /// Delays tasks of the node, as on a machine with too few processors: before one in `once_in` steps, a task waits
-    /// for up to `us_max` microseconds. `once_in` 0 ends this.
+    /// Delays the node's tasks, as on a machine with too few CPUs: before one in `once_in` steps, a task waits for up to `us_max`
+    /// microseconds. Set `once_in` to 0 to stop the delays.
     pub fn starve(&self, once_in: u64, us_max: u64) {
         self.starvation.us_max.store(us_max, Ordering::Relaxed);
         self.starvation.once_in.store(once_in, Ordering::Relaxed);
@@ -173,8 +173,8 @@ impl NodeContext {
         Duration::from_nanos(skewed.max(0) as u64) + self.offset
     }
 
-    /// Simulator time until this node's stopwatch has gained `local`. Rounded up: otherwise a task would wake too early
-    /// and immediately sleep again.
+    /// Converts `local`, a duration on this node's stopwatch, to simulator time. Rounds up, because otherwise a task would wake too
+    /// early and immediately sleep again.
     fn to_simulator_duration(&self, local: Duration) -> Duration {
         if local.is_zero() {
             return local;
@@ -273,7 +273,7 @@ pub fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
     tokio::time::timeout(to_simulator_duration(duration), future)
 }
 
-/// Polls `future` until this node's stopwatch shows `instant`, at least once.
+/// Polls `future` until this node's stopwatch shows `instant`. The future is polled at least once.
 pub fn timeout_at<F: Future>(instant: Instant, future: F) -> Timeout<F> {
     timeout(instant.remaining(), future)
 }
@@ -291,8 +291,8 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     }
 }
 
-/// Runs `work` on every processor at once, on `threads_max` at most, and blocks until all have returned. A simulated node runs it once,
-/// in place.
+/// Runs `work` in parallel, once per CPU, on up to `threads_max` threads. Blocks until all threads have returned. A simulated node
+/// runs `work` once, on the calling thread.
 pub fn run_on_all_processors<T: Send>(threads_max: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
     if current_context().is_some() {
         return vec![work()];
@@ -371,7 +371,7 @@ static PROCESS_PRNG_STATE: OnceLock<AtomicU64> = OnceLock::new();
 
 /// Initial value of a stopwatch, so that subtracting a lease from an early instant does not go below zero.
 const STOPWATCH_INITIAL_VALUE: Duration = Duration::from_secs(3_600);
-/// Number of task handles after which those of finished tasks are removed.
+/// When a node has this many task handles, the handles of finished tasks are removed.
 const HANDLES_BEFORE_SWEEP: usize = 512;
 const MILLION: i128 = 1_000_000;
 const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;

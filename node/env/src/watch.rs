@@ -1,5 +1,5 @@
-//! A watch channel that wakes receivers in the order in which they began to wait. tokio's own wakes them in an order
-//! that depends on the operating system's randomness, which the simulator cannot replay.
+//! A watch channel that wakes receivers in the order in which they began to wait. tokio's watch channel wakes them in an order that
+//! depends on the operating system's randomness, which the simulator cannot replay.
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ struct ChannelState {
     senders: usize,
     receivers: usize,
     next_ticket: u64,
-    /// By ticket, so that receivers are woken in the order in which they began to wait.
+    /// Sorted by ticket, so that receivers are woken in the order in which they began to wait.
     waiting: BTreeMap<u64, Waker>,
 }
 

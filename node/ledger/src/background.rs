@@ -1,4 +1,4 @@
-//! What a node that can sign proposes without a caller: checkpoints of the state, and the ticks that the server asks for.
+//! Background proposals of a node that can sign: checkpoints of the state, and the ticks that the server asks for.
 
 use crate::corruption_checker::{CorruptionChecker, StateVerdict};
 use crate::propose::Proposer;
@@ -17,7 +17,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How far the mutation `TimeGoesBack` sets cluster time back, in milliseconds. Odd, so that the next tick advances it again.
+/// How far the mutation `TimeGoesBack` sets cluster time back, in milliseconds. The value is odd, so that the next tick advances the
+/// time again.
 const TIME_GOES_BACK_MS: u64 = 45_001;
 
 pub(crate) struct BackgroundTasks {
@@ -31,7 +32,7 @@ pub(crate) struct BackgroundTasks {
     pub last_seen_time: Mutex<(UnixMs, Duration)>,
     /// Log index of this node's last checkpoint.
     pub last_checkpoint_index: Mutex<u64>,
-    /// In a dispute, this node reads all its stored data only if its state is at this log index or later.
+    /// When voters disagree about the state, this node scans its stored data only if its state has reached this log index.
     pub next_self_check_index: Mutex<u64>,
 }
 
@@ -96,7 +97,8 @@ impl BackgroundTasks {
         self.proposer.propose(self.effect_only_txn(Effect::Checkpoint(checkpoint)), limit).await
     }
 
-    /// Fails unless a majority of voters has the same state. If a majority agrees on another one, this node halts.
+    /// Fails unless a majority of voters has the same state as this node. If a majority agrees on a different state, this node
+    /// halts.
     async fn require_majority_agreement(&self, own: &Checkpoint, limit: Duration) -> Result<(), ProposeFailed> {
         let verdict = self.corruption_checker.compare_with_voters(own, limit).await;
         match verdict {
@@ -111,8 +113,8 @@ impl BackgroundTasks {
         Err(ProposeFailed::NoQuorum)
     }
 
-    /// Other nodes have another state, but no majority agrees on one. This node reads all its stored data, at most once per
-    /// `checkpoint_entries`, and halts if that is damaged.
+    /// Called when other nodes have a different state, but no state has a majority. Scans all stored data of this node, at most once
+    /// per `checkpoint_entries`, and halts the node if the data is damaged.
     fn halt_if_own_data_is_damaged(&self, own: &Checkpoint) {
         let mut next_index = self.next_self_check_index.lock();
         if *next_index > own.index {

@@ -1,13 +1,13 @@
-//! Finds out which members can call each other, and moves the lead to a voter that is connected with more of them.
+//! Finds out which members can call each other, and transfers leadership to a voter that is connected with more members.
 //!
-//! Raft keeps a leader as long as it can call a majority. But a member answers callers only if it also can call the leader, and the
-//! leader can call it. So a leader behind a firewall rule, or without a route to one region, would stop other nodes for ever.
+//! Raft keeps a leader as long as the leader can call a majority. But a member answers callers only if the member and the leader can
+//! call each other. So a leader behind a firewall rule, or without a route to one region, would block other nodes forever.
 //!
-//! The leader judges its own connections leniently, and each voter its own strictly. So the lead does not move when a member stops or
-//! returns, although the nodes notice that at different times.
+//! The leader judges its own connections leniently, and each voter judges its own connections strictly. So leadership does not move
+//! when a member stops or returns, although the nodes notice the change at different times.
 //!
-//! A witness passes the lead to an open voter that is connected with as many members. So it keeps the lead only while it is the one
-//! link between two regions.
+//! A witness transfers leadership to an open voter that is connected with at least as many members. So a witness stays leader only
+//! while it is the only link between two regions.
 
 use crate::first_contact::FirstContact;
 use crate::leader_sightings::LeaderSightings;
@@ -36,7 +36,7 @@ type Reports = BTreeMap<NodeId, Report>;
 
 /// A member's answer to a ping.
 struct Report {
-    /// The members that it is steadily connected with.
+    /// The members with which the answering member has a steady connection.
     connected: BTreeSet<NodeId>,
     is_open: bool,
 }
@@ -51,20 +51,21 @@ pub(crate) struct Connectivity {
     first_contact: Mutex<FirstContact>,
 }
 
-/// Calls to one member that it has answered, and calls from it.
+/// The calls between this node and one member: outbound calls that the member answered, and inbound calls.
 struct MemberConnection {
     outbound: CallStreak,
     inbound: CallStreak,
-    /// The last refusal, as from a node that starts or runs an older release.
+    /// When the member last refused a call. A node refuses while it starts, or if it runs an older release.
     refused_at: Option<Instant>,
 }
 
-/// What this node remembers of the times that it led.
+/// What this node remembers about its past periods as leader.
 #[derive(Default)]
 struct LeadHistory {
     leading_since: Option<Instant>,
     transferred_at: Option<Instant>,
-    /// The members that it had lost at its last transfer, until it has led with them again.
+    /// The members that this node was disconnected from when it last transferred leadership. Cleared once it leads again with a
+    /// steady connection to one of them.
     lost: BTreeSet<NodeId>,
 }
 
@@ -102,7 +103,7 @@ impl Connectivity {
         self.first_contact.lock().is_complete()
     }
 
-    /// How long no member that this node reaches has had a leader with a majority.
+    /// Returns the time since any reachable member last had a leader with a majority.
     pub fn time_without_leader_at_peers(&self) -> Duration {
         self.sightings.lock().time_without_leader()
     }
@@ -206,7 +207,7 @@ impl Connectivity {
         self.first_contact.lock().record_round(is_known.then_some(running), leader, runtime::now());
     }
 
-    /// Keeps one entry for each member. A new one begins as neither steady nor lost.
+    /// Keeps one entry for each member. A new entry starts as neither steady nor lost.
     fn sync_tracked_members(&self, members: &BTreeSet<NodeId>) {
         let now = runtime::now();
         let new = CallStreak { first: now, last: now };
@@ -237,14 +238,14 @@ impl Connectivity {
         }
     }
 
-    /// Transfers the lead if this node has it and a voter is better connected.
+    /// Transfers leadership if this node is the leader and another voter is better connected.
     async fn transfer_lead_if_poorly_connected(&self, mut reports: Reports, history: &mut LeadHistory) {
         let now = runtime::now();
         let is_called = self.connections.lock().values().any(|both| now - both.inbound.last <= UNCALLED_AFTER);
         let own = self.connected_members(|streak| is_called && (!streak.is_lost(now) || mutation!(CutLeaderStays)));
         let lost: BTreeSet<NodeId> = self.peers.other_members().difference(&own).copied().collect();
 
-        // Some faults hit only the leader's connections, wherever the lead goes: dropped long packets, for example.
+        // Some faults, such as dropped large packets, affect the leader's connections no matter which node leads.
         let is_repeat = is_called && !lost.is_disjoint(&history.lost);
         let pause = if is_repeat { REPEATED_TRANSFER_PAUSE } else { TRANSFER_PAUSE };
         if history.transferred_at.is_some_and(|at| now - at < pause) {
@@ -278,7 +279,7 @@ impl Connectivity {
         let _ = self.raft.trigger().transfer_leader(successor.0).await;
     }
 
-    /// `None` unless this node leads, and while the voters change.
+    /// Returns `None` if this node is not the leader, or if the voters are changing.
     fn settled_replication(&self) -> Option<Replication> {
         let wanted = self.peers.member_list()?.voters();
         let replication = Replication::from_metrics(&self.raft.metrics().borrow_watched())?;

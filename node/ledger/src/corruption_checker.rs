@@ -1,7 +1,7 @@
-//! Compares this node's state with that of the other voters before it writes a checkpoint: a majority must report the same hashes.
-//! Otherwise one replica with a wrong state, from a flipped bit in memory or a release that computes differently, would stop all other
-//! nodes with its checkpoint. This protects against faulty signers, not against malicious ones: a node that can sign a checkpoint can
-//! sign a wrong one.
+//! Compares this node's state with the other voters' states before it writes a checkpoint: a majority must report the same hashes. A
+//! replica can have a wrong state because of a flipped bit in memory, or because its release computes differently. Without the
+//! comparison, the checkpoint of that replica would stop all other nodes. The comparison protects against faulty signers, but not
+//! against malicious signers: a node that can sign a checkpoint can also sign a wrong checkpoint.
 
 use crate::machine::{LoadFailed, RECENT_ENTRIES, StateMachine};
 use crate::peers::Peers;
@@ -32,8 +32,8 @@ pub(crate) enum StateVerdict {
     Unclear,
 }
 
-/// A voter's state, and whether a checkpoint has confirmed it since its last installed snapshot. If not, it may have the same error as the
-/// node that sent the snapshot.
+/// A voter's state, and whether a checkpoint has confirmed that state since the voter last installed a snapshot. An unconfirmed
+/// state may have the same error as the node that sent the snapshot.
 #[derive(Clone, PartialEq, Eq)]
 struct PeerStateHash {
     state: Checkpoint,
@@ -79,8 +79,8 @@ impl CorruptionChecker {
         tally.verdict(all_answered)
     }
 
-    /// Returns this node's state as of log entry `index`, and waits up to `APPLY_WAIT` until that is applied. Empty if
-    /// this node no longer remembers that entry, or is too far behind it.
+    /// Returns this node's state as of log entry `index`. Waits up to `APPLY_WAIT` for the entry to be applied. The reply is empty
+    /// if this node no longer remembers the entry, or is too far behind it.
     pub async fn handle_compare_request(&self, index: u64) -> pb::CompareReply {
         let near =
             index <= self.shared_state.view.read().applied_position().index.saturating_add(RECENT_ENTRIES as u64);
@@ -134,9 +134,9 @@ impl StateTally {
         self.responses.iter().any(|response| response.state != self.own)
     }
 
-    /// Unproven states can confirm a proven one, but never outvote another state. They confirm each other only if all
-    /// voters were asked (`all_answered`) and none disagrees: otherwise a cluster that has lost every proven state
-    /// could never write a checkpoint again.
+    /// Unproven states can confirm a proven state, but they never outvote another state. Unproven states confirm each other only if
+    /// all voters were asked (`all_answered`) and no voter disagrees. Without this exception, a cluster that has lost every proven
+    /// state could never write a checkpoint again.
     fn verdict(&self, all_answered: bool) -> StateVerdict {
         let has_majority = |state: &Checkpoint, count_unproven: bool| {
             let counted = self.responses.iter().filter(|response| count_unproven || response.proven);

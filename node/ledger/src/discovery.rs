@@ -1,5 +1,6 @@
-//! Nodes tell each other who the members are and where they listen. A node that was away, or has just joined, learns the config chain
-//! from any node that it can reach: the chain proves itself from the pinned lineage on.
+//! Nodes tell each other who the members are and where they listen. A node that was away, or has just joined, learns the config
+//! chain from any node that it can reach. The sender need not be trusted, because the chain is verified starting from the pinned
+//! lineage.
 
 use crate::leader_tracker::LeaderTracker;
 use crate::machine::{ConfigChain, compute_lineage};
@@ -43,7 +44,7 @@ pub(crate) struct Discovery {
     pub halt: HaltHandle,
     /// Held while this node checks the chain of a node that reports a split (`torn`): one check at a time.
     pub split_check_lock: tokio::sync::Mutex<()>,
-    /// Held while this node asks a node that it does not know yet: one at a time.
+    /// Held while this node queries an unknown node, so that only one such query runs at a time.
     pub unknown_node_lock: tokio::sync::Mutex<()>,
     /// What the last check before a recovery found.
     pub member_answers: parking_lot::Mutex<Vec<crate::MemberAnswer>>,
@@ -65,14 +66,14 @@ struct PeerReport {
 /// What a node tells others about its config chain and its log.
 pub(crate) struct NodeStanding {
     pub chain: Arc<ConfigChain>,
-    /// The generation that it has a mandate for but has not begun, or 0.
+    /// The generation for which the node has a mandate, but which it has not begun. 0 if there is none.
     pub mandated: u64,
     pub log_end: SnapshotLogId,
 }
 
-/// The leader that a node heard last, as it tells others.
+/// The leader that a node last heard from, as the node reports it to others.
 pub(crate) struct LeaderSighting {
-    /// The node itself while it leads. 0 if it has heard no leader since its start.
+    /// A leader reports its own id. 0 if the node has not heard from a leader since it started.
     pub leader: u64,
     pub ms_ago: u64,
 }
@@ -102,7 +103,7 @@ impl Discovery {
         }
     }
 
-    /// Logs once that a member does not answer, and once that it does again.
+    /// Logs once when a member stops answering, and once when it answers again.
     fn log_reachability_change(
         &self,
         silent: &mut BTreeSet<NodeId>,
@@ -120,7 +121,7 @@ impl Discovery {
         }
     }
 
-    /// Stores the addresses of the other nodes when they have changed, for a start at which no node reports them.
+    /// Stores the other nodes' addresses if they have changed. After a restart, there may be no node that reports them.
     async fn store_announcements_if_changed(&self, stored: &mut Vec<AddressAnnouncement>) {
         let announced = self.peers.announcements_to_persist();
         if announced == *stored {
@@ -140,8 +141,8 @@ impl Discovery {
             .unwrap_or(Err(PeerCallFailed::TimedOut))
     }
 
-    /// Asks at the announced address. If that node does not answer there, also asks at the configured one: when a whole cluster has moved, all
-    /// earlier announcements are outdated.
+    /// Asks at the node's announced address. If the node does not answer there, also tries its configured address, because all
+    /// earlier announcements are outdated after a whole cluster has moved.
     async fn sync_from_node_without_timeout(&self, to: NodeId) -> Result<(), PeerCallFailed> {
         let mut result = Err(PeerCallFailed::Unreachable);
         for address in self.peers.candidate_addresses(to) {
@@ -156,7 +157,7 @@ impl Discovery {
         result
     }
 
-    /// True if the certificate belongs to `node`. The key counts too, once a member list names it.
+    /// True if the certificate belongs to `node`. Once a member list names the node's key, the key must match too.
     fn is_certificate_of(&self, node: NodeId, certificate: &PeerCertificate) -> bool {
         certificate.claimed_id == node && self.peers.member(node).is_none_or(|member| member.key == certificate.key)
     }
@@ -199,9 +200,10 @@ impl Discovery {
         Ok(Some(found))
     }
 
-    /// Called when the other node's chain does not continue this one. Custodians may have begun a later generation without this node: then it
-    /// is retired, like all nodes except the survivor and those that stayed with it. Or they have begun one generation twice, and an operator
-    /// must choose a cluster: then this node tells the other one before it halts.
+    /// Called when the other node's chain does not extend this node's chain. There are two causes. Custodians may have begun a later
+    /// generation without this node. In that case this node is retired, like all nodes except the survivor and the nodes that stayed
+    /// with it. Or custodians have begun the same generation twice, and an operator must choose a cluster. In that case this node
+    /// tells the other node before it halts.
     async fn halt_if_chains_diverged(&self, address: &str, lineage: Lineage) -> Result<(), PeerCallFailed> {
         let Some(fatal) = self.fetch_divergence_reason(address, lineage).await? else { return Ok(()) };
 
@@ -213,7 +215,7 @@ impl Discovery {
         Ok(())
     }
 
-    /// Why this node cannot continue beside the chain that the node at `address` proves. `None` if it can.
+    /// Fetches and verifies the chain of the node at `address`. Returns why this node must halt, or `None` if it can continue.
     async fn fetch_divergence_reason(
         &self,
         address: &str,
@@ -238,7 +240,7 @@ impl Discovery {
         }
     }
 
-    /// Checks the chain of a node that reports a split (`torn`). Only what that chain proves counts.
+    /// Checks the chain of a node that reports a split (`torn`). The report alone is not trusted: the chain must prove the split.
     pub async fn halt_if_reported_split_is_proven(&self, from: &PeerCertificate, body: &Bytes) {
         let Ok(request) = pb::AcquaintRequest::decode(body.clone()) else { return };
         let Some(lineage) = self.peers.lineage().filter(|ours| request.torn && request.lineage[..] == ours.0) else {
@@ -253,15 +255,15 @@ impl Discovery {
         let Some(address) = address else { return };
         let Ok(_guard) = self.split_check_lock.try_lock() else { return };
 
-        // A slow node blocks other checks meanwhile, so there is a limit.
+        // A slow node would block other checks, so this check has a timeout.
         let result = runtime::timeout(CONFIG_SYNC_WAIT, self.fetch_divergence_reason(&address, lineage)).await;
         if let Ok(Ok(Some(fatal))) = result {
             self.halt.halt(fatal);
         }
     }
 
-    /// The address of a sender that is no known member but reports a longer chain. It is worth asking, because all members that this node knows
-    /// may have been replaced while it was away.
+    /// Returns the sender's address if the sender is not a known member but reports a longer chain. Such a sender is worth asking,
+    /// because all members that this node knows may have been replaced while this node was away.
     pub fn address_of_unknown_node_with_longer_chain(&self, from: &PeerCertificate, body: &Bytes) -> Option<String> {
         let request = pb::AcquaintRequest::decode(body.clone()).ok()?;
         let ours = self.peers.lineage().is_some_and(|lineage| request.lineage[..] == lineage.0);
@@ -278,10 +280,10 @@ impl Discovery {
         Some(own.address)
     }
 
-    /// Learns from the node at `address`. Only what it proves counts.
+    /// Learns from the node at `address`, and accepts only what can be verified.
     pub async fn sync_from_unknown_node(&self, address: &str) {
         if let Ok(_guard) = self.unknown_node_lock.try_lock() {
-            // If this fails, the other node reports itself again.
+            // If this fails, the other node will contact this node again.
             let _ = runtime::timeout(CONFIG_SYNC_WAIT, self.sync_from_address(address)).await;
         }
     }
@@ -342,7 +344,7 @@ impl Discovery {
             if !reply.roster.is_empty() {
                 let member_list = MemberList::from_bytes(&reply.roster).map_err(|_| unreadable_reply_error())?;
                 let chain = Arc::new(chain.with_member_list(member_list).ok_or_else(unreadable_reply_error)?);
-                // A rehearsal may have begun this node's generation, or the next one. That is no reason to halt.
+                // A restore rehearsal may have begun this node's generation, or the next generation. That is no reason to halt.
                 if chain.is_rehearsal() {
                     return Err(PeerCallFailed::Refused(REHEARSAL.into()));
                 }
@@ -385,7 +387,7 @@ impl Discovery {
         announcements.iter().map(|announcement| announcement.to_bytes().into()).collect()
     }
 
-    /// Uses a verified chain from now on, and stores it if the records do not hold one yet.
+    /// Switches to a verified chain. Also stores the chain if the records do not hold a chain yet.
     async fn adopt_chain(&self, newer_chain: NewerChain) -> Result<(), PeerCallFailed> {
         if self.shared_state.view.read().0.chain.newest_config().is_none() {
             self.files.store_chain(&newer_chain).await.map_err(|failed| {
@@ -405,7 +407,7 @@ impl Discovery {
         }
     }
 
-    /// Answers every sender: the answer proves itself and contains no secret.
+    /// Answers any sender, because the answer can be verified on its own and contains no secret.
     pub fn handle_discovery_request(&self, body: Bytes) -> Result<Bytes, FrameRejection> {
         if body.len() > FRAME_BYTES_MAX {
             return Err(FrameRejection::Unreadable);
@@ -500,7 +502,8 @@ impl Discovery {
         all.filter_map(|record| SignedHead::from_bytes(&record.value).ok()).collect()
     }
 
-    /// Configs `from..to`, from the records or from a newer chain that peers have proven. Empty if there are not so many.
+    /// Returns configs `from..to`, from the records or from a newer verified chain from peers. Empty if any config in the range is
+    /// missing.
     fn configs_in_range(&self, from: u64, to: u64) -> Vec<SignedConfig> {
         if let Some(newer_chain) = self.peers.chain_if_newer_than_records() {
             let range = usize::try_from(from).ok().zip(usize::try_from(to).ok());
@@ -536,8 +539,8 @@ fn decode_all<T: Canonical>(values: &[Bytes]) -> Result<Vec<T>, PeerCallFailed> 
     values.iter().map(|bytes| T::from_bytes(bytes).map_err(|_| unreadable_reply_error())).collect()
 }
 
-/// Why a node cannot continue beside another verified chain. `None` if its own chain is a part of the other one: then the refusal had
-/// another reason.
+/// Compares this node's chain with another verified chain, and returns why this node must halt. Returns `None` if this node's chain
+/// is a prefix of the other chain. In that case the refusal had a different cause.
 pub(crate) fn divergence_reason(node: NodeId, own: &ConfigChain, theirs: &NewerChain) -> Option<FatalError> {
     if let Some(generation) = own.first_forked_generation(&theirs.chain) {
         return Some(FatalError::SplitBrain { generation });
@@ -551,15 +554,15 @@ pub(crate) fn divergence_reason(node: NodeId, own: &ConfigChain, theirs: &NewerC
 
     let mut mandates = theirs.configs.iter().filter_map(|signed_config| signed_config.config.mandate.as_ref());
     let next_mandate = mandates.find(|signed| signed.mandate.generation == own.generation() + 1);
-    // The custodians have signed with older shares than those that this node knows. Either the survivor had not heard of the new shares, or
-    // an attacker has copied old shares and a state from their time.
+    // The custodians signed with shares that are older than the newest shares that this node knows. Either the survivor did not know
+    // of the new shares, or an attacker has copied old shares and a state from the same period.
     if next_mandate.is_some_and(|signed| signed.custodians.epoch < own.share_epoch()) {
         return Some(FatalError::Forked { generation: own.generation() + 1 });
     }
 
     let member = theirs.chain.member_list().and_then(|member_list| member_list.member(node));
-    // Every node except the survivor has been left behind, even one that was listed to stay but has followed other nodes since. If this node is
-    // the survivor, a copy of it has continued too.
+    // Every node except the survivor has been left behind. This includes a node that was listed to stay, but has followed other
+    // nodes since. If this node is the survivor, then a copy of this node has also continued the cluster.
     let is_survivor = next_mandate.is_some_and(|signed| signed.mandate.survivor.node == node);
     let left = !is_survivor || member.is_none_or(|member| member.role == MemberRole::Retired);
     Some(if left { FatalError::Retired } else { FatalError::SplitBrain { generation: theirs.chain.generation() } })

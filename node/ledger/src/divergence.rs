@@ -4,9 +4,9 @@
 //! committed. A recovery breaks that assumption: a member can go on following the old generation, which commits other entries at the same
 //! indexes. A node can also skip an entry that was damaged in its memory. Checkpoints find both, but only after a thousand entries.
 //!
-//! So a node watches for three signs: a leader's log contradicts a committed entry; the state machine skips an entry; or a peer has a
-//! higher revision at no higher log index. After a sign the node serves no reads until it knows the cause. A sign alone never halts it,
-//! because the other node may be the faulty one.
+//! So a node watches for three signs: a leader's log contradicts a committed entry; the state machine skips an entry; or a peer has
+//! a higher revision at the same or a lower log index. After a sign, the node serves no reads until it knows the cause. A sign alone
+//! never halts the node, because the other node may be the faulty one.
 
 use crate::FatalError;
 use crate::corruption_checker::{CorruptionChecker, StateVerdict};
@@ -41,8 +41,8 @@ impl ReplicaProgress {
 
 /// True if no log can hold both entries. Leader ids never decrease along a log.
 ///
-/// An entry that passes may still differ from an older committed one. That is enough: a leader must name the entry at the index of
-/// `committed` before it can append the next one.
+/// An entry that passes this check may still differ from an older committed entry. The check is sufficient anyway: a leader must
+/// name its entry at the index of `committed` before it can append the next entry.
 pub(crate) fn contradicts(entry: &LogId, committed: &LogId) -> bool {
     match entry.index.cmp(&committed.index) {
         std::cmp::Ordering::Less => entry.leader_id > committed.leader_id,
@@ -56,9 +56,9 @@ pub(crate) fn contradicts(entry: &LogId, committed: &LogId) -> bool {
 pub(crate) struct DivergenceSign {
     /// The state is in doubt from this log index on.
     pub index: u64,
-    /// The node whose message showed it.
+    /// The node whose message revealed the sign.
     pub witness: Option<NodeId>,
-    /// True if a later generation, once it is proven, explains the sign.
+    /// True if a later generation would explain the sign, once that generation is proven.
     pub suggests_later_generation: bool,
 }
 
@@ -111,7 +111,7 @@ impl DivergenceSigns {
         }
     }
 
-    /// A leader gives such a member no read index. That also stops a member whose release does not check itself.
+    /// A leader gives a diverged member no read index. This also stops members whose release does not check its own state.
     pub fn is_member_diverged(&self, node: NodeId) -> bool {
         self.diverged_members.lock().get(&node).is_some_and(|until| until.remaining() > Duration::ZERO)
     }
@@ -162,8 +162,9 @@ impl DivergenceCheck {
 
         match self.corruption_checker.compare_with_voters(&own, ANSWER_WAIT).await {
             StateVerdict::Agreed => {
-                // The witness is wrong then, and its next claims must not stop this node's reads again and again. But voters of
-                // an old generation prove nothing against a later one.
+                // The voters agree with this node, so the node that caused the sign is wrong. Its next claims must not keep stopping
+                // this node's reads. The exception is a sign of a later generation, which voters of an old generation cannot
+                // disprove.
                 if let Some(witness) = sign.witness.filter(|_| !sign.suggests_later_generation) {
                     shared_state.divergence.record_diverged_member(witness);
                 }
@@ -178,7 +179,7 @@ impl DivergenceCheck {
     }
 
     /// Fails if the config chain proves a recovery that this node has not applied, and this node has applied more than the survivor had.
-    /// False if this node is just applying that recovery: the check must then be repeated.
+    /// Returns false if this node is applying that recovery right now. The caller must then repeat the check.
     async fn check_generation(&self, witness: Option<NodeId>) -> Result<bool, FatalError> {
         let discovery = &self.discovery;
         if let Some(witness) = witness {

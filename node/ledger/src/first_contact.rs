@@ -32,7 +32,7 @@ impl FirstContact {
         matches!(self.state, State::Complete)
     }
 
-    /// For a node that no majority depends on.
+    /// Skips the wait. Use this for a node that no majority depends on.
     pub fn skip(&mut self) {
         self.state = State::Complete;
     }
@@ -45,8 +45,8 @@ impl FirstContact {
         }
     }
 
-    /// `running`: the other voters that run, or None if none has responded. A link between two followers may be broken for good, so
-    /// after `FIRST_CONTACT_WAIT` only the leader counts.
+    /// `running` holds the other voters that are running, or None if no voter has responded. A link between two followers may be
+    /// broken permanently, so after `FIRST_CONTACT_WAIT` this node waits only for the leader's call.
     pub fn record_round(&mut self, running: Option<BTreeSet<NodeId>>, leader: Option<NodeId>, now: Instant) {
         let is_overdue = now - self.started_at > FIRST_CONTACT_WAIT;
         if self.is_complete() || (running.is_none() && !is_overdue) {

@@ -1,10 +1,11 @@
-//! Hands the lead to another voter: on request, and when the leader's disk hangs or is much slower than the others.
+//! Transfers leadership to another voter: on request, and when the leader's disk hangs or is much slower than the other disks.
 //!
-//! Raft keeps a leader whose disk hangs, because heartbeats need no disk. But that leader applies nothing, so it answers no caller, and
-//! every change at another node waits for it in vain.
+//! Raft keeps a leader whose disk hangs, because heartbeats need no disk. But such a leader applies nothing, so it answers no
+//! caller, and changes made at other nodes never complete.
 //!
-//! The leader tests the others' disks with a blank log entry, which nodes of every release store. It hands over only to a voter that has
-//! stored the entry, and only if a majority has. So the lead never goes to a disk that hangs, and it stays if all disks are equally slow.
+//! The leader tests the other voters' disks with a blank log entry, which nodes of every release store. It hands over only after a
+//! majority has stored the entry, and only to a voter that has stored it. So leadership never moves to a node whose disk hangs, and
+//! it does not move if all disks are equally slow.
 
 use crate::LedgerUnavailable;
 use crate::install::SnapshotInstaller;
@@ -31,7 +32,8 @@ use std::time::Duration;
 /// A test write deletes this key, which never exists.
 const PROBE_KEY: &[u8] = b"probe";
 const SLOW_PROBES: usize = 5;
-/// How much faster than the best of these writes the others must store an entry. A test write may have taken two syncs.
+/// Other voters must store an entry this many times faster than the leader's fastest test write. The factor allows for a test write
+/// that took two syncs.
 const SUCCESSOR_SPEEDUP: u32 = 4;
 
 pub(crate) struct HandOver {
@@ -42,14 +44,14 @@ pub(crate) struct HandOver {
 }
 
 impl HandOver {
-    /// A leader that has called this node, but that Raft does not report yet. Raft stores the leader's vote first, so it keeps
-    /// reporting the old leader for as long as the disk hangs.
+    /// Returns a leader that has called this node, but that Raft does not report yet. Raft reports a new leader only after storing
+    /// its vote, so Raft keeps reporting the old leader for as long as the disk hangs.
     pub fn unreported_leader(&self) -> Option<NodeId> {
         let reported = vote_to_ballot(&self.raft.server_metrics().borrow_watched().vote);
         self.installer.newest_leader().filter(|newest| *newest > reported).map(|newest| newest.node)
     }
 
-    /// Transfers the lead, if this node has it, and waits until another node leads. Needs no write to this node's disk.
+    /// If this node is the leader, transfers leadership and waits until another node leads. Needs no write to this node's disk.
     pub async fn transfer_lead(&self, wanted: Option<NodeId>, limit: Duration) -> Result<(), LedgerUnavailable> {
         if !self.leads() {
             return Ok(());
@@ -121,7 +123,7 @@ impl HandOver {
         pending().await
     }
 
-    /// False if there is no such voter.
+    /// Returns false if no voter stores an entry within `limit`.
     async fn transfer_to_voter_that_stores_within(&self, limit: Duration) -> bool {
         if mutation!(HungLeaderStays) {
             return false;
@@ -142,7 +144,8 @@ impl HandOver {
         let choose = |now: &RaftMetrics<Types>| choose_voter_that_stored(now, index, rank);
         let stored = metrics.wait_until(|now| !now.state.is_leader() || choose(now).is_some());
 
-        // Success would mean that this node has applied the entry, which a disk that hangs prevents. Only a refusal matters.
+        // Only a refusal matters here. The proposal succeeds only once this node has applied the entry, which a hanging disk
+        // prevents.
         let refused = async {
             if self.raft.write_blank().await.is_ok() {
                 pending::<()>().await;
@@ -173,7 +176,8 @@ impl HandOver {
     }
 }
 
-/// A voter that has stored the entry at `index`, if a majority has. While the voters change, each set needs its majority.
+/// Returns a voter that has stored the entry at `index`, but only once a majority has stored it. During joint consensus, each voter
+/// set needs a majority.
 fn choose_voter_that_stored(
     metrics: &RaftMetrics<Types>,
     index: u64,

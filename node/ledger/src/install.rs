@@ -26,7 +26,8 @@ pub(crate) struct SnapshotInstaller(Arc<InstallerState>);
 struct InstallerState {
     raft: Raft,
     log: RaftLog,
-    /// Shared by appends until they are in Raft's queue. Exclusive for a snapshot until Raft has taken it.
+    /// An append holds this lock shared until it is in Raft's queue. A snapshot holds it exclusively until Raft has taken the
+    /// snapshot.
     order: RwLock<()>,
     /// Held while a snapshot is installed, even if its sender no longer waits: each snapshot is a whole state in memory.
     install_lock: Arc<Mutex<()>>,
@@ -96,7 +97,8 @@ impl SnapshotInstaller {
         self.0.query_raft_state(held).await
     }
 
-    /// True if the content of this leader's snapshot is already durable on this node: the earlier answer was lost, or the log has it.
+    /// True if the content of this leader's snapshot is already durable on this node. This happens if the answer to an earlier
+    /// transfer was lost, or if the log already has the entries.
     pub async fn is_snapshot_already_durable(&self, vote: Vote, last: LogId) -> Result<bool, FrameRejection> {
         let is_contained = move |state: &RaftState<Types>| {
             matches!(classify_snapshot(state, &vote, &last), SnapshotRelation::AlreadyContained)
@@ -108,8 +110,9 @@ impl SnapshotInstaller {
         Ok(held)
     }
 
-    /// Installs a snapshot. Returns when its content is durable on this node, because the leader then counts this node for all of its
-    /// entries. Raft itself answers at once if it knows them to be committed, even while they are still being written to disk.
+    /// Installs a snapshot. Returns only when its content is durable on this node, because the leader then assumes that this node
+    /// has stored all of the snapshot's entries. Raft's own answer is not enough: if Raft knows that the entries are committed, it
+    /// answers at once, even while they are still being written to disk.
     pub async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, FrameRejection> {
         let guard = self.0.install_lock.clone().try_lock_owned().map_err(|_| FrameRejection::BusyWithSnapshot)?;
         let shared = self.0.clone();
@@ -139,8 +142,9 @@ impl InstallerState {
             .map_err(|_| FrameRejection::BusyWithSnapshot)
     }
 
-    /// Hands a snapshot to Raft, unless the log already contains its last entry: Raft's progress would then fall behind what it has
-    /// counted as stored. No entry can be appended between this check and Raft taking the snapshot.
+    /// Hands a snapshot to Raft, unless the log already contains the snapshot's last entry. Installing such a snapshot would move
+    /// Raft's progress behind entries that Raft has already counted as stored. No entry can be appended between this check and Raft
+    /// taking the snapshot.
     async fn submit_snapshot_unless_contained(
         &self,
         vote: Vote,
@@ -166,7 +170,8 @@ impl InstallerState {
         Ok(response.map_err(to_stopped_rejection)?.vote)
     }
 
-    /// Waits until Raft has taken a snapshot. Snapshots have a queue of their own, which Raft reads before the queue of these calls.
+    /// Waits until Raft has taken a snapshot from its queue. Snapshots have their own queue, which Raft reads before it answers the
+    /// state queries below.
     async fn wait_until_raft_took_snapshot(&self, vote: Vote, last: LogId) -> Result<(), FrameRejection> {
         let taken = move |state: &RaftState<Types>| *state.vote_ref() > vote || state.local_committed() >= Some(&last);
         while !self.query_raft_state(taken).await? {}

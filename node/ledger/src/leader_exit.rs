@@ -1,10 +1,11 @@
 //! Starts an election as soon as the leader's process has ended, instead of after the election timeout.
 //!
-//! The host of a process that ends closes its connections and refuses new ones. A voter that sees both asks for pre-votes, and for a short
-//! time grants them in spite of the leader's lease. Voters that have seen nothing refuse, so a leader that has lost only a minority keeps its
-//! place. A leader whose packets vanish is replaced after the timeout. Reads do not rely on the lease, so a mistake costs at most an election.
+//! When a process exits, its host closes its connections and refuses new connections. A voter that sees both signs asks for
+//! pre-votes. For a short time, it also grants pre-votes in spite of the leader's lease. Voters that have seen neither sign refuse,
+//! so a leader that has lost only a minority stays leader. A leader whose packets are dropped is replaced after the timeout. Reads
+//! do not rely on the lease, so a mistake costs at most an election.
 //!
-//! openraft's own pre-vote cannot do this: it would need the lease turned off, which lasts for the rest of the term.
+//! openraft's own pre-vote cannot do this. The lease would have to be turned off, and it would stay off for the rest of the term.
 
 use crate::peers::Peers;
 use crate::raft::log::RaftLog;
@@ -28,7 +29,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often each voter asks. Its first request can arrive before the others have noticed the exit.
+/// How many times each voter asks for pre-votes. Its first request can arrive before the other voters have noticed the exit.
 const ROUNDS: u32 = 4;
 
 pub(crate) struct LeaderExitWatch {
@@ -41,7 +42,7 @@ pub(crate) struct LeaderExitWatch {
 }
 
 impl LeaderExitWatch {
-    /// True if only the lease of a leader that has ended can have made Raft refuse this pre-vote.
+    /// True if Raft's only possible reason to refuse this pre-vote was the lease of a leader that has exited.
     pub fn overrides_refusal(&self, request: &VoteRequest<Types>, refusal: &VoteResponse<Types>) -> bool {
         *self.exited.lock() == Some(refusal.vote)
             && request.vote.leader_id > refusal.vote.leader_id
@@ -102,7 +103,7 @@ impl LeaderExitWatch {
             self.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
         let voters: BTreeSet<u64> = sets.iter().flatten().copied().filter(|voter| *voter != leader).collect();
 
-        // The highest number goes first: within one term, openraft prefers its vote.
+        // The voter with the highest node number goes first, because openraft prefers its vote within one term.
         let Some(turn) = voters.iter().rev().position(|voter| *voter == me) else { return };
         runtime::sleep(CAMPAIGN_TURN * turn as u32).await;
 

@@ -1,4 +1,5 @@
-//! When a reachable member last had a leader with a majority. This tells a lost region from a fault of this node alone.
+//! Tracks when a reachable member last had a leader with a majority. This distinguishes a lost region from a fault of this node
+//! alone.
 
 use crate::timers::STEADY_PAUSE_MAX;
 use claviger_env::runtime::{self, Instant};
@@ -32,7 +33,7 @@ impl LeaderSightings {
         self.asked_at = runtime::now();
     }
 
-    /// Zero if this process was paused, because it could not ask anybody then.
+    /// Returns zero if this process was paused, because it could not ask other members during the pause.
     pub fn time_without_leader(&self) -> Duration {
         if self.was_paused() { Duration::ZERO } else { self.age() }
     }

@@ -1,4 +1,4 @@
-//! The leader that this node heard last, and how far the log was committed: known even after the leader is lost.
+//! Remembers which leader this node last heard from, and how far the log was committed, even after the leader is lost.
 
 use claviger_core::name::NodeId;
 use claviger_env::runtime::{self, Instant};
@@ -10,7 +10,7 @@ pub(crate) struct LeaderTracker(Mutex<LastHeardLeader>);
 pub(crate) struct LastHeardLeader {
     /// `None` until a leader was heard.
     pub leader: Option<NodeId>,
-    /// When the leader was heard. Before the first one: when the node started.
+    /// When this node last heard from the leader, or when the node started if it has not heard from any leader.
     pub at: Instant,
     /// The highest log index that was reported as committed.
     committed: u64,

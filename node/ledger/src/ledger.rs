@@ -45,7 +45,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One in the log and one in the state, and each may wait for an earlier sync.
+/// An entry needs one sync for the log and one for the state. Each of the two may first wait for an earlier sync.
 const SYNCS_PER_ENTRY_MAX: u32 = 4;
 
 /// A handle to this node's replica of the ledger. Cheap to clone.
@@ -105,7 +105,7 @@ impl Ledger {
         self.0.proposer.set_txn_signer(signer);
     }
 
-    /// Proposes a transaction. Returns once this node has applied it, told its observer, and shows the result.
+    /// Proposes a transaction. Returns once this node has applied it, has notified the observer, and shows the result in its view.
     pub async fn propose(&self, txn: Txn, deadline: Duration) -> Result<TxnOutcome, ProposeFailed> {
         self.0.proposer.propose(txn, deadline).await
     }
@@ -120,14 +120,15 @@ impl Ledger {
         let deadline = runtime::now() + deadline;
         loop {
             let mut txn = self.0.background_tasks.effect_only_txn(Effect::Cancel(unknown.id));
-            // The original count makes the cancellation fail as too old once the outcome may have been forgotten. Otherwise a
-            // transaction that was applied could be reported as cancelled.
+            // Use the original `txn_count`, so that the cancellation is refused as too old once the outcome may have been forgotten.
+            // Otherwise an applied transaction could be reported as cancelled.
             txn.txn_count = unknown.txn_count;
 
             match self.0.proposer.propose(txn, deadline.remaining()).await? {
                 TxnOutcome::Accepted(_) => return Ok(TxnOutcome::Refused(Conflict::Cancelled)),
                 TxnOutcome::Refused(Conflict::Decided) => {
-                    // The view shows the cancellation, and so the earlier transaction too. It may lag behind later ones.
+                    // The view includes the cancellation, so it also includes the earlier transaction. It may lack later
+                    // transactions.
                     let outcome = self.0.shared_state.machine.lock().txn_outcome(&unknown.id).cloned();
                     return outcome.ok_or(ProposeFailed::Unknown(unknown));
                 }
@@ -167,8 +168,8 @@ impl Ledger {
         self.wait_for_read_index_or_stall(ReadScope::Everything, deadline, deadline).await
     }
 
-    /// As [`Ledger::wait_for_read_index`], but fails earlier if no leader is confirmed within `stall`, or if this node then applies nothing
-    /// for that long. A slow disk gets up to three times as long.
+    /// Like [`Ledger::wait_for_read_index`], but fails early if no leader is confirmed within `stall`, or if this node then applies
+    /// nothing for `stall`. With a slow disk, the limit is up to three times as long.
     pub async fn wait_for_read_index_or_stall(
         &self,
         scope: ReadScope,
@@ -223,8 +224,8 @@ impl Ledger {
         *self.0.disk_sync_time.lock()
     }
 
-    /// How long this node may need to apply a committed change, only because its disk is slow. Without it, calls fail just after a
-    /// change when all disks are slow.
+    /// Returns the extra time that this node may need to apply a committed change because its disk is slow. Without this allowance,
+    /// calls would fail right after a change when all disks are slow.
     pub fn slow_disk_allowance(&self) -> Duration {
         let sync_time = self.disk_sync_time().filter(|time| *time <= USABLE_SYNC_TIME_MAX);
         sync_time.unwrap_or_default() * SYNCS_PER_ENTRY_MAX
@@ -240,7 +241,7 @@ impl Ledger {
         self.0.read_index.time_since_leader_confirmed().unwrap_or(Duration::MAX)
     }
 
-    /// How long neither this node nor a member that it reaches has had a leader with a majority.
+    /// Returns the time since this node or any reachable member last had a leader with a majority.
     pub fn time_without_leader(&self) -> Duration {
         self.time_since_leader_confirmed().min(self.0.handler.connectivity.time_without_leader_at_peers())
     }
@@ -267,9 +268,9 @@ impl Ledger {
         AppliedPosition { started_at, ..self.view().applied_position() }
     }
 
-    /// Start of the last read index round that was confirmed and that this node has caught up with, by `Clock::boottime`.
-    /// A view taken after this call is no older than that, except for audit heads. `None` before the first such round, and while the state may be wrong:
-    /// nothing counts as fresh then.
+    /// Returns the start of the last confirmed read index round that this node has caught up with, by `Clock::boottime`. A view
+    /// taken after this call is no older than that time, except for audit heads. Returns `None` before the first such round, and
+    /// while the state may be wrong. `None` means that no view counts as fresh.
     pub fn last_confirmed_round_start(&self) -> Option<Duration> {
         let may_be_wrong = self.0.halt.has_fault() || self.0.shared_state.divergence.is_state_in_doubt();
         self.0.read_index.caught_up_round_start().filter(|_| !may_be_wrong)
@@ -279,8 +280,8 @@ impl Ledger {
         self.0.shared_state.applied_position.subscribe()
     }
 
-    /// The outcome of a transaction, as long as it is remembered. `None` until this node's view shows the result: the caller may
-    /// then read it from any node, and read index rounds rely on that.
+    /// Returns the outcome of a transaction, as long as it is remembered. Returns `None` until this node's view shows the result.
+    /// Read index rounds rely on this, because a caller that knows the outcome may read the result from any node.
     pub fn txn_outcome(&self, id: &TxnId) -> Option<TxnOutcome> {
         let machine = self.0.shared_state.machine.lock();
         let outcome = machine.txn_outcome(id)?.clone();
@@ -352,8 +353,8 @@ impl Ledger {
         self.0.shared_state.machine.lock().state_verification().is_trusted() || mutation!(OpenedUnproven)
     }
 
-    /// Asks the voters whether they have the same state, if this node's state is in doubt. A checkpoint would prove it too, but
-    /// cannot be written while all nodes are sealed.
+    /// If this node's state is in doubt, asks the voters whether they have the same state. A checkpoint would also prove the state,
+    /// but no checkpoint can be written while all nodes are sealed.
     pub async fn confirm_state_with_voters(&self, limit: Duration) -> bool {
         if !self.is_state_trusted()
             && let Some(own) = self.0.background_tasks.corruption_checker.checkpoint_of_applied_state()
@@ -399,7 +400,7 @@ impl Ledger {
         self.0.handler.connectivity.is_found_by_voters()
     }
 
-    /// Records that a member's state differs from this node's. As a leader, this node then lets that member serve no reads.
+    /// Records that a member's state differs from this node's state. While this node leads, it does not let that member serve reads.
     pub fn record_diverged_member(&self, node: NodeId) {
         self.0.shared_state.divergence.record_diverged_member(node);
     }
@@ -420,7 +421,8 @@ impl Ledger {
         self.0.hand_over.transfer_lead(Some(successor), deadline).await
     }
 
-    /// Raft's metrics. On a node whose disk hangs, they would still name a leader that was replaced, even the node itself.
+    /// Returns Raft's metrics with the newest known leader. If this node's disk hangs, the raw metrics still name the replaced
+    /// leader, which may be this node itself.
     fn raft_metrics_with_newest_leader(&self) -> openraft::RaftMetrics<crate::raft::Types> {
         let newest = self.0.hand_over.unreported_leader();
         let mut metrics = self.0.raft.metrics().borrow_watched().clone();
@@ -469,7 +471,8 @@ impl Ledger {
         }
     }
 
-    /// A node whose disk hangs keeps asking a leader that was replaced. The cluster has a majority then.
+    /// A node whose disk hangs keeps asking a leader that was replaced. In that case the cluster has a quorum, and this node is
+    /// behind.
     fn reason_for_no_read_index(&self) -> LedgerUnavailable {
         match self.0.hand_over.unreported_leader() {
             Some(_) => LedgerUnavailable::Behind,

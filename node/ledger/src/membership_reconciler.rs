@@ -1,5 +1,5 @@
-//! Changes Raft's membership to match the member list. The leader does so, one step at a time. A node becomes a voter only when it has
-//! caught up, and a voter that leaves is replaced in the same step, so that no change costs the majority.
+//! Changes Raft's membership to match the member list. The leader does this one step at a time. A node becomes a voter only after it
+//! has caught up, and a leaving voter is replaced in the same step. So no change makes the cluster lose its quorum.
 
 use crate::peers::Peers;
 use crate::raft::shared_state::SharedState;
@@ -36,7 +36,8 @@ impl MembershipReconciler {
         loop {
             runtime::sleep(wait).await;
             wait = match self.reconcile_once().await {
-                // A leader that has given its vote to another region hands over at once: until then every write crosses the link twice.
+                // A leader that has moved its vote to another region hands over at once. Until it does, every write crosses the link
+                // between the regions twice.
                 Ok(Some(MembershipStep::Vote(_))) => VOTER_CHANGE_PAUSE,
                 Ok(_) => RETRY_PAUSE,
                 Err(why) => {

@@ -65,7 +65,7 @@ pub struct LedgerMetrics {
     pub applied_index: u64,
     /// If this node leads: the number of entries that each other member is not known to have.
     pub peers_lag: BTreeMap<NodeId, u64>,
-    /// How long ago the oldest of these entries was appended, counted from this node's start at most. Zero if there is none.
+    /// The age of the oldest entry that each member lacks, capped at this node's uptime. Zero if the member lacks no entry.
     pub peers_lag_time: BTreeMap<NodeId, Duration>,
     /// Snapshots that Raft has taken of this node's state, since the process started.
     pub snapshots_taken: u64,
@@ -77,7 +77,7 @@ pub struct LedgerMetrics {
     pub snapshots_refused: u64,
     /// How often another voter reported a different state than this node's for the same entry, since the process started. Each case is a fault.
     pub disputes: u64,
-    /// True from a failed attempt to remove old keys from the disk until one succeeds.
+    /// True after an attempt to remove old keys from the disk has failed, until a later attempt succeeds.
     pub old_keys_removal_blocked: bool,
     /// True if the cluster is initialized.
     pub initialized: bool,

@@ -103,7 +103,7 @@ pub(crate) struct NodeFiles {
 
 /// Methods that change the genesis must be called one at a time.
 impl NodeFiles {
-    /// Accepts a folder for this node, and counts the start. `new`: the disk's id, if the folder is new.
+    /// Accepts a folder for this node, and increments the start count. If the folder is new, `new` becomes the disk's id.
     pub async fn open_and_count_start(
         contents: FolderContents,
         node: NodeId,
@@ -160,7 +160,8 @@ impl NodeFiles {
         Ok(())
     }
 
-    /// Pins the genesis of a cluster that this node joins. The newest member list must have this node, not that of the genesis.
+    /// Pins the genesis of a cluster that this node joins. This node must be in the newest member list, but need not be in the
+    /// genesis's list.
     pub async fn pin_genesis_for_join(
         &self,
         cluster: &LedgerConfig,

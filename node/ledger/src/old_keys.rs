@@ -1,6 +1,6 @@
-//! Removes replaced keys from this node's disk. After a change of the root key or of the shares, the newest records open only with the new
-//! ones. But the log and the files of the storage engine still contain the old keyring, and key slots that the old shares open. The same holds for
-//! the material of a destroyed key version.
+//! Removes replaced keys from this node's disk. After the root key or the shares have changed, only the new key or shares open the
+//! newest records. But the log and the files of the storage engine still contain the old keyring, and key slots that the old shares
+//! open. They also still contain the material of destroyed key versions.
 
 use crate::raft::Raft;
 use crate::raft::log::RaftLog;
@@ -23,7 +23,7 @@ const REMOVED_UP_TO_CONFIG_KEY: &[u8] = b"old-keys-removed";
 /// Revision of the destruction up to which material was removed, in 8 bytes.
 const REMOVED_UP_TO_DESTRUCTION_KEY: &[u8] = b"destroyed-keys-removed";
 
-/// Members compact one after another: this many in each quiet period.
+/// Members compact one after another. This many members get a turn in each quiet period.
 const TURNS_PER_QUIET_PERIOD: u32 = 4;
 
 /// Removes old keys after each new config, and after each destruction of a key version.
@@ -80,7 +80,8 @@ impl OldKeyRemover {
 
             let destruction = self.last_destruction_revision();
             self.purge_applied_log().await?;
-            // The purge may only be queued. The disk keeps the order, so it is done when this repetition of a part of it is.
+            // The purge may still be queued. Repeat a small part of it and wait: the disk writes in order, so the purge is done when
+            // this write is done.
             let mut batch = Batch::default();
             batch.delete(Space::Log, 0_u64.to_be_bytes().to_vec());
             self.disk.write(batch).await?;
@@ -120,8 +121,8 @@ impl OldKeyRemover {
         Ok(())
     }
 
-    /// All nodes get here at the same time. Together, they would slow down every voter at once, and nodes that share a disk would all
-    /// count on the same free space.
+    /// All nodes reach this step at the same time. If they compacted together, every voter would slow down at once, and nodes that
+    /// share a disk would all count on the same free space.
     async fn wait_for_own_turn(&self) {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let turn = metrics.membership_config.membership().nodes().filter(|(node, _)| **node < metrics.id).count();
@@ -167,7 +168,7 @@ impl OldKeyRemover {
         self.shared_state.view.read().newest_config().map(|signed_config| signed_config.config.number)
     }
 
-    /// Purges everything that is applied now from the log. Followers that lack some of it get a snapshot.
+    /// Purges all applied entries from the log. Followers that lack some of these entries get a snapshot.
     async fn purge_applied_log(&self) -> Result<(), RemovalStopped> {
         let upto = self.shared_state.view.read().applied_position().index;
         let mut position = self.shared_state.applied_position.subscribe();

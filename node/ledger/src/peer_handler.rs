@@ -35,7 +35,7 @@ use tracing::Instrument;
 /// Number of Raft frames after which a node without a cluster logs an error. A node that is just joining receives some before it has the
 /// genesis.
 const UNINITIALIZED_FRAMES_BEFORE_ERROR: u64 = 100;
-/// Maximum number of terms that a peer may be ahead: elections without a pause would need months for that.
+/// Maximum number of terms that a peer may be ahead. Even nonstop elections would need months to get that far.
 const TERMS_AHEAD_MAX: u64 = 1 << 24;
 
 const EMPTY_DISK_MESSAGE: &str = "another node says that this node belongs to its cluster, but this disk holds no data of a \
@@ -60,9 +60,10 @@ pub(crate) struct LedgerFrameHandler {
 impl LedgerFrameHandler {
     /// Answers one frame, or returns the reason for a refusal.
     pub async fn handle_frame(self: Arc<Self>, from: PeerCertificate, frame: Frame) -> Result<Bytes, String> {
-        // Until the rollback check is complete, this node must not vote, acknowledge or confirm anything. It still answers the rollback checks
-        // of others, because nodes that start together would otherwise wait for each other. It also answers discovery frames, which prove
-        // themselves, so that a retired node hears of its retirement even if there is no leader.
+        // Until the rollback check is complete, this node must not vote, acknowledge or confirm anything. It still answers the
+        // rollback checks of other nodes, because nodes that start together would otherwise wait for each other. It also answers
+        // discovery frames, whose content can be verified on its own. So a retired node learns of its retirement even if there is no
+        // leader.
         let always = matches!(frame.kind, FrameKind::RollbackCheck | FrameKind::Discovery);
         if frame.kind != FrameKind::Discovery && self.peers.pending_mandate().is_some() {
             return Err(FrameRejection::InRecovery.to_string());
@@ -121,7 +122,7 @@ impl LedgerFrameHandler {
         self.peers.encode_enveloped(from, pb::RaftReply { envelope: None, body: Some(body) })
     }
 
-    /// Logs once that other nodes take this node for a member, although its disk belongs to no cluster.
+    /// Logs once that other nodes treat this node as a member, although its disk belongs to no cluster.
     fn log_if_disk_seems_wiped(&self, by: NodeId, rejection: &FrameRejection) {
         let uninitialized = matches!(rejection, FrameRejection::NotInitialized);
         if uninitialized
@@ -144,8 +145,9 @@ impl LedgerFrameHandler {
 
         for entry in &request.entries {
             if let EntryPayload::Membership(membership) = &entry.payload {
-                // Entries of earlier leaders were checked when they were proposed. A new leader reports no commit before the first one of its own
-                // term, which may need this very node: so this node must not wait for it.
+                // Entries of earlier leaders were checked when they were proposed, so this node must not wait for their commit. A
+                // new leader reports no commit until an entry of its own term is committed, and that commit may need this node's
+                // acknowledgement.
                 let inherited = entry.log_id.leader_id != request.vote.leader_id;
                 let decided = inherited || request.leader_commit.is_some_and(|commit| commit >= entry.log_id);
                 let known = self.peers.is_membership_allowed(membership, decided)
@@ -171,9 +173,9 @@ impl LedgerFrameHandler {
         Ok(reply.to_wire())
     }
 
-    /// Refuses a leader whose log contradicts what this node has committed. Raft would take the two logs for equal.
+    /// Refuses a leader whose log contradicts what this node has committed. Raft would assume that the two logs are equal.
     ///
-    /// `entries` count only if the leader is not known to be replaced: the next leader may have overwritten them.
+    /// `entries` are ignored if the leader is known to be replaced, because the next leader may have overwritten them.
     fn check_against_committed(
         &self,
         from: NodeId,
@@ -200,9 +202,10 @@ impl LedgerFrameHandler {
         Err(FrameRejection::OtherHistory)
     }
 
-    /// Checks a membership before it is appended: it may name only nodes of the member list, and its voters must be those of the current epoch
-    /// or the one before, unless a majority has already committed it. This node's member list may be outdated, so it asks the sender first.
-    /// Entries that are already in this node's log were checked before: a new leader may send them again without knowing that they are committed.
+    /// Checks a membership entry before it is appended. It may name only nodes of the member list. Its voters must match the current
+    /// or the previous epoch, unless a majority has already committed the entry. This node's member list may be outdated, so this
+    /// node first asks the sender for a newer list. Entries that are already in this node's log were checked before. A new leader
+    /// may send them again without knowing that they are committed.
     async fn sync_chain_and_check_membership(
         &self,
         from: NodeId,
@@ -273,16 +276,17 @@ impl LedgerFrameHandler {
         Ok(more_parts_reply(&vote, position))
     }
 
-    /// True if this node follows that leader, false if a newer one has overtaken it. A leader that this node does not know yet must send a
-    /// heartbeat first: a vote that no election has produced must not outlast its sender here.
+    /// True if this node follows that leader, and false if a newer leader has replaced it. Fails for a leader that this node does
+    /// not know yet, which must send a heartbeat first. Otherwise this node could keep a vote that no election produced, even after
+    /// the sender is gone.
     fn is_current_leaders_vote(&self, from: NodeId, vote: &Vote) -> Result<bool, FrameRejection> {
         self.check_vote_is_plausible(from, vote)?;
         let own = self.own_vote();
         if *vote > own { Err(FrameRejection::BusyWithSnapshot) } else { Ok(*vote == own) }
     }
 
-    /// Takes one part of a snapshot. Verification and installation continue after the deadline of the call, because they may take longer. The
-    /// leader learns at its next offer that they have succeeded.
+    /// Receives one part of a snapshot. Verification and installation may take longer than the call's deadline, so they continue in
+    /// the background. The leader learns that they have succeeded when it offers the snapshot again.
     async fn handle_snapshot_part(
         self: &Arc<Self>,
         from: NodeId,
@@ -318,7 +322,7 @@ impl LedgerFrameHandler {
         Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), ..Default::default() })
     }
 
-    /// The answer to a leader that was overtaken: it names the newer vote.
+    /// Builds the reply to a leader that was replaced. The reply names the newer vote.
     fn newer_vote_reply(&self) -> pb::SnapshotReply {
         pb::SnapshotReply { vote: Some(self.own_vote().to_wire()), ..Default::default() }
     }
@@ -420,14 +424,15 @@ fn more_parts_reply(vote: &Vote, position: TransferPosition) -> pb::SnapshotRepl
     pb::SnapshotReply { vote: Some(vote.to_wire()), next: position.chunks, digest, held: false }
 }
 
-/// A node may lead or stand for election only in its own name, and only in a term that honest elections can reach: after the highest
-/// possible term, there could be no further election.
+/// A node may lead or stand for election only in its own name, and only in a term that honest elections can reach. If a node could
+/// claim the highest possible term, no further election could take place.
 fn is_plausible_vote(from: NodeId, theirs: &Vote, own: &Vote) -> bool {
     let near = theirs.leader_id.term <= own.leader_id.term.saturating_add(TERMS_AHEAD_MAX);
     theirs.leader_id.node_id == from.0 && near
 }
 
-/// A snapshot must not end in a later term than its leader's. Its members were compared with its member list when it was verified.
+/// A snapshot must not end in a later term than its leader's term. The snapshot's membership was already checked against its member
+/// list during verification.
 fn check_snapshot_term(vote: &Vote, meta: &SnapshotMeta) -> Result<(), FrameRejection> {
     let later = meta.last_log_id.is_none_or(|last| last.leader_id > vote.leader_id);
     if later { Err(FrameRejection::ImplausibleVote) } else { Ok(()) }

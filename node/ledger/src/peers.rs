@@ -30,7 +30,8 @@ use std::time::Duration;
 /// Throughput that a link needs, in bytes per millisecond: 4 Mbit/s. All other members may be behind the same link.
 const LINK_BYTES_PER_MS_MIN: u64 = 500;
 
-/// Why a frame was refused. The sender may know the reason: it belongs to this cluster, or learns nothing from it.
+/// Why a frame was refused. It is safe to tell the sender: either the sender belongs to this cluster, or the reason reveals nothing
+/// to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameRejection {
     NotInitialized,
@@ -126,7 +127,7 @@ pub(crate) struct Peers {
     shared_state: Arc<SharedState>,
 }
 
-/// A config chain that is newer than that of the records, with all of its configs.
+/// A config chain that is newer than the chain in the records, with all of its configs.
 #[derive(Clone)]
 pub(crate) struct NewerChain {
     pub chain: Arc<ConfigChain>,
@@ -137,7 +138,7 @@ pub(crate) struct NewerChain {
 pub(crate) struct LocalMember {
     pub node: NodeId,
     pub disk: DiskId,
-    /// The highest feature level that this node reports to read.
+    /// The highest feature level that this node reports as supported.
     pub supported_level: FeatureLevel,
 }
 
@@ -171,15 +172,15 @@ impl Peers {
         }
     }
 
-    /// The mandate under which this node votes alone, until the generation that it allows has begun. Until then, this
-    /// node exchanges only discovery frames with others.
+    /// Returns the mandate under which this node is the only voter, until the mandate's generation has begun. During that time, this
+    /// node exchanges only discovery frames with other nodes.
     pub fn pending_mandate(&self) -> Option<&SignedMandate> {
         let chain = self.shared_state.view.read().0.chain.clone();
         let generation = chain.newest_config().map_or(0, |signed_config| signed_config.config.generation);
         self.mandate.as_ref().filter(|signed| generation < signed.mandate.generation)
     }
 
-    /// True if this node only rehearses a restore. It then looks for other nodes only to halt when it finds one.
+    /// True if this node is only rehearsing a restore. Such a node looks for other nodes for one reason: it halts if it finds one.
     pub fn is_restore_rehearsal(&self) -> bool {
         self.newest_chain().is_rehearsal() || self.pending_mandate().is_some_and(|signed| signed.mandate.is_rehearsal())
     }
@@ -223,7 +224,7 @@ impl Peers {
         if from == to { Ok(reply) } else { Err(PeerCallFailed::Refused(FrameRejection::OtherNumber.to_string())) }
     }
 
-    /// Calls the node at `address` without an envelope, for content that proves itself.
+    /// Calls the node at `address` without an envelope. Use this only for content that can be verified on its own.
     pub async fn call_without_envelope<Q: Message, A: Message + Default>(
         &self,
         address: &str,
@@ -240,7 +241,7 @@ impl Peers {
         Ok(PeerReply { from: answer.from, reply })
     }
 
-    /// The address where a node listens: as it announced, else as configured.
+    /// Returns the address that a node has announced, or its configured address if it has announced none.
     pub fn address(&self, node: NodeId) -> Option<String> {
         let announced = self.announced.read().get(&node).map(|announcement| announcement.address.clone());
         announced.or_else(|| self.addresses.get(&node).cloned())
@@ -309,14 +310,14 @@ impl Peers {
         }
     }
 
-    /// Announcements to store for a start at which no node sends them: those of the members, and of nodes that were left behind by a recovery,
-    /// because they may have continued alone as well.
+    /// Returns the announcements to store, because after a restart there may be no node that sends them. They cover the members, and
+    /// also nodes that a recovery left behind, because those nodes may have continued on their own too.
     pub fn announcements_to_persist(&self) -> Vec<AddressAnnouncement> {
         let mut kept = self.active_member_announcements();
         if self.newest_chain().generation() > 1 {
             let present: BTreeSet<NodeId> = kept.iter().map(|announcement| announcement.node).collect();
             let announced = self.announced.read();
-            // The newest nodes first: those that left long ago have been met before, or no longer exist.
+            // Prefer the newest nodes. Nodes that left long ago have already been contacted, or no longer exist.
             kept.extend(announced.values().rev().filter(|announcement| !present.contains(&announcement.node)).cloned());
             kept.truncate(ACTIVE_MEMBERS_MAX);
         }
@@ -336,8 +337,8 @@ impl Peers {
             .collect()
     }
 
-    /// How much longer to wait for a call with this many bytes. A call that ends before its bytes have arrived is repeated, and its
-    /// bytes then delay the next call even more.
+    /// Returns the extra time to allow for a call with this many bytes. A call that times out before its bytes have arrived is
+    /// repeated, and the bytes still in transit delay the retry even more.
     pub fn transfer_time_max(&self, bytes: usize) -> Duration {
         let alone = Duration::from_millis(bytes as u64 / LINK_BYTES_PER_MS_MIN);
         if alone.is_zero() { alone } else { alone * self.other_members().len().max(1) as u32 }
@@ -360,14 +361,14 @@ impl Peers {
         all
     }
 
-    /// All nodes that are configured or have announced themselves, even retired ones. Without this node.
+    /// All other nodes that are configured or have announced themselves, including retired nodes.
     pub fn nodes_with_known_address(&self) -> BTreeSet<NodeId> {
         let announced = self.announced.read();
         self.addresses.keys().chain(announced.keys()).filter(|node| **node != self.own.node).copied().collect()
     }
 
-    /// As [`Peers::other_members_and_configured_nodes`]. After a recovery also the nodes that were left behind, if their addresses are known:
-    /// they may have received a mandate as well.
+    /// Like [`Peers::other_members_and_configured_nodes`]. After a recovery, the result also includes the nodes that were left
+    /// behind, if their addresses are known, because they may have received a mandate too.
     pub fn discovery_targets(&self) -> BTreeSet<NodeId> {
         let mut all = self.other_members_and_configured_nodes();
         if self.newest_chain().generation() > 1 && self.pending_mandate().is_none() {
@@ -394,7 +395,7 @@ impl Peers {
         newer_chain.filter(|newer_chain| newer_chain.precedence_rank() > own.precedence_rank()).unwrap_or(own)
     }
 
-    /// The chain that peers have proven, if it is still newer than that of the records.
+    /// Returns the verified chain from peers, if it is still newer than the chain in the records.
     pub fn chain_if_newer_than_records(&self) -> Option<NewerChain> {
         let own = self.shared_state.view.read().0.chain.precedence_rank();
         self.newer_chain.read().clone().filter(|newer_chain| newer_chain.chain.precedence_rank() > own)
@@ -413,7 +414,7 @@ impl Peers {
 
     /// Stores a verified chain if it is newer than the previous one.
     pub fn set_chain_if_newer(&self, newer: NewerChain) {
-        // The other remaining nodes may not have forgotten it yet.
+        // If this node has just forgotten a chain, do not learn it again: the other remaining nodes may not have forgotten it yet.
         let has_just_forgotten = self.forgot_chain_at.read().is_some_and(|at| runtime::now() - at < LEADER_SILENCE);
         if has_just_forgotten {
             return;
@@ -489,8 +490,9 @@ impl Peers {
         nodes.all(|node| self.member(NodeId(node)).is_some())
     }
 
-    /// True if Raft may have this membership: the newest verified member list has all of its nodes, and each set of voters is that of its epoch or
-    /// of the one before. If a majority has already `decided`, the voters may be of any epoch.
+    /// True if Raft may use this membership. The newest verified member list must contain all of its nodes, and each voter set must
+    /// match the list's current or previous epoch. If a majority has already committed the membership (`decided`), the voters may be
+    /// of any epoch.
     pub fn is_membership_allowed(&self, membership: &Membership, decided: bool) -> bool {
         let Some(member_list) = self.member_list() else { return false };
         let known = |node: &u64| member_list.member(NodeId(*node)).is_some();
@@ -545,12 +547,13 @@ impl Peers {
         Ok(sender)
     }
 
-    /// True if a node that reports this feature level can read everything that the cluster may write. Otherwise it would skip log entries.
+    /// True if a node that reports this feature level can read everything that the cluster may write. A node with a lower level
+    /// would skip log entries.
     fn is_peer_feature_level_sufficient(&self, reported: u32) -> bool {
         FeatureLevel::from_reported(reported) >= self.shared_state.view.read().0.feature_level
     }
 
-    /// From the newest verified member list.
+    /// Looks up a node in the newest verified member list.
     pub fn member(&self, node: NodeId) -> Option<Member> {
         let chain = self.newest_chain();
         if let Some(member_list) = chain.member_list() {

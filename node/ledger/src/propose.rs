@@ -24,10 +24,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-/// Batches of this node that may be in flight at once. Later transactions gather meanwhile: each batch, whatever its size, costs
-/// every node a pass through Raft and a disk sync.
+/// Maximum number of this node's batches in flight. Later transactions collect in the queue meanwhile. This saves work, because each
+/// batch, whatever its size, costs every node a pass through Raft and a disk sync.
 const BATCHES_IN_FLIGHT: usize = 2;
-/// How often a batch waits for more transactions, at most. Later ones go into the next batch.
+/// Maximum number of times that a batch waits for more transactions. Later transactions go into the next batch.
 const GATHERS_MAX: usize = 4;
 /// Maximum size of a batch without its transactions, in bytes.
 const BATCH_MARGIN_BYTES: usize = 512;
@@ -39,8 +39,8 @@ struct QueuedTxn {
     handle: Arc<ProposalHandle>,
 }
 
-/// State of one transaction, shared by its proposer, which may give up, and its batch, which may be offered to a
-/// leader. Once the proposer was told that a transaction will not be applied, it is never offered.
+/// The state of one transaction, shared by its proposer and its batch. The proposer may give up, and the batch may be offered to a
+/// leader. Once the proposer was told that a transaction will not be applied, the transaction is never offered.
 struct ProposalHandle {
     /// Position in the queue. A transaction that is requeued keeps it.
     queue_position: u64,
@@ -73,8 +73,8 @@ impl ProposalHandle {
         *state != ProposalState::Abandoned
     }
 
-    /// Takes back [`ProposalHandle::try_mark_offered`], because the leader has not accepted the batch. A transaction
-    /// that was given up stays so.
+    /// Undoes [`ProposalHandle::try_mark_offered`], because the leader has not accepted the batch. A transaction that was given up
+    /// remains given up.
     fn withdraw_offer(&self) {
         let mut state = self.state.lock();
         if *state == ProposalState::Offered {
@@ -101,8 +101,8 @@ impl ProposalHandle {
     }
 }
 
-/// The wait of one proposer. When it ends, by an outcome, at the deadline, or because its future is dropped, the transaction
-/// leaves the queue. If it was not offered yet, it never will be.
+/// Represents one waiting proposer. The wait ends with an outcome, at the deadline, or when the future is dropped. The transaction
+/// then leaves the queue. If it was not offered yet, it never will be.
 struct ProposalWait<'a> {
     proposer: &'a Proposer,
     id: TxnId,
@@ -119,7 +119,7 @@ impl Drop for ProposalWait<'_> {
     }
 }
 
-/// An outcome that the state machine remembers. A view shows it once it has reached `txn_count`.
+/// An outcome that the state machine remembers. A view shows the outcome once the view has reached `txn_count`.
 struct KnownOutcome {
     outcome: TxnOutcome,
     txn_count: u64,
@@ -135,7 +135,7 @@ struct OutgoingBatch {
 enum OfferOutcome {
     /// Done: the transactions are in the log, no proposer waits any more, or the outcome is unknown.
     Finished,
-    /// No leader has the batch, and none may get it: one of its transactions was given up.
+    /// No leader has the batch. It must not be offered any more, because one of its transactions was given up.
     NeedsRequeue,
 }
 
@@ -306,7 +306,7 @@ impl Proposer {
         Some(OutgoingBatch { bytes: Bytes::from(signed.to_bytes()), txns: taken })
     }
 
-    /// Returns transactions to the queue that no leader has accepted, except those that were given up.
+    /// Puts transactions that no leader has accepted back into the queue, except those that were given up.
     fn requeue_unless_given_up(&self, waiting: Vec<QueuedTxn>) {
         let mut queue = self.queue.lock();
         let wanted = waiting.into_iter().filter(|w| !w.handle.is_given_up());
@@ -403,8 +403,8 @@ impl Proposer {
     }
 }
 
-/// Only the leader's own reply proves that a batch is not in its log. A refusal does not: an answer that cannot be read is
-/// reported as a refusal too, and the leader may have appended the batch before.
+/// Only the leader's own reply proves that a batch is not in its log. A refused call is no proof: an unreadable answer is also
+/// reported as a refusal, and the leader may already have appended the batch.
 fn reply_to_write_outcome(reply: Result<propose_reply::Verdict, &PeerCallFailed>) -> WriteOutcome {
     match reply {
         Ok(propose_reply::Verdict::Applied) => WriteOutcome::Applied,

@@ -1,6 +1,6 @@
-//! Purges the beginning of the log: what a snapshot covers and no follower needs, unless the follower is far behind. openraft removes the
-//! entries, after it has finished sending them. How much is kept is decided here, because openraft counts entries and not bytes, and would
-//! wait without end for a follower that is away.
+//! Purges old log entries that a snapshot covers and that no follower needs. Entries are not kept for a follower that is far behind.
+//! openraft removes the entries after it has finished sending them. This module decides how much to keep, because openraft counts
+//! entries instead of bytes, and would wait forever for a follower that is away.
 
 use crate::raft::Raft;
 use crate::raft::log::RaftLog;
@@ -35,7 +35,7 @@ struct LogNeed {
 pub(crate) struct PurgeBounds {
     /// Kept at the end of the log, whether a node needs it or not.
     pub usual: LogExtent,
-    /// Kept at most for a follower that needs it.
+    /// The most that is kept for a follower that still needs the entries.
     pub most: LogExtent,
     /// Number of entries beyond `usual` at which a purge begins, so that it removes many at once.
     pub slack_entries: u64,
@@ -57,8 +57,8 @@ impl PurgeBounds {
         size.entries > entries || size.bytes > self.usual.bytes.saturating_add(self.usual.bytes / 4)
     }
 
-    /// The first index to keep. The log that a node needs is kept only while it fits `most`, or is no longer than what was already sent to the
-    /// node.
+    /// Returns the first index to keep. The entries that a node needs are kept only if they fit within `most`, or if they are no
+    /// larger than the data already sent to that node.
     fn first_index_to_keep(&self, log_size: &LogSize, needs: &[LogNeed]) -> u64 {
         let usual = log_size.first_index_that_fits(self.usual);
         let most = log_size.first_index_that_fits(self.most);
@@ -78,7 +78,7 @@ impl Purger {
 
         while position.changed().await.is_ok() {
             self.snapshot_receiver.delete_staged_snapshot_if_outdated().await;
-            // Only the leader sends snapshots. One that is not needed keeps old versions of the data on the disk.
+            // Only the leader sends snapshots. An unneeded snapshot keeps old versions of the data on the disk.
             if !self.raft.is_leader() {
                 *self.shared_state.outgoing_snapshot.lock() = None;
             }
@@ -105,8 +105,8 @@ impl Purger {
         Some(self.log.with_log_size(|log_size| self.bounds.first_index_to_keep(log_size, &needs)))
     }
 
-    /// Purges the log up to `upto` and returns true, if a snapshot covers it. Otherwise has one taken, which costs nothing: the purge follows
-    /// after a later batch. Fails if Raft has stopped.
+    /// If a snapshot covers `upto`, purges the log up to there and returns true. Otherwise triggers a snapshot, which costs nothing,
+    /// and the purge follows after a later batch. Fails if Raft has stopped.
     async fn purge_or_trigger_snapshot(&self, upto: u64) -> Result<bool, RaftStopped> {
         let covered = self.raft.metrics().borrow_watched().snapshot.is_some_and(|last| last.index >= upto);
         let result =

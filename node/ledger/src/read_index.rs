@@ -35,14 +35,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// One of this many rounds asks all voters at once, to find the fastest ones again.
+/// One in this many rounds asks all voters at once, to find the fastest voters again.
 const ROUNDS_PER_RACE: usize = 64;
-/// How often a round lets other tasks join it, at most. Later requests go into the next round.
+/// Maximum number of times that a round yields so that other tasks can join it. Later requests go into the next round.
 const GATHERS_MAX: usize = 4;
-/// A round waits while it has fewer requests than the previous round had, divided by this.
+/// A round waits for more requests until it has the previous round's request count divided by this number.
 const BATCHING_DIVISOR: usize = 4;
 
-/// The records that a reader needs to be current.
+/// Which records must be up to date for a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadScope {
     Everything,
@@ -54,12 +54,12 @@ pub enum ReadScope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CommittedEnd {
     pub index: u64,
-    /// This many entries up to `index` change nothing but audit heads.
+    /// The number of entries, counting back from `index`, that change only audit heads.
     pub audit_head_entries: u64,
 }
 
 impl CommittedEnd {
-    /// True if a node at `position` shows no older state than that at the start of the round.
+    /// True if the state of a node at `position` is at least as new as the cluster's state at the start of the round.
     pub fn is_reached(self, position: &AppliedPosition, scope: ReadScope) -> bool {
         let skipped = match scope {
             ReadScope::WithoutAuditHeadsAfter(revision) if position.revision >= revision => self.audit_head_entries,
@@ -297,8 +297,9 @@ impl ReadIndex {
         Some(CommittedEnd { index: read.index(), audit_head_entries: 0 })
     }
 
-    /// The log index that a reader must have applied, if this node leads and a majority, itself included, has not voted for a newer
-    /// leader since this call. `None` also if that cannot be determined this cheaply.
+    /// Returns the log index that a reader must have applied. This requires that this node leads, and that a majority (including
+    /// this node) has not voted for a newer leader since this call began. Returns `None` otherwise, or if this fast path cannot
+    /// tell.
     async fn read_index_confirmed_by_voters(&self) -> Option<u64> {
         if buggify!("followers are not asked one by one") {
             return None;
@@ -338,11 +339,12 @@ impl ReadIndex {
         !sets.is_empty()
     }
 
-    /// No node shows an entry after this log index, unless there is a newer leader. `None` until this leader has told others a
-    /// commit of its own term: until then it may not know everything that earlier leaders have committed.
+    /// Returns the highest log index that any node can show to readers, unless there is a newer leader. Returns `None` until this
+    /// leader has announced a commit of its own term, because until then it may not know everything that earlier leaders have
+    /// committed.
     ///
-    /// Other nodes show only commits that this leader told them, and it notes each commit before it tells it. It forgets them at a
-    /// restart, but then it can lead only in a new term.
+    /// Other nodes show only commits that this leader has announced, and the leader records each commit before announcing it. A
+    /// restart loses that record, but a restarted node can lead only in a new term.
     fn highest_visible_index(&self, vote: &Vote) -> Option<u64> {
         let announced =
             self.shared_state.announced_commit.latest().filter(|told| *told.committed_leader_id() == vote.leader_id)?;
@@ -350,12 +352,13 @@ impl ReadIndex {
         Some(shown.max(announced.index()))
     }
 
-    /// This node's vote, if the node leads by it.
+    /// Returns this node's vote if this node is the leader under that vote.
     fn own_leader_vote(&self) -> Option<Vote> {
         self.log.durable_vote().filter(|vote| vote.committed && vote.leader_id.node_id == self.peers.own_node_id().0)
     }
 
-    /// True if this node's stored vote is still for `leader`. Then no newer leader has its vote: a vote is stored before it is sent.
+    /// True if this node's stored vote is still for `leader`. If so, no newer leader has this node's vote, because a vote is stored
+    /// before it is sent.
     pub fn is_stored_vote_for_leader(&self, leader: &Vote) -> bool {
         leader.committed && self.log.durable_vote() == Some(*leader)
     }
@@ -372,7 +375,7 @@ impl ReadIndex {
     }
 
     async fn ask_if_node_follows(&self, node: NodeId, vote: Vote) -> bool {
-        // The other half is for Raft's own ReadIndex.
+        // Leave the other half of the time for Raft's own ReadIndex.
         let limit = self.round_limit / 2;
         let request = pb::BarrierRequest { envelope: None, leads: Some(vote.to_wire()) };
         let reply: Result<pb::BarrierReply, _> = self.peers.call_member(node, request, limit).await;

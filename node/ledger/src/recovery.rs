@@ -1,5 +1,5 @@
-//! A mandate on this node's disk. It is stored while the node runs, and carried out at the next start, before Raft
-//! begins. If it were carried out while Raft runs, a node could end up voting alone without the right to.
+//! A mandate on this node's disk. It is stored while the node runs, and carried out at the next start, before Raft begins. If it
+//! were carried out while Raft runs, a node could become the only voter without being authorized.
 //!
 //! From then on the node votes alone, and its log ends with an entry that says so. It answers only discovery frames and
 //! serves no keys until the config that begins the next generation is applied. A crash can interrupt any step: the step
@@ -65,8 +65,8 @@ pub(crate) enum MandateProgress {
     CarriedOutNow(SignedMandate),
 }
 
-/// Deletes a mandate that has expired or whose recovery source no longer exists, because the cluster may have continued
-/// meanwhile. Carries out any other one, once.
+/// Carries out the stored mandate, once. If the mandate has expired or its recovery source no longer exists, deletes it instead,
+/// because the cluster may have continued meanwhile.
 pub(crate) async fn carry_out_stored_mandate(
     disk: &Arc<dyn Disk>,
     node: NodeId,
@@ -105,8 +105,8 @@ pub(crate) async fn carry_out_stored_mandate(
     Ok(MandateProgress::CarriedOutNow(stored_mandate.signed))
 }
 
-/// Adds the writes of a mandate to `batch`. Returns true if its recovery source exists: a log of that cluster that is
-/// at least as long, or exactly that snapshot on a disk that holds nothing else.
+/// Adds the writes of a mandate to `batch`. Returns true if the mandate's recovery source exists. The source is either a log of the
+/// same cluster that is at least as long as the mandate says, or exactly the named snapshot on a disk that holds nothing else.
 fn add_recovery_writes_if_source_exists(
     disk: &Arc<dyn Disk>,
     node: NodeId,

@@ -16,13 +16,13 @@ use futures_util::future::{join, join_all};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Why a node must not continue alone from a config chain: another node does so already, or could.
+/// Why a node must not continue alone from a config chain: another node has already continued the cluster, or could continue it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryBlocker {
-    /// Most voters of its member list answer.
+    /// A majority of the voters in the member list answers.
     MajorityReachable,
-    /// That node answers, and this one does not vote: it was restored from a snapshot, or was still joining. The other node votes, or has
-    /// joined since. It still has its disk, with no less data than this one.
+    /// The named node is a better survivor. This node does not vote: it was restored from a snapshot, or was still joining. The
+    /// named node answers, and either votes or has joined since. It still has its disk, with at least as much data as this node.
     BetterSurvivor(NodeId),
     /// This node has a mandate, but that voter, which was absent when the mandate was signed, is back. It may have
     /// found other voters that this node cannot reach.
@@ -37,12 +37,13 @@ pub enum RecoveryBlocker {
     StayingNodeSilent(NodeId),
     /// That member answers, but the request does not list it among the nodes that stay.
     UnlistedMember(NodeId),
-    /// That node leads, has recently heard a leader that this node cannot ask, or has just started and would not know.
+    /// That node is the leader, has recently heard from a leader that this node cannot reach, or started too recently to know of a
+    /// leader.
     LeaderAlive(NodeId),
     /// That node would stay in the cluster, and knows configs of the chain that this node lacks.
     LongerChain(NodeId),
-    /// Something speaks TLS at the address of that member, but cannot be asked. It may be the member, with another authority or an
-    /// expired certificate on either side.
+    /// A TLS server listens at that member's address, but this node cannot query it. The server may be the member itself, if the two
+    /// nodes use different CAs or one of their certificates has expired.
     UnverifiedTlsListener(NodeId),
 }
 
@@ -72,7 +73,7 @@ struct ClusterStateReport {
     /// Length of its config chain.
     length: u64,
     log_end: SnapshotLogId,
-    /// True if this node's log contains the last entry of that log, and so everything before it.
+    /// True if this node's log contains the last entry of the answering node's log, and therefore all earlier entries too.
     held: bool,
     /// A leader that may still lead. Node 0 if the answering node has just started.
     leader: Option<NodeId>,
@@ -87,12 +88,12 @@ struct MemberProbe {
 /// The node that wants to continue, and what it knows.
 struct RecoveryCandidate<'a> {
     node: NodeId,
-    /// Its own answers, from before and after it asked the others.
+    /// The candidate's own reports, from before and after it asked the other nodes.
     own: [ClusterStateReport; 2],
     generation: u64,
     /// Length of the config chain from which it would continue.
     length: u64,
-    /// The end of its log, if it would continue with that.
+    /// The end of the candidate's log, if the recovery would use that log.
     end: Option<SnapshotLogId>,
     member_list: &'a MemberList,
     /// The mandate that it has carried out. Since then it votes alone.
@@ -102,7 +103,8 @@ struct RecoveryCandidate<'a> {
 }
 
 impl Discovery {
-    /// Why this node, with identity key `own`, must not continue from `chain` with only the nodes that `stay`. `end`: the end of its log.
+    /// Returns a reason why this node must not continue from `chain` with only the nodes in `stay`. `own` is this node's identity
+    /// key, and `end` is the end of its log.
     pub async fn find_recovery_blocker(
         &self,
         chain: &ConfigChain,
@@ -165,7 +167,7 @@ impl Discovery {
         MemberProbe { answer: MemberAnswer { node, address, found }, report: report.ok() }
     }
 
-    /// A reachable node of this cluster, if there is one. In that case no restore can be rehearsed.
+    /// Returns a reachable node of this cluster, if there is one. A restore cannot be rehearsed while such a node exists.
     pub async fn find_reachable_node(&self, lineage: Lineage) -> Option<NodeId> {
         let addresses =
             self.peers.nodes_with_known_address().into_iter().flat_map(|node| self.peers.candidate_addresses(node));
@@ -232,8 +234,8 @@ fn find_blocker_in_reports(
 ) -> Option<RecoveryBlocker> {
     let generation = candidate.generation;
 
-    // This node may now listen at the former address of another one. Its own answer does not count. A copy of this node may answer differently,
-    // and then counts.
+    // This node may now listen at another node's former address, so ignore its own answer. An answer from a copy of this node still
+    // counts if it differs.
     reports.retain(|report| !candidate.own.contains(report));
     if let Some(later) = reports.iter().find(|report| report.generation > generation) {
         return Some(RecoveryBlocker::LaterGeneration(later.from.claimed_id));
@@ -272,7 +274,7 @@ fn find_blocker_for_lone_survivor(
     let rivals = || reports.iter().filter(|report| !member_list.is_witness(report.from.claimed_id));
     let newer = rivals().find(|report| report.length > length).map(|report| report.from.claimed_id);
     let end = active_mandate.map_or(candidate.end, survivor_log_end);
-    // Of a voter and a learner, the one with the longer log continues. If both are equal, the voter does.
+    // Between a voter and a learner, the node with the longer log continues. If the logs are equal, the voter continues.
     let has_as_much = |report: &&ClusterStateReport| end.is_none_or(|end| report.log_end >= end);
     let survivor =
         rivals().filter(has_as_much).map(|report| report.from.claimed_id).find(|from| reached.contains(from));
@@ -298,15 +300,17 @@ fn find_blocker_for_lone_survivor(
         return Some(RecoveryBlocker::VoterReturned(*back));
     }
 
-    // The cluster is alive, and this node is cut off from it. A leader that answers, or this node itself, does not count: it has lost its majority.
+    // If a member still hears from a leader that this node cannot reach, the cluster is alive and this node is cut off. A leader
+    // does not count if it answers or is this node, because such a leader has lost its majority.
     let answers = |node: NodeId| reports.iter().any(|report| report.from.claimed_id == node);
     let leads_on = |leader: NodeId| leader != NodeId(0) && leader != node && !answers(leader);
     let led = reports.iter().filter(is_verified_member).find(|report| report.leader.is_some_and(leads_on));
     led.map(|led| RecoveryBlocker::LeaderAlive(led.from.claimed_id))
 }
 
-/// The same checks if other members stay. Those answer as expected, so their number says nothing. Instead, before custodians sign, each of
-/// them must answer, and no other member may. None of them may still have a leader, or know more than this node.
+/// The checks for a recovery in which other members stay. Those members are expected to answer, so the number of answers says
+/// nothing. Instead, before custodians sign, every staying member must answer, and no other member may answer. No staying member may
+/// still have a leader, or know more than this node.
 fn find_blocker_with_staying_nodes(
     candidate: &RecoveryCandidate<'_>,
     reports: &[ClusterStateReport],
@@ -327,7 +331,7 @@ fn find_blocker_with_staying_nodes(
     // After custodians have signed, only voters that come back count. These include the previous voters, because Raft may still be changing
     // from them to the current ones.
     let votes = |node: &NodeId| member_list.voters().contains(node) || member_list.previous_voters.contains(node);
-    // A witness need not stay: if it has the longest log, it cannot.
+    // A witness need not be listed to stay, because it cannot stay if it has the longest log.
     let is_unlisted = |node: &NodeId| !stay.contains(node) && !member_list.is_witness(*node);
     let in_the_way = |node: &NodeId| is_unlisted(node) && (active_mandate.is_none() || votes(node));
     if let Some(unnamed) = reports.iter().map(|report| report.from.claimed_id).find(in_the_way) {
@@ -338,18 +342,19 @@ fn find_blocker_with_staying_nodes(
         });
     }
 
-    // A leader that answers is asked itself.
+    // A leader that answers is judged by its own report.
     let leads_on = |leader: NodeId| leader != node && !answers(leader);
     if active_mandate.is_none() && candidate.own[1].leader.is_some_and(leads_on) {
         return Some(RecoveryBlocker::LeaderAlive(node));
     }
 
     let end = active_mandate.map_or(candidate.end, survivor_log_end);
-    // An entry of a later term proves that this leader was replaced. If it was transferring the lead then, it sends no more
-    // heartbeats, and without a new leader it never learns of that term.
+    // An entry of a later term proves that this leader was replaced. The leader may not know this: if it was transferring leadership
+    // at the time, it sends no more heartbeats, and without a new leader it never learns of the later term.
     let is_replaced = |report: &ClusterStateReport| end.is_some_and(|end| end.term > report.log_end.term);
     let has_leader = |report: &&&ClusterStateReport| {
-        // A node that has just started does not know of a leader. That counts only before custodians have signed.
+        // A node that has just started cannot know whether there is a leader. This blocks the recovery only before custodians have
+        // signed.
         let leader = report.leader.filter(|leader| *leader != NodeId(0) || active_mandate.is_none());
         match leader {
             Some(leader) if leader == report.from.claimed_id => !is_replaced(report),

@@ -28,7 +28,7 @@ impl StateCopy {
         Ok(StateCopy(u64::from_be_bytes(count)))
     }
 
-    /// The other copy, with the number that it has as the next current state.
+    /// Returns the other copy, with the number that it will have when it becomes the current state.
     pub fn other_copy(self) -> StateCopy {
         StateCopy(self.0.wrapping_add(1))
     }
@@ -64,7 +64,7 @@ impl StateCopy {
         Batch(batch.0.into_iter().map(placed).collect())
     }
 
-    /// Reads this copy from a disk, or from a view of it, by the state machine's spaces.
+    /// Returns a reader for this copy on a disk or a view. The reader maps the state machine's spaces to this copy's tables.
     pub fn reader(self, disk_reader: Arc<dyn DiskReader>) -> CopyReader {
         CopyReader { state_copy: self, disk_reader }
     }

@@ -43,8 +43,8 @@ impl Replication {
         self.has_stored(node, self.last_index.saturating_sub(CAUGHT_UP_WITHIN))
     }
 
-    /// Another voter that has caught up, and that stays a voter if the voters are changing. `rank` excludes a voter with `None`.
-    /// The highest rank wins, and then the longest log.
+    /// Chooses another voter that has caught up, and that remains a voter after any ongoing change of voters. A voter is excluded if
+    /// `rank` returns `None` for it. The highest rank wins, and the longest log breaks a tie.
     pub fn choose_successor<R: Ord>(&self, rank: impl Fn(NodeId) -> Option<R>) -> Option<NodeId> {
         let voters = self.voter_sets.last()?.iter().copied();
         let able = voters.filter(|voter| *voter != self.leader && self.has_caught_up(*voter));

@@ -1,4 +1,4 @@
-//! Every fixed time of the ledger, and what each must exceed. The compiler checks these relations.
+//! All fixed durations of the ledger, each with the durations that it must exceed. The compiler checks these relations.
 //!
 //! Only Raft's heartbeat and election times are settings: see [`crate::LedgerTimings`].
 
@@ -29,30 +29,31 @@ timers! {
 
     /// The longest round trip to a learner. Its read index round lasts that much longer than a voter's.
     LEARNER_ROUND_TRIP_MAX = 1_000;
-    /// For an append, without the time to transfer its bytes, and for the calls of the rollback check.
+    /// Timeout for an append, not counting the time to transfer its bytes. Also the timeout for calls of the rollback check.
     CALL_WAIT = 1_100, exceeds LEARNER_ROUND_TRIP_MAX;
     /// Added to `CALL_WAIT` for a node that keeps answering heartbeats, because only its disk can be slow.
     SLOW_APPEND_WAIT = 3_000, exceeds 2 * SLOWEST_SYNC_MS;
-    /// For a voter to apply the entry at which another node wants to compare states.
+    /// How long a voter may take to apply the entry at which another node wants to compare states.
     APPLY_WAIT = 1_000, exceeds DEFAULT_HEARTBEAT_MS;
-    /// For the answer to a question about a node's state.
+    /// Timeout for a query about a node's state.
     ANSWER_WAIT = 2_000, exceeds LEARNER_ROUND_TRIP_MAX, exceeds APPLY_WAIT;
-    /// For one offer of a batch to a leader, without the time to transfer it. Each further offer may add the batch to the log again.
+    /// Timeout for one offer of a batch to a leader, not counting the transfer time. Each further offer may add the batch to the log
+    /// again.
     OFFER_WAIT = 3_000, exceeds LEARNER_ROUND_TRIP_MAX + SLOWEST_SYNC_MS;
-    /// For a snapshot chunk to become durable, without the time to transfer it.
+    /// Timeout for a snapshot chunk to become durable, not counting the transfer time.
     CHUNK_WAIT = 5_000, exceeds LEARNER_ROUND_TRIP_MAX + 2 * SLOWEST_SYNC_MS;
-    /// For steps that need several syncs in a row: a vote, a proposal, or a change of voters.
+    /// Timeout for steps that need several syncs in a row: a vote, a proposal, or a change of voters.
     SLOW_DISKS_WAIT = 10_000, exceeds ELECTION_PAUSE_MAX, exceeds OFFER_WAIT;
-    /// For another node to verify and install a snapshot.
+    /// Timeout for another node to verify and install a snapshot.
     SNAPSHOT_INSTALL_WAIT = 30_000, exceeds SLOW_DISKS_WAIT;
-    /// For learning from one node, however many configs it sends.
+    /// Timeout for syncing from one node, however many configs it sends.
     CONFIG_SYNC_WAIT = 60_000, exceeds ANSWER_WAIT;
 
     // Pauses between attempts and checks.
 
     /// After the voters have changed, so that Raft's metrics show the change.
     VOTER_CHANGE_PAUSE = 5;
-    /// Between two looks for a new leader that Raft has not reported.
+    /// Interval between checks for a new leader that Raft has not reported.
     LEADER_POLL_INTERVAL = 25;
     /// Before the same batch is offered to the same leader again.
     OFFER_PAUSE = 50;
@@ -71,13 +72,16 @@ timers! {
 
     /// Longest time that a round waits for more requests.
     BATCHING_WAIT = 1;
-    /// A round waits only if the previous one ended less than this ago. After a longer pause, more requests are unlikely.
+    /// A round waits for more requests only if the previous round ended within this time. After a longer pause, more requests are
+    /// unlikely.
     RECENT_ROUND_WINDOW = 5, exceeds BATCHING_WAIT;
-    /// How long the fastest voters have alone, before the others are asked too.
+    /// How long a round waits for the fastest voters before it also asks the other voters.
     ASK_OTHERS_AFTER = 10;
-    /// The next round may begin when a round has lasted this long. Otherwise a far request would wait for two round trips.
+    /// The next round may begin when a round has lasted this long. Otherwise a request on a distant node would wait for two round
+    /// trips.
     NEXT_ROUND_AFTER = 20, exceeds ASK_OTHERS_AFTER;
-    /// Calls with keys wait for older audit heads: a node whose disk hangs cannot sync its audit log, so it must stop serving.
+    /// Key operations wait for audit heads that are older than this. A node whose disk hangs cannot sync its audit log, so it must
+    /// stop serving.
     SKIPPED_HEAD_AGE_MAX = 5_000, exceeds 4 * SLOWEST_SYNC_MS;
 
     // Elections.
@@ -105,13 +109,13 @@ timers! {
     LOST_AFTER = 2_500, exceeds STEADY_PAUSE_MAX + 2 * CHECK_INTERVAL;
     /// A connection is steady after it has worked for this long. By then, the leader no longer counts it as lost.
     STEADY_AFTER = 3_000, exceeds LOST_AFTER;
-    /// A leader that has had its lost connections for this long has recovered.
+    /// A node has recovered once it has led for this long and the connections that it had lost work again.
     RECOVERED_AFTER = 4_000, exceeds STEADY_AFTER;
     /// How long a restarted voter waits for a call from each follower. Kubernetes' DNS caches an old address for 30 s.
     FIRST_CONTACT_WAIT = 60_000, exceeds STEADY_AFTER;
     /// Least time between two transfers of the lead by one node.
     TRANSFER_PAUSE = 10_000, exceeds SUCCESSOR_ELECTION_WAIT + STEADY_AFTER;
-    /// The same, if the node lacks the same connections again and has not recovered in between.
+    /// Replaces `TRANSFER_PAUSE` if the node lacks the same connections again and has not recovered in between.
     REPEATED_TRANSFER_PAUSE = 600_000, exceeds TRANSFER_PAUSE;
 
     // The disk.
@@ -120,15 +124,16 @@ timers! {
     HELD_MAX = 20;
     /// A leader's disk is slow if several test writes in a row take longer than this.
     SLOW_AFTER = 200;
-    /// Longest delay of the watermark of an append, if the disk is not slower than that.
+    /// Longest delay between an append and its watermark, unless the disk itself is slower.
     WATERMARK_DELAY_MAX = 250;
-    /// Callers should not wait for a node with slower syncs, but try another one.
+    /// If a node's syncs take longer than this, callers should try another node instead of waiting.
     USABLE_SYNC_TIME_MAX = 1_500, exceeds SLOWEST_SYNC_MS;
     /// How fast other voters must store an entry to replace a leader whose disk hangs.
     SUCCESSOR_STORES_WITHIN = 1_000, exceeds DEFAULT_HEARTBEAT_MS;
     /// A disk hangs if a test write takes longer than this. The write may have waited for one earlier sync.
     HANGS_AFTER = 2_000, exceeds 2 * SUCCESSOR_STORES_WITHIN - 1, exceeds SLOW_AFTER;
-    /// Least time between two attempts to hand over for a slow disk. The successor may give the lead back for another reason.
+    /// Minimum time between two attempts to hand over because of a slow disk. The successor may transfer leadership back for another
+    /// reason.
     SLOW_ATTEMPT_PAUSE = 120_000, exceeds TRANSFER_PAUSE;
 
     // Diverged members, and old keys.
@@ -139,6 +144,7 @@ timers! {
     OLD_KEYS_WARNING_INTERVAL = 600_000;
     /// The pause after a failed compaction doubles up to this. Each attempt rewrites all tables.
     COMPACTION_RETRY_PAUSE_MAX = 900_000, exceeds BACKGROUND_INTERVAL;
-    /// How long a leader keeps old keys for followers that lack some of the log. Their snapshot transfer would have to begin again.
+    /// How long a leader keeps old keys for followers that lack part of the log. Removing the keys would restart their snapshot
+    /// transfer.
     LAGGING_FOLLOWERS_WAIT = 3_600_000, exceeds SNAPSHOT_INSTALL_WAIT;
 }

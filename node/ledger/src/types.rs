@@ -31,7 +31,7 @@ pub struct LedgerConfig {
     pub timings: LedgerTimings,
     /// The feature level that this node reports to its peers: [`FeatureLevel::SUPPORTED`], or less in tests of an upgrade.
     pub feature_level: FeatureLevel,
-    /// Marks a new data folder as a witness's, and refuses an old one without that mark.
+    /// If true, a new data folder is marked as belonging to a witness, and an existing folder without that mark is refused.
     pub is_witness: bool,
 }
 
@@ -117,9 +117,9 @@ pub struct AppliedPosition {
     pub txn_count: u64,
     /// Cluster time. A new transaction states the time at which it was decided.
     pub cluster_time: UnixMs,
-    /// From `Ledger::wait_for_read_index`: when its round began, by `Clock::boottime`. From `Ledger::applied_position`: the
-    /// value of `Ledger::last_confirmed_round_start`, or zero before the first confirmed round. Otherwise zero, which
-    /// says nothing about freshness.
+    /// The meaning depends on the source. `Ledger::wait_for_read_index` sets the start of its round, by `Clock::boottime`.
+    /// `Ledger::applied_position` sets the value of `Ledger::last_confirmed_round_start`, or zero before the first confirmed round.
+    /// All other sources set zero, which says nothing about freshness.
     pub started_at: Duration,
 }
 
@@ -127,7 +127,7 @@ pub struct AppliedPosition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterTimeReading {
     pub time: UnixMs,
-    /// The time since the node first read that value, or since it started with it. By `Clock::boottime`.
+    /// The time since the node first read this cluster time, or since the node started with it. Measured by `Clock::boottime`.
     pub age: Duration,
 }
 
@@ -234,7 +234,8 @@ impl fmt::Display for StartFailed {
 impl std::error::Error for StartFailed {}
 
 impl StartFailed {
-    /// True if every restart fails in the same way until an operator has checked the disk, or which node it belongs to.
+    /// True if every restart will fail in the same way until an operator has checked the disk, or has checked which node the disk
+    /// belongs to.
     pub fn needs_operator(&self) -> bool {
         match self {
             StartFailed::OtherNode { .. }
@@ -251,13 +252,13 @@ impl StartFailed {
 /// Why a genesis was not pinned, or not abandoned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PinRefused {
-    /// Another one is pinned.
+    /// Another genesis is already pinned.
     OtherGenesis,
     /// It names another cluster than the configuration.
     OtherCluster,
     /// Its member list does not have this node with this disk.
     NotMember,
-    /// The log has begun: it holds a cluster init, or the genesis that it began with is being abandoned.
+    /// The log is already in use. Either it holds a cluster init, or it was begun under a genesis that is being abandoned.
     InitBegun,
     Disk(DiskFailed),
 }
@@ -276,7 +277,7 @@ impl fmt::Display for PinRefused {
 
 impl std::error::Error for PinRefused {}
 
-/// Proves the cluster's config to a holder of its lineage.
+/// Proves the cluster's config to anyone who knows the cluster's lineage.
 /// `claviger_core::cluster::config_chain::ConfigChain::verify_from_genesis` verifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterProof {
@@ -337,7 +338,7 @@ pub enum FatalError {
     Damaged(String),
     /// The cluster has a feature level that this release cannot read.
     NewerRelease(FeatureLevel),
-    /// The disk holds less than other nodes know that it held.
+    /// The disk has lost data that other nodes know it once held.
     RolledBack(DiskRollback),
     /// Raft stopped by itself.
     Raft(String),
@@ -345,7 +346,7 @@ pub enum FatalError {
     Abandoned,
     /// The newest member list says that this node is retired.
     Retired,
-    /// The mandate lets this node stay, but it has applied entries of the old generation that the survivor did not have.
+    /// The mandate lets this node stay, but this node has applied entries of the old generation that the survivor did not have.
     MissedRecovery {
         /// The generation that it cannot follow.
         generation: u64,

@@ -1,9 +1,9 @@
-//! Durable watermarks, in a small file of their own: how far log and vote are durable. A watermark is written after
-//! them, so it never claims more than there is. A vote's watermark is durable before any other node learns of the vote.
-//! A truncation's watermark is durable before the log is truncated. An append's watermark follows within
-//! `WATERMARK_DELAY_MAX`, and no append waits for it.
+//! Durable watermarks, which record in a small separate file how far the log and the vote are durable. A watermark is written after
+//! the data that it describes, so it never claims too much. A vote's watermark is durable before any other node learns of the vote.
+//! A truncation's watermark is durable before the log is truncated. An append's watermark follows within `WATERMARK_DELAY_MAX`, and
+//! no append waits for it.
 //!
-//! Only one watermark at a time is written and synced. So a crash can damage only the last one: if another one cannot
+//! Only one watermark at a time is written and synced, so a crash can damage only the last watermark. If an earlier watermark cannot
 //! be read, the file is damaged.
 
 use crate::node_files::FolderIdentity;
@@ -17,9 +17,9 @@ use claviger_env::disk::{AppendFile, Disk, DiskFailed};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// Length at which the other file is used for the next watermark, in bytes.
+/// When a file reaches this length, in bytes, the next watermark goes to the other file.
 const FILE_BYTES_MAX: usize = 600 * WATERMARK_BYTES;
-/// One file holds the watermarks. The other one exists only during the change from one to the other.
+/// One file holds the watermarks. Both files exist only during a rotation.
 const FILE_NAMES: [&str; 2] = ["mark-1", "mark-2"];
 
 /// The vote and the last log position of a watermark.
@@ -104,7 +104,8 @@ impl WatermarkWriter {
         self.last_before_start
     }
 
-    /// Creates the file, or removes an incomplete watermark at its end. `blank`: the tables are new, or are about to be cleared.
+    /// Creates the file, or removes an incomplete watermark at its end. `blank` is true if the tables are new, or are about to be
+    /// cleared.
     pub async fn create_or_repair_file(&self, disk: DiskId, blank: bool) -> Result<(), DiskFailed> {
         let mut written_marks = self.written_marks.lock().await;
         match &written_marks.watermark_file {
@@ -171,7 +172,7 @@ impl WatermarkWriter {
         self.remove_old_file(written_marks)
     }
 
-    /// Changes to the other file if this one is long enough.
+    /// Switches to the other file if the current file is full.
     fn rotate_file_if_full(&self, written_marks: &mut WrittenMarks) -> Result<(), DiskFailed> {
         let Some(watermark_file) =
             written_marks.watermark_file.as_ref().filter(|watermark_file| watermark_file.length >= FILE_BYTES_MAX)
@@ -224,7 +225,7 @@ impl WrittenMarks {
     }
 }
 
-/// Compares what a start has found with the watermark. `identity` is `None` if the folder is new.
+/// Compares the data found at startup with the watermark. `identity` is `None` if the folder is new.
 pub(crate) fn check_disk_against_watermark(
     identity: Option<&FolderIdentity>,
     mark: Option<DurableWatermark>,

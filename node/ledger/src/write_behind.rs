@@ -32,7 +32,7 @@ pub(crate) struct WriteBehindDisk {
     view_token: Mutex<Arc<()>>,
 }
 
-/// The views that were pinned in some period. The disk keeps all values that they show.
+/// The views that were pinned during one period. The disk keeps all values that these views show.
 pub(crate) struct PinnedViews(Weak<()>);
 
 impl PinnedViews {
@@ -49,7 +49,7 @@ struct Layers {
     first: usize,
     /// Number of the first one that was not given to the disk.
     first_held: usize,
-    /// When that one came.
+    /// When the batch `first_held` arrived.
     held_since: Option<Instant>,
 }
 
@@ -63,8 +63,8 @@ impl WriteBehindDisk {
         PinnedViews(Arc::downgrade(&std::mem::take(&mut *self.view_token.lock())))
     }
 
-    /// Makes `batch` readable now, and durable with the next write. Returns it if too many are in memory: write it then.
-    /// No write of the same keys may be in flight.
+    /// Makes `batch` readable now, and durable with the next write. If too many batches are in memory, returns the batch, and the
+    /// caller must write it. No write of the same keys may be in flight.
     ///
     /// # Panics
     /// If the batch deletes a range.
@@ -147,7 +147,8 @@ impl Disk for WriteBehindDisk {
         })
     }
 
-    /// The view also includes held batches, which are not durable yet. They are taken first: one that leaves memory later is in the disk's view.
+    /// The view also includes held batches, which are not durable yet. They are copied before the disk is pinned, so a batch that
+    /// leaves memory in between is not missed.
     fn pin_view(&self) -> Arc<dyn DiskReader> {
         let layers = self.layers.lock().unconfirmed.clone();
         let view_token = self.view_token.lock().clone();
@@ -219,7 +220,8 @@ impl DiskReader for LayeredView {
             changes.extend(inside.map(|((_, key), value)| (key.clone(), value.clone())));
         }
 
-        // With this many pairs, `limit` of them remain after all deletions. So no change beyond the last one is returned.
+        // Read extra pairs, so that `limit` pairs remain after all deletions. Then no change beyond the last pair that was read is
+        // returned.
         let deletions = changes.values().filter(|value| value.is_none()).count();
         let stored = self.below.scan(space, from, to, limit.saturating_add(deletions))?;
         if changes.is_empty() {

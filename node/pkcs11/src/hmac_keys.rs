@@ -1,4 +1,4 @@
-//! The PKCS #11 calls for the secrets of AES keys. The token holds each as an HMAC key, and derives message keys from it.
+//! The PKCS #11 calls for the secrets of AES keys. The token holds each secret as an HMAC key, and derives message keys from it.
 
 use crate::login::{Login, ObjectQuery};
 use crate::signing_keys::{Failure, use_key};
@@ -32,8 +32,8 @@ pub(crate) fn generate(session: &Session, names: &[Attribute]) -> Result<Vec<u8>
     read_check_value(session, key)
 }
 
-/// A person with the PIN could otherwise set `CKA_DERIVE` on the key, or on a copy. Some devices refuse these attributes, and a
-/// refused template leaves no object.
+/// Generates a key that cannot be modified or copied. Otherwise a person with the PIN could set `CKA_DERIVE` on the key or on a
+/// copy. Some devices refuse these attributes. A retry is safe, because a refused template creates no object.
 fn generate_locked_key(session: &Session, template: &[Attribute]) -> Result<ObjectHandle, Error> {
     let generate =
         |locks: &[Attribute]| session.generate_key(&Mechanism::GenericSecretKeyGen, &[template, locks].concat());
@@ -63,7 +63,7 @@ fn generate_locked_key(session: &Session, template: &[Attribute]) -> Result<Obje
     generate(&[])
 }
 
-/// Refuses a key that is too short for AES-256, or that other keys may be derived from.
+/// Refuses a key that is too short for AES-256, or that allows other keys to be derived from it.
 pub(crate) fn read_check_value(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, Failure> {
     if let [Attribute::ValueLen(bytes)] = session.get_attributes(key, &[AttributeType::ValueLen])?[..]
         // Some tokens report 0 for a key that was imported.

@@ -31,9 +31,10 @@ const TAG_BYTES: usize = 16;
 /// only zeroes, is not used.
 #[derive(Clone, Copy)]
 enum NonceSource {
-    /// We generate it. The device may still use another one, and return it.
+    /// The node generates the nonce. The device may still use a different nonce, and return that nonce.
     Given,
-    /// The device writes it over 12 zeroes, and refuses other input: AWS CloudHSM; ProtectServer 3 in FIPS mode.
+    /// The device requires 12 zero bytes and overwrites them with its nonce. Examples: AWS CloudHSM, and ProtectServer 3 in FIPS
+    /// mode.
     Overwritten,
     /// The device accepts no nonce, and appends its own to the ciphertext: Luna in FIPS mode.
     Appended,
@@ -206,7 +207,7 @@ impl TokenKey {
         Ok([&[KEY_WRAP], &wrapped?[..]].concat())
     }
 
-    /// Unwraps with any of the mechanism numbers: an earlier release used that of SoftHSM with all devices.
+    /// Tries every mechanism number, because an earlier release used SoftHSM's number with all devices.
     fn unwrap_with_any_mechanism(&self, session: &Raw, wrapped: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
         let own = if let Cipher::KeyWrap(own) = self.cipher { Some(own) } else { None };
         let mut failure = other_mechanism_error();
@@ -255,7 +256,7 @@ fn tag_bits() -> u64 {
     8 * TAG_BYTES as u64
 }
 
-/// For devices that accept no nonce: cryptoki's own type always has one.
+/// Builds parameters for devices that accept no nonce. cryptoki's own parameter type always includes a nonce.
 fn gcm_params_without_nonce(context: &[u8]) -> SessionResult<CK_GCM_PARAMS> {
     let length = context.len().try_into().map_err(|_| SessionFailed::Module("its context is too long".into()))?;
     let aad = context.as_ptr().cast_mut();

@@ -101,8 +101,8 @@ impl Pkcs11Hsm {
 }
 
 impl Drop for Pkcs11Hsm {
-    /// Finalizes the module: some crash if the process exits without that. Waits at most `FINALIZE_WAIT` for a module
-    /// that hangs.
+    /// Finalizes the module, because some modules crash if the process exits without finalizing them. Waits up to `FINALIZE_WAIT`
+    /// for a module that hangs.
     fn drop(&mut self) {
         self.jobs = None;
         if let Ok(ended) = self.ended.get_mut() {
@@ -134,15 +134,16 @@ impl Hsm for Pkcs11Hsm {
     }
 }
 
-/// Generates the key that the settings name in its token, as a key that cannot be extracted, and tests it. Returns its kind.
+/// Generates the key that the settings name, as a non-extractable key in the token, and tests it. Returns the kind of key.
 ///
 /// # Errors
-/// There is a key of that label, the token refuses or would let the key be extracted, or no cipher of the device works.
+/// Fails if a key with that label exists, if the token refuses or would let the key be extracted, or if no cipher of the device
+/// works.
 pub fn generate_key(settings: Pkcs11Settings, entropy: Arc<dyn Entropy>) -> Result<&'static str, HsmFailed> {
     TokenWorker::new(settings, entropy, Arc::default()).generate_key()
 }
 
-/// Tries each mechanism that a node can use, with new keys that it deletes again.
+/// Tries each mechanism that a node can use, with temporary keys that are deleted afterwards.
 ///
 /// # Errors
 /// The login fails, or could lock the token.

@@ -14,16 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-/// How long calls may take to leave the module before it is finalized. A probe waits three seconds in all.
+/// How long to wait for running calls to return before the module is finalized. A probe's total timeout is three seconds.
 const CALLS_END_WAIT: Duration = Duration::from_secs(1);
 
-/// What is valid from one login until the module is finalized. After that, the module may use the same handles for other things.
+/// State that is valid from one login until the module is finalized. After that, the module may reuse the same handles for other
+/// things.
 pub(crate) struct Login {
     library: Pkcs11,
     slot: Slot,
     sessions: Mutex<SessionPool>,
     session_returned: Condvar,
-    /// Held while a thread gets a session, so that none overtakes a thread that waits.
+    /// Held while a thread gets a session, so that no thread overtakes a waiting thread.
     turn: FairMutex<()>,
     pub handles: Mutex<BTreeMap<ObjectQuery, ObjectHandle>>,
     /// True once a call has failed even in a new session.
@@ -129,14 +130,14 @@ impl JobClock {
 pub(crate) struct SharedLogin {
     state: Mutex<SharedState>,
     call_ended: Condvar,
-    /// Of the thread that logs in and probes.
+    /// The clock of the thread that logs in and probes.
     pub worker_clock: JobClock,
 }
 
 #[derive(Default)]
 struct SharedState {
     login: Option<Arc<Login>>,
-    /// Calls in the module, also those under an earlier login.
+    /// The number of calls in flight in the module, including calls made under an earlier login.
     calls: usize,
 }
 
@@ -146,7 +147,7 @@ impl SharedLogin {
         drop(previous);
     }
 
-    /// None while the process is not logged in.
+    /// Runs `act` with the current login. Returns None if the process is not logged in.
     pub fn call<T>(&self, act: impl FnOnce(&Login) -> T) -> Option<T> {
         let login = {
             let mut state = self.state.lock();
@@ -156,7 +157,7 @@ impl SharedLogin {
         };
 
         let output = act(&login);
-        // This may close sessions, which is still a call.
+        // Dropping the login may close sessions, which also counts as a call into the module.
         drop(login);
 
         self.state.lock().calls -= 1;

@@ -14,8 +14,8 @@ use cryptoki::session::Session;
 /// In the order of preference. The output of a longer key does not fit into a slot.
 pub(crate) const RSA_BITS: [usize; 2] = [3072, 2048];
 
-/// The hash of OAEP and of its MGF1. The numbers are the first byte of what is locked. OAEP does not rely on collision resistance, so
-/// SHA-1 is safe here.
+/// The hash for OAEP and its MGF1. Each variant's number is the first byte of the locked data. OAEP does not rely on collision
+/// resistance, so SHA-1 is safe here.
 #[derive(Clone, Copy)]
 pub(crate) enum OaepHash {
     Sha256 = 5,
@@ -49,7 +49,7 @@ impl OaepHash {
         Ok([&[self as u8], &*sealed].concat())
     }
 
-    /// None if it was locked with another context.
+    /// Returns None if the data was locked with another context.
     pub fn decrypt(
         self,
         session: &Session,
@@ -78,7 +78,8 @@ fn read_public_key(session: &Session, private_key: ObjectHandle) -> SessionResul
         .ok_or_else(|| SessionFailed::Module("the RSA key must have 2,048 or 3,072 bits".into()))
 }
 
-/// Returns the private key and the public key. The public key needs the PIN too, because it is enough to lock a secret.
+/// Returns the private key and the public key. Access to the public key also requires the PIN, because the public key alone can lock
+/// a secret.
 pub(crate) fn generate_key_pair(session: &Session, label: &str, bits: usize) -> SessionResult<[ObjectHandle; 2]> {
     // Some devices keep only the ID.
     let common =

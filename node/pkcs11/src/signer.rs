@@ -68,7 +68,7 @@ impl ThreadPool {
 
 pub(crate) struct Pkcs11Signer {
     signing: ThreadPool,
-    /// An RSA key can take a minute. One thread also keeps a deletion behind its generation.
+    /// Generating an RSA key can take a minute. A single thread also ensures that a key's deletion runs after its generation.
     generating: ThreadPool,
     login: Arc<SharedLogin>,
 }

@@ -68,7 +68,8 @@ fn in_session<T>(login: &Login, act: impl Fn(&Session) -> Result<T, Failure>) ->
 }
 
 pub fn generate(login: &Login, key_type: HsmKeyType, id: MaterialId) -> Result<HsmKey, HsmKeyFailed> {
-    // A search first replaces a dead session. The generation itself is not repeated, because it might leave two keys.
+    // Search first, because the search replaces a dead session. The generation itself is never retried, because a retry might leave
+    // two keys.
     if !in_session(login, |session| Ok(session.find_objects(&names(id))?))?.is_empty() {
         return Err(HsmKeyFailed::Doubled);
     }
@@ -91,7 +92,8 @@ fn generate_pair(
     key_type: HsmKeyType,
     id: MaterialId,
 ) -> Result<Vec<u8>, Failure> {
-    // The node uses the public key only in software. tpm2-pkcs11 refuses a template that names the right uses for it.
+    // The node uses the public key only in software, so the template names no uses for it. tpm2-pkcs11 refuses a template that names
+    // the correct uses.
     let mut public = [&names(id)[..], &[Attribute::Token(true), Attribute::Wrap(false)]].concat();
     public.extend(key_type.curve_parameters().map(Attribute::EcParams));
     if let HsmKeyType::Rsa(bits) = key_type {
@@ -114,7 +116,8 @@ fn names(id: MaterialId) -> [Attribute; 2] {
     [Attribute::Id(id.0.to_vec()), Attribute::Label(hsm_label(&id).into_bytes())]
 }
 
-/// Reads the names back, because a device might match a search loosely, and a wrong deletion loses a key.
+/// Reads each object's names back before deleting it. A device might match a search loosely, and deleting the wrong object would
+/// lose a key.
 pub fn discard(login: &Login, id: MaterialId) -> Result<(), HsmKeyFailed> {
     login.handles.lock().retain(|known, _| known.id != id.0);
     in_session(login, |session| {
@@ -160,8 +163,8 @@ fn find_key(login: &Login, session: &Session, query: &ObjectQuery) -> Result<Obj
     Ok(found?)
 }
 
-/// A cached handle may be stale, or stand for another object by now. So `act` must check its result, and only its failure with a new
-/// handle counts.
+/// A cached handle may be stale, or may now refer to another object, so `act` must check its result. If `act` fails with a cached
+/// handle, it runs again with a new handle, and only that result counts.
 pub(crate) fn use_key<T>(
     login: &Login,
     query: &ObjectQuery,
@@ -182,7 +185,7 @@ fn find_objects(session: &Session, class: ObjectClass, id: &[u8]) -> Result<Vec<
     session.find_objects(&[Attribute::Class(class), Attribute::Id(id.to_vec())])
 }
 
-/// An RSA private key shows its public parts, so its token needs no public object.
+/// An RSA private key exposes its public parts, so the token does not need a public key object for it.
 pub fn find_public_key(login: &Login, key_type: HsmKeyType, query: &ObjectQuery) -> Result<Vec<u8>, HsmKeyFailed> {
     in_session(login, |session| {
         let private = find_key(login, session, query)?;

@@ -1,4 +1,4 @@
-//! SoftHSM for tests: a token in files. Their path is in the environment, so each test needs a process of its own.
+//! SoftHSM for tests, which stores a token in files. An environment variable holds their path, so each test needs its own process.
 
 use crate::Pkcs11Settings;
 use claviger_core::secret::SecretBytes;

@@ -214,7 +214,7 @@ fn check_login_is_safe(tries: &PinFlags, just_started: bool) -> SessionResult<()
     Ok(())
 }
 
-/// The message for a wrong PIN only: `TokenWorker` compares it.
+/// Used only for a wrong PIN, because `TokenWorker` recognizes a wrong PIN by this message.
 pub(crate) const PIN_REFUSED_MESSAGE: &str = "the token refused the PIN, and the node does not try it again: write the right one \
                                   into its file";
 
@@ -247,7 +247,7 @@ impl TokenSession {
         self.key()?.decrypt_or_unwrap_secret(&self.raw, locked, context)
     }
 
-    /// Without a key, checks that the token still answers a search, and still knows the login.
+    /// If no key is configured, checks that the token still answers a search and that the login is still valid.
     pub fn check_key_still_works(&self) -> SessionResult<()> {
         if let Some(key) = &self.key {
             return key.check_still_decrypts(&self.raw);
@@ -311,7 +311,7 @@ pub(crate) fn destroy_objects(raw: &Raw, objects: &[ObjectHandle]) -> SessionRes
     })
 }
 
-/// An AES key comes first, so that an RSA key of the same label changes nothing for a node that has one.
+/// Prefers AES keys, so that adding an RSA key with the same label does not affect a node that uses an AES key.
 fn find_slot_keys(raw: &Raw, label: &str) -> SessionResult<Vec<ObjectHandle>> {
     let find =
         |class, kind| raw.find_objects(&[Attribute::Class(class), Attribute::KeyType(kind), label_attribute(label)]);
@@ -337,7 +337,7 @@ pub(crate) fn load_tested_key(raw: &Raw, label: &str, entropy: &dyn Entropy) -> 
     }
 }
 
-/// A key that is not sensitive can be read as it is.
+/// Also requires `CKA_SENSITIVE`, because a key that is not sensitive can be read in plaintext.
 pub(crate) fn is_protected(raw: &Raw, key: ObjectHandle, export: HsmExport) -> Result<bool, Error> {
     let attributes = raw.get_attributes(key, &[AttributeType::Extractable, AttributeType::Sensitive])?;
     let has_allowed_export = export == HsmExport::UnderWrap || attributes.contains(&Attribute::Extractable(false));

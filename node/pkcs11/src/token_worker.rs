@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How long to wait after a failed login that was not about the PIN, at first and at most: the token may count it as a
-/// wrong PIN.
+/// The first and the longest wait after a login that failed for a reason other than the PIN. The token may still count such a
+/// failure as a wrong PIN.
 const LOGIN_RETRY_WAIT: Duration = Duration::from_secs(60);
 const LOGIN_RETRY_WAIT_MAX: Duration = Duration::from_secs(3_600);
-/// The same wait after an outage, if the token has accepted this PIN before, and while the token is locked.
+/// A shorter wait, used while the token is locked, and after an outage if the token has accepted this PIN before.
 const SAFE_LOGIN_RETRY_WAIT: Duration = Duration::from_secs(1);
-/// A new login interrupts all signing, so failing calls must not cause one after the other.
+/// A new login interrupts all signing, so failing calls must not trigger logins in quick succession.
 const RENEW_LOGIN_AFTER: Duration = Duration::from_secs(10);
 
 struct LoginPause {
@@ -75,7 +75,8 @@ impl TokenWorker {
     }
 
     pub fn check_key_still_works(&mut self) -> Result<(), HsmFailed> {
-        // Without a key, the module may answer a probe from its memory. Some reconnect to their device only when they are finalized.
+        // Without a key, the module may answer a probe from its memory. Some modules reconnect to their device only after they are
+        // finalized.
         let has_failed = self.shared_login.call(|login| login.has_failed.load(Ordering::Relaxed)) == Some(true);
         if has_failed && self.settings.key.is_none() && self.logged_in_at.elapsed() >= RENEW_LOGIN_AFTER {
             self.finalize_module();
@@ -151,8 +152,8 @@ impl TokenWorker {
         Ok(session)
     }
 
-    /// Logs in with the current PIN and runs `act`. Fails without a login if that PIN was refused before, or if it is
-    /// too early.
+    /// Logs in with the current PIN and runs `act`. Fails without trying to log in if this PIN was refused before, or if the wait
+    /// after a failed login is not over.
     fn run_with_pin_if_login_is_allowed<T>(
         &mut self,
         act: impl FnOnce(&Pkcs11Library, &Pkcs11Settings, &SecretBytes, &dyn Entropy) -> Result<T, SessionFailed>,
@@ -241,7 +242,7 @@ impl TokenWorker {
     }
 }
 
-/// Some devices report a wrong PIN with a general error, so only these count.
+/// True for errors that certainly mean an outage. General errors do not count, because some devices use them for a wrong PIN.
 fn is_outage(error: &Error) -> bool {
     use RvError::{DeviceError, DeviceRemoved, SessionClosed, SessionHandleInvalid, TokenNotPresent};
     matches!(

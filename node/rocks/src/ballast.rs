@@ -1,6 +1,6 @@
 //! Disk space that the process holds, and gives back when the disk fills up, so that the node's next writes succeed.
 //!
-//! The file has no name. So no backup copies it, and a node that has crashed has this space for its next start.
+//! The file is unlinked. So no backup copies it, and after a crash the space is free for the node's next start.
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use std::fs::{self, File};
@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Enough to flush the 16 MiB that one table keeps in memory, and to go on writing.
 const BALLAST_BYTES_MAX: u64 = 32 << 20;
-/// The ballast takes up to one in this many bytes of a small disk.
+/// On a small disk, the ballast is limited to the disk's size divided by this number.
 const DISK_PARTS: u64 = 16;
 
 /// The file system of the data folder.
@@ -44,7 +44,8 @@ impl Ballast {
         if free_bytes < self.bytes / 2 {
             *file = None;
         } else if file.is_none() && free_bytes > 3 * self.bytes {
-            // Some file systems cannot allocate ahead. The node's reserve does not depend on that.
+            // Some file systems cannot preallocate space. Ignore the failure, because the node's reserve does not depend on the
+            // ballast.
             *file = self.allocate().ok();
         }
 

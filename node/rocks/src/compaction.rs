@@ -12,7 +12,8 @@ use std::{fs, io, thread};
 
 /// Space that a compaction leaves for other writes, in bytes. A new write-ahead log alone reserves 18 MiB.
 const RESERVE_BYTES: u64 = 32 << 20;
-/// RocksDB deletes a replaced file on another thread, and only after the last scan that uses it. The wait for that has this many pauses.
+/// RocksDB deletes a replaced file on another thread, and only after the last scan that uses it. This is the number of pauses while
+/// waiting for the deletion.
 const DELETION_PAUSES: usize = 20;
 const DELETION_PAUSE: Duration = Duration::from_millis(100);
 
@@ -63,7 +64,8 @@ pub(crate) fn compact(tables: &Tables, free_bytes: u64) -> Result<(), Compaction
     wait_until_deleted(old_files)
 }
 
-/// All spaces are flushed first. Then one space after another is written again, and only then are its old files deleted.
+/// All spaces are flushed first. Then the spaces are rewritten one at a time. The old files of a space are deleted only after it is
+/// rewritten.
 fn bytes_needed(spaces: &[SpaceSize]) -> u64 {
     let flushed: u64 = spaces.iter().map(|space| space.in_memory).sum();
     flushed + spaces.iter().map(SpaceSize::total).max().unwrap_or(0) + RESERVE_BYTES

@@ -132,7 +132,7 @@ struct AppendFileState {
     /// Replaced by a new file when the old one was deleted and written again.
     file: Arc<fs::File>,
     length: u64,
-    /// The file's folder, until a sync has made the file's name durable.
+    /// The file's folder. Kept until a sync has made the file's name durable.
     unsynced_folder: Option<Arc<fs::File>>,
     /// The first error after which the content of the file is uncertain. All later calls return it.
     failed: Option<DiskFailed>,
@@ -141,7 +141,8 @@ struct AppendFileState {
 impl OpenAppendFile {
     fn new(file: fs::File, path: PathBuf, folder: &AppendFileFolder) -> Result<OpenAppendFile, DiskFailed> {
         let length = file.metadata().map_err(|e| to_disk_error("opening a file", &e))?.len();
-        // Opened now, because a failed sync is final, and the process may have no descriptor left by then.
+        // Open the folder now. At the time of the sync, the process may have no file descriptor left, and a failed sync is
+        // permanent.
         let parent = fs::File::open(&folder.folder).map_err(|e| to_disk_error("opening a file", &e))?;
 
         Ok(OpenAppendFile {
@@ -168,7 +169,7 @@ impl AppendFileState {
         self.failed.get_or_insert(failure).clone()
     }
 
-    /// True if the open file is still the one at `path`, false if that does not exist.
+    /// True if `path` still refers to the open file. False if nothing exists at `path`.
     fn is_still_at_path(&self, path: &Path) -> io::Result<bool> {
         let open = self.file.metadata()?;
         let named = match fs::symlink_metadata(path) {
@@ -190,7 +191,7 @@ impl AppendFileState {
         let copy = append_open_options().create_new(true).open(path)?;
         let copied = self.copy_to(&copy).and_then(|()| path.parent().map_or(Ok(()), sync_folder));
         if copied.is_err() {
-            // Otherwise the next attempt would take the incomplete copy for another program's file.
+            // Otherwise the next attempt would mistake the incomplete copy for another program's file.
             let _ = fs::remove_file(path);
             return copied;
         }

@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// One stall delays up to three syncs at once. The median of this many ignores it.
+/// One stall delays up to three syncs at once. The median of this many syncs is not affected by one stall.
 const RECENT_SYNCS: usize = 9;
-/// A sync that has not returned after this time counts more than the finished ones.
+/// A sync that is still running after this time counts as hanging, and its age replaces the median of the finished syncs.
 const HANGS_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]

@@ -25,7 +25,7 @@ pub(crate) const BLOCK_CACHE_BYTES_MAX: usize = 64 << 20;
 const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=10000";
 /// Unflushed writes of all spaces in memory, in bytes.
 pub(crate) const MEMTABLES_BYTES_MAX: usize = 64 << 20;
-/// Unflushed writes of one space, in bytes: more are flushed.
+/// Maximum size of the unflushed writes of one space, in bytes. Beyond this size, they are flushed.
 const MEMTABLE_BYTES_MAX: usize = 16 << 20;
 /// Length of the write-ahead log at which all spaces are flushed, in bytes: a restart must replay the log.
 const WAL_BYTES_MAX: u64 = 128 << 20;
@@ -115,8 +115,8 @@ impl Tables {
     /// Makes releases without support for that feature level refuse to open the database.
     pub(crate) fn mark_feature_level(&self, level: u32) -> Result<(), DiskFailed> {
         let name = format!("{LEVEL_MARK}{level}");
-        // A deleted database cannot be marked, and no release can open it. An error would stop the node, whose open files may
-        // hold the only copy of the keys.
+        // Skip a deleted database: it cannot be marked, and no release can open it. An error would stop the node, and the node's
+        // open files may hold the only copy of the keys.
         let is_deleted = self.tables_folder.metadata().is_ok_and(|folder| folder.nlink() == 0);
         if is_deleted || self.db.cf_handle(&name).is_some() {
             return Ok(());
@@ -183,7 +183,7 @@ fn database_options() -> Options {
 
     o.set_db_write_buffer_size(MEMTABLES_BYTES_MAX);
     o.set_max_total_wal_size(WAL_BYTES_MAX);
-    // By default, it grows to 1 GiB, which is more than the disk's reserve.
+    // By default, the manifest grows to 1 GiB, which is more than the disk's reserve.
     o.set_max_manifest_file_size(16 << 20);
     o.set_max_open_files(OPEN_FILES_MAX);
 

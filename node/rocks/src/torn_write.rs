@@ -16,7 +16,7 @@ const WRITE_BYTES: usize = 12;
 /// Upper limit for the number of changes in the logs.
 const CHANGES_MAX: u64 = 1 << 24;
 
-/// True if the logs of a database contain no write after the one that follows change `last`.
+/// True if the torn write is the last write in the database's logs. The torn write is the write that follows change number `last`.
 pub(crate) fn wal_has_no_write_after_torn_one(tables: &Path, last: u64) -> io::Result<bool> {
     for entry in fs::read_dir(tables)? {
         let path = entry?.path();
@@ -27,9 +27,9 @@ pub(crate) fn wal_has_no_write_after_torn_one(tables: &Path, last: u64) -> io::R
     Ok(true)
 }
 
-/// True if `log` contains a write after the one that follows change `last`. Tries every offset, because the length of a
-/// damaged fragment may be damaged too. Stored data can look like a fragment, but only a real fragment has a valid
-/// checksum.
+/// True if `log` contains a write after the torn write, which is the write that follows change number `last`. Tries every offset,
+/// because the length of a damaged fragment may be damaged too. Stored data can look like a fragment, but only a real fragment has a
+/// valid checksum.
 fn contains_later_write(log: &[u8], last: u64) -> bool {
     let later = last + 2..last + CHANGES_MAX;
     let counts = 1..CHANGES_MAX;
@@ -61,7 +61,7 @@ fn mask_crc(crc: u32) -> u32 {
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
-/// CRC-32C, bit by bit: a table would not pay for a few fragments.
+/// Computes CRC-32C bit by bit. A lookup table is not worth it for a few fragments.
 fn crc32c(bytes: &[u8]) -> u32 {
     let step = |crc: u32, _| if crc & 1 == 1 { crc >> 1 ^ 0x82f6_3b78 } else { crc >> 1 };
     !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step))

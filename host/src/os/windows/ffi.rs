@@ -37,7 +37,7 @@ impl<T> Drop for Allocation<T> {
 
 impl Allocation<u16> {
     /// # Safety
-    /// A call has filled this in with a text that ends in a zero.
+    /// A Windows call must have filled this allocation with a null-terminated string.
     unsafe fn to_text(&self) -> String {
         // SAFETY: no unit after the zero is read.
         let units = (0..).map(|index| unsafe { *self.0.add(index) }).take_while(|unit| *unit != 0);
@@ -66,9 +66,9 @@ pub fn current_user() -> io::Result<String> {
     }
 }
 
-/// The file has its list from its first moment, so no other user can open it before the secret is written.
+/// Creates the file together with its access list, so no other user can open it before the secret is written.
 pub fn create_file(path: &Path, list: &str) -> io::Result<File> {
-    // As the standard library does, so that the open file can be renamed, and a link at `path` is not followed.
+    // Use the same flags as the standard library, so that the open file can be renamed and a link at `path` is not followed.
     const SHARING: u32 = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
     const FLAGS: u32 = FILE_ATTRIBUTE_NORMAL | FILE_FLAG_OPEN_REPARSE_POINT;
 
@@ -138,7 +138,7 @@ pub fn is_pipe(file: &File) -> bool {
 }
 
 fn read_descriptor(path: &Path) -> io::Result<Allocation<c_void>> {
-    // A link has a list of its own, which says nothing about the file behind it.
+    // A link has its own access list, which says nothing about the target file.
     let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let name = to_wide(target.as_os_str())?;
     let mut descriptor = Allocation(null_mut());
@@ -184,7 +184,7 @@ fn to_attributes(descriptor: &Allocation<c_void>) -> SECURITY_ATTRIBUTES {
     }
 }
 
-/// The form that may have more than 260 characters. The last part of the path need not exist.
+/// Converts a path to the form that may exceed 260 characters. The last part of the path need not exist.
 fn to_long_name(path: &Path) -> io::Result<Vec<u16>> {
     let path = std::path::absolute(path)?;
     let long =

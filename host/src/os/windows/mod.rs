@@ -68,7 +68,8 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Windows PowerShell and cmd pass `~` on. A key would land in a folder of that name, and `rm -r ~` then deletes the profile.
+/// Expands `~`, because Windows PowerShell and cmd do not. Otherwise a key would land in a folder named `~`, and removing that
+/// folder with `rm -r ~` would delete the user's profile.
 pub fn read_arguments() -> impl Iterator<Item = OsString> {
     std::env::args_os().map(|word| word.to_str().and_then(expand_tilde).unwrap_or(word))
 }
@@ -91,7 +92,7 @@ pub fn may_garble_output() -> bool {
     duplicate_stream(io::stdout()).is_ok_and(|output| ffi::is_pipe(&output))
 }
 
-/// NTFS can flush a folder. Other file systems refuse, and offer nothing in its place, so that is no error.
+/// NTFS can flush a folder. Other file systems refuse to and offer no alternative, so a refusal is not an error.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
     let opened = OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(folder);
     let _ = opened.and_then(|folder| folder.sync_all());
@@ -118,14 +119,14 @@ pub fn shell_command(line: &str) -> Command {
     command
 }
 
-/// Not `cmd /C start`, which would read `&` in the URL.
+/// Does not use `cmd /C start`, which would interpret `&` in the URL.
 pub fn browser_command(url: &str) -> Command {
     let mut command = Command::new("rundll32");
     command.args(["url.dll,FileProtocolHandler", url]);
     command
 }
 
-/// The main thread has only 1 MiB.
+/// On Windows, the main thread has only 1 MiB of stack.
 pub fn run_with_full_stack<T: Send + 'static>(main: fn() -> T) -> T {
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(main).expect("a process can start a thread");
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -21,7 +21,7 @@ use openraft::EmptyNode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A cluster that this node may join, as another node has described and proven it.
+/// A cluster that this node may join. Another node has described it, and this node has verified the description.
 pub struct JoinableCluster(DiscoveredCluster);
 
 impl JoinableCluster {
@@ -44,20 +44,21 @@ impl Ledger {
         self.0.peers.lineage()
     }
 
-    /// Pins a genesis durably. Pinning the same one again succeeds. Until then this node refuses all frames of peers.
+    /// Pins a genesis durably. Pinning the same genesis again succeeds. Until a genesis is pinned, this node refuses all frames from
+    /// peers.
     pub async fn pin_genesis(&self, genesis: &Genesis) -> Result<Lineage, PinRefused> {
         let parts = self.0.clone();
         let genesis = genesis.clone();
         run_uncancellable(async move { parts.pin_genesis(genesis).await }).await
     }
 
-    /// Learns about a cluster that this node does not belong to yet, from the node at `address`. The answer must prove itself from
-    /// the lineage on.
+    /// Learns about a cluster that this node does not belong to yet, from the node at `address`. The answer is verified starting
+    /// from `lineage`.
     pub async fn discover_cluster(&self, address: &str, lineage: Lineage) -> Result<JoinableCluster, PeerCallFailed> {
         self.0.discovery.discover_cluster(address, lineage).await.map(JoinableCluster)
     }
 
-    /// Pins the genesis of a cluster whose newest member list has this node with this disk, durably. Doing it again succeeds.
+    /// Durably pins the cluster's genesis. The newest member list must name this node with this disk. A repeated call succeeds.
     pub async fn join_cluster(&self, cluster: JoinableCluster) -> Result<Lineage, PinRefused> {
         let parts = self.0.clone();
         run_uncancellable(async move { parts.join_cluster(cluster).await }).await
@@ -68,7 +69,7 @@ impl Ledger {
         self.0.discovery.cluster_proof()
     }
 
-    /// The newest member list that this node has proven. Its records may be behind it.
+    /// The newest member list that this node has verified. The node's records may hold an older list.
     pub fn member_list(&self) -> Option<MemberList> {
         self.0.peers.member_list()
     }
@@ -83,7 +84,7 @@ impl Ledger {
         self.0.peers.other_members_and_configured_nodes()
     }
 
-    /// The address where a node listens for its peers: as it announced, else as configured.
+    /// Returns the peer address that a node has announced, or its configured address if it has announced none.
     pub fn address_of_node(&self, node: NodeId) -> Option<String> {
         self.0.peers.address(node)
     }
@@ -181,13 +182,14 @@ impl Ledger {
         storing.await.unwrap_or_else(|_| Err(ended()))
     }
 
-    /// The mandate under which this node votes alone. `None` once the generation that it allows has begun.
+    /// Returns the mandate under which this node is the only voter, or `None` once the mandate's generation has begun.
     pub fn pending_mandate(&self) -> Option<SignedMandate> {
         self.0.peers.pending_mandate().cloned()
     }
 
-    /// Why this node, with identity key `own`, must not continue alone from `chain`, or only with the nodes that `stay`. `end` is
-    /// the end of its log, if it would continue with that. Asks every known node, and waits two seconds at most.
+    /// Returns a reason why this node must not continue from `chain`, either alone or with only the nodes in `stay`. `own` is this
+    /// node's identity key. `end` is the end of its log, if the recovery would use that log. Asks every known node, and waits up to
+    /// two seconds.
     pub async fn find_recovery_blocker(
         &self,
         chain: &ConfigChain,
@@ -203,8 +205,8 @@ impl Ledger {
         self.0.discovery.member_answers.lock().clone()
     }
 
-    /// Number of committed log entries that this node lacks, as reported by leaders and by members that heard one. There may be
-    /// more.
+    /// Returns the number of committed log entries that this node lacks, as reported by leaders and by members that heard from a
+    /// leader. The true number may be higher.
     pub fn missing_committed_entry_count(&self) -> u64 {
         let end = self.log_end().map_or(0, |end| end.index);
         self.0.discovery.leaders.committed_index().saturating_sub(end)
@@ -223,8 +225,9 @@ impl Ledger {
         self.0.log.last_log_id().as_ref().map(log_id_to_header_form)
     }
 
-    /// The revision and cluster time that this node reaches if its whole log is applied, as in a recovery. The state can be further behind: the
-    /// node may not have heard of the last commits, and a crash loses the newest applied changes until there is a leader.
+    /// Returns the revision and cluster time that this node reaches if it applies its whole log, as it does in a recovery. The
+    /// current state can be behind that point for two reasons. The node may not have heard of the last commits. And after a crash,
+    /// the newest applied changes are missing until there is a leader.
     pub fn state_at_log_end(&self) -> claviger_core::cluster::state::AppliedState {
         let entries = crate::raft::unapplied::read_unapplied_entries(&self.0.log, self.view().0.applied_index);
         self.0.shared_state.machine.lock().preview_applied_state(entries)

@@ -30,11 +30,12 @@ pub(crate) struct VersionIndex(RwLock<IndexSlots>);
 #[derive(Default)]
 struct IndexSlots {
     by_key: ShardedMap<Box<(RecordKey, PackedSlot)>>,
-    /// The `txn_count` at which the last tombstone was removed. Before that count, a key without a slot may have had one.
+    /// The `txn_count` at which the last tombstone was removed. Before that count, a key that has no slot now may have had a slot.
     tombstone_removed_at: u64,
 }
 
-/// An [`IndexSlot`] without padding: with its key it takes 90 bytes instead of 104, and so 96 of the allocator instead of 112.
+/// An [`IndexSlot`] without padding. Together with its key it takes 90 bytes instead of 104, so the allocator uses 96 bytes instead
+/// of 112.
 #[derive(Clone, Copy)]
 struct PackedSlot {
     version: [u8; 8],
@@ -111,7 +112,7 @@ impl VersionIndex {
         self.0.write().by_key.insert(Box::new((key, PackedSlot::pack(slot)))).map(|old| old.1.unpack())
     }
 
-    /// False if one of the keys had a slot.
+    /// Returns false if one of the keys already had a slot.
     pub(super) fn add_all(&self, parts: Vec<NewSlots>) -> bool {
         let mut slots = self.0.write();
         slots.by_key.reserve(parts.iter().map(|part| part.0.len()).sum());

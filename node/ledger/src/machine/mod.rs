@@ -40,7 +40,7 @@ use outcomes::{DecidedTxn, TxnOutcomes};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What this replica knows about the correctness of its own state. Part of neither the replicated state nor of snapshots.
+/// What this replica knows about the correctness of its own state. This is neither replicated nor included in snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateVerification {
     /// Log index at which a checkpoint last confirmed this state.
@@ -68,14 +68,14 @@ impl StateVerification {
 pub(crate) struct EntryEffects {
     /// Records that were put or deleted.
     pub changed: Vec<RecordKey>,
-    /// The outcome of each transaction, and of those that were cancelled by another one.
+    /// The outcome of each transaction in the entry, and of each transaction that the entry cancelled.
     pub outcomes: Vec<(TxnId, TxnOutcome)>,
 }
 
 /// Why a whole entry was skipped. It does not change the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SkipReason {
-    /// It is no signed batch.
+    /// The entry is not a signed batch.
     Malformed,
     /// It belongs to another cluster, or to an earlier generation of this one.
     Foreign,
@@ -83,7 +83,7 @@ pub(crate) enum SkipReason {
     LaterGeneration,
     /// It is not signed by a transaction key of this cluster.
     Forged,
-    /// The first batch of a cluster must be its init, and no later one may be.
+    /// The first batch of a cluster must be the cluster init, and no later batch may be an init.
     OutOfPlace,
 }
 
@@ -141,7 +141,7 @@ impl StateMachine {
             applier.apply_txn(txn)?;
         }
 
-        // Once for each entry, because updating the state hash for each new key would slow down their creation.
+        // Do this once per entry. Updating the state hash for each new key would slow down key creation.
         if let Some(revision) = applier.new_material {
             applier.machine.update_collection_version(applier.writes, Collection::NEW_MATERIAL, revision);
         }
@@ -152,7 +152,7 @@ impl StateMachine {
         Ok(Ok(applied))
     }
 
-    /// Must follow every entry, even one that was skipped. Remembers the state as of `index` for later checkpoints.
+    /// Remembers the state as of `index` for later checkpoints. Call this after every entry, even a skipped entry.
     pub fn remember_state_after_entry(&mut self, index: u64) {
         if self.recent.len() == RECENT_ENTRIES {
             self.recent.pop_front();
@@ -319,8 +319,8 @@ impl EntryApplier<'_> {
             return Err(Conflict::TooOld);
         }
 
-        // Preconditions are checked before `follows_signer_rules`: a config that lost a race against another one breaks those
-        // rules too, but its signer may decide again.
+        // Check preconditions before `follows_signer_rules`. A config that lost a race against another config also breaks the signer
+        // rules, but it must be reported as a conflict, so that its signer can try again.
         self.check_preconditions(txn)?;
         if txn.effect == Effect::Records && ConfigChain::is_written_by(txn) && !self.voters_fit_next_member_list(txn) {
             return Err(Conflict::Moving);
@@ -370,8 +370,8 @@ impl EntryApplier<'_> {
         key.table.is_sealed() && exists
     }
 
-    /// True if Raft's membership, as of the previous entry, matches the voters of the next member list, or those that it names as the voters before.
-    /// So Raft never needs a membership that the newest member list does not name.
+    /// True if Raft's membership, as of the previous entry, matches either the current or the previous voters of the next member
+    /// list. This ensures that Raft never needs a membership that the newest member list does not name.
     fn voters_fit_next_member_list(&self, txn: &Txn) -> bool {
         let Some(old) = self.machine.chain.member_list() else { return true };
         let Some(chain) = self.machine.chain.with_txn(txn) else { return true };

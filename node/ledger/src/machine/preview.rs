@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// A log entry that is not applied yet.
 pub(crate) enum UnappliedEntry {
-    /// With its log index.
+    /// A batch and its log index.
     Batch(u64, Bytes),
     Membership(VoterSets),
 }
@@ -30,7 +30,8 @@ impl StateMachine {
         copy.applied_state
     }
 
-    /// A copy with only the records that the entries rely on, since a state may have millions. Its hashes are meaningless.
+    /// Copies only the records that the entries rely on, because a state may have millions of records. The copy's hashes are
+    /// meaningless.
     fn copy_for_entries(&self, entries: &[UnappliedEntry]) -> StateMachine {
         let batches = entries.iter().filter_map(|entry| match entry {
             UnappliedEntry::Batch(_, bytes) => SignedBatch::from_bytes(bytes).ok(),

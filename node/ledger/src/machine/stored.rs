@@ -31,7 +31,7 @@ const BESIDE_DOMAIN: &[u8] = b"claviger/v1/beside\0";
 const COUNT_MAX: u64 = 1 << 62;
 /// Pairs read at a time.
 const SCAN_PAIRS: usize = 1_024;
-/// Threads that hash records at once. They read in turns, so more would only wait.
+/// Maximum number of threads that hash records. They take turns reading, so more threads would only wait.
 const LOAD_THREADS_MAX: usize = 4;
 const RECORD_AT_TOMBSTONE: &str = "a record is stored both as present and as deleted";
 
@@ -88,7 +88,7 @@ pub(crate) struct LoadedState {
     pub hashes_match: bool,
 }
 
-/// Names a stored entry by its database key. These keys hold hashes and numbers, but no names.
+/// Names a stored entry by its database key. Database keys contain hashes and numbers, but no names.
 pub(super) fn describe_undecodable_entry(key: &[u8], cause: Malformed) -> String {
     let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("the state entry with the key {key} cannot be decoded: {cause}")
@@ -171,8 +171,8 @@ impl StateMachine {
         state
     }
 
-    /// Records that the state was installed from a snapshot as of `index`, which contained its position. Returns the
-    /// same as [`StateMachine::store_summary_and_verification`].
+    /// Records that the state was installed from a snapshot as of `index`. The snapshot already contained the state's position.
+    /// Returns the same bytes as [`StateMachine::store_summary_and_verification`].
     pub fn mark_snapshot_installed(&mut self, index: u64, agreed: Option<u64>, writes: &mut disk::Batch) -> Vec<u8> {
         self.verification = StateVerification { agreed, installed: Some(index), confirmed: None };
         let state = self.encode_state_summary();
@@ -391,7 +391,8 @@ pub(super) fn delete_outcome(writes: &mut disk::Batch, txn_count: u64, id: &TxnI
     writes.delete(Space::Machine, storage_key_of_txn_outcome(txn_count, id));
 }
 
-/// The stored form of [`StateVerification`], bound to its state, so that an older value beside a newer state is detected.
+/// Encodes [`StateVerification`] for storage. The value is bound to its state, so that an old value stored with a newer state is
+/// detected.
 fn encode_verification(verification: &StateVerification, state: &[u8]) -> Vec<u8> {
     let mut w = Writer::default();
     for position in [verification.agreed, verification.installed] {

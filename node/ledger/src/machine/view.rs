@@ -37,8 +37,8 @@ pub(crate) struct PublishedState {
 /// The records at one revision. Cheap to clone. Do not hold it for long: meanwhile the disk keeps the old versions of the data.
 ///
 /// # Panics
-/// Reads panic if the disk fails, after the node was told to stop. If the record seemed to be absent instead, that could grant what the
-/// record forbids.
+/// If the disk fails, a read tells the node to stop and then panics. Reporting the record as absent instead could allow an operation
+/// that the record forbids.
 #[derive(Clone)]
 pub struct LedgerView(pub(crate) Arc<PublishedState>);
 
@@ -74,8 +74,8 @@ impl LedgerView {
         self.0.chain.signed_genesis()
     }
 
-    /// True if `record`, read from this view, has the hash that the state machine computed when it wrote it. False if this node's copy
-    /// is damaged, or if the record was replaced or resealed since.
+    /// True if `record`, read from this view, still has the hash that the state machine computed when writing the record. False if
+    /// this node's copy is damaged, or if the record was replaced or resealed since.
     pub fn is_record_intact(&self, key: &RecordKey, record: &Record) -> bool {
         let content = SlotContent::Record(sha256(&[&record.value]));
         matches!(self.lookup_in_index(key), IndexLookup::Slot(slot) if slot.content == content)

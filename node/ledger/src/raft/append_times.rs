@@ -8,7 +8,7 @@ const TIMES_MAX: usize = 4_096;
 /// Two times are merged if the time between them is less than their age divided by this.
 const AGE_PRECISION_DIVISOR: u32 = 64;
 
-/// The end of the log after each append, and the time. Old times are merged to save memory, so an age is too high by 1/64 at most.
+/// For each append, the last log index and the time. Old times are merged to save memory, so an age can be up to 1/64 too high.
 #[derive(Default)]
 pub(super) struct AppendTimes(Vec<(u64, Instant)>);
 
@@ -31,7 +31,7 @@ impl AppendTimes {
     /// Removes the entries from `index` on.
     pub fn truncate_from(&mut self, index: u64) {
         let from = self.0.partition_point(|(last, _)| *last < index);
-        // The first time from there on may also stand for entries that stay.
+        // Keep the first time at or after `index`, because it may also cover entries that stay in the log.
         self.0.truncate(from + 1);
         if let Some((last, _)) = self.0.get_mut(from) {
             *last = index.saturating_sub(1);

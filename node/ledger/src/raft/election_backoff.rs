@@ -1,10 +1,11 @@
 //! Gives a slow election the time that it needs, although openraft's timeouts are fixed.
 //!
-//! The candidate and its voters store their votes one after another, and answer nothing meanwhile. On slow disks that outlasts the
-//! election timeout, so each election would be cut short by the next one. After storing a vote, a node therefore pauses: it neither asks
-//! for pre-votes nor grants them. The pause grows with the time that the vote took to store, and with each election that has failed.
-//! It ends when the new leader has committed an entry, so the loss of a working leader is always noticed after the configured timeout.
-//! A node that has refused the candidate does not pause. So if the candidate cannot win, a majority is free to elect another one.
+//! The candidate and its voters store their votes one after another, and answer nothing meanwhile. On slow disks this takes longer
+//! than the election timeout, so each election would be cut short by the next election. Therefore a node pauses after storing a
+//! vote: it neither asks for pre-votes nor grants them. The pause grows with the time that the vote took to store, and with each
+//! failed election. The pause ends when the new leader has committed an entry, so the loss of a working leader is always noticed
+//! after the configured timeout. A node that has refused the candidate does not pause. So if the candidate cannot win, a majority is
+//! free to elect another candidate.
 
 use super::{LeaderId, LogId, Vote};
 use crate::timers::{ELECTION_PAUSE_MAX, FAILED_ELECTION_PAUSE, SUCCESSOR_ELECTION_WAIT};
@@ -12,7 +13,8 @@ use claviger_core::mutation;
 use claviger_env::runtime::{self, Instant};
 use std::time::Duration;
 
-/// Another node's vote takes up to four syncs, if both of its own wait for earlier ones. This node's vote may have taken only one.
+/// Another node may need up to four syncs to vote: it makes two, and each may wait for an earlier sync. This node's vote may have
+/// taken only one sync.
 const PAUSE_PER_STORE_TIME: u32 = 5;
 
 #[derive(Default)]
@@ -21,7 +23,7 @@ pub(crate) struct ElectionBackoff {
     term: u64,
     /// The newest term that is known to have a committed entry.
     committed_term: u64,
-    /// Terms in a row before `term` that had none.
+    /// The number of consecutive terms before `term` that had no committed entry.
     failures: u32,
     pause_end: Option<Instant>,
     /// The candidate of the last stored vote, unless it has won. A node also stores a vote that it has only seen in an answer.
@@ -55,12 +57,13 @@ impl ElectionBackoff {
         self.committed_term = self.committed_term.max(entry.leader_id.term);
     }
 
-    /// openraft would ask for the lead again after one election timeout, while the successor is still storing its vote.
+    /// Records a leadership transfer. Otherwise openraft would campaign again after one election timeout, while the successor is
+    /// still storing its vote.
     pub fn record_transfer(&mut self) {
         self.transfer_end = Some(runtime::now() + SUCCESSOR_ELECTION_WAIT);
     }
 
-    /// True while the election of this node's last vote may still succeed, and must not be disturbed.
+    /// True while the election in which this node last voted may still succeed, and must not be disturbed.
     pub fn is_pausing(&self) -> bool {
         !self.remaining_pause().is_zero() && !mutation!(NoElectionBackoff)
     }

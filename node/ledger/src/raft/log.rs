@@ -35,7 +35,7 @@ const VOTE_KEY: &[u8] = b"vote";
 const PURGED_KEY: &[u8] = b"purged";
 /// Maximum size of the entries in one append to a peer, or in one read by the state machine, in bytes: a frame without its overhead.
 const READ_BYTES_MAX: usize = BATCH_BYTES_MAX + (512 << 10);
-/// Number of entries that the start reads at a time.
+/// Number of entries that are read at a time during startup.
 const OPEN_PAIRS: usize = 16;
 
 /// The log, shared by its writer and all its readers.
@@ -100,9 +100,9 @@ impl RaftLog {
         }
     }
 
-    /// As [`RaftLog::durable_progress`], but also counts entries whose effects are durable in the state. A log that
-    /// ends before the state has lost nothing: the next start begins it where the state ends. Watermarks use
-    /// `durable_progress`, because they describe only the log.
+    /// Like [`RaftLog::durable_progress`], but also counts entries whose effects are durable in the state. Nothing is lost if the
+    /// log ends before the state: after the next start, the log begins where the state ends. Watermarks use `durable_progress`,
+    /// because they describe only the log.
     pub fn progress_in_log_or_state(&self) -> LogProgress {
         let cache = self.0.cache.lock();
         LogProgress {
@@ -115,8 +115,8 @@ impl RaftLog {
         self.0.cache.lock().last
     }
 
-    /// Adds the writes to `batch` that make `node` the only voter, before Raft begins: a membership entry after `last`,
-    /// in a new term in which the node leads, and the vote for that term. Unless `log_reaches_last`, the log is cleared
+    /// Adds writes to `batch` that make `node` the only voter. Call this before Raft starts. The writes are a membership entry after
+    /// `last`, in a new term in which the node leads, and the vote for that term. If `log_reaches_last` is false, the log is cleared
     /// and begins after `last`.
     pub fn force_single_voter(
         last: LogId,
@@ -217,7 +217,7 @@ impl RaftLog {
         read(&self.0.cache.lock().log_size)
     }
 
-    /// How long ago the entry at `index` was appended, counted from this node's start at most. Zero if there is no such entry yet.
+    /// Returns the age of the entry at `index`, capped at this node's uptime. Zero if there is no such entry yet.
     pub fn entry_age(&self, index: u64) -> Duration {
         self.0.cache.lock().append_times.age(index, runtime::now())
     }
@@ -515,7 +515,7 @@ fn add_purge_to_batch(upto: &LogId, batch: &mut Batch) {
     batch.delete_range(Space::Log, entry_key(0), entry_key(upto.index + 1)).put(Space::Raft, PURGED_KEY, encode(upto));
 }
 
-/// The content of the log. The start reads all of it, so that a damaged entry is found then, and not when a peer needs it.
+/// The content of the log. All of it is read at startup, so that a damaged entry is found early, and not only when a peer needs it.
 struct LogScan {
     last: Option<LogId>,
     /// Index of the first batch.

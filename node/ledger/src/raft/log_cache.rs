@@ -21,7 +21,7 @@ pub(super) struct LogCache {
     pub durable: Option<LogId>,
     /// The last applied entry. It is durable in the log, or its effects are: a committed entry may be applied before this node's own log has stored it.
     pub applied: Option<LogId>,
-    /// Increased by every truncation: an append from before it says nothing about the entries that have replaced its own.
+    /// Incremented by every truncation. An append from before a truncation must not mark the replacement entries as durable.
     pub truncation_count: u64,
     pub last: Option<LogId>,
     pub purged: Option<LogId>,

@@ -1,8 +1,8 @@
-//! The size of the log. It stores a running total for each entry, so that the longest end of the log that fits a bound is found at once.
+//! Tracks the size of the log. A running total for each entry makes it fast to find the longest suffix of the log that fits a bound.
 
 use std::collections::VecDeque;
 
-/// A size of the log. As a limit, it is exceeded when one of the two values is.
+/// A size of the log. When used as a limit, it is exceeded if either of its two values is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogExtent {
     pub entries: u64,
@@ -54,7 +54,7 @@ impl LogSize {
         LogExtent { entries: self.ends.len() as u64, bytes: self.cumulative_bytes() - self.before }
     }
 
-    /// The first index of the longest end of the log that fits `bound`.
+    /// Returns the first index of the longest suffix of the log that fits `bound`.
     pub fn first_index_that_fits(&self, bound: LogExtent) -> u64 {
         let by_entries = self.next_index().saturating_sub(bound.entries);
         let over = self.cumulative_bytes().saturating_sub(bound.bytes);

@@ -64,7 +64,7 @@ pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 pub(crate) type Snapshot = alias::SnapshotOf<Types, snapshot::SnapshotContent>;
 
-/// Converts between openraft's types and those of the stored formats, like the following functions.
+/// This function and the following ones convert between openraft's types and the types of the stored formats.
 pub(crate) fn vote_to_ballot(vote: &Vote) -> Ballot {
     leader_id_to_ballot(&vote.leader_id)
 }

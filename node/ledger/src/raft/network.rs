@@ -79,7 +79,8 @@ pub(crate) struct RaftClient {
     shared_state: Arc<SharedState>,
     memory: Arc<DiskFactsStore>,
     target: NodeId,
-    /// A snapshot of which the other node has a part that does not match. The transfer begins again from the start.
+    /// A snapshot for which the other node holds a part that does not match. The transfer of this snapshot restarts from the
+    /// beginning.
     mismatched_snapshot: Option<Digest>,
     log: RaftLog,
     sends_heartbeats: bool,
@@ -164,8 +165,9 @@ impl RaftClient {
                     return Err(peer_rolled_back_error());
                 }
 
-                // openraft continues after the applied entry. Without a hint it bisects the log, at one round trip for each step.
-                // A purged entry is no hint: it would cause a snapshot, although the peer's log may reach further.
+                // With this hint, openraft continues after the peer's applied entry. Without it, openraft bisects the log, at one
+                // round trip per step. Do not use a purged entry as the hint: it would cause a snapshot, although the peer's log may
+                // reach further.
                 let hint = applied
                     .filter(|_| applied >= self.log.last_purged())
                     .map(|applied| ConflictHint::new(vec![applied]));
@@ -189,8 +191,8 @@ impl RaftClient {
         }
     }
 
-    /// True if the peer lacks entries that it has acknowledged to this leader. Raft must not learn of that: it would never bring that node up to
-    /// date, or would stop. The node itself halts when the rollback check tells it what it held.
+    /// True if the peer lacks entries that it has acknowledged to this leader. Raft must not see such a reply: Raft would either
+    /// stop, or never bring the peer up to date. The peer halts by itself when the rollback check tells it what its disk once held.
     fn has_lost_acknowledged_entries(&self, vote: &Vote, missing: &LogId) -> bool {
         let acknowledged = self.memory.facts_about(self.target).acknowledged;
         let held = acknowledged.filter(|(to, _)| *to == vote_to_ballot(vote)).map(|(_, held)| held.index);
@@ -240,7 +242,7 @@ impl RaftClient {
         answer.map_err(|failed| self.snapshot_rpc_error(CHUNK_WAIT, failed))
     }
 
-    /// Sends the chunks and the end, one after another. Each is durable on the other node before the next one is cut.
+    /// Sends the chunks and then the end part. Each part is durable on the other node before the next part is built.
     async fn send_snapshot_parts(
         &self,
         vote: Vote,
@@ -275,8 +277,8 @@ impl RaftClient {
         Ok(theirs)
     }
 
-    /// The other node may have refused a part because this node's own state is damaged. This node then checks that, and halts if so. If it
-    /// continued to lead, others would refuse its snapshots for ever.
+    /// The other node may have refused a part because this node's own state is damaged. So this node verifies its state, and halts
+    /// if the state is damaged. If it continued to lead, other nodes would refuse its snapshots forever.
     async fn verify_own_snapshot_or_halt(&self, snapshot_sender: Arc<SnapshotSender>) {
         let lineage = self.peers.lineage();
         let halt = self.shared_state.halt.clone();
@@ -304,7 +306,8 @@ impl RaftClient {
         self.to_rpc_error(RPCTypes::InstallSnapshot, limit, failed)
     }
 
-    /// Drops a snapshot that was sent, unless it is also being sent to another node. So the next node that needs one gets a newer one.
+    /// Drops a snapshot that was sent, unless it is also being sent to another node. The next node that needs a snapshot then gets a
+    /// newer one.
     fn release_sent_snapshot(&self, snapshot_sender: &Arc<SnapshotSender>) {
         let mut outgoing = self.shared_state.outgoing_snapshot.lock();
         outgoing.take_if(|sending| Arc::ptr_eq(sending, snapshot_sender) && Arc::strong_count(sending) == 2);
@@ -427,7 +430,7 @@ impl RaftNetworkV2<Types> for RaftClient {
     }
 }
 
-/// The entry up to which a follower that accepts this request has the leader's log.
+/// Returns the last entry up to which a follower's log matches the leader's log once the follower accepts this request.
 pub(crate) fn last_log_id_of_request(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }

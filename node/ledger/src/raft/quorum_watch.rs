@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Checks in a row that must find the lease expired. A leader that was paused misses only one, however long the pause was.
+/// Number of consecutive checks that must find the lease expired. A paused leader misses only one check, however long the pause was.
 const MISSED_CHECKS_MAX: u32 = 4;
 const CHECKS_PER_LEASE: u32 = 4;
 /// A follower asks for votes after up to two leases, and may need several attempts.
 const QUIET_LEASES: u32 = 5;
 
-/// The vote under which this node must send no appends.
+/// While this node's vote equals this vote, the node must not send appends.
 #[derive(Clone, Default)]
 pub(crate) struct QuorumWatch(Arc<Mutex<Option<Vote>>>);
 

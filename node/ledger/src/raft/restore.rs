@@ -1,6 +1,6 @@
-//! Restores a snapshot from a file on a node that belongs to no cluster. The content is verified while it is read, and
-//! written to the copy of the state that is not in use. Only a mandate of its custodians makes that the current state
-//! (`recovery.rs`): then it is read back and verified again.
+//! Restores a snapshot from a file on a node that belongs to no cluster. The content is verified while it is read, and written to
+//! the unused copy of the state. That copy becomes the current state only with a mandate from the cluster's custodians
+//! (`recovery.rs`). At that point, the copy is read back and verified again.
 
 use super::LogId;
 use super::shared_state::SharedState;
@@ -49,7 +49,7 @@ pub enum RestoreFailed {
     Broken(SnapshotFileError),
     /// This node is configured for another cluster or region.
     OtherCluster,
-    /// That cluster has no custodians who could sign a mandate: a file opens its root key.
+    /// The snapshot's cluster has no custodians who could sign a mandate, because a file opens its root key.
     NoCustodians,
     Disk(DiskFailed),
 }
@@ -105,7 +105,7 @@ impl SnapshotRestore {
     /// Takes the next bytes of the file, in pieces of any length. Returns when their content is durable.
     ///
     /// # Errors
-    /// If the file is not valid. It must not be fed any further then.
+    /// If the file is not valid. Do not pass more bytes after an error.
     pub async fn verify_and_stage_bytes(&mut self, bytes: &[u8]) -> Result<(), RestoreFailed> {
         for chunk in self.reader.feed(bytes)? {
             let writes = self.state_copy.redirect_batch(chunk_to_batch(chunk)?);
@@ -154,9 +154,9 @@ fn chunk_to_batch(chunk: SnapshotChunk) -> Result<Batch, SnapshotFileError> {
     Ok(writes)
 }
 
-/// Makes the restored snapshot `image` the current state, as a part of `batch`. Before that, reads it back from the
-/// disk and verifies it and the mandate again. Returns the last entry that the snapshot covers, or `None` if it is not
-/// there.
+/// Makes the restored snapshot `image` the current state, as a part of `batch`. First reads the snapshot back from the disk, and
+/// verifies the snapshot and the mandate again. Returns the last entry that the snapshot covers, or `None` if the snapshot is not on
+/// the disk.
 pub(crate) fn activate_restored_snapshot(
     disk: &Arc<dyn Disk>,
     image: &Digest,

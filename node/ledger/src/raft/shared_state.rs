@@ -33,8 +33,8 @@ pub(crate) struct SharedState {
     pub divergence: DivergenceSigns,
 }
 
-/// The furthest commit that this node, as a leader, has told others since its start. It is recorded before it is sent. So no node has applied
-/// an entry that is neither recorded here nor applied here.
+/// The highest commit that this node has announced as leader since it started. A commit is recorded here before it is sent. So every
+/// entry that any node has applied is either covered by this commit or applied on this node.
 #[derive(Default)]
 pub(crate) struct AnnouncedCommit(Mutex<Option<LogId>>);
 

@@ -23,8 +23,8 @@ pub(crate) enum SnapshotContent {
     Verified(Box<ReceivedSnapshot>),
 }
 
-/// A received state that was read back and hashed again, and that follows from this node's lineage. It is in the copy of the state that is not
-/// in use. Nothing else can be written there while this value exists.
+/// A received state that was read back, hashed again, and verified against this node's lineage. It is stored in the unused copy of
+/// the state. Nothing else can be written to that copy while this value exists.
 pub(crate) struct ReceivedSnapshot {
     pub machine: StateMachine,
     pub staging: OwnedMutexGuard<SnapshotStaging>,
@@ -41,7 +41,7 @@ pub(crate) fn table_to_space(table: SnapshotTable) -> Space {
     }
 }
 
-/// Converts between openraft's types and those of a snapshot header, like the following functions.
+/// This function and the following ones convert between openraft's types and the types of a snapshot header.
 pub(crate) fn log_id_to_header_form(id: &LogId) -> SnapshotLogId {
     SnapshotLogId { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
 }

@@ -1,6 +1,6 @@
-//! Receives snapshots. Each chunk is durable in the copy of the state that is not in use before it is acknowledged, together with the
-//! progress of the transfer: a broken connection, or a restart of either node, costs one chunk. The end is acknowledged only after the
-//! whole state was read back and hashed again, and matches the header and this cluster.
+//! Receives snapshots. Before a chunk is acknowledged, it is durable in the unused copy of the state, together with the progress of
+//! the transfer. So a broken connection, or a restart of either node, costs only one chunk. The end part is acknowledged only after
+//! the whole state was read back, hashed again, and found to match the header and this cluster.
 //!
 //! Must not contain: when a snapshot is handed to Raft (`install.rs`), how it becomes the current state (`store.rs`).
 
@@ -40,7 +40,8 @@ struct ReceiverState {
     staging: Arc<Mutex<SnapshotStaging>>,
 }
 
-/// The snapshot in the other copy of the state. There is only one: that of the leader with the highest vote.
+/// The snapshot in the unused copy of the state. Only one snapshot is staged at a time: the snapshot from the leader with the
+/// highest vote.
 #[derive(Default)]
 pub(crate) struct SnapshotStaging {
     /// The vote of the last offer since this node's start.
@@ -180,7 +181,7 @@ impl SnapshotReceiver {
             .await
     }
 
-    /// Drops a snapshot that this node's state has overtaken.
+    /// Deletes the staged snapshot if this node's state has overtaken it.
     pub async fn delete_staged_snapshot_if_outdated(&self) {
         let applied = self.0.shared_state.view.read().0.applied_index;
         let Ok(mut staging) = self.try_lock_staging() else { return };

@@ -95,7 +95,7 @@ impl SnapshotSender {
         self.meta.last_log_id.as_ref()
     }
 
-    /// Size of the keys and values that were cut so far, in bytes, for the receiver that is furthest.
+    /// Returns the size of the keys and values that were put into chunks so far, in bytes, for the receiver that is furthest ahead.
     pub fn bytes_chunked(&self) -> u64 {
         self.progress_by_chunk.lock().last().map_or(0, |progress| progress.bytes)
     }
@@ -114,7 +114,8 @@ impl SnapshotSender {
         self.chunker_at_nearest_known_chunk(0)
     }
 
-    /// Continues after this many chunks. `None` if `digest` does not match: then the receiver has chunks that were cut differently.
+    /// Resumes after `chunks` chunks. Returns `None` if `digest` does not match, which means that the receiver's chunks were split
+    /// differently.
     pub async fn resume_chunker(
         self: &Arc<Self>,
         chunks: u64,

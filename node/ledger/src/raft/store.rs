@@ -49,8 +49,8 @@ pub(crate) struct StoredLogPosition {
 }
 
 impl StoredLogPosition {
-    /// Reads the position from a disk or a snapshot. Fails unless it was stored with the state there: with an older position, entries would be
-    /// applied a second time.
+    /// Reads the position from a disk or a snapshot. Fails unless the position was stored together with the state, because an older
+    /// position would make the node apply entries a second time.
     pub fn read(disk_reader: &dyn DiskReader) -> Result<StoredLogPosition, LoadFailed> {
         let damaged =
             |why: &str| LoadFailed::Damaged(format!("the state's position in the Raft log is not valid: {why}"));
@@ -124,8 +124,8 @@ struct PendingApply {
 }
 
 impl PendingApply {
-    /// True if a node may act on these changes after a restart before it has a leader: members, slots, roles, audit heads and the like.
-    /// No answer relies on a sealed record without a read index.
+    /// True if a restarted node may act on these changes before it has a leader. Examples are members, slots, roles and audit heads.
+    /// Sealed records do not count, because no answer relies on them without a read index.
     fn is_needed_without_leader(&self) -> bool {
         let changes_clear_table = self.applied.changed.iter().any(|key| !key.table.is_sealed());
         self.changes_standing || (changes_clear_table && !mutation!(RolesNotSynced))
@@ -396,8 +396,8 @@ impl StateMachineStore {
         ids.filter_map(|id| Some((id, machine.txn_outcome(&id)?.clone()))).collect()
     }
 
-    /// The snapshot that is being sent, if the log still continues where it ends. Otherwise a new one, never older than the one that Raft
-    /// remembers.
+    /// Returns the snapshot that is being sent, if the log still has the entries that follow it. Otherwise returns a new snapshot,
+    /// which is never older than the snapshot that Raft remembers.
     fn outgoing_or_new_snapshot(&self) -> io::Result<Option<Snapshot>> {
         let sending = self
             .shared_state
@@ -428,7 +428,8 @@ impl StateMachineStore {
         snapshot_sender.last_log_id() >= self.log.last_purged().as_ref()
     }
 
-    /// Drops a snapshot after whose end the log was purged: it keeps old versions of the data on the disk.
+    /// Drops the outgoing snapshot if the log was purged past its end, because the snapshot keeps old versions of the data on the
+    /// disk.
     fn drop_outdated_outgoing_snapshot(&self) {
         let sending = self.shared_state.outgoing_snapshot.lock().clone();
         if let Some(left) = sending.filter(|snapshot_sender| !self.log_continues_after_snapshot(snapshot_sender)) {
@@ -512,7 +513,7 @@ impl RaftStateMachine<Types> for StateMachineStore {
     }
 }
 
-/// Holds the view of which a snapshot was requested. Raft remembers only where it ends, because a new view costs nothing.
+/// Holds the view for a requested snapshot. Raft remembers only where the snapshot ends, because a new view costs nothing.
 pub(crate) struct SnapshotBuilder {
     /// Taken when the snapshot is built.
     snapshot_sender: Option<io::Result<Option<SnapshotSender>>>,

@@ -218,7 +218,8 @@ impl WireFormat for VoteRequest<Types> {
             leadership_transfer: self.leadership_transfer_from.is_some(),
         }
     }
-    /// The message does not say which leader has transferred the lead. The candidate's vote stands in, until the receiver replaces it.
+    /// The message does not say which leader transferred leadership. The candidate's vote is a placeholder until the receiver
+    /// replaces it.
     fn from_wire(m: pb::RaftVoteRequest) -> Result<Self, InvalidMessage> {
         let mut request = VoteRequest::new(decode_required(m.vote)?, decode_optional(m.last)?);
         request.leadership_transfer_from = m.leadership_transfer.then_some(request.vote);

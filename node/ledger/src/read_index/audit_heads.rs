@@ -1,4 +1,4 @@
-//! Finds the entries at the end of the log that a call with a key need not wait for.
+//! Finds the entries at the end of the log that key operations do not have to wait for.
 //!
 //! Each busy node commits an audit head every second. If reads waited for these entries, they would wait for this node's disk all the
 //! time, although no key changes.
@@ -12,7 +12,7 @@ use claviger_core::txn::{Effect, SignedBatch, Txn};
 use openraft::entry::EntryPayload;
 use parking_lot::Mutex;
 
-/// A longer batch is not worth decoding: one head with its closed records is shorter.
+/// A longer batch is not worth decoding, because a batch with one audit head and its closed records is always shorter.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// Remembers the last index and its count, because many rounds ask for the same index.

@@ -28,8 +28,8 @@ pub(crate) struct DiskFacts {
     pub vote: Option<Ballot>,
     /// The furthest committed log position that it held.
     pub held: Option<WatermarkPosition>,
-    /// The furthest log position that it held under the newest leader to which it has acknowledged anything. Another leader may have truncated the
-    /// log since.
+    /// The furthest log position that the node held under the newest leader to which it sent an acknowledgement. Another leader may
+    /// have truncated the log since.
     pub acknowledged: Option<(Ballot, WatermarkPosition)>,
 }
 
@@ -53,9 +53,9 @@ impl DiskFacts {
         self.acknowledged = self.acknowledged.max(other.acknowledged);
     }
 
-    /// The part of another node's facts that this node accepts: only what it could have seen itself. Each node reports
-    /// its own starts; votes and log positions count only up to this node's own. Otherwise a node that leads for a
-    /// moment could have every disk refused for ever.
+    /// Filters the facts from another node, and keeps only what this node could have seen itself. Starts are dropped, because each
+    /// node reports its own starts. Votes and log positions are kept only up to this node's own vote and position. Otherwise a node
+    /// that leads for a moment could send false facts that get every disk refused forever.
     pub fn limited_to_own_progress(&self, vote: Option<Ballot>, last: Option<WatermarkPosition>) -> DiskFacts {
         let reached = |place: &WatermarkPosition| last.is_some_and(|last| *place <= last && place.index <= last.index);
         let given = |ballot: &Ballot| Some(*ballot) <= vote;

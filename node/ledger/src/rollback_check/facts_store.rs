@@ -80,7 +80,8 @@ impl DiskFactsStore {
         self.merge_facts(node, &DiskFacts { vote: Some(to), acknowledged, ..DiskFacts::default() });
     }
 
-    /// For a leader that has applied the log up to `applied`: what others have acknowledged up to there is committed, and stays.
+    /// Called on a leader that has applied the log up to `applied`. Entries that other nodes acknowledged up to there are committed,
+    /// so they are never truncated.
     pub fn mark_acknowledged_as_committed(&self, leader: Ballot, applied: WatermarkPosition) {
         for (node, known) in self.all_facts() {
             if let Some((to, position)) = known.acknowledged
@@ -104,8 +105,8 @@ impl DiskFactsStore {
         }
     }
 
-    /// Records a start durably, if the disk holds everything that is known about it: a copy that was rolled back must not stand in the way of the
-    /// right disk. Returns what was known before.
+    /// Records a start durably, but only if the disk holds everything that is known about it. Otherwise a rolled-back copy could
+    /// block the correct disk. Returns the facts that were known before.
     pub async fn record_start_unless_rolled_back(
         &self,
         node: NodeId,

@@ -2,9 +2,9 @@
 //! majority of voters, itself included, must have answered. If one of them knows something that the disk does not hold, the disk was rolled
 //! back, and the node halts. This needs no leader: each node answers from what it has seen and stored, even during its own check.
 //!
-//! The leader tells the other nodes what it knows, once a second. That is not in Raft's log, because nothing can be written there while all
-//! nodes are sealed. So the loss of the last second may go unnoticed if the node that knew better is gone, and a rollback of all disks
-//! together always does.
+//! Once a second, the leader tells the other nodes what it knows. These facts are not in Raft's log, because nothing can be written
+//! to the log while all nodes are sealed. So the check has two limits. The loss of the last second may go unnoticed if the node that
+//! knew about that second is gone. And a rollback of all disks together always goes unnoticed.
 
 mod disk_facts;
 mod facts_store;
@@ -67,7 +67,8 @@ impl RollbackCheck {
         let mut generation = self.peers.newest_chain().generation();
 
         loop {
-            // Custodians may have let other nodes continue without the previous voters. Only an answer from after that names the new ones.
+            // Custodians may have let other nodes continue without the previous voters. Only answers from after that recovery name
+            // the new voters.
             if self.peers.newest_chain().generation() != generation {
                 generation = self.peers.newest_chain().generation();
                 heard = BTreeSet::from([self.peers.own_node_id().0]);
@@ -140,7 +141,8 @@ impl RollbackCheck {
         }
     }
 
-    /// Returns true if this node leads. Then what others have acknowledged counts as held once it is committed.
+    /// Returns true if this node leads. A leader also records that other nodes hold the entries that they acknowledged, once those
+    /// entries are committed.
     fn record_commits_if_leader(&self) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
         if metrics.current_leader != Some(self.peers.own_node_id().0) {
@@ -259,9 +261,9 @@ impl RollbackCheck {
     }
 }
 
-/// True if a majority has answered: of both configurations during joint consensus, and of the genesis's voters before Raft has begun. If the
-/// member list has changed since the genesis, another node must first say who votes now: the voters that a member list wants may not vote yet,
-/// or not for long.
+/// True if a majority of voters has answered. During joint consensus, both configurations need a majority. Before Raft has begun,
+/// the voters of the genesis count. But if the member list has changed since the genesis, another node must first report the current
+/// voters. The member list is not enough, because the voters that it names may not vote yet, or may soon stop voting.
 fn has_majority_answered(
     membership: &StoredMembership,
     member_list: Option<&MemberList>,
@@ -277,8 +279,8 @@ fn has_majority_answered(
     configurations.iter().all(most)
 }
 
-/// The newer of two memberships. A node that was away for long may know only one whose members have all left. If the newer one names nodes that
-/// this node does not know, it learns of them by the config chain, and then asks them.
+/// Returns the newer of two memberships. A node that was away for a long time may know only a membership whose members have all
+/// left. If the newer membership names unknown nodes, this node learns about them from the config chain, and then asks them.
 fn newer_membership(own: StoredMembership, theirs: StoredMembership) -> StoredMembership {
     if theirs.log_id() > own.log_id() { theirs } else { own }
 }
