@@ -1,7 +1,7 @@
 //! Explains a command that has failed because it named a key by an alias.
 //!
-//! Only commands that read follow an alias. A program with `manage` can move it, and must not choose which key an administrator
-//! disables or grants.
+//! Only read-only commands resolve an alias. A program with the `manage` right can point an alias at another key. That program must
+//! not be able to choose which key an administrator disables or grants rights to.
 
 use crate::args::{Cli, Verb};
 use crate::commands::key::{KeyVerb, TenantAliases, parse_alias_name};
@@ -19,14 +19,14 @@ use std::time::Duration;
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
 
 pub struct ResolvedCommand {
-    /// The full name of a key, by the text that stood in its place.
+    /// Maps each alias, as the user wrote it, to the full name of its key.
     keys: BTreeMap<String, String>,
-    /// The command line with those names.
+    /// The command line, with each alias replaced by the full name of its key.
     words: Vec<String>,
 }
 
 impl ResolvedCommand {
-    /// None unless this process's command line has an alias that can explain the failure.
+    /// Returns None unless this process's command line has an alias that can explain the failure.
     pub async fn find(failure: &Failure, settings: &CliSettings) -> Option<ResolvedCommand> {
         let mut words: Vec<String> = std::env::args_os().map(|word| word.into_string().ok()).collect::<Option<_>>()?;
         let is_refused = matches!(&*failure.reason, "not_found" | "denied");
@@ -45,7 +45,7 @@ impl ResolvedCommand {
         each.collect::<Vec<_>>().join(", and ")
     }
 
-    /// The command to run instead, if it only reads.
+    /// Returns the command to run instead, if that command is read-only.
     pub fn to_reading_verb(&self) -> Option<Verb> {
         let verb = Cli::from_arg_matches(&parse(&self.words)?).ok()?.verb;
         matches!(verb, Verb::Key(KeyVerb::Get(_) | KeyVerb::Public(_))).then_some(verb)
@@ -58,7 +58,7 @@ impl ResolvedCommand {
     }
 }
 
-/// None if no text is an alias that the caller may see.
+/// Returns None if none of `texts` is an alias that the caller may see.
 async fn resolve_aliases(texts: Vec<String>, settings: &CliSettings) -> Option<BTreeMap<String, String>> {
     let names = Vec::from_iter(texts.into_iter().filter_map(|text| Some((to_alias_name(&text, settings)?, text))));
     if names.is_empty() {
@@ -88,7 +88,7 @@ fn parse(words: &[String]) -> Option<ArgMatches> {
     variables::ignore_empty(Cli::command()).try_get_matches_from(words).ok()
 }
 
-/// The values that the help calls KEY, also within rights.
+/// Returns the arguments that the help calls KEY, including the keys inside rights.
 fn list_key_arguments(words: &[String], settings: &CliSettings) -> Option<Vec<String>> {
     let mut command = &Cli::command();
     let mut matches = &parse(words)?;
@@ -119,7 +119,7 @@ fn list_key_arguments(words: &[String], settings: &CliSettings) -> Option<Vec<St
     Some(texts)
 }
 
-/// A tenant or a file can have the alias's name too. So a word is replaced only if the parser then finds the key in it.
+/// Replaces a word only if the parser then reads it as a key, because a tenant or a file can have the same name as the alias.
 fn replace_key_argument(words: &mut Vec<String>, alias: &str, key: &str, settings: &CliSettings) {
     let count = |words: &[String], name: &str| {
         list_key_arguments(words, settings).unwrap_or_default().iter().filter(|text| *text == name).count()

@@ -124,7 +124,7 @@ impl Verb {
         matches!(self, Verb::Audit(audit::AuditVerb::Search(_)))
     }
 
-    /// True if the verb refuses `--tenant`, which would seem to limit it.
+    /// True if the verb refuses `--tenant`. The option would wrongly suggest that the verb affects only one tenant.
     pub fn covers_whole_cluster(&self) -> bool {
         match self {
             Verb::Operator(_)

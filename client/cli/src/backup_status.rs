@@ -1,4 +1,4 @@
-//! What the confirmed backups and the second region lack.
+//! Finds the changes that are missing from the confirmed backups and from the second region.
 
 use claviger_client::{Client, Error, v1};
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ pub enum BackupGap {
     /// The newest backup needs the shares of this epoch.
     OldShares(u32),
     NewMaterial,
-    /// The newest backup has other slots, and may need an HSM that is gone.
+    /// The newest backup was made with different slots, and may need an HSM that no longer exists.
     OldSlots,
 }
 
@@ -27,7 +27,7 @@ impl BackupGap {
         }
     }
 
-    /// Gives a running backup program time to close the gap. Material that is added meanwhile does not count.
+    /// Gives a running backup program time to close the gap. Ignores key material that is added during the wait.
     pub async fn find_after_waiting(
         client: &Client,
         mut status: v1::GetBackupStatusResponse,

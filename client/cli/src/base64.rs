@@ -1,5 +1,5 @@
-//! Ciphertexts as Base64 text (RFC 4648 §4) of any length, for mail, JSON and forms. Writes lines as `base64` does;
-//! reads any line ends, and a byte order mark in front.
+//! Encodes and decodes ciphertexts of any length as Base64 text (RFC 4648 §4), for mail, JSON and forms. The encoder writes lines as
+//! the `base64` program does. The decoder accepts any line endings and a leading byte order mark.
 
 use data_encoding::{BASE64, BASE64_NOPAD};
 use std::io::{Error, ErrorKind, Result};
@@ -20,7 +20,7 @@ pub fn encode_as_lines(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(LINE_BYTES).map(line).collect::<String>().into_bytes()
 }
 
-/// Writes its input as Base64 lines. The last line is written at the shutdown.
+/// Writes its input as Base64 lines. The last line is written when the writer is shut down.
 pub struct Encoder<W> {
     to: W,
     /// Input that does not fill a line yet.

@@ -7,13 +7,13 @@ use claviger_core::name::KeyName;
 
 /// The first bytes of every ciphertext. The format that follows is not checked here: a newer node may know more formats.
 const MAGIC: &[u8] = b"CLAV";
-/// The same in Base64 and in hexadecimal.
+/// The same bytes, encoded in Base64 and in hexadecimal.
 const MAGIC_BASE64: &[u8] = b"Q0xBV";
 const MAGIC_HEX: &[u8] = b"434c4156";
 /// The first bytes of a CiphertextBlob of the AWS API.
 const AWS_BLOB_MAGIC: &[u8] = b"CLAW";
 
-/// The first bytes of other files, what they are, and what to do with them.
+/// For each foreign file format: its first bytes, its description, and advice for the user.
 const FOREIGN_FORMATS: &[(&[u8], &str, &str)] = &[
     (b"CLVS", "a Claviger snapshot", "`claviger operator snapshot inspect` shows what is in it"),
     (
@@ -30,8 +30,8 @@ const FOREIGN_FORMATS: &[(&[u8], &str, &str)] = &[
     (b"\xff\xfe", "UTF-16 text", "PowerShell's `>` changes what it writes: encrypt again, with -o FILE"),
 ];
 
-/// Fails if the file does not begin as a ciphertext, and says what it is. `head` is the beginning of the file `name`,
-/// or all of it.
+/// Fails if the file does not begin like a ciphertext. The error says what kind of file it is. `head` is the beginning of the file
+/// `name`, or the whole file.
 pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     let failure = |what: &str| Failure::new(format!("{name}: {what}"));
     if head.is_empty() {

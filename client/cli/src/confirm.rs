@@ -5,7 +5,7 @@ use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
 
 /// Asks at a terminal whether to go on. Without a terminal it fails, and the error names `--yes`.
 ///
-/// `warning` is a sentence about what is at stake, `action` an infinitive: "retire node 2".
+/// `warning` is a sentence about what is at stake. `action` is a verb phrase, such as "retire node 2".
 pub fn confirm_or_require_yes_flag(warning: &str, action: &str) -> Result<(), Failure> {
     if !is_interactive() {
         return Err(Failure::new(warning).with_next_step(format!("to {action} anyway, add --yes")));

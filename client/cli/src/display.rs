@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// Reads a number of 32 hexadecimal digits that was read out to the user. Case and blanks do not matter.
+/// Parses an id of 32 hexadecimal digits that was read aloud to the user. Ignores case and spaces.
 pub fn parse_spoken_id<T: FromStr>(typed: &str) -> Result<T, String> {
     let digits: String = typed.chars().filter(|c| !c.is_whitespace()).collect();
     let wrong = |_| {
@@ -65,12 +65,12 @@ pub fn format_nodes<'a>(nodes: impl Iterator<Item = &'a u64>) -> String {
     format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, join_short_names(&nodes))
 }
 
-/// As commands take a list of nodes: `4,5,6`.
+/// Formats nodes as a command-line argument: `4,5,6`.
 pub fn join_with_commas(nodes: &[u64]) -> String {
     Vec::from_iter(nodes.iter().map(u64::to_string)).join(",")
 }
 
-/// What follows "There": `is 1 key`, `are 2 keys`.
+/// Returns the words that follow "There" in a sentence: `is 1 key`, `are 2 keys`.
 pub fn pluralize_with_is_or_are(count: usize, noun: &str) -> String {
     format!("{} {}", if count == 1 { "is" } else { "are" }, pluralize(count, noun))
 }
@@ -85,7 +85,7 @@ pub fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace(char::is_control, "?").replace('\'', "'\\''"))
 }
 
-/// Text that another caller chose, in quotes and with escapes if it could be taken for something else.
+/// Formats text that another caller chose. Adds quotes and escapes if the text could be misread.
 pub fn quote_unless_plain(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_graphic() && !"\"\\,=".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) { text.to_owned() } else { format!("{text:?}") }
@@ -176,7 +176,7 @@ pub fn key_json(key: &v1::Key) -> Value {
     })
 }
 
-/// `default/0000c1a7 (alias payroll)`: a generated name tells the reader nothing.
+/// Returns text such as `default/0000c1a7 (alias payroll)`, because a generated name alone tells the reader nothing.
 pub fn name_with_aliases(name: &str, aliases: &[String]) -> String {
     if aliases.is_empty() { name.to_owned() } else { format!("{name} (alias {})", aliases.join(", ")) }
 }
@@ -185,7 +185,7 @@ pub fn is_in_hsm(key: &v1::Key) -> bool {
     key.protection_level() == v1::ProtectionLevel::Hsm
 }
 
-/// None unless the node knows that its HSM lacks key versions.
+/// Returns None unless the node knows that its HSM lacks key versions.
 pub fn describe_missing_hsm_keys(node: &v1::NodeStatus) -> Option<String> {
     let versions = pluralize(node.hsm_keys_missing.filter(|count| *count > 0)?, "key version");
     Some(format!(
@@ -233,7 +233,7 @@ pub fn format_key_hash(bytes: &[u8]) -> String {
     <[u8; 32]>::try_from(bytes).map_or_else(|_| hex::encode(bytes), |array| KeyHash(array).to_string())
 }
 
-/// What an audit record is about, and what it changes or leads to: names, or the first digits of hashes.
+/// Returns what an audit record is about, and what the call changed or produced. Each is a name or the first digits of a hash.
 pub fn audit_record_subjects(record: &v1::AuditPage) -> [String; 2] {
     const HASH_DIGITS_SHOWN: usize = 16;
 
@@ -246,7 +246,7 @@ pub fn audit_record_subjects(record: &v1::AuditPage) -> [String; 2] {
     [name_or_hash(&record.resource_name, &record.resource), name_or_hash(&record.destination_name, &record.destination)]
 }
 
-/// True if `typed` is this digest. Case and blanks do not matter: people type it as it is read out to them.
+/// True if `typed` is this digest. Ignores case and spaces, because users type the digest while it is read aloud to them.
 pub fn matches_typed_digest(digest: &Digest, typed: &str) -> bool {
     let typed: String = typed.chars().filter(|c| !c.is_whitespace()).collect();
     typed.eq_ignore_ascii_case(&digest.to_string())
@@ -316,14 +316,15 @@ pub fn format_relative(time: UnixMs, now: UnixMs) -> String {
     if time > now { format!("in {span}") } else { format!("{span} ago") }
 }
 
-/// `operator/olga` for one of our own identities. A workload keeps its domain, because there can be several.
+/// Shortens one of our own identities to a form such as `operator/olga`. A workload keeps its trust domain, because there can be
+/// several domains.
 pub fn short_identity(uri: &str) -> &str {
     let rest = uri.strip_prefix("spiffe://").unwrap_or(uri);
     rest.split_once('/').and_then(|(_, path)| path.strip_prefix("claviger/")).unwrap_or(rest)
 }
 
-/// All digits, in groups of four, to be read out. The first digits are not enough: an attacker could make another
-/// number that begins with them.
+/// Formats all digits in groups of four, for reading aloud. A prefix is not enough: an attacker could generate another number with
+/// the same prefix.
 pub fn group_digits_in_fours(digits: &str) -> String {
     let digits: Vec<char> = digits.chars().collect();
     digits.chunks(4).map(String::from_iter).collect::<Vec<_>>().join(" ")
@@ -342,7 +343,7 @@ pub fn is_ceremony_running(ceremony: &v1::Ceremony) -> bool {
 
 /// Shows the progress of a ceremony, and who has offered which share.
 pub fn ceremony_text(ceremony: &v1::Ceremony) -> String {
-    // Show all digits: an attacker could make another ceremony whose number begins alike.
+    // Show all digits: an attacker could start another ceremony whose number has the same prefix.
     let id = hex::encode(&ceremony.id);
     let have = ceremony.accepted.len();
     let mut text = format!("ceremony {id}: {have} of {} shares, on node {}", ceremony.threshold, ceremony.host);

@@ -15,7 +15,7 @@ pub const EXIT_FAILED: u8 = 1;
 pub const EXIT_SEALED: u8 = 2;
 /// Only for a status: no node can answer calls that use keys.
 pub const EXIT_NOT_SERVING: u8 = 3;
-/// Only for `audit unusual`: it has found something.
+/// Only for `audit unusual`: the command has found unusual use.
 pub const EXIT_UNUSUAL: u8 = 4;
 /// Only for `doctor`: something is unsafe.
 pub const EXIT_UNSAFE: u8 = 4;
@@ -96,7 +96,8 @@ impl Failure {
         self
     }
 
-    /// Replaces advice that does not fit a caller with a token. For example, nodes refuse all tokens of an identity with a role.
+    /// Replaces advice that does not apply to a caller with a token. For example, nodes refuse all tokens of an identity that has a
+    /// role.
     #[must_use]
     pub fn adapt_advice_to_token(self) -> Self {
         use AllowedCallers::*;
@@ -126,7 +127,7 @@ impl Failure {
         self.with_next_step(next)
     }
 
-    /// Prints the error to standard error, also as JSON: scripts take the standard output for a result, such as a ciphertext.
+    /// Prints the error to standard error, even in JSON format. Scripts treat standard output as the result, such as a ciphertext.
     pub fn print(&self, format: OutputFormat) -> ExitCode {
         let _ = writeln!(std::io::stderr().lock(), "{}", self.to_text(format)); // ignored: there is no other place to report it
         ExitCode::from(self.exit)
@@ -342,8 +343,8 @@ fn refusal_with_next_step(message: String, reason: &str, detail: Option<Detail>)
     Failure::new(message).with_next_step(next)
 }
 
-/// Advice for a node without a cluster. It lists all choices, because only the operator knows which one is right. After
-/// the wrong one, this host cannot be used for a restore.
+/// Advice for a node without a cluster. It lists all choices, because only the operator knows which one is right. After a wrong
+/// choice, this host cannot be used for a restore.
 const NO_CLUSTER_HINT: &str = "if the node had data before: check that its disk is mounted; for a new cluster: `claviger operator init`; to restore \
                           a snapshot: `claviger operator snapshot restore FILE`; to add the node to a cluster: start it with --join TICKET";
 const UNREACHABLE_HINT: &str =

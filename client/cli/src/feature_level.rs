@@ -4,7 +4,7 @@ use crate::failure::Failure;
 use claviger_client::Client;
 use claviger_core::feature_level::FeatureLevel;
 
-/// For an option that an older node would ignore.
+/// Fails if the cluster is below `level`. Use this for an option that an older node would ignore.
 pub async fn require_feature_level(client: &Client, level: FeatureLevel, option: &str) -> Result<(), Failure> {
     if client.cluster_status().await?.feature_level >= level.0 {
         return Ok(());

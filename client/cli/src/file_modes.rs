@@ -24,7 +24,8 @@ pub fn advise_on_exposed_file(path: &Path) -> String {
     }
 }
 
-/// Tries an empty file beside `path`. The file system's type would not tell: FUSE and network mounts behave either way.
+/// Tests whether the file system keeps modes, by creating an empty file beside `path`. The file system's type is not enough: some
+/// FUSE and network mounts keep modes, and others do not.
 fn probe_keeps_modes(path: &Path) -> io::Result<bool> {
     let probe = path.canonicalize()?.with_file_name(format!(".claviger-probe-{}", std::process::id()));
     os::create_private_file(&probe)?;

@@ -25,7 +25,7 @@ pub enum ReadableBy {
 pub fn file_error(path: &Path, cause: impl std::fmt::Display) -> Failure {
     let name = path.to_string_lossy();
     let word = name.trim_start().trim_start_matches("Bearer ");
-    // Errors end up in logs.
+    // Do not print a path that looks like a token, because errors end up in logs.
     if (word.starts_with("claviger_CLAV") || word.starts_with("eyJ")) && !path.exists() {
         return Failure::new(format!("a file's name looks like a token, so it is not shown: {cause}"))
             .with_next_step("give the name of a file in its place");
@@ -73,11 +73,11 @@ pub fn write_atomically(path: &Path, bytes: &[u8], readers: ReadableBy) -> Resul
     temp_file.persist(&file)
 }
 
-/// Like [`write_atomically`] for a file that exists, which keeps its owner and its mode: the program that reads it
-/// still can.
+/// Like [`write_atomically`], but for an existing file. The file keeps its owner and mode, so that the program that uses it can still
+/// read it.
 pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let (mut file, mut temp_file) = TempFile::create(path, ReadableBy::Owner)?;
-    // The file is private only until it gets the old mode.
+    // The temporary file is private only until it gets the mode of the old file.
     temp_file.readers = ReadableBy::Anyone;
 
     let temp_path = temp_file.temp_path.as_deref().expect("the file is not persisted yet");
@@ -123,7 +123,7 @@ impl TempFile {
     }
 }
 
-/// For a file that was created with mode 0600. Warns only once, because some commands write many files.
+/// Call this for a file that was created with mode 0600. Warns only once, because some commands write many files.
 pub fn warn_if_mode_was_ignored(path: &Path) {
     static WARNED: Once = Once::new();
 
@@ -148,7 +148,8 @@ impl Drop for TempFile {
     }
 }
 
-/// The path that is really written: links are followed. Fails for a device, a pipe or a folder, which a file would replace.
+/// Follows links, and returns the path that will really be written. Fails for a device, a pipe or a folder, because the write would
+/// replace it with a file.
 fn follow_links_to_regular_file(path: &Path) -> Result<PathBuf, Failure> {
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => path.canonicalize().map_err(|e| file_error(path, e)),
@@ -171,7 +172,7 @@ fn temp_path_beside(path: &Path) -> Result<PathBuf, Failure> {
     let name = path.file_name().ok_or_else(|| file_error(path, "is not a file name"))?;
     let mut hidden = std::ffi::OsString::from(".");
     hidden.push(name);
-    // Not the process's number: in containers every process may have the same one.
+    // Use a random suffix instead of the process ID: in containers, every process may have the same ID.
     hidden.push(format!(".{}.part", hex::encode(crate::random::fresh_random_bytes::<8>().into_bytes())));
     Ok(path.with_file_name(hidden))
 }
@@ -183,11 +184,11 @@ pub fn read_file_up_to(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8
         .ok_or_else(|| file_error(path, format!("is longer than {bytes_max} bytes")))
 }
 
-/// Reads to the end; None if that is more than `bytes_max` bytes. Leaves no other copy of a secret in memory.
+/// Reads to the end. Returns None if the input is longer than `bytes_max` bytes. Leaves no other copy of a secret in memory.
 pub fn read_bounded(from: impl Read, bytes_max: usize) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
     let mut buffer = vec![0; bytes_max + 1];
     let filled = fill_buffer(from, &mut buffer);
-    // `Zeroizing` wipes byte by byte. For the whole buffer, that took longer than most commands.
+    // Do not wipe the whole buffer with `Zeroizing`: it wipes byte by byte, which took longer than most commands.
     let buffer = SecretBytes::from_vec(buffer);
 
     let content = &buffer.expose()[..filled?];
@@ -219,8 +220,7 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Fai
     Ok(Zeroizing::new(text))
 }
 
-/// Normalizes a text whose line ends, byte order mark or trailing whitespace a QR code reader or a mail program has
-/// changed.
+/// Normalizes line endings, the byte order mark and trailing whitespace, which a QR code reader or a mail program may have changed.
 pub fn normalize_line_ends_and_bom(text: &str) -> Zeroizing<String> {
     // The buffer never moves, so no copy of a secret is left in memory.
     let mut tidy = Zeroizing::new(String::with_capacity(text.len() + 1));
@@ -233,7 +233,7 @@ pub fn normalize_line_ends_and_bom(text: &str) -> Zeroizing<String> {
 
 /// Renames a file so that another one can take its place. Returns the new path; None if there is no file.
 pub fn rename_to_backup(path: &Path) -> Result<Option<PathBuf>, Failure> {
-    // If the path is a link, the new file replaces the file behind it: so that one is renamed.
+    // If the path is a link, rename its target, because the new file will replace the target.
     let path = &follow_links_to_regular_file(path)?;
     if path.symlink_metadata().is_err() {
         return Ok(None);

@@ -4,7 +4,7 @@ use crate::display::short_identity;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 
 const STYLE: &str = include_str!("html/style.css");
-/// A cell of this length is not wrapped: a browser would break a time at its hyphens.
+/// A cell of up to this length is not wrapped, because a browser would break a timestamp at its hyphens.
 const SHORT_BYTES_MAX: usize = 24;
 
 /// A whole page. `policy` is its Content Security Policy, which holds for a saved file too.
@@ -25,7 +25,7 @@ pub fn document(title: &str, policy: &str, body: &Markup) -> String {
     page.into_string()
 }
 
-/// A table whose first column names its rows. Its frame takes the focus, so that a wide table can be scrolled by keyboard.
+/// A table whose first column names its rows. Its frame is focusable, so that a wide table can be scrolled by keyboard.
 pub fn table<C: Render>(caption: &str, head: &[&str], rows: &[Vec<C>]) -> Markup {
     html! {
         section.table tabindex="0" aria-label=(caption) {
@@ -104,7 +104,7 @@ impl Tone {
     }
 }
 
-/// A state, as a word on its colour.
+/// Shows a state as a word on a coloured background.
 pub fn badge(tone: Tone, word: &str) -> Markup {
     html! { span class={ "badge " (tone.class()) } { (readable(word)) } }
 }

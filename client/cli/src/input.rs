@@ -66,7 +66,7 @@ impl InputSource {
         rest.map(|rest| rest + read as u64).map_err(|e| Failure::new(format!("{}: {e}", self.name)))
     }
 
-    /// The whole input again, after its head was read.
+    /// Returns the whole input, by putting the `head` that was already read back in front.
     pub fn prepend_head(self, head: &[u8]) -> RejoinedInput<'_> {
         RejoinedInput { name: self.name, input: Cursor::new(head).chain(self.input), bytes: self.bytes }
     }
@@ -78,7 +78,7 @@ pub struct RejoinedInput<'a> {
     pub bytes: Option<u64>,
 }
 
-/// The shell empties the file after `>` before it starts a program.
+/// Fails if standard output is redirected to the input file. The shell empties the target of `>` before it starts a program.
 pub fn check_stdout_is_not_input(file: Option<&Path>) -> Result<(), Failure> {
     let Ok(output) = duplicate_stream(std::io::stdout()) else { return Ok(()) };
     if !is_input_file(file, FileId::of_file(&output)) {

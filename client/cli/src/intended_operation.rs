@@ -1,11 +1,11 @@
-//! The call that a command exists to make. Some commands read first; a denial of that read would name the wrong right.
+//! Finds the main call of a command. Some commands read something first, and a denial of that read would name the wrong right.
 
 use crate::args::Verb;
 use crate::commands::custody::{custodian, key_slots};
 use crate::commands::{approval, key, object, operator, security_key};
 use claviger_core::policy::Operation;
 
-/// None if the command needs no other right than its first call.
+/// Returns None if the command needs only the right for its first call.
 pub fn for_verb(verb: &Verb) -> Option<Operation> {
     Some(match verb {
         Verb::Key(key::KeyVerb::Import(_) | key::KeyVerb::ImportTransit(_)) => Operation::ImportKey,

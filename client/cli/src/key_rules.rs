@@ -101,7 +101,7 @@ pub fn to_json(rules: KeyRules) -> Value {
     })
 }
 
-/// For custodians, who would otherwise read periods in seconds, and see no value where a rule is removed.
+/// Explains the request to custodians. The raw request shows periods in seconds, and shows no value for a rule that is removed.
 pub fn explain_request(request: &v1::UpdateKeyPolicyRequest) -> String {
     if !request.exempt_key.is_empty() {
         return "The call exempts this key from the rule max_rotation_period, and ends its rotation schedule."

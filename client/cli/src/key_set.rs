@@ -14,8 +14,8 @@ const KEY_SET_BYTES_MAX: usize = 64 << 10;
 /// A file may be longer, because of its white space and certificates.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// The keys of the file or of `-`, as compact JSON. Other members are dropped: a SPIFFE bundle counts its changes, and an approved
-/// call must be repeated exactly.
+/// Reads the keys from the file or from `-`, and returns them as compact JSON. Drops the other JSON members, because a SPIFFE bundle
+/// has a change counter, and an approved call must be repeated exactly.
 pub async fn read(file: &Path) -> Result<String, Failure> {
     if file.to_string_lossy().trim_start().starts_with('{') && !file.exists() {
         return Err(Failure::new("the keys must be in a file, not in an argument")
@@ -66,7 +66,8 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
         };
     };
 
-    // Nodes refuse these too, but a secret should not leave this machine. Some issuers publish these members empty.
+    // Nodes refuse private keys too, but a secret should not leave this machine. Some issuers publish these members with empty
+    // values.
     let is_filled = |member: &Value| !member.is_null() && member.as_str() != Some("");
     if keys.iter().any(|key| is_filled(&key["d"]) || is_filled(&key["k"])) {
         return refuse("holds a private or symmetric key; nothing was sent", "give the issuer's public keys");
@@ -77,7 +78,7 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
 
     let mut keys = keys.clone();
     if json!({ "keys": keys }).to_string().len() > KEY_SET_BYTES_MAX {
-        // Nodes do not read the certificates, which are most of a set.
+        // Drop the certificates: nodes do not read them, and they take up most of a set.
         for key in keys.iter_mut().filter_map(Value::as_object_mut) {
             key.remove("x5c");
         }

@@ -1,11 +1,11 @@
-//! What the loss of each location would do. `plan` asks this about a plan, and `doctor` about the running cluster.
+//! Works out the effect of losing each location. `plan` uses this for a planned cluster, and `doctor` for the running cluster.
 
 use crate::display::format_nodes;
 use crate::period;
 use claviger_client::v1::{MemberRole, NodeStatus};
 use std::collections::BTreeSet;
 
-/// Stands for the location of nodes that name none.
+/// The placeholder location for nodes that have no location.
 const UNNAMED: &str = "the unnamed location";
 
 #[derive(Clone, Copy)]
@@ -22,7 +22,7 @@ pub enum LossEffect {
     /// Learners elsewhere keep using keys for this many milliseconds.
     CutOff(u64),
     StopUntilTakeover,
-    /// As `StopUntilTakeover`, although the location has no majority of its own: better placed voters would avoid it.
+    /// Like `StopUntilTakeover`, although the location does not hold a majority. A better placement of the voters would avoid this.
     StopsTheOthers,
     OnlyBackupsRemain,
 }
@@ -35,7 +35,7 @@ pub struct LocationLoss<'a> {
     remaining_learners: Vec<u64>,
 }
 
-/// Uses the roles that the members are to have.
+/// Uses each member's wanted role, not its current role.
 pub fn place_members<'a>(members: impl IntoIterator<Item = &'a NodeStatus>) -> Vec<PlacedNode<'a>> {
     let place = |member: &'a NodeStatus| PlacedNode {
         node: member.node,

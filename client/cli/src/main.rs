@@ -75,8 +75,8 @@ fn parse_command_line() -> Result<Cli, clap::Error> {
     Ok(cli)
 }
 
-/// Parses again without environment variables: clap's usage shows options that are set there as if they were required.
-/// Help texts are not changed, and name the variables.
+/// Parses the command line again without environment variables. Otherwise clap's usage text shows options that are set by a variable
+/// as if they were required. Help texts are not changed, and still name the variables.
 fn without_env_in_usage(usage: clap::Error) -> clap::Error {
     if !usage.use_stderr() || usage.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return usage;
@@ -85,7 +85,7 @@ fn without_env_in_usage(usage: clap::Error) -> clap::Error {
     again.filter(|again| again.kind() == usage.kind()).unwrap_or(usage)
 }
 
-/// Usage errors exit with 1: clap's own 2 means "sealed" here.
+/// Usage errors exit with 1, because clap's default of 2 means "sealed" in this program.
 fn print_usage_error(usage: &clap::Error) -> ExitCode {
     let is_help_or_version = matches!(usage.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
     if !is_help_or_version && output_format_for_usage_error() == OutputFormat::Json {

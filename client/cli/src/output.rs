@@ -62,7 +62,7 @@ pub fn warn(line: &str) {
     let _ = writeln!(std::io::stderr().lock(), "claviger: {line}"); // ignored: there is no other place to report it
 }
 
-/// Asks a person, who must type yes. None without a terminal: programs are never asked.
+/// Asks the user to type yes. Returns None if there is no terminal, so programs are never asked.
 pub fn prompt_yes_or_no(question: &str) -> Option<bool> {
     let stdin = std::io::stdin();
     let mut stderr = std::io::stderr();
@@ -72,7 +72,7 @@ pub fn prompt_yes_or_no(question: &str) -> Option<bool> {
     Some(ask_yes_or_no(question, &mut stdin.lock(), &mut stderr))
 }
 
-/// A person who types `y` means yes, but may do so from habit. They are asked again. Any other answer but `yes` means no.
+/// Asks again if the user types `y`, which may have been typed from habit. Any other answer except `yes` means no.
 fn ask_yes_or_no(question: &str, input: &mut impl BufRead, output: &mut impl Write) -> bool {
     let _ = write!(output, "claviger: {question} Type yes or no: "); // read_line fails, too, if the terminal is gone
     loop {
@@ -101,7 +101,7 @@ pub fn write_stdout_unless_closed(bytes: &[u8]) -> Result<bool, Failure> {
     }
 }
 
-/// Writes bytes to standard output, and fails unless all are written: for output that is useless in part.
+/// Writes bytes to standard output, and fails unless all are written. Use this if partial output is useless.
 pub fn write_all_to_stdout_or_fail(bytes: &[u8]) -> Result<(), Failure> {
     write_and_flush(bytes).map_err(|e| stdout_error(&e).with_next_step("the output is incomplete: delete it"))
 }

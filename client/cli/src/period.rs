@@ -17,7 +17,7 @@ const SECOND: PeriodUnit = PeriodUnit { letter: 's', word: "second", seconds: 1 
 
 /// Reads `90` and `90d` as days, also `36h` and `5s`.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    // Not `m`: people would mean months.
+    // Do not accept `m`: users would mean months.
     parse_with_units(text, &[DAY, HOUR, SECOND], DAY)
         .ok_or_else(|| "write a number of days, such as 90, or hours, such as 36h".into())
 }
@@ -31,12 +31,12 @@ fn parse_with_units(text: &str, units: &[PeriodUnit], default: PeriodUnit) -> Op
     Some(Duration { seconds: i64::from(count) * unit.seconds, nanos: 0 })
 }
 
-/// The same, and `never` as 0.
+/// Also accepts `never`, which is read as 0.
 pub fn parse_or_never(text: &str) -> Result<Duration, String> {
     parse(if text == "never" { "0" } else { text })
 }
 
-/// In the largest unit that divides it: "90 days".
+/// Formats the period in the largest unit that divides it evenly: "90 days".
 pub fn to_text(period: Duration) -> String {
     let unit = [DAY, HOUR, MINUTE].into_iter().find(|unit| period.seconds % unit.seconds == 0).unwrap_or(SECOND);
     let count = period.seconds / unit.seconds;
@@ -64,7 +64,7 @@ pub fn to_seconds(period: Option<Duration>) -> Option<i64> {
     period.map(|period| period.seconds)
 }
 
-/// Whole seconds only, as people write them. 0 for none.
+/// Converts only the whole seconds, because users write no fractions. Returns 0 for None.
 pub fn to_ms(period: Option<Duration>) -> u64 {
     period.map_or(0, |period| period.seconds.unsigned_abs().saturating_mul(1_000))
 }
@@ -73,7 +73,7 @@ pub fn from_ms(ms: u64) -> Duration {
     Duration { seconds: (ms / 1_000).cast_signed(), nanos: 0 }
 }
 
-/// As [`parse`] reads it.
+/// Formats the period in the form that [`parse`] accepts.
 pub fn to_argument(ms: u64) -> String {
     match ms / 1_000 {
         seconds if seconds.is_multiple_of(86_400) => (seconds / 86_400).to_string(),
@@ -82,7 +82,7 @@ pub fn to_argument(ms: u64) -> String {
     }
 }
 
-/// As [`PeriodSetting`] reads it.
+/// Formats the period in the form that [`PeriodSetting`] accepts.
 pub fn to_toml(ms: u64) -> toml::Value {
     let text = to_argument(ms);
     text.parse().map_or(toml::Value::String(text), toml::Value::Integer)

@@ -63,7 +63,7 @@ fn append_field_lines(message: &DynamicMessage, margin: &str, lines: &mut Vec<St
     Some(())
 }
 
-/// Bytes in hexadecimal. Text in quotes, so that a line break in it cannot imitate another field.
+/// Formats bytes in hexadecimal. Quotes text, so that a line break in it cannot imitate another field.
 fn format_scalar(field: &FieldDescriptor, value: &Value) -> Option<String> {
     Some(match value {
         Value::Bool(yes) => yes.to_string(),

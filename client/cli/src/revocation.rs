@@ -1,4 +1,4 @@
-//! Ends each command that takes something away: waits until the change holds on every node, or says where it does not.
+//! The last step of each command that revokes something: waits until every node has the change, or lists the nodes that do not.
 
 use crate::output::{CommandReport, warn};
 use crate::period;
@@ -8,7 +8,7 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// A node without a lease stops its local answers two seconds after it last had all changes.
+/// A node without a lease stops answering locally two seconds after it was last up to date.
 const LOCAL_ANSWERS_LAPSE: Duration = Duration::from_millis(2_100);
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(25);
 
@@ -39,7 +39,7 @@ pub async fn await_all_nodes(client: &Client, mut report: CommandReport) -> Comm
     report
 }
 
-/// As [`await_all_nodes`]. Only nodes that had the old root key in memory can give a learner the new one.
+/// Like [`await_all_nodes`]. Only nodes that had the old root key in memory can give a learner the new root key.
 pub async fn await_new_root_key(client: &Client, report: CommandReport) -> CommandReport {
     let report = await_all_nodes(client, report).await;
     if report.json["unconfirmed_learners"].as_array().is_some_and(|learners| !learners.is_empty()) {
@@ -50,7 +50,7 @@ pub async fn await_new_root_key(client: &Client, report: CommandReport) -> Comma
     report
 }
 
-/// A node that has left the cluster cannot confirm anything.
+/// Waits for a fixed time, because a node that has left the cluster cannot confirm anything.
 pub async fn await_end_of_local_answers() {
     sleep(LOCAL_ANSWERS_LAPSE).await;
 }
@@ -61,7 +61,7 @@ async fn check_members(client: &Client, lapse: Instant) -> Result<Vec<NodeStatus
     let mut delay = FIRST_POLL_DELAY;
 
     loop {
-        // Only a node that has the change knows every lease that is older than the change.
+        // Trust the answer only if the node has the change: only then does it know every lease that is older than the change.
         let behind = match client.cluster_status().await {
             Ok(status) if status.revision >= revision => {
                 Ok(Vec::from_iter(status.nodes.into_iter().filter(|node| may_lack_revision(node, revision))))
@@ -79,7 +79,7 @@ async fn check_members(client: &Client, lapse: Instant) -> Result<Vec<NodeStatus
     }
 }
 
-/// A token cannot read the cluster's status.
+/// The check for a caller with a token, who cannot read the cluster's status.
 async fn check_with_token(client: &Client, lapse: Instant) -> Result<Vec<NodeStatus>, String> {
     let caller = client.caller().await;
     sleep_until(lapse).await;
@@ -107,7 +107,7 @@ pub fn describe_lease(learner: &NodeStatus) -> String {
     format!("It may keep using keys with its old rights and settings for up to {time}.")
 }
 
-/// The status has only the address for peers, so this looks for the same host among the client's addresses.
+/// The status has only the learner's peer address, so this looks for the same host among the client's addresses.
 pub fn seal_command(client: &Client, learner: &NodeStatus) -> String {
     let host_of = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let mut addresses = Vec::from_iter(client.each().into_iter().map(|(endpoint, _)| endpoint.to_string()));

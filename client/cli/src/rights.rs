@@ -42,7 +42,7 @@ impl Right {
         !matches!(self, Right::Key(GrantUse::Reencrypt | GrantUse::Administer, _))
     }
 
-    /// True if one grantee cannot have both in a tenant: its administrators can manage its keys, but not use them.
+    /// True if one grantee cannot have both rights in a tenant. A tenant's administrators can manage its keys, but cannot use them.
     pub fn excludes(&self, other: &Right) -> bool {
         let is_use = |right: &Right| !matches!(right, Right::Key(GrantUse::Administer | GrantUse::Manage, _));
         (self.is_administer() && is_use(other)) || (other.is_administer() && is_use(self))
@@ -73,7 +73,7 @@ impl fmt::Display for Right {
     }
 }
 
-/// True if `resource` is `name`, or ends with a `*` that stands for the rest of `name`. Patterns cover workloads in the same way.
+/// True if `resource` equals `name`, or is a prefix of `name` followed by `*`. Workload patterns match in the same way.
 pub fn resource_covers(resource: &str, name: &str) -> bool {
     resource == name || resource.strip_suffix('*').is_some_and(|start| name.starts_with(start))
 }
@@ -152,7 +152,7 @@ fn flags_by_use_mut(grant: &mut v1::KeyGrant) -> [(GrantUse, &mut bool); 9] {
 pub struct GranteeRights {
     pub grantee: String,
     pub rights: RightSet,
-    /// When they were last changed. 0 if the call that read them does not say.
+    /// The revision at which the rights were last changed. 0 if the call that read them does not report it.
     pub revision: u64,
     /// The resources of its role as the node lists them. JSON keeps that order: scripts may pick a grant by its position.
     pub stored_order: Vec<String>,
@@ -188,7 +188,7 @@ impl GranteeRights {
         GranteeRights { rights, ..GranteeRights::without_rights(&answer.grantee) }
     }
 
-    /// Every right must [fit in it](Right::fits_in_role_message).
+    /// Every right must [fit in a role message](Right::fits_in_role_message).
     pub fn to_role(&self) -> v1::Role {
         let key_grant = |(resource, uses): (&str, Vec<GrantUse>)| {
             let mut grant = v1::KeyGrant { key: resource.into(), ..Default::default() };
@@ -210,7 +210,7 @@ impl GranteeRights {
         uses_by_resource(&self.rights)
     }
 
-    /// `administer` alone makes no key user.
+    /// The right `administer` alone does not make the grantee a key user.
     pub fn has_role(&self, kind: v1::RoleKind) -> bool {
         match kind {
             v1::RoleKind::KeyUser => {

@@ -1,4 +1,4 @@
-//! Signs with a security key, through `ssh-keygen -Y sign`. That program asks for the PIN: it never passes through ours.
+//! Signs with a security key, through `ssh-keygen -Y sign`. `ssh-keygen` asks for the PIN itself, so this program never sees the PIN.
 
 use crate::output::warn;
 use crate::request_text::{fingerprint_lines, format_request_body};
@@ -9,7 +9,7 @@ use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Longest line of a call that is shown, in characters. A wrapped key has thousands.
+/// The longest line that is shown for a call, in characters. A wrapped key has thousands of characters.
 const LINE_CHARS_MAX: usize = 200;
 
 /// Shows the call, and signs its statement.
@@ -47,7 +47,8 @@ pub fn sign_with_ssh_keygen(key: Option<&Path>, message: &str) -> Result<Vec<u8>
     })
 }
 
-/// The person's terminal, even if data is piped to this program. Scripts have none: ssh-keygen then runs `SSH_ASKPASS`, or fails.
+/// Returns the user's terminal, even if data is piped to this program. A script has no terminal: ssh-keygen then runs `SSH_ASKPASS`,
+/// or fails.
 fn terminal_stdin() -> Stdio {
     match (stdin().is_terminal(), stderr().is_terminal()) {
         (true, _) => Stdio::inherit(),

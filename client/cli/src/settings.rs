@@ -104,7 +104,8 @@ impl CliSettings {
         require_path(&self.cert, "--tls-cert", "CLAVIGER_CERT", "cert")
     }
 
-    /// None for a caller with a certificate. Fails if there are both: which identity acts must not be a guess.
+    /// Returns None for a caller with a certificate. Fails if both a token and a certificate are set, because the identity would be
+    /// ambiguous.
     pub fn token_path(&self) -> Result<Option<&Path>, Failure> {
         if self.token_file.is_some() && (self.cert.is_some() || self.key_file.is_some()) {
             return Err(Failure::new("both a certificate and a token are configured").with_reason("config").with_next_step(
@@ -115,7 +116,7 @@ impl CliSettings {
         Ok(self.token_file.as_deref())
     }
 
-    /// None only without a home folder.
+    /// Returns None only if the user has no home folder.
     pub fn security_key_path(&self) -> Option<&Path> {
         self.security_key.as_deref()
     }
@@ -129,7 +130,7 @@ impl CliSettings {
         choose_custodian_file(given, self.private_file.as_deref(), "--private-file FILE", "private_file")
     }
 
-    /// As the user wrote them.
+    /// Returns the addresses as the user wrote them.
     pub fn addresses(&self) -> &str {
         self.addr.as_deref().unwrap_or_default()
     }
@@ -143,8 +144,8 @@ impl CliSettings {
         self.client_with_default_deadline(None)
     }
 
-    /// A client for calls that wait a few seconds, for example until every node knows of a change. A node gets a third
-    /// of the deadline to answer, and that must be longer than the wait.
+    /// Returns a client for calls that wait a few seconds, for example until every node knows of a change. Each node gets a third of
+    /// the deadline to answer, so a third of the deadline must be longer than the wait.
     pub fn client_for_slow_calls(&self) -> Result<Client, Failure> {
         self.client_with_default_deadline(Some(SLOW_CALL_DEADLINE))
     }
@@ -225,7 +226,7 @@ impl CliSettings {
     }
 }
 
-/// Reads `acme` or `tenants/acme`. `source` names the place of the text in the error.
+/// Parses `acme` or `tenants/acme`. The error uses `source` to say where the text came from.
 pub fn parse_tenant(source: &str, text: &str) -> Result<Segment, Failure> {
     text.strip_prefix("tenants/").unwrap_or(text).parse().map_err(|bad| Failure::new(format!("{source}: {bad}")))
 }
@@ -238,7 +239,8 @@ fn require_path(path: &Option<PathBuf>, option: &str, variable: &str, key: &str)
     })
 }
 
-/// The plan guesses where custodians keep their files, so a file of the same name in the current directory counts too.
+/// If the configured path does not exist, also accepts a file of the same name in the current directory. The plan only guesses where
+/// custodians keep their files.
 fn choose_custodian_file(
     given: Option<&Path>,
     stored: Option<&Path>,
@@ -261,7 +263,7 @@ fn default_config_path() -> Option<PathBuf> {
     Some(folder.join("claviger/config.toml"))
 }
 
-/// Replaces `~` in the path of an option or a variable. A shell does that, but not in a file of variables.
+/// Expands `~` in a path from an option or a variable. A shell normally does that, but not for values in an environment file.
 fn expand_home(given: &Option<PathBuf>) -> Result<Option<PathBuf>, Failure> {
     let Some(path) = given else { return Ok(None) };
     // Paths that are not UTF-8 stay as they are.

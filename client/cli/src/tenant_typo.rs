@@ -10,7 +10,7 @@ use claviger_client::{Client, v1};
 /// Names are similar up to this many edits.
 const EDITS_MAX: usize = 2;
 
-/// For the full name of a tenant, key or grant that was just used. Warns if the tenant has neither keys nor objects.
+/// Warns if the tenant has neither keys nor objects. `name` is the full name of a tenant, key or grant that was just used.
 pub async fn warn_if_tenant_is_empty(client: &Client, name: &str) {
     let Some(tenant) = non_default_tenant(name) else { return };
     if has_at_most_keys(client, tenant, 0).await
@@ -24,7 +24,7 @@ pub async fn warn_if_tenant_is_empty(client: &Client, name: &str) {
     }
 }
 
-/// For the full name of a key that was just created.
+/// `name` is the full name of a key that was just created.
 pub async fn warn_if_first_key_of_tenant(client: &Client, name: &str) {
     let Some(tenant) = non_default_tenant(name) else { return };
     if has_at_most_keys(client, tenant, 1).await && may_name_any_tenant(client).await {
@@ -40,7 +40,7 @@ fn non_default_tenant(name: &str) -> Option<&str> {
     name.split('/').nth(1).filter(|tenant| *tenant != "default")
 }
 
-/// Other callers are denied a mistyped tenant, and may not list the tenants.
+/// True if the caller may read the whole cluster. Other callers get a denial for a mistyped tenant, and may not list the tenants.
 async fn may_name_any_tenant(client: &Client) -> bool {
     OwnRights::fetch(client).await.is_ok_and(|caller| caller.may_read_cluster())
 }

@@ -14,7 +14,7 @@ pub fn keep_only_ascii_chars(bytes: &[u8]) -> Zeroizing<String> {
     text
 }
 
-/// The text, if `bytes` are only ASCII text, and not blank. 32 random bytes are such a text less than once in 10^12 times.
+/// Returns the text, if `bytes` is non-blank ASCII text. The chance that 32 random bytes pass this test is below 1 in 10^12.
 pub fn to_text_if_ascii(bytes: &[u8]) -> Option<Zeroizing<String>> {
     let marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
     let bytes = marks.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(bytes);
@@ -22,7 +22,7 @@ pub fn to_text_if_ascii(bytes: &[u8]) -> Option<Zeroizing<String>> {
     (is_text && bytes.iter().any(u8::is_ascii_graphic)).then(|| keep_only_ascii_chars(bytes))
 }
 
-/// Also with `0x` or PostgreSQL's `\x` in front, and with colons between the bytes.
+/// Also accepts the prefix `0x` or PostgreSQL's `\x`, and colons between the bytes.
 pub fn from_hex(text: &str) -> Option<WipedBytes> {
     let text = unquote(text);
     decode(&HEXLOWER_PERMISSIVE, text.strip_prefix("0x").or(text.strip_prefix("\\x")).unwrap_or(text), b":")
@@ -34,7 +34,7 @@ pub fn from_base64(text: &str) -> Option<WipedBytes> {
     decode(&BASE64_NOPAD, text, b"").or_else(|| decode(&BASE64URL_NOPAD, text, b""))
 }
 
-/// Hexadecimal comes first: its digits are Base64 too, but Base64 of 32 bytes practically never has only those.
+/// Tries hexadecimal first. Hex digits are also valid Base64, but the Base64 of 32 bytes almost never consists only of hex digits.
 pub fn from_hex_or_base64(text: &str) -> Option<WipedBytes> {
     from_hex(text).or_else(|| from_base64(text))
 }
@@ -52,7 +52,7 @@ fn decode(encoding: &Encoding, text: &str, separators: &[u8]) -> Option<WipedByt
     Some(value)
 }
 
-/// For tests: a text as it is, as Notepad saves it, and as PowerShell's `>` does.
+/// For tests: returns a text unchanged, as Notepad saves it, and as PowerShell's `>` saves it.
 #[cfg(test)]
 pub fn as_saved_by_each_editor(text: &str) -> [Vec<u8>; 3] {
     let notepad = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));

@@ -44,7 +44,8 @@ pub fn line_at(text: &str, offset: usize) -> usize {
     text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }
 
-/// For a text that does not parse. Word processors and chat programs insert these characters.
+/// Returns a hint if a text that does not parse has typographic quotes or no-break spaces. Word processors and chat programs insert
+/// these characters.
 pub fn hint_at_typography(text: &str) -> Option<&'static str> {
     text.contains(['“', '”', '‘', '’', '\u{a0}'])
         .then_some("the file has typographic quotes or no-break spaces: replace them with \" and plain spaces")

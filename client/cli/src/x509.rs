@@ -37,7 +37,7 @@ pub struct CertificateFacts {
 }
 
 impl CertificateFacts {
-    /// Only an RSA key is itself in DER (RFC 3279 §2.3.1). The keys of other algorithms are far shorter.
+    /// Only an RSA public key is itself a DER structure (RFC 3279 §2.3.1). The keys of other algorithms are far shorter.
     pub fn has_rsa_key(&self) -> bool {
         self.public_key.starts_with(&[0x30, 0x82]) && self.public_key.len() > 256
     }
@@ -73,7 +73,8 @@ pub fn parse_certificate(der: &[u8]) -> Option<CertificateFacts> {
     })
 }
 
-/// Tells the user, once in a command, that their certificate is about to expire. The client reports an expired or unreadable one.
+/// Warns once per command if the user's certificate is about to expire. An expired or unreadable certificate is reported by the
+/// client instead.
 pub fn warn_if_expiring(file: &Path) {
     static WARNED: Once = Once::new();
 

@@ -124,12 +124,12 @@ async fn diff(args: &AccessFileArgs, settings: &CliSettings) -> Result<CommandRe
 
 async fn apply(args: &AccessApplyArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let files = file::read_all(&args.files.paths, settings.tenant_option())?;
-    // An RSA key or a key in an HSM takes seconds.
+    // Creating an RSA key, or a key in an HSM, takes seconds.
     let client = settings.client_for_slow_calls()?;
     let caller = OwnRights::fetch(&client).await?;
     check_caller_may_apply(&caller, &files)?;
 
-    // A directory with only some tenants can be applied. Only `diff` counts the others.
+    // `apply` accepts a directory that has files for only some tenants. Only `diff` counts the tenants without a file.
     let plan = fetch_plan(&client, &caller, None, &files, settings).await?;
     apply::refuse_to_revoke_own_rights(&plan.steps, client.identity())?;
     if plan.steps.is_empty() {

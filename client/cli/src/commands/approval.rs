@@ -78,7 +78,7 @@ Examples:
   claviger approval policy --approvals 2 --operation CreateJoinTicket --without CreateCredential
   claviger approval policy --none";
 
-/// Feature level 7 adds these to the policy. Older scripts do not name them, and must not remove them by accident.
+/// Feature level 7 adds these operations to the policy. Older scripts do not list them, and must not remove them by accident.
 const KEPT_OPERATIONS: [Operation; 2] = [Operation::CreateCredential, Operation::SetIssuer];
 
 /// Longest description of a call in the list, in characters.
@@ -250,7 +250,7 @@ impl ParsedApprovalRequest {
         })
     }
 
-    /// For a `SetIssuer` that waits: the subjects that the issuer has now.
+    /// For a pending `SetIssuer`, describes the subjects that the issuer has now.
     fn describe_replaced_issuer(&self) -> Option<String> {
         let sent = v1::SetIssuerRequest::decode(&self.pending.body[..]).ok()?.issuer?;
         Some(credential::issuer::describe_handover(self.replaced_issuer.as_ref()?, &sent))
@@ -268,7 +268,7 @@ impl ParsedApprovalRequest {
             .collect()
     }
 
-    /// Empty until the call has all approvals.
+    /// Returns an empty string until the call has all approvals.
     pub fn next_step_hint(&self) -> String {
         let enough = self.done_time.is_none()
             && self.required_approvals > 0
@@ -280,7 +280,7 @@ impl ParsedApprovalRequest {
         format!("\nThe call has all approvals. Tell {} to run the command again.", self.pending.requester)
     }
 
-    /// For `AllowCertificate`: what its hash stands for, if the caller may list credentials.
+    /// For `AllowCertificate`, says which credential the hash belongs to, if the caller may list credentials.
     async fn fetch_credential_line(&self, settings: &CliSettings) -> Result<String, Failure> {
         if self.pending.operation != Operation::AllowCertificate {
             return Ok(String::new());
@@ -423,8 +423,8 @@ async fn find_request(
     Ok((found.ok_or_else(none)?, response))
 }
 
-/// Custodians whose signatures on this call are valid. Uses the custodians' keys from the time of the call, as the config
-/// chain names them: the custodians may have been replaced since.
+/// Returns the custodians whose signatures on this call are valid. The custodians may have been replaced since the call, so this uses
+/// the keys that the config chain lists for the time of the call.
 fn verified_approvers(
     pending: &PendingApproval,
     approvals: &[v1::Approval],
@@ -441,7 +441,7 @@ fn verified_approvers(
         let Ok(custodian) = one.custodian.parse() else { return false };
         let Ok(signature) = one.signature[..].try_into() else { return false };
 
-        // The signature does not cover the time and the certificate.
+        // The time and the certificate can be placeholders, because the signature does not cover them.
         let approval = Approval { custodian, signature: Signature(signature), time: UnixMs(0), key: KeyHash([0; 32]) };
         holders.iter().any(|holder| verify(&approval, pending, &holder.keys))
     };

@@ -80,13 +80,13 @@ const SHOW_EXAMPLES: &str =
 const PEERS_ONLY_NOTE: &str = "\nThis CA is for the connections between nodes. For callers, create another CA with --algorithm p256: some of \
                           their TLS libraries do not support ed25519.";
 
-/// Largest difference between the clocks of two hosts at which a new certificate is valid at once, in seconds.
+/// A new certificate is valid immediately on hosts whose clocks differ by up to this many seconds.
 const SKEW_S: u64 = 300;
 const DAY_S: u64 = 86_400;
 /// Default validity of a certificate, in days.
 const ISSUE_DAYS: u64 = 90;
-/// Default validity for custodians, in days. It is longer than the year between two rehearsals, since an emergency
-/// leaves no time to renew a certificate.
+/// Default validity of a custodian's certificate, in days. It is longer than the year between two rehearsals, because there is no
+/// time to renew a certificate in an emergency.
 const CUSTODIAN_DAYS: u64 = 400;
 
 /// What to do with certificates.
@@ -257,7 +257,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
 
     let identity = identity_from_args(args)?;
     let replaced = x509::read_certificates(&certificate_file).ok().map(|mut all| all.swap_remove(0));
-    // A node's key is its identity in the cluster: the node cannot start with another one.
+    // A node's key is its identity in the cluster: the node cannot start with a different key.
     let is_same_node = kind_of(&identity) == Some(IdentityKind::Node)
         && replaced.as_ref().is_none_or(|old| old.uris == [identity.to_string()]);
     let keeps_key = is_same_node && !brings_key && key_file.exists() && !args.new_key;
@@ -300,7 +300,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         files::create_private_dir(folder)?;
     }
     if let Some(key) = &made_key {
-        // Only a caller's own key is replaced without a backup: that is done after the key has leaked.
+        // Skip the backup only when a caller replaces its own key, which callers do after the key has leaked.
         if is_same_node || replaced.as_ref().is_some_and(|old| old.uris != [identity.to_string()]) {
             back_up_key_and_certificate(&certificate_file, &key_file)?;
         }
@@ -317,7 +317,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
     let shown_key_file = (made_key.is_some() || keeps_key).then_some(&key_file);
     let mut report = certificate_report(&certificate_file, shown_key_file, &der)?;
     if request.is_some() {
-        // The requester chose this text, so JSON's quoting keeps it away from the terminal.
+        // The requester chose this text, so print it with JSON quoting to keep control characters away from the terminal.
         report.text += &format!("subject      {}\n", report.json["subject"]);
     }
     Ok(report)
@@ -330,7 +330,7 @@ fn certificate_to_pem(der: &[u8]) -> String {
     )
 }
 
-/// Copies a key that is about to be replaced, and its certificate, to names that are free.
+/// Copies a key that is about to be replaced, and its certificate, to unused file names.
 fn back_up_key_and_certificate(certificate_file: &Path, key_file: &Path) -> Result<(), Failure> {
     if !key_file.exists() {
         return Ok(());
@@ -373,7 +373,7 @@ fn identity_from_args(args: &IssueArgs) -> Result<SpiffeId, Failure> {
     }
 }
 
-/// None for a workload.
+/// Returns None for a workload.
 fn kind_of(owner: &SpiffeId) -> Option<IdentityKind> {
     match owner {
         SpiffeId::Claviger(identity) => Some(identity.kind),
@@ -426,8 +426,8 @@ fn default_lifetime_s(owner: &SpiffeId) -> u64 {
     DAY_S * if kind_of(owner) == Some(IdentityKind::Custodian) { CUSTODIAN_DAYS } else { ISSUE_DAYS }
 }
 
-/// The end of validity, in seconds since 1970: after `days`, or else after `default_s`. It is never later than the CA's
-/// expiry.
+/// Returns the expiry time, in seconds since 1970. The lifetime is `days` if given, otherwise `default_s`. The result is never later
+/// than the CA's expiry.
 fn compute_not_after_s(days: Option<u64>, default_s: u64, authority: &CertificateFacts) -> Result<u64, Failure> {
     let ends = authority.not_after.0 / 1_000;
     let left = ends.saturating_sub(now_s());

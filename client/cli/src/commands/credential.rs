@@ -208,7 +208,7 @@ async fn create(args: &CredentialCreateArgs, settings: &CliSettings) -> Result<C
         ));
     }
 
-    // Before the call, so that the administrator reads this before custodians are asked.
+    // Warn before the call, so that the administrator sees the warnings before custodians are asked to approve.
     if let Some(subject) = &request.subject {
         let issuers = client.list_issuers().await.map(|answer| answer.issuers).unwrap_or_default();
         let issuer = issuers.iter().find(|issuer| issuer.name == subject.issuer);
@@ -256,7 +256,7 @@ fn explain_failed_creation(error: Error) -> Failure {
     }
 }
 
-/// Writes the secret itself, because a report ignores a closed pipe.
+/// Writes the secret directly instead of returning it in a report, because printing a report ignores a closed pipe.
 fn deliver_secret(
     new: &NewCredential,
     file: Option<ReservedTokenFile>,
@@ -299,19 +299,20 @@ fn describe_new_credential(credential: &v1::Credential) -> String {
     format!("{what} {until}{}{account}", describe_login_lifetime(credential))
 }
 
-/// Empty for the default.
+/// Returns an empty string for the default lifetime.
 fn describe_login_lifetime(credential: &v1::Credential) -> String {
     let describe = |lifetime| format!(", with logins of {}", period::to_text(lifetime));
     credential.login_lifetime.map(describe).unwrap_or_default()
 }
 
-/// Best effort, after a subject's credential was created.
+/// A best-effort check that runs after a subject's credential was created.
 async fn warn_if_jwts_may_be_refused(client: &Client, new: &v1::Credential) {
     if !new.has_nested_claims && new.subject.as_ref().is_some_and(|subject| !subject.claims.is_empty()) {
         warn("the cluster is below feature level 8, so this credential will never match a claim that is a list");
     }
 
-    // The id follows from the subject, and a denial outlives the credential.
+    // The id is derived from the subject, and a denial remains after its credential is deleted. So a new credential can already be
+    // denied.
     if fetch_denied_certificates(client).await.is_ok_and(|(denied, _)| is_denied(new, &denied)) {
         let id = &new.id;
         warn(&format!(
@@ -327,7 +328,7 @@ async fn warn_if_jwts_may_be_refused(client: &Client, new: &v1::Credential) {
     }
 }
 
-/// Best effort. A typo in the identity would show only when a program is denied.
+/// A best-effort check. Without it, a typo in the identity would be noticed only when a program is denied access.
 async fn warn_if_identity_has_no_rights(client: &Client, identity: SpiffeId) {
     let grantee = Grantee::One(identity);
     let Ok(caller) = OwnRights::fetch(client).await else { return };
@@ -337,7 +338,8 @@ async fn warn_if_identity_has_no_rights(client: &Client, identity: SpiffeId) {
     }
 }
 
-/// Best effort, after an identity has lost its rights. Its credentials would get any rights that it is granted later.
+/// A best-effort check that runs after an identity has lost its rights. If the identity is granted rights later, its remaining
+/// credentials get those rights too.
 pub async fn warn_of_remaining_credentials(client: &Client, grantee: &Grantee) {
     let Ok((all, _)) = fetch_all(client).await else { return };
 
@@ -352,14 +354,14 @@ pub async fn warn_of_remaining_credentials(client: &Client, grantee: &Grantee) {
     }
 }
 
-/// Best effort, after a denial: the cluster accepts the hash of a mistyped id too.
+/// A best-effort check that runs after a denial, because the cluster also accepts the hash of a mistyped id.
 pub async fn warn_if_unknown(client: &Client, id: &CredentialId) {
     if fetch_all(client).await.is_ok_and(|(all, _)| all.iter().all(|one| one.id != id.to_string())) {
         warn(&format!("there is no credential {id}: compare the id with `claviger credential list`"));
     }
 }
 
-/// Best effort. Does not ask if that would leave a refusal in the audit log.
+/// Best effort. Skips the call if it would leave a refusal in the audit log.
 pub async fn fetch_all_if_permitted(client: &Client) -> Option<Vec<v1::Credential>> {
     OwnRights::fetch(client).await.ok().filter(|caller| caller.has_grant_calls() && caller.may_read_cluster())?;
 
@@ -371,7 +373,7 @@ pub fn find_by_key_hash<'a>(all: Option<&'a [v1::Credential]>, key_hash: &[u8]) 
     all?.iter().find(|one| one.key_hash == key_hash)
 }
 
-/// What a denied key hash stands for. `all` is from [`fetch_all_if_permitted`].
+/// Says which credential a denied key hash belongs to. `all` comes from [`fetch_all_if_permitted`].
 pub fn describe_key_hash(all: Option<&[v1::Credential]>, key_hash: &[u8]) -> String {
     match find_by_key_hash(all, key_hash) {
         Some(one) => format!("the credential {} of {}", one.id, one.identity),
@@ -380,7 +382,7 @@ pub fn describe_key_hash(all: Option<&[v1::Credential]>, key_hash: &[u8]) -> Str
     }
 }
 
-/// All credentials, by identity and age, and the revision of the last page.
+/// Returns all credentials, sorted by identity and age, and the revision of the last page.
 pub async fn fetch_all(client: &Client) -> Result<(Vec<v1::Credential>, u64), Error> {
     let mut all = Vec::<v1::Credential>::new();
     let mut page_token = bytes::Bytes::new();
@@ -519,7 +521,7 @@ fn credential_json(credential: &v1::Credential) -> Value {
     })
 }
 
-/// For custodians: what the fields of the request mean.
+/// Explains the fields of the request to custodians.
 pub fn explain_request(request: &v1::CreateCredentialRequest) -> String {
     let who = match &request.subject {
         None => "The requester gets a secret, and can pass it on. Its holder".to_owned(),

@@ -111,8 +111,8 @@ pub struct CryptArgs {
 }
 
 impl CryptArgs {
-    /// Refuses a redirection onto the input file: the shell has emptied it. At a terminal, asks before a file is
-    /// replaced, unless it is the input and `in_place` is true.
+    /// Fails if the output is redirected to the input file, because the shell has already emptied that file. At a terminal, asks
+    /// before replacing a file, unless that file is the input and `in_place` is true.
     pub fn check_output_overwrite(&self, in_place: bool) -> Result<(), Failure> {
         let Some(path) = self.output_path() else { return check_stdout_is_not_input(self.file.as_deref()) };
         if self.force || !path.is_file() || (in_place && is_input_file(self.file.as_deref(), FileId::of_path(path))) {
@@ -132,7 +132,7 @@ impl CryptArgs {
         settings.full_key_name_or_default(self.key.as_deref())
     }
 
-    /// Opens the ciphertext, and reads its beginning, or all of it if it is one message.
+    /// Opens the ciphertext and reads its beginning. If the ciphertext is a single message, reads all of it.
     pub async fn open_ciphertext(
         &self,
         client: &Client,
@@ -151,8 +151,8 @@ impl CryptArgs {
         Ok((source, head))
     }
 
-    /// The key that the settings or a CiphertextBlob name. If both name one, they must agree: a blob must not choose a key that
-    /// the caller does not expect.
+    /// Returns the key that is named by the settings or by a CiphertextBlob. If both name a key, it must be the same key: a blob must
+    /// not select a key that the caller does not expect.
     fn choose_key(&self, settings: &CliSettings, of_blob: Option<KeyName>) -> Result<String, Failure> {
         let Some(of_blob) = of_blob.map(|key| key.to_string()) else { return self.key_name(settings) };
         let named = if self.names_key(settings) { self.key_name(settings)? } else { of_blob.clone() };
@@ -234,7 +234,7 @@ impl CryptArgs {
     }
 }
 
-/// The length of the modulus in bits, and the hash. None unless the key decrypts with RSA.
+/// Returns the length of the modulus in bits, and the hash. Returns None unless the key is an RSA decryption key.
 async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, HashAlgorithm)> {
     match fetch_algorithm(client, key).await.ok()?.family() {
         Family::Rsa(RsaScheme::Oaep, bits, hash) => Some((bits, hash)),
@@ -286,7 +286,7 @@ pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<Comman
     let job = args.job;
     job.check_output_overwrite(false)?;
 
-    // Do not wait for input that cannot help.
+    // If the key is missing or invalid, fail before waiting for input.
     if job.names_key(settings) || (job.file.is_none() && std::io::stdin().is_terminal()) {
         job.key_name(settings)?;
     }

@@ -21,7 +21,7 @@ struct ProcessInfo {
     status: String,
     /// /proc/PID/limits.
     limits: String,
-    /// Owner of the files in /proc/PID: root if other processes of the same user cannot read the process.
+    /// Owner of the files in /proc/PID. The owner is root if other processes of the same user cannot read this process.
     owner: u32,
     /// Number of devices and files to swap to.
     swaps: usize,
@@ -128,7 +128,7 @@ impl ProcessInfo {
         ]
     }
 
-    /// Word number `at` after `name` in the status.
+    /// Returns the word at position `at` after `name` in the status.
     fn status_field(&self, name: &str, at: usize) -> &str {
         let line = self.status.lines().find_map(|line| line.strip_prefix(name));
         line.and_then(|line| line.split_whitespace().nth(at)).unwrap_or_default()

@@ -32,9 +32,10 @@ Examples:
   claviger doctor --skip versions    # during an upgrade";
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
-/// For each check and severity. JSON has all findings.
+/// The most findings that are shown per check and severity. The JSON output has all findings.
 const FINDINGS_SHOWN_MAX: usize = 5;
-/// The same for new problems. The next notification would not show the others either.
+/// The limit for new problems. It is higher, because new problems that are omitted now would not appear in the next notification
+/// either.
 const NEW_FINDINGS_SHOWN_MAX: usize = 100;
 
 /// Which checks to make.

@@ -1,4 +1,4 @@
-//! `claviger inspect`: shows what ciphertexts contain in clear.
+//! `claviger inspect`: shows the unencrypted fields of ciphertexts.
 
 use crate::ciphertext::{check_is_ciphertext, unwrap_aws_blob};
 use crate::commands::crypt::CIPHERTEXT_BYTES_MAX;
@@ -35,7 +35,7 @@ pub struct InspectArgs {
     files: Vec<PathBuf>,
 }
 
-/// The clear part of a ciphertext.
+/// The unencrypted part of a ciphertext.
 struct CiphertextInfo {
     suite: Suite,
     header: CiphertextHeader,
@@ -44,7 +44,7 @@ struct CiphertextInfo {
     key_name: Option<KeyName>,
 }
 
-/// Inspects every file, also after one that cannot be read.
+/// Inspects every file, and continues after a file that cannot be read.
 pub async fn run(args: InspectArgs) -> Result<CommandReport, Failure> {
     let mut rows = Vec::new();
     let mut all = Vec::new();

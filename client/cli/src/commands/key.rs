@@ -234,7 +234,7 @@ fn collect_unique_labels(pairs: Vec<(String, String)>) -> Result<BTreeMap<String
     Ok(map)
 }
 
-/// True only if the cluster says that the key does not exist. Other refusals do not count: not every caller may ask.
+/// True only if the cluster says that the key does not exist. Other refusals return false, because not every caller may look up keys.
 pub async fn is_key_missing(client: &Client, name: &str) -> bool {
     matches!(client.get_key(name).await, Err(Error::Refused { reason, .. }) if reason == "not_found")
 }
@@ -299,7 +299,7 @@ async fn show(client: &Client, name: &str) -> Result<CommandReport, Failure> {
     Ok(annotations::add_to_report(report, answer.annotations))
 }
 
-/// Nodes ignore the region, but SDKs need one that they know.
+/// Nodes ignore the region in the ARN, but SDKs require a region that they know.
 fn format_aws_arn(name: &str) -> Option<String> {
     let name: KeyName = name.parse().ok()?;
     let account = aws::account_of(&name.tenant);
@@ -332,7 +332,7 @@ fn key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Fail
     ))
 }
 
-/// A warning if the key will soon have as many versions as a key can have.
+/// Returns a warning if the key will soon reach the maximum number of versions.
 fn version_limit_warning(key: &v1::Key) -> Option<String> {
     let name = &key.name;
     let count = key.versions.iter().filter(|version| version.state() != v1::KeyVersionState::Destroyed).count();
@@ -388,7 +388,7 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
     key_report(answer.key, answer.revision)
 }
 
-/// Nodes of older releases ignore the fields of a policy, and show none in their answers.
+/// Detects nodes of older releases, which ignore the policy fields and omit them from their responses.
 fn check_node_applied_key_policy(key: &Option<v1::Key>, is_requested: bool) -> Result<(), Failure> {
     if is_requested && key.as_ref().is_some_and(|key| key.destroy_scheduled_duration.is_none()) {
         let message = "the key was saved without rotation, protection or export: the node's release does not know them";

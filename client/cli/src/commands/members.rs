@@ -1,5 +1,5 @@
-//! `claviger operator members`, `join`, `promote`, `remove`, `replace`: the members of the cluster. Each command can be
-//! interrupted and given again: it continues where it stopped.
+//! `claviger operator members`, `join`, `promote`, `remove`, `replace`: manage the members of the cluster. If a command is
+//! interrupted, running it again continues where it stopped.
 
 use crate::clock::now;
 use crate::display::pluralize;
@@ -83,7 +83,7 @@ Examples:
 const NODE_MAX: u64 = u32::MAX as u64;
 /// Pause between two reads of the cluster's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Log entries that a node may lack and still count as up to date: they may be on their way.
+/// A node still counts as up to date if it lacks up to this many log entries, because they may be in flight.
 const LAG_ENTRIES_MAX: u64 = 256;
 /// How long the join ticket of `replace` is valid: one week.
 const REPLACEMENT_TICKET_HOURS: u32 = 168;
@@ -168,7 +168,7 @@ pub struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Reads the cluster's status until `done` returns true. Fails after `seconds`, and says `what` is missing.
+    /// Polls the cluster's status until `done` returns true. After `seconds`, fails with an error that names `what`.
     async fn poll_until(
         &self,
         client: &Client,
@@ -195,7 +195,7 @@ impl WaitArgs {
 
 const CONTINUE_HINT: &str = "`claviger operator members` shows the progress; run the same command again to continue";
 
-/// What to do if a change of voters does not finish: it may wait for a node that is lost.
+/// Returns advice for a change of voters that does not finish. The change may be waiting for a lost node.
 fn stalled_change_hint(status: &v1::GetClusterStatusResponse) -> String {
     let awaited = |one: &&v1::NodeStatus| one.wanted() == v1::MemberRole::Voter && !one.votes && !one.reachable;
     match status.nodes.iter().find(awaited) {
@@ -247,7 +247,7 @@ async fn write_join_ticket(client: &Client, request: TicketRequest, file: &Path)
     Ok(answer.expires_ms)
 }
 
-/// False if there is no such file, or if its join ticket has expired. Fails if it holds anything but a ticket for this node.
+/// Returns false if the file does not exist, or if its join ticket has expired. Fails if the file is not a ticket for this node.
 fn has_valid_ticket(file: &Path, node: u64, now: UnixMs) -> Result<bool, Failure> {
     if !file.exists() {
         return Ok(false);
@@ -266,7 +266,7 @@ fn has_valid_ticket(file: &Path, node: u64, now: UnixMs) -> Result<bool, Failure
 
 const OTHER_FILE_HINT: &str = "name another file with --ticket, or remove this one";
 
-/// Makes learners voters, and waits until they are.
+/// Promotes learners to voters, and waits until the promotion is complete.
 pub async fn promote(args: &PromoteArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let client = settings.client_for_slow_calls()?;
     if args.only {
@@ -391,7 +391,7 @@ async fn demote_and_retire_node(
     Ok(revocation::await_new_root_key(client, report).await)
 }
 
-/// A node waits to become a voter, which may never happen.
+/// A promotion to voter that has not finished, and may never finish.
 struct PendingPromotion {
     replaced_voter: Option<u64>,
 }
@@ -403,8 +403,7 @@ fn find_pending_promotion(status: &v1::GetClusterStatusResponse, node: u64) -> O
     Some(PendingPromotion { replaced_voter: replaced.map(|one| one.node) })
 }
 
-/// Cancels the promotion of a node that is not a voter yet. Until a change of voters is finished, the cluster accepts
-/// no other one.
+/// Cancels the promotion of a node that is not a voter yet. The cluster accepts only one change of voters at a time.
 async fn cancel_promotion(
     client: &Client,
     node: u64,
@@ -472,7 +471,7 @@ pub async fn replace_node(
     Ok(report)
 }
 
-/// Refuses a new node that cannot take the old one's place: the old one is retired for ever.
+/// Refuses a new node that cannot replace the old node, because retiring the old node cannot be undone.
 fn check_can_replace(status: &v1::GetClusterStatusResponse, old: u64, new: u64) -> Result<(), Failure> {
     find_member(status, old)?;
     if old == new {

@@ -108,7 +108,7 @@ fn full_tenant_name(settings: &CliSettings) -> Result<String, Failure> {
 }
 
 impl ObjectNameArgs {
-    /// An id is never taken for a name: a client could give one object the id of another as its name.
+    /// Never looks up an id as a name, because a client could name one object after the id of another object.
     async fn resolve_path(&self, client: &Client, settings: &CliSettings) -> Result<String, Failure> {
         let parent = full_tenant_name(settings)?;
         let named = self.name.clone();
@@ -325,7 +325,7 @@ pub fn id_kind_and_state(object: &v1::Object) -> [String; 3] {
     [id, kind.trim_start_matches("OBJECT_KIND_"), state.trim_start_matches("OBJECT_STATE_")].map(str::to_lowercase)
 }
 
-/// Names are any text of a client, so their control characters are escaped.
+/// Escapes control characters, because a client can use any text as a name.
 pub fn quote_names(object: &v1::Object) -> String {
     object.names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(" ")
 }

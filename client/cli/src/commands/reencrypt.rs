@@ -107,7 +107,8 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
     Ok(report)
 }
 
-/// People re-encrypt in order to retire a version. The cheap `caller` call lets most clusters skip the status call.
+/// Users re-encrypt in order to retire a version, so warn about cut-off learners. The cheap `caller` call comes first, so that most
+/// clusters can skip the status call.
 async fn warn_about_cut_off_learners(client: &Client) {
     if client.identity().is_empty() || !client.caller().await.is_ok_and(|caller| caller.cut_off_time_left.is_some()) {
         return;
@@ -180,7 +181,7 @@ async fn reencrypt_in_place(
     progress.into_report(all)
 }
 
-/// Re-encrypts the files of one call. An error of the whole call ends the command: the next call would fail, too.
+/// Re-encrypts one batch of files in one call. If the whole call fails, the command stops, because the next call would fail too.
 async fn reencrypt_batch(
     options: &ReEncryptOptions,
     batch: FileBatch,

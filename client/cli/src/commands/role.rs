@@ -308,7 +308,7 @@ fn describe_denied(args: &KeyHashArgs, hash: KeyHash) -> String {
     args.credential_id().map_or_else(|| format!("certificates with the key {hash}"), |id| format!("the tokens of {id}"))
 }
 
-/// The URIs are known only for a file.
+/// Returns URIs only if the argument is a certificate file.
 fn read_key_hash_and_uris(args: &KeyHashArgs, verb: &str) -> Result<(KeyHash, Vec<String>), Failure> {
     if let Some(id) = args.credential_id() {
         return Ok((id.key_hash(), Vec::new()));
@@ -337,7 +337,7 @@ fn read_key_hash_and_uris(args: &KeyHashArgs, verb: &str) -> Result<(KeyHash, Ve
     }
 }
 
-/// ` in the tenant shop`, with the blank in front; empty for the whole cluster.
+/// Returns text such as ` in the tenant shop`, with a leading space. Returns an empty string for the whole cluster.
 fn describe_tenants(tenants: Option<&BTreeSet<String>>) -> String {
     let Some(tenants) = tenants else { return String::new() };
     let plural = if tenants.len() == 1 { "" } else { "s" };
@@ -350,7 +350,7 @@ fn no_rights_error(grantee: &Grantee, place: &str) -> Failure {
         .with_next_step("`claviger role list` shows the identities that have some")
 }
 
-/// Below feature level 7 the nodes cannot apply `--tenant`.
+/// Filters the rights by `--tenant` on the client, because nodes below feature level 7 cannot do that.
 fn keep_tenant_of_option(grantee: &mut GranteeRights, settings: &CliSettings) {
     if let Some(tenant) = settings.tenant_option() {
         grantee.rights.retain(|right| right.tenant() == Some(tenant.as_str()));

@@ -249,7 +249,7 @@ async fn remove(client: &Client, fingerprint: &str) -> Result<CommandReport, Fai
 }
 
 async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    // No confirmation begins like this.
+    // No real confirmation begins with this text.
     const MESSAGE: &str = "claviger/v1/security-key-test\n";
 
     // A tenant administrator may not list the registered keys.
@@ -297,7 +297,7 @@ async fn set_required(client: &Client, required: bool) -> Result<CommandReport, 
         return Ok(CommandReport::new(json, "security keys are not required"));
     }
 
-    // Any holder of an administrator's certificate could add a key before this call.
+    // Show the registered keys: before this call, anyone with an administrator's certificate could add a key.
     let keys = list(client).await?.text;
     let check = "Check each key with its holder. An administrator without one can make no dangerous call.";
     Ok(CommandReport::new(json, format!("{keys}\n\n{check}")))

@@ -123,7 +123,7 @@ pub struct DecapsulateArgs {
 /// Bytes read at a time while a file is hashed.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// With `<`, the output does not hold the file's path, which differs where the signature is verified.
+/// The hint uses `<` to keep the file's path out of the output. The path may be different where the signature is verified.
 const HASH_AS_DATA_HINT: &str =
     "sign and verify the output of `sha256sum < FILE` as the data, or use an ECDSA or RSA key";
 
@@ -141,7 +141,7 @@ async fn read_digest_from_arg_or_file(
 
     let wanted = formats::digest_len(hash);
     let mut digest = formats::parse_digest(given);
-    // Many paths are also Base64.
+    // Check for a file first, because many paths are also valid Base64.
     if given == "-" || Path::new(given).exists() {
         if given.len() == 2 * wanted && given.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Failure::new("--digest is both a digest and the name of a file")
@@ -166,7 +166,7 @@ async fn read_digest_from_arg_or_file(
 }
 
 impl SignedDataArgs {
-    /// With the digest of the data where the algorithm allows that, else with the data.
+    /// Builds the request with the digest of the data if the algorithm allows that, and otherwise with the data itself.
     async fn build_sign_request(
         &self,
         client: &Client,

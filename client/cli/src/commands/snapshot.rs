@@ -146,7 +146,8 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
     Ok(saved)
 }
 
-/// Returns the rest of a line of the report. `Ok` says what the confirmation releases, `Err` why the cluster did not get it.
+/// Returns the end of a line in the report. `Ok` says what the confirmation unblocks. `Err` says why the cluster did not receive the
+/// confirmation.
 async fn confirm_saved_file(client: &Client, path: &Path, snapshot: &VerifiedSnapshotFile) -> Result<String, String> {
     if let Some(folder) = find_data_folder_above(path) {
         warn(&format!(
@@ -175,7 +176,7 @@ async fn confirm_saved_file(client: &Client, path: &Path, snapshot: &VerifiedSna
     ))
 }
 
-/// False if a member is known to run an older release, which neither records `ConfirmSnapshot` nor accepts a search for it.
+/// False if a member is known to run an older release. Such a release does not record `ConfirmSnapshot`, and refuses a search for it.
 pub fn can_confirm_snapshots(members: &[v1::NodeStatus]) -> bool {
     let mut present = members.iter().filter(|node| node.reachable && node.wanted() != v1::MemberRole::Retired);
     present.all(|node| node.feature_level >= FeatureLevel::SNAPSHOT_CONFIRMATIONS.0)
@@ -199,7 +200,8 @@ fn inspect(args: &SnapshotInspectArgs) -> Result<CommandReport, Failure> {
     Ok(snapshot_report(&args.file, &inspected))
 }
 
-/// Reads the file twice: first checks it here, so that a bad file fails with the reason before the node refuses it.
+/// Reads the file twice. The first pass checks the file locally, so that the error for a bad file gives the reason before the node
+/// refuses the file.
 async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.new_client()?.each();
     let [(endpoint, node)] = &nodes[..] else {
@@ -284,7 +286,7 @@ fn nodes_with_hsm_slots(slots: &[KeySlot]) -> Vec<u64> {
     slots.iter().filter_map(of).collect()
 }
 
-/// What opens the snapshot together with shares, or instead of them.
+/// Describes the HSMs that open the snapshot, either together with shares or instead of shares.
 fn describe_hsm_slots(slots: &[KeySlot]) -> String {
     let nodes = nodes_with_hsm_slots(slots).iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     match (nodes.is_empty(), slots.iter().any(|slot| slot.holds_half)) {

@@ -46,7 +46,7 @@ impl GatheredStatus {
     pub async fn gather(client: &Client) -> Result<Self, Failure> {
         let views = async {
             let views = client.ask_each(OTHERS_WAIT, |node| async move { node.cluster_status().await }).await;
-            // Their absence is no error: the nodes' own answers are enough.
+            // A missing view is not an error: each node's answer about itself is enough.
             Ok(views.into_iter().filter_map(|(_, view)| view.ok()).collect())
         };
         let (status, views) = tokio::try_join!(GatheredStatus::gather_seal_statuses(client), views)?;
@@ -68,7 +68,7 @@ impl GatheredStatus {
         }
     }
 
-    /// A sealed node sets the exit code only if it was asked itself: other nodes' reports about it do not count.
+    /// A sealed node affects the exit code only if it was asked directly. Reports about it from other nodes do not count.
     pub fn to_report_with_exit_code(&self) -> Result<CommandReport, Failure> {
         let is_open =
             |status: &v1::GetSealStatusResponse| status.state() == v1::SealState::Open || is_working_witness(status);
@@ -97,7 +97,7 @@ impl GatheredStatus {
         self.seal_statuses().filter(|status| status.state() == v1::SealState::Open).map(|status| status.node).collect()
     }
 
-    /// Without the witnesses.
+    /// Returns the sealed nodes, except witnesses.
     pub fn sealed_nodes(&self) -> BTreeSet<u64> {
         self.seal_statuses()
             .filter(|status| status.state() == v1::SealState::Sealed && !status.witness)
@@ -105,7 +105,7 @@ impl GatheredStatus {
             .collect()
     }
 
-    /// Names sealed nodes that were not asked. Only `--wait` counts them, so the text begins with them.
+    /// Lists the sealed nodes that were not asked. Only `--wait` counts these nodes, so its output begins with this text.
     fn unasked_sealed_nodes_text(&self) -> String {
         let sentence = |node: &v1::NodeStatus| {
             let number = node.node;
@@ -117,7 +117,7 @@ impl GatheredStatus {
         self.unasked_members_not_open().map(sentence).collect()
     }
 
-    /// The report with the newest member list and revision. Among equal ones, that of the node which reaches most others.
+    /// Returns the report with the newest member list and revision. In a tie, prefers the node that reaches the most other nodes.
     pub fn newest_cluster_status(&self) -> Option<&v1::GetClusterStatusResponse> {
         let reached = |view: &v1::GetClusterStatusResponse| view.nodes.iter().filter(|node| node.reachable).count();
         self.views.iter().max_by_key(|view| (view.roster_epoch, view.revision, reached(view)))
@@ -128,7 +128,8 @@ impl GatheredStatus {
         self.views.iter().find(|view| view.node == node)?.disk_budget.as_ref()
     }
 
-    /// A node with a full disk still serves cluster roles. If it could write nothing at all, it would not have sent its status.
+    /// A node with a full disk still serves callers that have a cluster role. A node that cannot write at all would not have sent its
+    /// status.
     pub fn is_serving_cluster_roles(&self) -> bool {
         self.is_serving() || self.seal_statuses().any(|status| status.not_serving_reason == "book_full")
     }
@@ -304,7 +305,7 @@ pub async fn fetch_caller_share_status(client: &Client) -> Result<CallerShareSta
     }
 }
 
-/// A report if every member is open, so that no share is needed. For members that were not asked, it uses the reports of
+/// Returns a report if every member is open, so that no share is needed. For members that were not asked, relies on the reports of
 /// other nodes.
 pub async fn report_if_all_open(client: &Client) -> Option<CommandReport> {
     let answers: Vec<_> =
@@ -345,7 +346,8 @@ pub async fn fetch_each_seal_status(client: &Client) -> Vec<(Endpoint, Result<v1
     client.ask_each(OTHERS_WAIT, |node| async move { node.seal_status().await }).await
 }
 
-/// Whether every asked node can answer, whatever the others do. Asks only `grpc.health.v1`, so that probes write no audit records.
+/// Checks that every asked node can answer, regardless of the other nodes. Calls only `grpc.health.v1`, so that probes write no audit
+/// records.
 pub async fn check_ready(client: &Client) -> Result<CommandReport, Failure> {
     let answers = client.ask_each(OTHERS_WAIT, |node| async move { node.is_serving().await }).await;
     let problem = |(endpoint, serving): &(Endpoint, Result<bool, Error>)| match serving {
@@ -361,7 +363,7 @@ pub async fn check_ready(client: &Client) -> Result<CommandReport, Failure> {
     Ok(CommandReport { json: json!({ "ready": false }), text: problems.join("\n"), exit: EXIT_FAILED })
 }
 
-/// Waits until every asked node that answers is serving and no member is sealed, or for `limit`. Returns the last status.
+/// Waits up to `limit` until every asked node that answers is serving and no member is sealed. Returns the last status.
 pub async fn wait_until_serving(client: &Client, limit: Duration) -> Result<CommandReport, Failure> {
     let since = Instant::now();
     loop {
@@ -432,7 +434,7 @@ pub fn endpoint_row((endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResp
     }
 }
 
-/// The state, and what keeps the node in it.
+/// Describes the seal state, and why the node is still in that state.
 fn describe_seal_state(status: &v1::GetSealStatusResponse) -> String {
     if is_working_witness(status) {
         return "witness: it never opens".into();
@@ -483,7 +485,7 @@ const NODE_COLUMNS: [&str; 8] = ["node", "address", "state", "role", "term", "lo
 
 fn node_row(node: &v1::NodeStatus) -> Vec<String> {
     let numbers = [node.term, node.last_log_index, node.applied_index].map(|n| n.to_string());
-    // Nodes do not tell it to callers without a role.
+    // Nodes hide the address from callers without a role.
     let address = if node.address.is_empty() { "-".into() } else { node.address.clone() };
     let mut row = vec![node.node.to_string(), address, member_state_label(node).to_owned(), node.role.clone()];
     row.extend(numbers);
@@ -491,7 +493,7 @@ fn node_row(node: &v1::NodeStatus) -> Vec<String> {
     row
 }
 
-/// As `--version` prints them. Nodes before 0.3.0 report no commit.
+/// Formats the version and the commit as `--version` prints them. Nodes before 0.3.0 report no commit.
 pub fn version_and_commit(node: &v1::NodeStatus) -> String {
     if node.commit.is_empty() { node.version.clone() } else { format!("{} ({})", node.version, node.commit) }
 }

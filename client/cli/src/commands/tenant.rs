@@ -66,7 +66,7 @@ pub struct TenantSetArgs {
 }
 
 impl TenantNameArgs {
-    /// `tenants/{tenant}`, for the given tenant or else that of the settings.
+    /// Returns `tenants/{tenant}` for the given tenant. Defaults to the tenant in the settings.
     fn full_name(&self, settings: &CliSettings) -> Result<String, Failure> {
         let given = self.name.as_deref().map(|name| parse_tenant("the tenant", name)).transpose()?;
         let tenant = given.map_or_else(|| settings.default_tenant(), Ok)?;
@@ -79,7 +79,8 @@ impl TenantNameArgs {
     }
 }
 
-/// The short names of the tenants that have keys or that grants name, or of those that the caller administers.
+/// Returns the short names of the tenants that have keys or appear in grants. For a tenant administrator, returns only the tenants
+/// that the caller administers.
 async fn list_visible_tenants(client: &Client) -> Result<BTreeSet<String>, Failure> {
     let caller = OwnRights::fetch(client).await?;
     if caller.reads_only_own_tenants() {
@@ -144,7 +145,7 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
     Ok(CommandReport::new(json!({ "tenant": json, "revision": revision }), text))
 }
 
-/// The quota of objects has a call of its own.
+/// The object quota is updated with a separate call.
 async fn update_policy(
     client: &Client,
     name: String,

@@ -79,7 +79,7 @@ async fn describe_token_holder(client: &Client, file: &Path) -> Result<CommandRe
 async fn fetch_own_rights(client: &Client) -> Result<RightsWithPatterns, Error> {
     let caller = OwnRights::fetch(client).await?;
     let mut found = caller.with_patterns().unwrap_or_default();
-    // Only `GetRole` gives the role's revision, and below feature level 7 the role itself.
+    // Only `GetRole` returns the role's revision. Below feature level 7, it is also the only call that returns the role.
     if caller.may_read_cluster() {
         let role = fetch_role_or_empty(client, client.identity()).await?;
         found.own = GranteeRights { rights: &role.rights | &found.own.rights, ..role };

@@ -23,7 +23,7 @@ pub fn parse_grantee(text: &str) -> Result<Grantee, Failure> {
     Ok(grantee)
 }
 
-/// For a valid SPIFFE ID: with a typo in `/claviger/` it is still valid, as the name of a workload.
+/// Checks a valid SPIFFE ID. An ID with a typo in `/claviger/` is still valid, but names a workload.
 pub fn warn_if_claviger_is_mistyped(uri: &str) {
     let first = uri.split('/').nth(3).unwrap_or_default();
     if (1..=TYPO_EDITS_MAX).contains(&strsim::osa_distance(first, "claviger")) {

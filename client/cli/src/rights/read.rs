@@ -22,7 +22,7 @@ impl OwnRights {
     pub async fn fetch(client: &Client) -> Result<OwnRights, Error> {
         match client.caller().await {
             Ok(answer) => Ok(OwnRights { answer: Some(answer) }),
-            // The request has no fields, so only the node's release or the feature level can be the cause.
+            // The request has no fields, so a refusal can only mean that the node's release or the feature level is too old.
             Err(Error::Refused { .. }) => Ok(OwnRights { answer: None }),
             Err(error) => Err(error),
         }
@@ -33,12 +33,12 @@ impl OwnRights {
         self.answer.is_some()
     }
 
-    /// True below feature level 7, where only the attempt shows it.
+    /// Always true below feature level 7, where the only way to find out is to try the call.
     pub fn may_change_roles(&self) -> bool {
         self.may_have_role(v1::RoleKind::Administrator)
     }
 
-    /// True below feature level 7, too.
+    /// Always true below feature level 7.
     pub fn may_read_cluster(&self) -> bool {
         self.may_change_roles() || self.may_have_role(v1::RoleKind::Auditor)
     }
@@ -74,12 +74,13 @@ impl OwnRights {
         self.may_read_cluster() || resources.any(|resource| resource.starts_with(&keys))
     }
 
-    /// True for a tenant administrator who is no auditor.
+    /// True for a tenant administrator who is not an auditor.
     pub fn reads_only_own_tenants(&self) -> bool {
         !self.may_read_cluster() && !self.administered_tenants().is_empty()
     }
 
-    /// The tenants that a list shows. None also for a caller who may read nothing: the node then says what is missing.
+    /// Returns the tenants that a list shows. Also returns None for a caller who may read nothing, so that the node's error names the
+    /// missing right.
     pub fn tenants_to_read(&self, settings: &CliSettings) -> Result<Option<BTreeSet<String>>, Failure> {
         self.choose_tenants(settings, self.may_read_cluster())
     }
@@ -89,8 +90,8 @@ impl OwnRights {
         self.choose_tenants(settings, self.may_change_roles())
     }
 
-    /// Only `--tenant` limits a caller who may see all tenants. A variable or a configuration file may name a tenant just to
-    /// shorten the names of keys.
+    /// If the caller may see all tenants, only `--tenant` narrows the choice. A variable or a configuration file does not, because it
+    /// may name a tenant just to shorten key names.
     fn choose_tenants(&self, settings: &CliSettings, may_all: bool) -> Result<Option<BTreeSet<String>>, Failure> {
         let administered = self.administered_tenants();
         Ok(match settings.tenant_option() {
@@ -169,7 +170,7 @@ pub async fn list_grantees(
     Ok((all, revision))
 }
 
-/// As [`list_grantees`], in the order of `ListRoles`. The grantees that it leaves out come last.
+/// Like [`list_grantees`], but in the order of `ListRoles`. Grantees that `ListRoles` omits come last.
 pub async fn list_grantees_in_stored_order(
     client: &Client,
     caller: &OwnRights,
@@ -192,7 +193,7 @@ pub async fn list_grantees_in_stored_order(
     Ok((all, client.revision()))
 }
 
-/// Adds the rights that a role leaves out. The others stay as they were at the role's revision.
+/// Adds the rights that a role message cannot hold. All other rights stay as they were at the role's revision.
 fn join_role_and_grants(mut role: GranteeRights, grants: &GranteeRights) -> GranteeRights {
     role.rights.extend(filter_rights(&grants.rights, |right| !right.fits_in_role_message()));
     role
@@ -228,7 +229,7 @@ pub async fn list_grants(
     Ok((all, revision))
 }
 
-/// Reads pages to the end, or until the last role of one is `is_enough`.
+/// Reads pages until the end, or until `is_enough` is true for the last role of a page.
 async fn list_roles_until(
     client: &Client,
     is_enough: fn(&GranteeRights) -> bool,
@@ -245,7 +246,8 @@ async fn list_roles_until(
     }
 }
 
-/// `GetRole` would leave a refusal in the audit log for every new identity. `ListRoles` begins with the holders of cluster roles.
+/// Uses `ListRoles`, which lists the holders of cluster roles first. `GetRole` would leave a refusal in the audit log for every new
+/// identity.
 async fn find_holder_of_cluster_role(client: &Client, uri: &str) -> Result<GranteeRights, Failure> {
     let roles = list_roles_until(client, |role| role.rights.iter().all(|right| right.resource().is_some())).await?;
     Ok(roles.into_iter().find(|role| role.grantee == uri).unwrap_or_else(|| GranteeRights::without_rights(uri)))

@@ -1,4 +1,4 @@
-//! Takes the steps of a plan. A step that fails or waits holds back only the steps that depend on it.
+//! Runs the steps of a plan. A step that fails or waits holds back only the steps that depend on it.
 
 use super::step::{Change, Step};
 use crate::commands::key::warn_to_back_up;
@@ -10,7 +10,7 @@ use claviger_core::error::InvalidRequestKind;
 
 pub enum Outcome {
     Done,
-    /// With the number of the request that custodians must approve.
+    /// Holds the number of the request that custodians must approve.
     Waiting(String),
     /// An earlier step is not done.
     HeldBack,
@@ -21,7 +21,7 @@ pub enum Outcome {
     NotTried,
 }
 
-/// The caller could not undo this, nor finish the plan.
+/// Refuses a plan that revokes the caller's own rights. The caller could neither undo the revocation nor finish the plan.
 pub fn refuse_to_revoke_own_rights(steps: &[Step], caller: &str) -> Result<(), Failure> {
     let is_own = |step: &&Step| matches!(&step.change, Change::Revoke(change) if change.grantee == caller);
     let Some(step) = steps.iter().find(is_own) else { return Ok(()) };
@@ -66,7 +66,8 @@ pub async fn run_steps(
         };
 
         is_cluster_away |= matches!(&outcome, Outcome::Failed(failure) if failure.is_transient);
-        // A revocation needs no security key. Without its grants, a file that moves a right to another identity would only revoke.
+        // A grant can fail for lack of a security key, but a revocation needs none. Record the failure: otherwise a file that moves a
+        // right to another identity would revoke the right without granting it.
         lacks_security_key |= matches!((&step.change, &outcome), (Change::Grant(_), Outcome::Failed(failure)) if needs_security_key(failure));
         if !matches!(outcome, Outcome::Done) {
             unfinished.push(step);

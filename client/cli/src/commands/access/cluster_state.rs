@@ -1,4 +1,4 @@
-//! Reads what the access files describe from the cluster, with the calls that the caller may make.
+//! Reads from the cluster the state that access files describe. Uses only calls that the caller may make.
 
 use super::file::TenantGrants;
 use crate::commands::credential;
@@ -32,13 +32,13 @@ pub struct ClusterState {
 #[derive(Default)]
 pub struct TenantState {
     pub policy: v1::Tenant,
-    /// By their short names.
+    /// The tenant's keys, by short name.
     pub keys: BTreeMap<String, v1::Key>,
     pub grants: TenantGrants,
 }
 
 impl ClusterState {
-    /// `wanted` is None for all tenants that the caller may read.
+    /// If `wanted` is None, fetches all tenants that the caller may read.
     pub async fn fetch(
         client: &Client,
         caller: &OwnRights,
@@ -73,7 +73,7 @@ impl ClusterState {
         Ok(ClusterState { tenants, ..state })
     }
 
-    /// The unexpired subjects whose identity has one of these grants, or whose default tenant for the AWS API is `tenant`.
+    /// Returns the unexpired subjects whose identity has one of these grants, or whose default tenant for the AWS API is `tenant`.
     pub fn list_subjects(&self, tenant: &str, grants: &TenantGrants) -> Vec<&v1::Credential> {
         let patterns = Vec::from_iter(grants.keys().filter(|grantee| grantee.ends_with('*')));
         let has_grant = |identity: &str| {
@@ -85,7 +85,7 @@ impl ClusterState {
     }
 }
 
-/// Asking without the right would leave a refused call in the audit log.
+/// Checks the caller's rights first, because a denied call would leave a refusal in the audit log.
 fn check_caller_may_read(caller: &OwnRights, wanted: Option<&BTreeSet<String>>) -> Result<(), Failure> {
     if !caller.has_grant_calls() {
         return Err(Failure::new("this command needs feature level 7, which the cluster has not reached")

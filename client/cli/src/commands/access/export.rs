@@ -89,7 +89,7 @@ pub fn format_file(name: &str, tenant: &TenantState, state: &ClusterState) -> St
         }
     }
 
-    // A file would make a temporary subject permanent.
+    // Leave out temporary subjects: a subject that is listed in a file is permanent.
     let mut subjects = state.list_subjects(name, &tenant.grants);
     subjects.retain(|credential| credential.expire_time.is_none());
     let mut subjects = Vec::from_iter(subjects.into_iter().map(format_subject));
@@ -105,7 +105,7 @@ fn format_list(items: &[String]) -> String {
     format!("[\n{}]", lines.concat())
 }
 
-/// `orders=encrypt,decrypt`, one for each resource.
+/// Returns one string for each resource, such as `orders=encrypt,decrypt`.
 pub fn format_grants(rights: &RightSet) -> Vec<String> {
     let grants = uses_by_resource(rights).into_iter().map(|(resource, uses)| {
         let in_tenant = resource.splitn(3, '/').nth(2).unwrap_or(resource);

@@ -44,9 +44,9 @@ pub struct AccessFile {
     pub tenant: String,
     tenant_offset: usize,
     pub policy: Option<Spanned<PolicyEntry>>,
-    /// By their short names.
+    /// The keys, by short name.
     pub keys: BTreeMap<String, Located<KeyEntry>>,
-    /// With the administrators.
+    /// The grants, including the administrators' rights.
     pub grants: TenantGrants,
     /// Where the file names each grantee.
     grantee_offsets: BTreeMap<String, usize>,
@@ -68,7 +68,7 @@ struct RawFile {
     subjects: Vec<SubjectEntry>,
 }
 
-/// None leaves a setting as it is.
+/// A field that is None leaves its setting unchanged.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyEntry {
@@ -84,14 +84,14 @@ pub struct PolicyEntry {
     min_destroy_wait: Option<PeriodSetting>,
 }
 
-/// None leaves a setting as it is, and gives a new key the default.
+/// A field that is None leaves the setting of an existing key unchanged. A new key gets the default.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyEntry {
     pub algorithm: Option<Located<AlgorithmName>>,
     pub protection: Option<Protection>,
     pub exportable: Option<bool>,
-    /// `apply` never creates such a key: it would take the name, and hold other material.
+    /// `apply` never creates a key that is marked as imported: the new key would take the name, but hold different key material.
     pub imported: Option<bool>,
     pub destroy_after: Option<PeriodSetting>,
     pub rotate_every: Option<PeriodSetting>,
@@ -150,7 +150,7 @@ impl PolicyEntry {
     }
 }
 
-/// Sorted by tenant. With `only_tenant`, all files are checked, but only that tenant's file is returned.
+/// Returns the files sorted by tenant. With `only_tenant`, checks all files, but returns only that tenant's file.
 pub fn read_all(paths: &[PathBuf], only_tenant: Option<&Segment>) -> Result<Vec<AccessFile>, Failure> {
     let mut files = Vec::new();
     for path in paths {
@@ -206,7 +206,7 @@ fn list_files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     if files.is_empty() { Err(file_error(path, "has no files named *.toml")) } else { Ok(files) }
 }
 
-/// An identity with rights in several tenants has its subjects in several files.
+/// Checks that the files agree on subjects. If an identity has rights in several tenants, its subjects appear in several files.
 fn check_subjects_agree(files: &[AccessFile]) -> Result<(), Failure> {
     let mut seen = BTreeMap::new();
     for file in files {
@@ -311,7 +311,7 @@ impl AccessFile {
         Ok(())
     }
 
-    /// `file:line`.
+    /// Formats an offset as `file:line`.
     pub fn locate(&self, offset: usize) -> String {
         format!("{}:{}", self.path.display(), self.line_starts.partition_point(|start| *start <= offset) + 1)
     }
@@ -321,7 +321,7 @@ impl AccessFile {
         self.locate(self.tenant_offset)
     }
 
-    /// The line that has these rights of the grantee, or the list that lacks them.
+    /// Returns the line that lists these rights of the grantee. If no line lists them, returns the line of the list they belong in.
     pub fn locate_grants(&self, grantee: &str, rights: &RightSet) -> String {
         if rights.iter().any(Right::is_administer) {
             return self.locate(self.administrators_offset);
@@ -330,7 +330,7 @@ impl AccessFile {
     }
 }
 
-/// The nodes would refuse these values, but only after `apply` has made other changes.
+/// Checks the ranges early. The nodes would refuse bad values too, but only after `apply` has made other changes.
 fn check_ranges(
     policy: Option<&Spanned<PolicyEntry>>,
     keys: &BTreeMap<Located<ShortKeyName>, KeyEntry>,

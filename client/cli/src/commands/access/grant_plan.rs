@@ -5,7 +5,8 @@ use super::step::{Change, GranteeChange, is_excluded};
 use crate::rights::RightSet;
 use std::collections::BTreeMap;
 
-/// An administrator of a tenant cannot use its keys. So an identity that changes sides must lose its old rights first.
+/// An administrator of a tenant cannot use its keys. So an identity that changes from administrator to key user, or the reverse, must
+/// lose its old rights first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Grant,
@@ -14,8 +15,9 @@ enum Phase {
     Revoke,
 }
 
-/// The rights that share a call. `administer` has its own, because it needs a cluster administrator. A right that a grant replaces
-/// has its own too: it may have to wait for custodians, and the other revocations must not.
+/// Groups the rights that are sent in one call. `administer` gets a separate call, because it needs a cluster administrator. A right
+/// that a grant replaces also gets a separate call: its revocation may have to wait for custodians, and must not delay the other
+/// revocations.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Call<'a> {
     phase: Phase,

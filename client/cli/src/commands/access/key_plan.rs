@@ -10,7 +10,8 @@ use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::error::BrokenRule;
 use claviger_core::keys::rules::{KeyProperties, KeyRules};
 
-/// True for a key that a file should list. A wrapping key serves only an import, and a deleted key keeps only its name.
+/// True for a key that a file should list. False for a wrapping key, which is only used for imports, and for a deleted key, of which
+/// only the name remains.
 pub fn is_listable(key: &v1::Key) -> bool {
     !is_deleted(key) && !Algorithm::from_number(key.algorithm).is_some_and(Algorithm::is_wrapping_key)
 }
@@ -24,7 +25,8 @@ pub fn is_imported(key: &v1::Key) -> bool {
     key.versions.iter().any(|version| version.imported) || key.hsm_objects.iter().any(|object| object.attached)
 }
 
-/// The changes with their descriptions. `name` is the key's full name. An error is a clause that says why `apply` cannot do it.
+/// Returns the changes with their descriptions. `name` is the key's full name. An error is a clause that says why `apply` cannot make
+/// the key match the entry.
 pub fn plan_key(
     name: &str,
     entry: &KeyEntry,
@@ -45,7 +47,7 @@ pub fn plan_key(
 
     if let Some(key) = current {
         check_fixed_settings(key, entry)?;
-        // Also an unchanged period: the nodes would soon replace it.
+        // Check the period even if it is unchanged: the nodes would soon replace a period that breaks the rule.
         if let Some(period) = entry.rotate_every.filter(|_| is_rotated_by_rule(key)) {
             rules.check_rotation_period(period.ms).map_err(|rule| rule.to_string())?;
         }

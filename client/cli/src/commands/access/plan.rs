@@ -17,7 +17,7 @@ use std::path::Path;
 
 #[derive(Default)]
 pub struct AccessPlan {
-    /// In the order in which `apply` takes them.
+    /// The steps, in the order in which `apply` runs them.
     pub steps: Vec<Step>,
     pub unlisted: Vec<Unlisted>,
     pub warnings: Vec<String>,
@@ -25,7 +25,7 @@ pub struct AccessPlan {
     pub has_unread_subjects: bool,
 }
 
-/// Something that the cluster has and no file lists. It stays as it is.
+/// Something that exists in the cluster, but is not listed in any file. `apply` leaves it unchanged.
 pub struct Unlisted {
     /// `tenant`, `setting`, `key` or `subject`.
     pub kind: &'static str,
@@ -50,7 +50,8 @@ impl AccessPlan {
         plan
     }
 
-    /// A `directory` stands for all tenants. A tenant whose file was deleted from it must not keep its rights unnoticed.
+    /// Adds the tenants that have no file in `directory`, which is expected to cover all tenants. Otherwise a tenant whose file was
+    /// deleted would keep its rights unnoticed.
     pub fn add_unlisted_tenants(&mut self, state: &ClusterState, directory: Option<&Path>) {
         for (name, grants) in state.grants_by_tenant.iter().filter(|(name, _)| !state.tenants.contains_key(*name)) {
             self.unlisted.push(Unlisted { kind: "tenant", tenant: String::new(), name: name.clone() });
@@ -185,13 +186,13 @@ impl AccessPlan {
         }
     }
 
-    /// A subject that no file lists is a difference if its identity keeps a right. `apply` never deletes a credential.
+    /// A subject that is in no file counts as a difference if its identity keeps a right. `apply` never deletes a credential.
     fn add_unlisted_subjects(&mut self, file: &AccessFile, all_files: &[AccessFile], state: &ClusterState) {
         let lists = |file: &AccessFile, credential: &v1::Credential| {
             file.subjects.iter().any(|entry| entry.value.subject == credential.subject)
         };
 
-        // The current grants count too, so that a plan names the subjects of the identities that it revokes.
+        // Include the current grants, so that the plan also names the subjects of identities whose rights it revokes.
         let current = state.tenants.get(&file.tenant).map(|tenant| tenant.grants.clone()).unwrap_or_default();
         let grants = current.into_iter().chain(file.grants.clone()).collect();
 
@@ -228,7 +229,7 @@ impl AccessPlan {
         let subject = describe_subject(&request.subject.clone().unwrap_or_default());
         let mut description = format!("let the JWTs of ({subject}) act as {identity}");
 
-        // The reviewers of this file may not know the other tenants.
+        // Name the other tenants in which the identity has rights: the reviewers of this file may not know about them.
         let others = state.grants_by_tenant.iter().filter(|(tenant, grants)| {
             **tenant != file.tenant && grants.keys().any(|grantee| resource_covers(grantee, identity))
         });
@@ -253,7 +254,7 @@ impl AccessPlan {
                 (false, false) => format!("revoke {} from {grantee}", format_grants(rights).join(" ")),
             };
 
-            // A typo in a key's name would otherwise show only when the program is denied.
+            // Without this check, a typo in a key's name would be noticed only when the program is denied access.
             let named = rights.iter().filter_map(|right| right.resource()?.rsplit('/').next());
             for name in BTreeSet::from_iter(named.filter(|name| is_grant && !name.ends_with('*'))) {
                 if !file.keys.contains_key(name) && !tenant.keys.contains_key(name) {
@@ -265,7 +266,7 @@ impl AccessPlan {
     }
 }
 
-/// Leaves out the rules that have their value already, so that custodians see only what changes.
+/// Leaves out the rules that already have the wanted value, so that custodians see only what changes.
 fn keep_differences(wanted: KeyRulesChange, current: KeyRules) -> KeyRulesChange {
     KeyRulesChange {
         rotation_period_max_ms: wanted.rotation_period_max_ms.filter(|ms| *ms != current.rotation_period_max_ms),
@@ -277,7 +278,8 @@ fn keep_differences(wanted: KeyRulesChange, current: KeyRules) -> KeyRulesChange
     }
 }
 
-/// A credential never changes, and `apply` deletes none.
+/// Describes a conflict between the existing credential and the file. `apply` cannot resolve it: credentials are immutable, and
+/// `apply` never deletes them.
 fn find_subject_conflict(found: &v1::Credential, wanted: &v1::CreateCredentialRequest) -> Option<String> {
     let problem = if found.identity != wanted.identity {
         format!("it acts as {}", found.identity)

@@ -1,4 +1,4 @@
-//! Shows a plan, and what became of its steps.
+//! Shows a plan and the outcome of each step.
 
 use super::apply::Outcome;
 use super::plan::AccessPlan;
@@ -8,7 +8,7 @@ use crate::failure::EXIT_FAILED;
 use crate::output::CommandReport;
 use serde_json::{Value, json};
 
-/// The text names this many unlisted things of one kind and tenant. JSON names all.
+/// The text output shows up to this many unlisted items per kind and tenant. The JSON output shows all.
 const UNLISTED_SHOWN_MAX: usize = 20;
 
 pub fn plan_report(plan: &AccessPlan) -> CommandReport {

@@ -12,13 +12,13 @@ pub struct Step {
     pub change: Change,
 }
 
-/// Each is one call, so that an interruption leaves none half done.
+/// Each change is a single call, so that an interruption cannot leave a change half done.
 pub enum Change {
     SetRules(KeyRulesChange),
     UpdateTenant(v1::UpdateTenantRequest),
     SetObjectQuota(u32),
     CreateKey(v1::CreateKeyRequest, v1::ProtectionLevel),
-    /// With the key's full name.
+    /// Holds the key's full name.
     PrepareKey(String),
     UpdateKey(v1::UpdateKeyRequest),
     AddSubject(v1::CreateCredentialRequest),
@@ -26,7 +26,7 @@ pub enum Change {
     Revoke(GranteeChange),
     /// A difference that only a person can resolve. The step's description says how.
     Conflict,
-    /// A conflict: the JWTs of a subject still act as this identity, and the file names another.
+    /// A conflict: the JWTs of a subject still act as this identity, but the file names a different identity.
     MovedSubject(String),
 }
 
@@ -58,7 +58,7 @@ impl Change {
         }
     }
 
-    /// True if this change must not be made while the earlier one is not done.
+    /// True if this change must wait until `earlier` is done.
     pub fn depends_on(&self, earlier: &Change) -> bool {
         match (self, earlier) {
             (Change::Revoke(old), Change::Grant(new)) => {
@@ -68,7 +68,7 @@ impl Change {
                 new.grantee == old.grantee && new.rights.iter().any(|right| is_excluded(right, &old.rights))
             }
             (Change::Revoke(old), Change::MovedSubject(identity)) => resource_covers(&old.grantee, identity),
-            // A new key would keep the old defaults.
+            // A key that is created before the tenant is updated would get the old defaults.
             (Change::CreateKey(..), Change::UpdateTenant(defaults)) => {
                 defaults.rotation_period.is_some() || defaults.destroy_scheduled_duration.is_some()
             }
@@ -87,7 +87,7 @@ impl Change {
 }
 
 impl GranteeChange {
-    /// True if these rights allow a caller something that `right` of `grantee` allows too.
+    /// True if these rights overlap `right` of `grantee`: both allow the same caller the same action.
     pub fn replaces(&self, grantee: &str, right: &Right) -> bool {
         let has_common_caller = resource_covers(&self.grantee, grantee) || resource_covers(grantee, &self.grantee);
         has_common_caller && self.rights.iter().any(|own| own.as_use().overlaps(&right.as_use()))

@@ -1,4 +1,4 @@
-//! Tells custodians what a call leads to, where its fields do not show that.
+//! Tells custodians about consequences of a call that its fields do not show.
 
 use crate::commands::credential;
 use crate::key_rules;

@@ -1,6 +1,7 @@
 //! The two CAs in a generated directory, and the steps that replace them.
 //!
-//! `callers/` always signs. During a change, `callers-next/` or `callers-old/` is trusted too. The same holds for `peers/`.
+//! The CA in `callers/` always signs. While that CA is being replaced, `callers-next/` or `callers-old/` is trusted too. `peers/`
+//! works the same way.
 
 use super::lifetime::AUTHORITY_DAYS;
 use super::{CertAlgorithm, CreateCaArgs, create_ca};
@@ -62,7 +63,7 @@ impl AuthorityFolders {
         Self { name, current: folder(""), next: folder("-next"), old: folder("-old") }
     }
 
-    /// False after a takeover, until the new CA signs.
+    /// Returns false after a takeover, until the new CA becomes the signing CA.
     pub fn has_key(&self) -> bool {
         self.current.join("ca.key").exists()
     }
@@ -71,7 +72,7 @@ impl AuthorityFolders {
         if !self.has_key() && self.next.exists() { &self.next } else { &self.current }
     }
 
-    /// Oldest first, which `install.sh` relies on.
+    /// Lists the trusted CAs, oldest first. `install.sh` relies on this order.
     pub fn list_trusted(&self) -> impl Iterator<Item = PathBuf> {
         [&self.old, &self.current, &self.next]
             .into_iter()
@@ -99,7 +100,7 @@ impl AuthorityFolders {
         x509::read_certificates(&self.current.join("ca.crt")).is_ok_and(|all| all.iter().any(|ca| ca.has_rsa_key()))
     }
 
-    /// Without `callers_ca`, an RSA CA stays one: an appliance may depend on that.
+    /// If `callers_ca` is None, an RSA CA is replaced by another RSA CA, because an appliance may depend on RSA.
     fn create(&self, folder: &Path, name: Option<String>, callers_ca: Option<CallersCa>) -> Result<(), Failure> {
         let algorithm = Some(match callers_ca {
             _ if self.name != CALLERS => CertAlgorithm::Ed25519,
@@ -111,7 +112,7 @@ impl AuthorityFolders {
             .map(drop)
     }
 
-    /// Repeating a step changes nothing, or finishes it after an interruption.
+    /// Repeating a finished step changes nothing. Repeating an interrupted step finishes it.
     pub fn apply_step(&self, step: CaChangeStep, callers_ca: Option<CallersCa>) -> Result<(), Failure> {
         use CaChangeStep::{Retire, Switch, Trust};
 
@@ -122,7 +123,7 @@ impl AuthorityFolders {
         };
 
         match (step, self.pending_step()) {
-            // Some TLS libraries look a CA up only by its name, so the new name differs.
+            // Some TLS libraries look up a CA only by its name, so the new CA gets a different name.
             (Trust, None) => {
                 self.create(&self.next, Some(format!("Claviger CA {} {}", self.name, clock::now())), callers_ca)
             }
@@ -146,7 +147,8 @@ impl AuthorityFolders {
     }
 }
 
-/// Creates the CAs only in an empty directory: new CAs beside old certificates would split the cluster. True if they are new.
+/// Creates the CAs only in an empty directory, because new CAs beside old certificates would split the cluster. Returns true if it
+/// created them.
 pub fn ensure_authorities(out: &Path, callers_ca: Option<CallersCa>) -> Result<bool, Failure> {
     let is_empty = fs::read_dir(out).map_or(true, |mut entries| entries.next().is_none());
 

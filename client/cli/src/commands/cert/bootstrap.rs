@@ -94,7 +94,7 @@ fn parse_release(text: &str) -> Result<HelmRelease, String> {
 }
 
 impl HelmRelease {
-    /// The names of a node from its own namespace, from others, and through `kubectl port-forward`.
+    /// Returns the DNS names that reach a node from its own namespace, from other namespaces, and through `kubectl port-forward`.
     fn dns_names(&self, node: u32) -> Vec<String> {
         let name = &self.name;
         let service = self.qualify(name);
@@ -128,7 +128,7 @@ pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
         );
     }
 
-    // Existing nodes come first: options that do not fit them are refused before anything is written.
+    // Handle the existing nodes first, so that options that conflict with them are refused before anything is written.
     let mut nodes = list_nodes(&args.out)?;
     let shared = read_shared_hosts(args, &nodes)?;
     let wanted = if is_new && args.nodes.is_empty() { &[1, 2, 3] } else { &args.nodes[..] };
@@ -172,7 +172,7 @@ pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
     Ok(CommandReport::new(json!({ "certificates": json }), format_table(&["folder", "files", "identity"], &rows)))
 }
 
-/// The callers that the options name. A renewal adds all others that have a certificate in the directory.
+/// Returns the callers that the options name. A renewal also includes every other caller with a certificate in the directory.
 fn list_callers(args: &BootstrapArgs) -> Result<Vec<(IdentityKind, Segment)>, Failure> {
     let mut callers = Vec::new();
     for (kind, named) in [
@@ -193,7 +193,7 @@ fn list_nodes(out: &Path) -> Result<Vec<u32>, Failure> {
     list_folder_names(out, IdentityKind::Node)
 }
 
-/// The names in the folders `KIND-NAME`, ascending.
+/// Returns the NAME of each folder called `KIND-NAME`, in ascending order.
 fn list_folder_names<T: FromStr + Ord>(out: &Path, kind: IdentityKind) -> Result<Vec<T>, Failure> {
     let prefix = format!("{}-", kind.as_str());
     let entries = std::fs::read_dir(out).map_err(|error| file_error(out, error))?.flatten();
@@ -204,7 +204,7 @@ fn list_folder_names<T: FromStr + Ord>(out: &Path, kind: IdentityKind) -> Result
     Ok(names)
 }
 
-/// The hosts that two or more of the existing `nodes` show to callers. With a single node, these are all its hosts except
+/// Returns the hosts that two or more of the existing `nodes` present to callers. With a single node, returns all of its hosts except
 /// the names of its own pod.
 fn read_shared_hosts(args: &BootstrapArgs, nodes: &[u32]) -> Result<Vec<Host>, Failure> {
     let mut nodes_by_host = BTreeMap::<String, usize>::new();
@@ -270,7 +270,7 @@ fn ensure_caller(
     Ok(state)
 }
 
-/// Two Secrets for each node in the folder, and one for backups. No authority's key is among them.
+/// Defines two Secrets for each node in the folder, and one Secret for backups. No Secret contains a CA's key.
 fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure> {
     let mut text = format!(
         "# Written by `claviger cert bootstrap`.\nnamespace: \"{}\"\ngeneratorOptions: {{ disableNameSuffixHash: true }}\nsecretGenerator:\n",
@@ -284,7 +284,7 @@ fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure>
         );
     };
 
-    // A node's volume is useless without this key, so the files of another folder must not replace it.
+    // A node's volume is useless without `peer.key`, so files that were generated in another folder must not replace this key.
     let (identity, others): (Vec<&str>, _) =
         SERVER_FILES.into_iter().chain(PEER_FILES).partition(|file| *file == "peer.key");
     for number in list_nodes(out)? {
@@ -292,7 +292,7 @@ fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure>
         add_secret(&number.to_string(), &format!("node-{number}"), &others, false);
     }
 
-    // The list is sorted, so `backup` wins over a region's name.
+    // The list is sorted, so `backup` is found before the backup service of a region.
     let services: Vec<String> = list_folder_names(out, IdentityKind::Service)?;
     let backup = services.iter().find(|name| *name == BACKUP_NAME || name.starts_with(REGIONAL_BACKUP_PREFIX));
     if let Some(name) = backup {

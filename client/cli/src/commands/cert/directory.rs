@@ -20,7 +20,7 @@ pub const PEER_FILES: [&str; 3] = ["peer.pem", "peer.key", "peers-ca.pem"];
 /// The names that a Secret of the type `kubernetes.io/tls` has.
 pub const CALLER_FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
-/// What a run did with a certificate. A node has two certificates, and reports the greater state.
+/// What a run did with a certificate. A node has two certificates, and reports the state that comes later in this list.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CertificateState {
     Kept,
@@ -133,7 +133,7 @@ impl<'a> CertificateDirectory<'a> {
         let until_s = self.choose_expiry_s(usage, owner, &signer)?;
         let missing = self.list_missing_hosts(usage, &old.facts.hosts);
 
-        // The owner would have to install a file that gains nothing.
+        // Do not renew a certificate that already expires with its CA: the owner would have to install a new file for no benefit.
         let ends_with_ca = old.facts.not_after == signer.not_after && until_s == signer.not_after.0 / 1_000;
         if ends_with_ca && missing.is_empty() && old.find_signer_expiry_s(&authority.current)?.is_some() {
             return Ok(CertificateState::Kept);

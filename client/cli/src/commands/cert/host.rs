@@ -31,14 +31,14 @@ impl Host {
 impl FromStr for Host {
     type Err = &'static str;
 
-    /// Also takes underscores, which Docker Compose puts into names.
+    /// Also accepts underscores, which Docker Compose puts into names.
     fn from_str(text: &str) -> Result<Host, &'static str> {
         let text = text.trim();
         if let Ok(address) = text.parse() {
             return Ok(Host::Address(address));
         }
 
-        // Clients drop the last dot of a name before they compare it.
+        // Clients drop a trailing dot before they compare names.
         let name = text.strip_suffix('.').unwrap_or(text);
         let labels = name.strip_prefix("*.").filter(|rest| rest.contains('.')).unwrap_or(name);
         let is_label = |label: &str| {

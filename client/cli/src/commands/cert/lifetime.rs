@@ -9,9 +9,10 @@ pub const AUTHORITY_DAYS: u64 = 3_650;
 /// Apple's systems refuse a server certificate that lasts longer, even from a private CA.
 pub const RENEWED_DAYS_MAX: u64 = 825;
 pub const BACKUP_NAME: &str = "backup";
-/// A region's name follows.
+/// The region's name follows this prefix.
 pub const REGIONAL_BACKUP_PREFIX: &str = "backup-in-";
-/// Five servers outlast two years by a month. Three outlast them by the 60 days in which `doctor` warns.
+/// The gap between the expiry dates of servers. With five servers, the first certificate expires a month after two years have passed.
+/// With three servers, that margin covers the 60 days in which `doctor` warns.
 const SERVER_GAP_DAYS: u64 = 16;
 const SERVER_GAPS: u64 = 4;
 
@@ -36,8 +37,8 @@ pub fn longest_lifetime_s(usage: CertificateUse, owner: &SpiffeId) -> u64 {
     if lasts_as_long_as_ca { u64::MAX } else { RENEWED_DAYS_MAX * DAY_S - 2 * SKEW_S }
 }
 
-/// The latest expiry that keeps its distance from the other servers' expiries, so that a forgotten renewal stops one node first.
-/// All times are seconds since 1970.
+/// Returns the latest expiry time that is far enough from the other servers' expiry times. If a renewal is forgotten, only one node
+/// stops at first. All times are seconds since 1970.
 pub fn stagger_expiry_s(now_s: u64, latest_s: u64, others_s: &[u64]) -> u64 {
     let gap_s = (latest_s.saturating_sub(now_s) / 10).min(SERVER_GAP_DAYS * DAY_S);
     let enough_s = gap_s * 9 / 10;

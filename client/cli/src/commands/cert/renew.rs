@@ -1,4 +1,4 @@
-//! `claviger cert renew`: a new certificate for the same key and the same names. It needs no private key but the authority's.
+//! `claviger cert renew`: issues a new certificate for the same key and the same names. The only private key it needs is the CA's.
 
 use super::host::Host;
 use super::lifetime::{CertificateUse, RENEWED_DAYS_MAX, longest_lifetime_s};
@@ -93,7 +93,7 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     certificate_report(file, None, &renewed)
 }
 
-/// The old certificate's lifetime, unless the expiry of its CA had shortened it.
+/// Returns the old certificate's lifetime, unless that lifetime was shortened by the CA's expiry.
 fn infer_lifetime_s(old: &CertificateFacts, owner: &SpiffeId, signer_expiry_s: u64) -> u64 {
     let lifetime_s = (old.not_after.ms_since(old.not_before) / 1_000).saturating_sub(SKEW_S).max(SKEW_S);
     if old.not_after.0 / 1_000 != signer_expiry_s {
@@ -138,8 +138,8 @@ impl<'a> CertificateFile<'a> {
         parse_der(&self.der).ok_or_else(|| unreadable_error(self.path))
     }
 
-    /// The CA's expiry in seconds since 1970, if it signed this certificate. `authority` is a folder with `ca.crt`, or a file with
-    /// one or more certificates.
+    /// Returns the CA's expiry in seconds since 1970, if that CA signed this certificate. `authority` is a folder with `ca.crt`, or a
+    /// file with one or more certificates.
     pub fn find_signer_expiry_s(&self, authority: &Path) -> Result<Option<u64>, Failure> {
         let certificate = self.parse()?;
         let file = if authority.is_dir() { authority.join("ca.crt") } else { authority.to_owned() };
@@ -152,7 +152,7 @@ impl<'a> CertificateFile<'a> {
         }))
     }
 
-    /// Replaces the certificate in its file, and returns it in DER. The caller has checked who signed the old one.
+    /// Replaces the certificate in its file, and returns the new one in DER. The caller must have checked who signed the old one.
     pub fn reissue(&self, issuer: &Issuer<'_, KeyPair>, until_s: u64, new_hosts: &[Host]) -> Result<Vec<u8>, Failure> {
         let old = self.parse()?;
         let mut hosts: Vec<Host> = self.facts.hosts.iter().map(|host| Host::from_certificate(host)).collect();
@@ -180,7 +180,7 @@ fn unreadable_error(file: &Path) -> Failure {
     file_error(file, "holds no certificate in PEM that can be read")
 }
 
-/// Where each certificate stands in a PEM file, and its DER. Ends at the first damaged one.
+/// Yields the byte range and the DER of each certificate in a PEM file. Stops at the first damaged certificate.
 fn find_pem_certificates(text: &str) -> impl Iterator<Item = (Range<usize>, Vec<u8>)> {
     text.match_indices(BEGIN).map_while(|(start, _)| {
         let place = start..start + text[start..].find(END)? + END.len();

@@ -1,4 +1,4 @@
-//! Reads a certificate signing request (PKCS #10), as appliances make them for a key that they keep.
+//! Reads a certificate signing request (PKCS #10). Appliances create such requests for keys that never leave them.
 
 use crate::failure::Failure;
 use crate::files::{self, file_error};
@@ -10,12 +10,12 @@ use x509_parser::prelude::FromDer;
 
 pub struct SigningRequest {
     pub public_key: SubjectPublicKeyInfo,
-    /// In DER. None if it is empty.
+    /// The subject in DER. None if the subject is empty.
     pub subject: Option<Vec<u8>>,
 }
 
 impl SigningRequest {
-    /// The request's own key must have signed it.
+    /// Fails unless the request is signed by its own key.
     pub fn read_and_verify(file: &Path) -> Result<Self, Failure> {
         let not_a_request = || file_error(file, "holds no certificate signing request");
         let mut der = files::read_file_up_to(file, PEM_BYTES_MAX)?.to_vec();

@@ -18,7 +18,7 @@ pub fn replace_subject(certificate: &Certificate, subject: &[u8], ca_key: &KeyPa
     encode_sequence(&[&to_be_signed, &algorithm, &signature]).ok_or_else(failed)
 }
 
-/// The new TBSCertificate and the signature's algorithm (RFC 5280 §4.1).
+/// Returns the new TBSCertificate and the signature algorithm (RFC 5280 §4.1).
 fn splice_subject(der: &[u8], subject: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
     let (_, outer) = Sequence::from_der(der).ok()?;

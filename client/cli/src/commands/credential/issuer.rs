@@ -127,7 +127,7 @@ pub struct IssuerSetArgs {
     yes: bool,
 }
 
-/// A number alone would mean days, as elsewhere, but people would mean seconds.
+/// Requires a unit. A bare number means days in other options, but here users would mean seconds.
 fn parse_max_age(text: &str) -> Result<Duration, String> {
     let period = match text.strip_suffix("min") {
         Some(minutes) => minutes.parse::<u32>().ok().map(|count| Duration { seconds: 60 * i64::from(count), nanos: 0 }),
@@ -155,14 +155,15 @@ pub async fn run(verb: IssuerVerb, settings: &CliSettings) -> Result<CommandRepo
     }
 }
 
-/// None if the cluster knows no credentials. Does not ask below feature level 7: that would leave a refusal in the audit log.
+/// Returns None if the cluster does not support credentials. Skips the call below feature level 7, where it would leave a refusal in
+/// the audit log.
 pub async fn fetch_all_if_supported(client: &Client, caller: &OwnRights) -> Result<Option<Vec<v1::Issuer>>, Error> {
     if !caller.has_grant_calls() {
         return Ok(None);
     }
     match client.list_issuers().await {
         Ok(answer) => Ok(Some(answer.issuers)),
-        // The request has no fields, so only the node's release can be the cause.
+        // The request has no fields, so a refusal can only mean that the node's release is too old.
         Err(Error::Refused { .. }) => Ok(None),
         Err(error) => Err(error),
     }
@@ -221,7 +222,7 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
     Ok(crate::revocation::await_all_nodes(&client, report).await)
 }
 
-/// Names the subjects that another service or refresher takes over. Asks for confirmation if it is another service.
+/// Lists the subjects that a different service or refresher will take over. If the service changes, asks for confirmation.
 async fn confirm_handover(client: &Client, stored: &v1::Issuer, sent: &v1::Issuer, yes: bool) -> Result<(), Failure> {
     let has_new_refresher = !sent.refresher.is_empty() && sent.refresher != stored.refresher;
     if stored.iss == sent.iss && !has_new_refresher {
@@ -242,7 +243,7 @@ async fn confirm_handover(client: &Client, stored: &v1::Issuer, sent: &v1::Issue
     confirm_only_if_interactive("If this is another service, give it an issuer with another name.", "hand them over")
 }
 
-/// For the administrator and for custodians: the credentials that will follow the settings in `sent`, one on each line.
+/// Lists the credentials to which the settings in `sent` will apply, one per line. The administrator and custodians read this.
 pub fn describe_handover(replaced: &v1::ReplacedIssuer, sent: &v1::Issuer) -> String {
     let stored = replaced.issuer.clone().unwrap_or_default();
     let show = |iss: &str| if iss.is_empty() { "any".to_owned() } else { quote_unless_plain(iss) };
@@ -270,7 +271,7 @@ pub fn describe_handover(replaced: &v1::ReplacedIssuer, sent: &v1::Issuer) -> St
     }
 }
 
-/// Fails if `sent` leaves out a setting that is not at its default.
+/// Fails if `sent` omits a setting that has a non-default value in `stored`.
 fn refuse_lost_settings(stored: &v1::Issuer, sent: &v1::Issuer) -> Result<(), Failure> {
     let mut lost = Vec::new();
     let mut check_text = |option: &str, old: &str, new: &str, default: &str| {
@@ -357,7 +358,7 @@ fn describe_refresher(issuer: &v1::Issuer) -> String {
     }
 }
 
-/// For custodians: what the fields of the request mean.
+/// Explains the fields of the request to custodians.
 pub fn explain_request(request: &v1::SetIssuerRequest) -> String {
     let keys = if request.keys.is_empty() {
         "Stored keys stay."

@@ -1,4 +1,4 @@
-//! Finds settings of issuers and subjects that let in more JWTs than people expect, or none. Each function returns warnings.
+//! Finds issuer and subject settings that accept more JWTs than users expect, or no JWTs at all. Each function returns warnings.
 
 use super::describe_subject;
 use crate::display::quote_unless_plain;
@@ -8,7 +8,7 @@ use claviger_client::v1;
 const SHARED_CLAIMS: &str = "aud iss ref ref_path ref_type ref_protected base_ref head_ref branch build_branch environment \
     environment_protected deployment_tier workflow job_workflow_ref event_name pipeline_source pipeline_slug repository_visibility \
     project_visibility runner_environment user_access_level";
-/// Names that another customer can register after a rename or a deletion, each with the claim that is never reused.
+/// Names that another customer can register after a rename or a deletion. Each is paired with a claim whose value is never reused.
 const REUSABLE_NAMES: [(&str, &str); 4] = [
     ("repository", "repository_id"),
     ("repository_owner", "repository_owner_id"),
@@ -69,7 +69,7 @@ pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
     warnings
 }
 
-/// `issuer` is the subject's, if it is known.
+/// `issuer` is the subject's issuer, if it is known.
 pub fn check_subject(subject: &v1::Subject, issuer: Option<&v1::Issuer>) -> Vec<String> {
     let mut warnings = Vec::new();
     let has = |name: &str| subject.claims.contains_key(name);

@@ -1,4 +1,5 @@
-//! The file for a new access key. The cluster shows a secret only once, so the file is tried before the call.
+//! The file for a new access key. The cluster shows a secret only once, so the command checks that it can write the file before it
+//! makes the call.
 
 use crate::failure::Failure;
 use crate::files::{file_error, sync_parent_folder, warn_if_mode_was_ignored};
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf, is_separator};
 use tempfile::NamedTempFile;
 use zeroize::Zeroizing;
 
-/// More than a token needs: a full disk must show before the call.
+/// Space that is reserved before the call, to detect a full disk. It is more than a token needs.
 const RESERVED_BYTES: usize = 256;
 
 /// A hidden file with mode 0600 beside the final path. It is deleted if it is dropped.
@@ -46,7 +47,7 @@ impl ReservedTokenFile {
         Ok(ReservedTokenFile { path: path.into(), hidden })
     }
 
-    /// Returns where the token is: still in the hidden file, if another file has taken the name in the meantime.
+    /// Returns the path of the token. If another file has taken the final name in the meantime, the token stays in the hidden file.
     pub fn write(self, token: &SecretText) -> Result<PathBuf, Failure> {
         self.write_line(&Zeroizing::new([token.expose(), "\n"].concat()))
     }

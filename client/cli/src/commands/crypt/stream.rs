@@ -95,7 +95,7 @@ impl StreamTransfer<'_> {
 
 type Output = Box<dyn AsyncWrite + Unpin>;
 
-/// Adds the name of the input, and says in `next` what to do with the output.
+/// Adds the name of the input to the error, and sets `next` as the advice on what to do with the output.
 fn add_input_name_and_next_step(name: &str, failure: Failure, next: &str) -> Failure {
     let next = failure.next.map_or(next.to_owned(), |also| format!("{also}; {next}"));
     Failure { message: format!("{name}: {}", failure.message), next: Some(next), ..failure }

@@ -1,6 +1,6 @@
 //! Remembers which problems the last notification had, so that the next one can put the new problems first.
 //!
-//! This is only a help: without the file, every problem is still reported.
+//! The file affects only the presentation: without it, every problem is still reported.
 
 use super::state_file::StateFile;
 use crate::commands::checks::{CheckFinding, CheckKind};
@@ -17,7 +17,8 @@ pub struct KnownProblems {
 }
 
 impl KnownProblems {
-    /// Each cluster and command has its own file, because each may reach other people. None if the user has no folder for state.
+    /// Each combination of cluster and command has its own file, because each may notify different people. Returns None if the user
+    /// has no state directory.
     pub fn load(lineage: &[u8], command: &str) -> Option<KnownProblems> {
         let file = StateFile::named_after("doctor", &[lineage, command.as_bytes()])?;
         let fingerprints = file.read().map(|text| text.lines().map(str::to_owned).collect());
@@ -32,13 +33,14 @@ impl KnownProblems {
         self.fingerprints = Some(problems.map(|(kind, finding)| fingerprint(kind, finding)).collect());
     }
 
-    /// Call this only once a person has been told.
+    /// Call this only after the notification was delivered.
     pub fn save(&self) {
         self.file.write(&String::from_iter(self.fingerprints.iter().flatten().map(|line| format!("{line}\n"))));
     }
 }
 
-/// The command names what a finding is about. Ages and amounts in the message do not make a problem new, but a higher severity does.
+/// Identifies a finding across runs. Includes the suggested command, which names what the finding is about. A changed age or amount
+/// in the message does not make a problem new, but a higher severity does.
 fn fingerprint(kind: CheckKind, finding: &CheckFinding) -> String {
     let is_lasting = |word: &&str| {
         let is_amount = word.starts_with(|first: char| first.is_ascii_digit());

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A timer does not start its unit again while the last run hangs.
+/// The command needs a time limit, because a timer does not start its unit again while the previous run hangs.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(120);
 const TEST_HEADING: &str = "This is a test of the notifications of claviger doctor.";
 
@@ -36,7 +36,7 @@ impl NotifyArgs {
         self.notify.as_deref()
     }
 
-    /// Returns `result`, with the exit status that `doctor` then has. Calls `on_delivered` unless the notification was lost.
+    /// Returns `result` with the final exit status of `doctor`. Calls `on_delivered` unless the notification was lost.
     pub fn deliver(
         &self,
         result: Result<CommandReport, Failure>,
@@ -50,7 +50,7 @@ impl NotifyArgs {
         self.send(result, format, on_delivered)
     }
 
-    /// As [`NotifyArgs::deliver`], but also if all is well.
+    /// Like [`NotifyArgs::deliver`], but notifies even if there are no problems.
     pub fn send(
         &self,
         result: Result<CommandReport, Failure>,
@@ -63,7 +63,7 @@ impl NotifyArgs {
         let exit = match run_with_input(command, self.format_message(&result, format)).inspect(|()| on_delivered()) {
             Ok(()) if self.notify_test => 0,
             Ok(()) => exit,
-            // The command may hold the secret address of a webhook, so it is not repeated.
+            // Do not print the command: it may contain a secret webhook URL.
             Err(error) => {
                 warn(&format!("the --notify command failed, so the notification may be lost: {error}"));
                 EXIT_FAILED
@@ -84,7 +84,7 @@ impl NotifyArgs {
 }
 
 fn run_with_input(command: &str, input: String) -> io::Result<()> {
-    // Our standard output holds only the report.
+    // Redirect the command's output, so that our standard output holds only the report.
     let mut child = claviger_host::os::shell_command(command).stdin(Stdio::piped()).stdout(io::stderr()).spawn()?;
 
     // A command need not read its input, so only its exit status counts.

@@ -1,4 +1,5 @@
-//! `claviger doctor --serving`: a check for every minute. It notifies once when the cluster stops serving, and once when it is back.
+//! `claviger doctor --serving`: a check to run every minute. It notifies once when the cluster stops serving, and once when the
+//! cluster recovers.
 
 use super::notify::NotifyArgs;
 use super::state_file::StateFile;
@@ -27,7 +28,7 @@ struct ServingCheck {
 }
 
 pub async fn run(notify: &NotifyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    // A cluster that does not answer is known only by its addresses.
+    // Identify the cluster by its addresses: nothing else is known about a cluster that does not answer.
     let addresses = settings.addresses().as_bytes();
     let file = notify.command().and_then(|command| StateFile::named_after("serving", &[addresses, command.as_bytes()]));
     let notified = file.as_ref().and_then(StateFile::read).unwrap_or_else(|| SERVING.into());

@@ -1,4 +1,4 @@
-//! Remembers what the last notification has said. Without the file, a person is only told too often.
+//! Remembers the content of the last notification. If the file is missing, the only effect is extra notifications.
 
 use crate::files::{self, ReadableBy};
 use crate::output::warn;
@@ -10,7 +10,7 @@ use std::{env, fs};
 pub struct StateFile(PathBuf);
 
 impl StateFile {
-    /// None if the user has no folder for state.
+    /// Returns None if the user has no state directory.
     pub fn named_after(prefix: &str, parts: &[&[u8]]) -> Option<StateFile> {
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let of_user = || variable("XDG_STATE_HOME").or(find_home_folder().map(|home| home.join(".local/state")));
@@ -24,7 +24,7 @@ impl StateFile {
         fs::read_to_string(&self.0).ok()
     }
 
-    /// Call this only once a person has been told.
+    /// Call this only after the notification was delivered.
     pub fn write(&self, text: &str) {
         let created = self.0.parent().map_or(Ok(()), files::create_private_dir);
         if let Err(failure) =

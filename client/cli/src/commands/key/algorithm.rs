@@ -1,4 +1,4 @@
-//! Parses `--algorithm`, and suggests our names for those of other products.
+//! Parses `--algorithm`. If the user types another product's name for an algorithm, suggests our name.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
@@ -6,12 +6,12 @@ use claviger_core::algorithm::Algorithm;
 use std::ffi::OsStr;
 use std::sync::LazyLock;
 
-/// Without the algorithms that only `key import-transit` chooses.
+/// The algorithm names, except those that only `key import-transit` uses.
 static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
     Algorithm::ALL.iter().filter(|known| !known.is_transit()).map(|known| known.as_str().to_lowercase()).collect()
 });
 
-/// Parts of the names of Vault, AWS, OpenSSL and JOSE, and the same in our words.
+/// Maps parts of the algorithm names of Vault, AWS, OpenSSL and JOSE to the words in our names.
 const SYNONYMS: [(&str, &str); 13] = [
     ("ecdsa", "ec sign"),
     ("eddsa", "ec sign ed"),
@@ -83,7 +83,7 @@ fn find_similar_names(typed: &str) -> Vec<String> {
     NAMES.iter().filter(|name| Some(score(name)) == best).cloned().collect()
 }
 
-/// The runs of letters and of digits.
+/// Splits `name` into sequences of letters and sequences of digits.
 fn split_words_and_numbers(name: &str) -> impl Iterator<Item = &str> {
     let runs = name.as_bytes().chunk_by(|a, b| {
         (a.is_ascii_digit() && b.is_ascii_digit()) || (a.is_ascii_alphabetic() && b.is_ascii_alphabetic())

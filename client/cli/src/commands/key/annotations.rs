@@ -32,7 +32,7 @@ impl AnnotationArgs {
     }
 }
 
-/// Other callers wrote these texts, so control characters are escaped.
+/// Escapes control characters, because other callers wrote these texts.
 pub fn add_to_report(mut report: CommandReport, annotations: Option<v1::KeyAnnotations>) -> CommandReport {
     let v1::KeyAnnotations { description, tags, aliases } = annotations.unwrap_or_default();
     let mut lines = Vec::from_iter((!description.is_empty()).then(|| format!("description  {description:?}")));

@@ -1,4 +1,4 @@
-//! Recognizes the DER structures that hold keys, and converts those that a node does not take.
+//! Recognizes the DER structures that hold keys, and converts the structures that nodes do not accept.
 
 use crate::failure::Failure;
 use crate::text_encoding::WipedBytes;
@@ -69,7 +69,7 @@ pub fn detect_structure(bytes: &[u8]) -> DerStructure {
     }
 }
 
-/// Empty unless `der` is one sequence.
+/// Returns the elements of `der`, or nothing if `der` is not a single sequence.
 fn parse_sequence(der: &[u8]) -> Vec<AnyRef<'_>> {
     AnyRef::from_der(der).map(sequence_elements).unwrap_or_default()
 }
@@ -85,7 +85,7 @@ fn sequence_elements(sequence: AnyRef<'_>) -> Vec<AnyRef<'_>> {
     all.unwrap_or_default()
 }
 
-/// The identifier of the key's curve or algorithm, and the key inside. For private keys, and for a SubjectPublicKeyInfo.
+/// Returns the OID of the key's curve or algorithm, and the inner key. Accepts a private key or a SubjectPublicKeyInfo.
 fn split_oid_and_key(der: &[u8]) -> Option<(ObjectIdentifier, &[u8])> {
     let kind = |algorithm: AlgorithmIdentifierRef<'_>| algorithm.parameters_oid().unwrap_or(algorithm.oid);
     if let Ok(info) = PrivateKeyInfoRef::from_der(der) {
@@ -106,7 +106,7 @@ fn key_type_name_and_support(oid: ObjectIdentifier) -> Option<(&'static str, boo
     KINDS.iter().find(|(known, ..)| *known == oid.to_string()).map(|(_, name, supported)| (*name, *supported))
 }
 
-/// Such as "an RSA key of 2048 bits".
+/// Returns a description such as "an RSA key of 2048 bits".
 pub fn describe_key(der: &[u8]) -> Option<String> {
     let (oid, key) = split_oid_and_key(der)?;
     if oid != RSA && oid != RSA_PSS {
@@ -121,7 +121,7 @@ pub fn describe_key(der: &[u8]) -> Option<String> {
     Some(format!("an {} key of {bits} bits", if oid == RSA { "RSA" } else { "RSA-PSS" }))
 }
 
-/// Why Claviger cannot take a private key that may well be valid.
+/// Says why Claviger does not support a private key, even though the key may be valid.
 pub fn unsupported_reason(der: &[u8]) -> Option<&'static str> {
     let (oid, key) = split_oid_and_key(der)?;
     match key_type_name_and_support(oid) {
@@ -138,7 +138,8 @@ pub fn unsupported_reason(der: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// The PKCS #1 key inside an RSA-PSS key (RFC 4055 §3.1), if its limits allow `algorithm`. Other keys stay as they are.
+/// Returns the PKCS #1 key inside an RSA-PSS key (RFC 4055 §3.1), if the key's restrictions allow `algorithm`. Returns other keys
+/// unchanged.
 pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Failure> {
     let Some(info) = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm.oid == RSA_PSS) else {
         return Ok(der);
@@ -153,7 +154,7 @@ pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fai
 
     let (oid, digest_bytes) = if hash == HashAlgorithm::Sha512 { (SHA_512, 64) } else { (SHA_256, 32) };
     let names_hash = |field: &AnyRef<'_>| field.value().windows(oid.as_bytes().len()).any(|at| at == oid.as_bytes());
-    // An absent hash is SHA-1. The length of the salt is a minimum.
+    // If the hash is absent, it defaults to SHA-1. The salt length is a minimum.
     let allows = |limits: AnyRef<'_>| match &sequence_elements(limits)[..] {
         [hash, mask, salt @ ..] => {
             let is_short =
@@ -170,7 +171,7 @@ pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fai
         .with_next_step("verifiers that know these limits will refuse the signatures; to drop them, give it as <(openssl rsa -in FILE -traditional)"))
 }
 
-/// A sequence of numbers, as both keys of PKCS #1 are.
+/// Encodes a sequence of integers, which is the structure of both public and private keys in PKCS #1.
 pub fn encode_integer_sequence<const N: usize>(numbers: [&[u8]; N]) -> Option<WipedBytes> {
     let numbers: Vec<_> = numbers.iter().map(|number| UintRef::new(number).ok()).collect::<Option<_>>()?;
     encode(&<[UintRef<'_>; N]>::try_from(numbers).ok()?)
@@ -187,7 +188,7 @@ pub fn public_key_of_certificate(certificate: &[u8]) -> Option<Vec<u8>> {
     Some(CertificateFields::from_der(certificate)?.public_key_info().to_vec())
 }
 
-/// PKCS #8 for a seed or a scalar. Fails unless `public` is its raw public key.
+/// Encodes a seed or a scalar as PKCS #8. Fails unless `public` is the matching raw public key.
 pub fn encode_pkcs8_if_public_key_matches(
     algorithm: Algorithm,
     secret: &[u8],

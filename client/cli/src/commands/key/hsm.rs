@@ -150,7 +150,7 @@ pub async fn confirm_backup(args: ConfirmBackupArgs, settings: &CliSettings) -> 
     Ok(report)
 }
 
-/// None if neither the primary version nor the next one awaits a backup.
+/// Returns None if neither the primary version nor the next version is waiting for a backup.
 pub fn confirm_backup_command(key: &v1::Key) -> Option<String> {
     let is_enabled =
         |number| key.versions.iter().any(|one| one.number == number && one.state() == v1::KeyVersionState::Enabled);
@@ -173,7 +173,7 @@ fn read_expected_key(path: &Path, algorithm: Algorithm) -> Result<String, Failur
     ))
 }
 
-/// For every command that adds a version.
+/// Reminds the user to back up the HSM. Every command that adds a version calls this.
 pub fn warn_to_back_up(key: Option<&v1::Key>) {
     let Some(key) = key.filter(|key| is_in_hsm(key)) else { return };
     let next_step = match confirm_backup_command(key) {

@@ -58,7 +58,7 @@ Examples:
   claviger key import-transit transit --rsa-sign releases --rsa-decrypt sops --yes
   claviger key import-transit teams/shop orders invoices --tenant shop --yes";
 
-/// The old server lists this beside the keys, once a caller has read `wrapping_key`.
+/// The old server lists this folder among the keys, once a caller has read `wrapping_key`.
 const WRAPPING_KEY_FOLDER: &str = "import/";
 const CONCURRENT_KEYS: usize = 8;
 /// Without a terminal, a line of progress is printed after this many keys.
@@ -88,7 +88,7 @@ pub struct ImportTransitArgs {
 enum KeyError {
     /// The other keys can still be copied. The text says what to do.
     Skipped(String),
-    /// A server is away, or refuses the caller.
+    /// A server is unreachable, or refuses the caller.
     Fatal(Failure),
 }
 
@@ -162,7 +162,7 @@ pub async fn run(args: ImportTransitArgs, settings: &CliSettings) -> Result<Comm
     Ok(report::build_report(&report))
 }
 
-/// The plan must know what the nodes will refuse, because the user cannot undo making a key exportable.
+/// Fetches the rules, so that the plan can show in advance what the nodes will refuse. Making a key exportable cannot be undone.
 async fn fetch_rules(client: &Client, tenant: Option<&v1::Tenant>) -> Result<KeyRules, Failure> {
     let Some(status) = client.backup_status().await? else {
         return Err(Failure::new("Transit keys need a higher feature level")

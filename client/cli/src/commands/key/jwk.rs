@@ -28,7 +28,7 @@ pub struct Jwk<'a> {
 }
 
 impl<'a> Jwk<'a> {
-    /// Also takes a set of one key.
+    /// Also accepts a key set that contains a single key.
     pub fn parse(json: &'a str) -> Result<Jwk<'a>, Failure> {
         // The parser's own error could quote the key.
         let other = || Failure::new("is JSON, but not a JWK");
@@ -47,7 +47,7 @@ impl<'a> Jwk<'a> {
         if self.kty == Some("oct") { decode_base64url_field("k", self.k) } else { Err(self.wrong_type_error()) }
     }
 
-    /// In PKCS #1 or PKCS #8.
+    /// Returns the private key in PKCS #1 or PKCS #8.
     pub fn to_private_key_der(&self) -> Result<WipedBytes, Failure> {
         let (algorithm, width) = match (self.kty, self.crv) {
             (Some("RSA" | "EC" | "OKP"), _) if self.d.is_none() => {
@@ -103,7 +103,7 @@ impl<'a> Jwk<'a> {
         }
     }
 
-    /// Uncompressed (SEC 1 §2.3.3).
+    /// Returns the point in uncompressed form (SEC 1 §2.3.3).
     fn uncompressed_point(&self, width: usize) -> Result<Vec<u8>, Failure> {
         Ok([
             &[4][..],

@@ -21,7 +21,7 @@ pub(super) const FILE_BYTES_MAX: usize = 64 << 10;
 const PRIVATE: &str = "PRIVATE KEY";
 const PUBLIC: &str = "PUBLIC KEY";
 
-/// The key to import, as a node takes it. It is checked here too, so that the error can name the file.
+/// Returns the key to import, in the form that nodes accept. Also validates the key locally, so that the error can name the file.
 pub fn read_key_to_import(
     path: &Path,
     algorithm: Algorithm,
@@ -35,7 +35,7 @@ pub fn read_key_to_import(
     .map_err(|failure| with_file_name(path, failure))
 }
 
-/// The SubjectPublicKeyInfo of an RSA key that keys can be wrapped for.
+/// Reads the SubjectPublicKeyInfo of the RSA key under which exported keys will be wrapped.
 pub fn read_rsa_key_of_export_recipient(path: &Path) -> Result<Vec<u8>, Failure> {
     let key = read_public_key(path)?;
     match (WrapRecipient::parse(&key), der::describe_key(&key)) {
@@ -56,7 +56,7 @@ fn with_file_name(path: &Path, failure: Failure) -> Failure {
     Failure { next: failure.next, ..files::file_error(path, failure.message) }
 }
 
-/// With `may_be_bare`, bytes without a structure are the seed or the scalar.
+/// If `may_be_bare` is true, unstructured bytes are read as the seed or the scalar.
 pub(super) fn parse_private_key(
     content: &[u8],
     algorithm: Algorithm,
@@ -92,7 +92,7 @@ pub(super) fn parse_private_key(
             let found = format!("holds {} bytes that are not a whole private key in PEM, DER or JWK", bytes.len());
             match bare {
                 Some(der) if may_be_bare => return Ok(der),
-                // A bare public key looks the same.
+                // A bare public key looks the same as a bare private key, so the user must name the format.
                 Some(_) => Failure::new(found).with_next_step(
                     "if they are the bare private key, say so with --format raw, --format hex or --format base64",
                 ),
@@ -102,7 +102,7 @@ pub(super) fn parse_private_key(
     })
 }
 
-/// The seed and then the public key, as Go and OpenBao store them. The halves must match, so no --format is needed.
+/// Parses a seed followed by its public key, as Go and OpenBao store them. The halves must match, so no --format is needed.
 fn parse_ed25519_pair(bytes: &[u8]) -> Option<SecretBytes> {
     let (seed, public) = bytes.split_first_chunk::<32>()?;
     let key = PrivateKey::parse(Algorithm::EcSignEd25519, &SecretBytes::from_vec(seed.to_vec()))?;
@@ -112,7 +112,7 @@ fn parse_ed25519_pair(bytes: &[u8]) -> Option<SecretBytes> {
 /// Builds the error for a private key that `algorithm` refuses because of `cause`.
 fn explain_algorithm_mismatch(key: &SecretBytes, algorithm: Algorithm, cause: &str) -> Failure {
     let name = |algorithm: &Algorithm| display::algorithm_label(*algorithm as i32);
-    // HMAC would take the bytes of any short file.
+    // Suggest only asymmetric algorithms: HMAC would accept the bytes of any short file.
     let fits = |other: &&Algorithm| {
         other.check_purpose(Purpose::PublicKey).is_ok() && key_encoding::decode(**other, key).is_ok()
     };
@@ -189,7 +189,7 @@ fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, F
 fn decode_pem_block(text: &str, wanted: &str) -> Result<WipedBytes, Failure> {
     const LABEL_BYTES_MAX: usize = 40;
 
-    // Errors repeat the label. After a damaged first line it would run on into the key.
+    // Errors print the label. If the first line is damaged, the label could extend into the key, so accept only plausible labels.
     let is_named = |(label, _): &(&str, &str)| {
         label.len() <= LABEL_BYTES_MAX
             && label.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b" #.-".contains(&byte))

@@ -47,7 +47,7 @@ impl TenantKeys {
     }
 }
 
-/// A clause for a list that leaves out `count` keys or objects. None if it is complete.
+/// Returns a clause that says that `count` keys or objects are missing from a list. Returns None if the list is complete.
 pub fn describe_unreadable(tenant: &str, count: u64, noun: &str) -> Option<String> {
     let records = pluralize(count, &format!("{noun} record"));
     (count > 0).then(|| format!("the list of tenant {tenant} is incomplete, because the node cannot decrypt {records}"))

@@ -42,7 +42,7 @@ fn parse_ed25519_to_pkcs8(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, M
     let _check_numbers = key.u64()?;
     let _kind = key.len_prefixed(most)?;
     let public = key.len_prefixed(most)?;
-    // The public key follows the seed once more.
+    // A second copy of the public key follows the seed.
     let seed = Reader::new(key.len_prefixed(most)?).raw(SEED_BYTES)?;
     Ok(der::encode_pkcs8_if_public_key_matches(Algorithm::EcSignEd25519, seed, public))
 }

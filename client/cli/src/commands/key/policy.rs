@@ -181,7 +181,7 @@ async fn check_may_change_move(client: &Client, tenant: Option<&str>, is_shared:
     confirm_only_if_interactive(&warning, "finish the move")
 }
 
-/// The rule protects a learner only once that learner has stored its lease.
+/// Waits for the learners' leases. The rule protects a learner only after that learner has stored its lease.
 async fn await_leases(client: &Client) -> Result<(), Failure> {
     let started = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! `claviger key public`: the public key, as PEM or as a JSON Web Key; or all that verify, as a key set.
+//! `claviger key public`: prints the public key as PEM or as a JSON Web Key, or prints all versions that verify as a key set.
 
 use super::{KeyNameArgs, full_key_name};
 use crate::display;

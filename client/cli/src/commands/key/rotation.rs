@@ -41,7 +41,7 @@ Examples:
 /// Verifiers commonly keep a key set for up to this long, in milliseconds.
 const KEY_SET_CACHED_MS: u64 = 3_600_000;
 
-/// How long a running backup program gets, before a rotation is reported as being in no backup.
+/// How long to wait for a running backup program before warning that no backup contains a rotation.
 const BACKUP_WAIT: Duration = Duration::from_secs(5);
 
 /// What to rotate.
@@ -93,7 +93,8 @@ pub async fn rotate(args: &KeyRotateArgs, settings: &CliSettings) -> Result<Comm
     key_report(answer.key, answer.revision)
 }
 
-/// The rule `rotate_after_backup` cannot see into the HSMs. Empty for a caller that may not read the cluster's status.
+/// The rule `rotate_after_backup` cannot check what the HSMs contain, so this function does. Returns an empty list if the caller may
+/// not read the cluster's status.
 async fn list_hsms_with_missing_keys(client: &Client) -> Vec<String> {
     let nodes = client.cluster_status().await.map(|status| status.nodes).unwrap_or_default();
     nodes.iter().filter_map(describe_missing_hsm_keys).collect()
@@ -114,7 +115,7 @@ async fn find_missing_copies(
     status: v1::GetBackupStatusResponse,
     revision: u64,
 ) -> Result<Option<String>, Error> {
-    // Waiting for backups that were behind already would slow down each rotation of a script.
+    // Do not wait if the backups were already behind: that would slow down every rotation in a script.
     let wait = if BackupGap::find(&status).is_none() { BACKUP_WAIT } else { Duration::ZERO };
     let status = v1::GetBackupStatusResponse { material_revision: revision, ..status };
     let lacks_backup = BackupGap::find_after_waiting(client, status, wait).await?.is_some();
@@ -146,7 +147,8 @@ pub async fn prepare_next_signing_version(
     Ok(report)
 }
 
-/// For a signing key that was just rotated: a warning if its primary version has not changed, or if verifiers may not know it.
+/// Returns a warning after a signing key was rotated, if its primary version has not changed or if verifiers may not know the primary
+/// version yet.
 fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
     Algorithm::from_number(key.algorithm).filter(|known| !known.is_transit())?.check_purpose(Purpose::Sign).ok()?;
     let primary = primary_version(key)?;

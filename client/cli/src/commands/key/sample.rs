@@ -1,4 +1,4 @@
-//! The option `--sample` of `key import` and `key attach`, which bring back an AES key that a recovery has lost.
+//! The `--sample` option of `key import` and `key attach`. It is used to bring back an AES key that was lost in a recovery.
 
 use crate::ciphertext::{check_is_ciphertext, is_base64_ciphertext, unwrap_aws_blob};
 use crate::failure::Failure;
@@ -9,7 +9,7 @@ use claviger_core::algorithm::Algorithm;
 use claviger_core::keys::ciphertext::{CiphertextSample, EncryptionContext};
 use std::path::{Path, PathBuf};
 
-/// Enough for a header, also behind the key's name in an AWS CiphertextBlob.
+/// Enough bytes for a header, even if the header follows the key's name in an AWS CiphertextBlob.
 const HEAD_BYTES: usize = 4_096;
 /// Transit writes `vault:vN:` before the Base64 text.
 const TRANSIT_PREFIX: &[u8] = b"vault:v";

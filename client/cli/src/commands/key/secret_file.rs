@@ -1,4 +1,4 @@
-//! Reads an AES or HMAC key from a file. Any 32 bytes are a key, so text is taken only if the user says how to read it.
+//! Reads an AES or HMAC key from a file. Any 32 bytes are a valid key, so text is accepted only if the user names its encoding.
 
 use super::jwk::Jwk;
 use crate::failure::Failure;
@@ -19,7 +19,7 @@ pub enum SecretFormat {
     Raw,
 }
 
-/// The error completes a sentence whose subject is the file.
+/// An error message is worded to follow the file's name.
 pub fn parse_secret_key(
     content: &[u8],
     algorithm: Algorithm,

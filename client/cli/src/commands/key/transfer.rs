@@ -181,7 +181,7 @@ fn import_report(answer: v1::ImportKeyResponse) -> Result<CommandReport, Failure
     Ok(report)
 }
 
-/// Accepts only a wrapping key: with another RSA key, its users could unwrap the result.
+/// Accepts only a wrapping key. If an ordinary RSA key were used, the users of that key could unwrap the result.
 pub(super) async fn fetch_wrapping_key(client: &Client, wrapping_key: &str) -> Result<WrapRecipient, Failure> {
     let unfit = || {
         Failure::new(format!("{wrapping_key} is not a wrapping key"))

@@ -104,7 +104,7 @@ pub async fn enable(args: KeyEnableArgs, settings: &CliSettings) -> Result<Comma
 
     if let Some(problem) = editor.explain_unusable_versions() {
         let has_usable_version = editor.key.versions.iter().any(|version| version_state_label(version) == "enabled");
-        // After a real change, a script may go on to enable the versions.
+        // Only warn if the key was disabled before: a script may enable the versions next.
         if !has_usable_version && !was_disabled {
             return Err(problem);
         }
@@ -144,7 +144,7 @@ pub async fn destroy(args: KeyDestroyArgs, settings: &CliSettings) -> Result<Com
         confirm_only_if_interactive(&format!("{last_use} It stops working now."), "schedule its destruction")?;
     }
 
-    // Undoing this command must not bring back a version that was scheduled earlier.
+    // The undo command must not restore a version whose destruction was scheduled earlier.
     let has_scheduled = !editor.find_versions(VersionCall::Restore, None).is_empty();
     let selection = match ranges.is_none() && !has_scheduled {
         true => "--all".to_owned(),
@@ -243,7 +243,7 @@ impl KeyEditor {
         self.key.versions.iter().filter(move |version| ranges.is_none_or(|ranges| ranges.contains(version.number)))
     }
 
-    /// The selected versions that the call would change. None selects all.
+    /// Returns the selected versions that the call would change. If `ranges` is None, all versions are selected.
     fn find_versions(&self, call: VersionCall, ranges: Option<&VersionRanges>) -> Vec<u32> {
         self.select(ranges).filter(|version| call.changes(version.state())).map(|version| version.number).collect()
     }
@@ -290,20 +290,20 @@ impl KeyEditor {
         }
     }
 
-    /// Skips the versions that need no change, so that a repeated command continues.
+    /// Skips the versions that need no change, so that a repeated command continues where it stopped.
     async fn change_ranges(&mut self, call: VersionCall, ranges: &VersionRanges) -> Result<(), Failure> {
         let numbers = self.find_versions(call, Some(ranges));
         let newest = self.key.versions.last().map_or(0, |version| version.number);
         let last_selected = self.select(Some(ranges)).last().map(|version| version.number);
         if ranges.as_single().is_some() || numbers.is_empty() || ranges.highest() > newest {
-            // The node says what is wrong, if anything. A range may end in the gap that a recovery has left.
+            // Send one call, and let the node report any error. A range may end in a gap in the version numbers, left by a recovery.
             let number = last_selected.filter(|_| ranges.highest() <= newest).unwrap_or(ranges.highest());
             return Ok(self.send(call, Some(number)).await?);
         }
         self.change_each(call, &numbers).await
     }
 
-    /// Goes on after a call that waits for approval, so that custodians can approve all versions at once.
+    /// Continues after a call that waits for approval, so that custodians can approve all versions at once.
     async fn change_each(&mut self, call: VersionCall, numbers: &[u32]) -> Result<(), Failure> {
         let mut changed = Vec::new();
         let mut problems = Vec::new();
@@ -369,7 +369,7 @@ impl KeyEditor {
         }
     }
 
-    /// Why an enabled key does not work, or does not decrypt all of its data.
+    /// Explains why an enabled key does not work, or does not decrypt all of its data.
     fn explain_unusable_versions(&self) -> Option<Failure> {
         let disabled = self.find_versions(VersionCall::Enable, None);
         let (reason, problem, command) = match version_state_label(primary_version(&self.key)?) {

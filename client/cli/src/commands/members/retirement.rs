@@ -1,4 +1,4 @@
-//! Checks before a node is retired: whether it is the right one, and what the cluster has left without it.
+//! Checks that run before a node is retired: is it the right node, and can the cluster work without it?
 
 use crate::confirm::confirm_or_require_yes_flag;
 use crate::display::seal_state_label;
@@ -19,7 +19,7 @@ pub(super) fn confirm_if_node_answers(
     confirm_or_require_yes_flag(&warning, &format!("retire node {node} permanently"))
 }
 
-/// Says that the node answers, and which others do not. None if the node does not answer or has lost its data.
+/// Says that the node answers, and lists the nodes that do not. Returns None if the node does not answer or has lost its data.
 fn describe_answering_node(status: &GetClusterStatusResponse, node: u64) -> Option<String> {
     let one = status.nodes.iter().find(|one| one.node == node && has_its_data(one))?;
     let lost = status.nodes.iter().filter(|one| one.wanted() != MemberRole::Retired && !has_its_data(one));
@@ -41,7 +41,7 @@ fn has_its_data(node: &NodeStatus) -> bool {
     node.reachable && matches!(node.state(), SealState::Open | SealState::Sealed)
 }
 
-/// Warns if the cluster would stop after the loss of one more node, once this node has stopped voting.
+/// Warns if, without this node's vote, the loss of one more node would stop the cluster.
 pub(super) fn remaining_voters_warning(status: &GetClusterStatusResponse, node: u64) -> Option<String> {
     let voters = status.nodes.iter().filter(|one| one.node != node && one.wanted() == MemberRole::Voter);
     let voters: Vec<u64> = voters.map(|one| one.node).collect();

@@ -25,7 +25,8 @@ pub async fn show_members(settings: &CliSettings) -> Result<CommandReport, Failu
 /// A node cannot tell a wiped disk from one that is not mounted, and a replacement cannot be undone.
 pub const NO_DATA_LABEL: &str = "no data: is its disk mounted?";
 
-/// The state of a node's seal. A voter without data lacks its disk; a learner may still wait for its first data.
+/// Returns the label for a node's seal state. A voter without data is missing its disk. A learner without data may still be waiting
+/// for its first data.
 pub fn member_state_label(node: &v1::NodeStatus) -> &'static str {
     match (node.wanted(), node.reachable) {
         (v1::MemberRole::Retired, _) => "retired",

@@ -228,7 +228,8 @@ fn confirm_if_few_voters(voters: &[u64]) -> Result<(), Failure> {
     }
 }
 
-/// The line that follows if the votes were already as the command asks. `demoted` are the nodes after `--in-place-of`.
+/// Returns the extra line for a command that changed nothing, because the voters were already as requested. `demoted` holds the nodes
+/// given to `--in-place-of`.
 pub(super) fn unchanged_note(demoted: &[u64]) -> String {
     let hint = match demoted {
         [] => String::new(),
@@ -242,11 +243,11 @@ fn may_run_old_release(status: &GetClusterStatusResponse) -> bool {
     status.feature_level < FEATURE_LEVEL
 }
 
-/// Longest time until every node knows the address of a node that has just joined: each node asks one other node a second.
+/// Longest time until every node knows the address of a node that has just joined. Each node asks one other node per second.
 const REACHABLE_WITHIN: Duration = Duration::from_secs(10);
 /// From this feature level on, every node can change several voters at once.
 const FEATURE_LEVEL: u32 = 2;
-/// Fewest voters that survive the loss of one.
+/// The smallest number of voters that survives the loss of one voter.
 const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 const NAME_OTHERS_HINT: &str =
     "name learners that answer, and voters after --in-place-of; `claviger operator members` shows them";

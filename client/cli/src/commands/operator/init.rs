@@ -155,7 +155,7 @@ pub(super) async fn init_cluster_and_write_shares(
     ))
 }
 
-/// Initializes the cluster. If the answer was lost, the node that initialized the cluster gives it again; no other node can.
+/// Initializes the cluster. If the response is lost, only the node that initialized the cluster can send it again.
 async fn initialize_with_retry(
     client: &Client,
     request: v1::InitializeRequest,
@@ -166,7 +166,7 @@ async fn initialize_with_retry(
     }
 
     for ((_, node), (_, result)) in client.each().into_iter().zip(status::fetch_each_seal_status(client).await) {
-        // Skip nodes without a cluster: they would initialize another one.
+        // Skip uninitialized nodes: they would initialize a second cluster.
         let waits = result.is_ok_and(|status| status.state() == v1::SealState::Sealed);
         if waits && let Ok(answer) = node.initialize(request.clone()).await {
             return Ok(answer);

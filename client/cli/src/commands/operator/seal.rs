@@ -111,7 +111,7 @@ pub(super) async fn seal_one_node(settings: &CliSettings) -> Result<CommandRepor
     };
     let sealed = node.seal_node().await?.node;
 
-    // The address may be a load balancer's, where other nodes go on serving.
+    // The address may belong to a load balancer, with other nodes still serving behind it.
     let status = node.cluster_status().await.ok();
     let mut text = format!("{} is sealed (reached at {endpoint})", name_node(sealed));
     let mut json = json!({ "sealed": endpoint.to_string(), "node": NonZeroU64::new(sealed), "open_nodes": null, "unreachable_nodes": null });

@@ -75,7 +75,8 @@ pub async fn revoke_rights(
     change.commit(&(has - taken)).await
 }
 
-/// Replaces all rights of a grantee, or those in the tenants to which the caller or `--tenant` is limited.
+/// Replaces all rights of a grantee. If the caller or `--tenant` is limited to some tenants, replaces only the rights in those
+/// tenants.
 pub async fn replace_rights(
     grantee: &Grantee,
     wanted: &RightSet,
@@ -134,7 +135,7 @@ pub async fn delete_rights(grantee: &Grantee, settings: &CliSettings) -> Result<
         warn_of_remaining_credentials(&change.client, grantee).await;
     }
 
-    // The user expects that no right is left, so all rights of the patterns are named.
+    // The user expects that no right is left, so warn about every right that a pattern still grants.
     let of_patterns = patterns.iter().flat_map(|pattern| pattern.rights.iter().cloned()).collect();
     let still_granted =
         warn_about_remaining_rights(&GranteeRights::without_rights(&own.grantee), patterns, &of_patterns);
@@ -161,7 +162,7 @@ async fn connect_to_replace(
     Ok((client, caller, tenants))
 }
 
-/// A node refuses these too, but perhaps after an earlier call of the same command has changed something.
+/// A node would refuse these rights too, but possibly after an earlier call of the same command has changed something.
 fn check_grantee_can_hold(grantee: &Grantee, rights: &RightSet) -> Result<(), Failure> {
     let is_for_people = |right: &&Right| right.resource().is_none() || right.is_administer();
     if let Some(right) = rights.iter().find(is_for_people).filter(|_| grantee.as_identity().is_none()) {
@@ -211,12 +212,12 @@ fn needs_upgrade_error(what: &str) -> Failure {
 struct RightsChange {
     client: Client,
     before: RightsWithPatterns,
-    /// The tenants that were read; None for all, and the cluster roles.
+    /// The tenants whose rights were read. None means all tenants and the cluster roles.
     tenants: Option<BTreeSet<String>>,
     choice: CallChoice,
-    /// True if the wanted rights do not depend on those that were read, so a change in between does not matter.
+    /// True if the wanted rights do not depend on the rights that were read, so a concurrent change does not matter.
     replaces_all: bool,
-    /// A tenant's administrator cannot have mistyped its name.
+    /// False for a tenant administrator, who cannot have mistyped the tenant's name.
     checks_tenant_names: bool,
 }
 
@@ -314,7 +315,7 @@ impl RightsChange {
             .with_next_step("leave them that role (`role set` needs --kind custodian), or add --drop-custodian"))
     }
 
-    /// A right to the name of an alias gives nothing.
+    /// Refuses rights that name an alias, because such rights have no effect.
     async fn refuse_aliases(&self, rights: &RightSet) -> Result<(), Failure> {
         let single_keys = filter_rights(rights, |right| right.resource().is_some_and(|name| !name.ends_with('*')));
         for tenant in tenants_of(&single_keys) {
@@ -360,7 +361,8 @@ impl RightsChange {
         text.extend(describe_difference(&own.rights, wanted).iter().map(|line| format!("\n{line}")));
 
         let report = CommandReport::new(json, text);
-        // A repeated `role set` must not look like an all-clear.
+        // Wait for all nodes even if a repeated `role set` changed nothing. Otherwise it would wrongly suggest that every node has
+        // the change.
         let may_take_away = self.replaces_all || !removed.is_empty();
         Ok(if may_take_away { revocation::await_all_nodes(&self.client, report).await } else { report })
     }
@@ -418,7 +420,7 @@ impl RightsChange {
         done.map_err(|error| explain_refusal(call, error))
     }
 
-    /// Rights to keys and tenants that do not exist are allowed, since those can come later.
+    /// Only warns about rights to keys and tenants that do not exist, because they can be created later.
     async fn warn_about_possible_typos(&self, added: &RightSet) {
         if let Some(doubt) = describe_unlikely_grantee(&self.before.own.grantee).filter(|_| !added.is_empty()) {
             warn(&doubt);
@@ -461,7 +463,7 @@ fn explain_refusal(call: &RightsCall, error: Error) -> Failure {
     }
 }
 
-/// Returns the revision. A node of 0.1.0 ignores the rights that it does not know.
+/// Returns the revision. The check is needed because a node of 0.1.0 ignores rights that it does not know.
 fn check_role_was_saved_whole(wanted: &RightSet, answer: v1::SetRoleResponse) -> Result<u64, Failure> {
     let dropped = wanted - &GranteeRights::from_role(answer.role.unwrap_or_default()).rights;
     if dropped.is_empty() {
@@ -472,7 +474,7 @@ fn check_role_was_saved_whole(wanted: &RightSet, answer: v1::SetRoleResponse) ->
     Err(Failure::new(message).with_next_step("install this release on every node"))
 }
 
-/// The lines `added: ...` and `removed: ...`, where there is something to say.
+/// Returns the lines `added: ...` and `removed: ...`. Omits a line that would list nothing.
 fn describe_difference(before: &RightSet, after: &RightSet) -> Vec<String> {
     let both = [("added", after - before), ("removed", before - after)];
     both.iter()
@@ -490,7 +492,7 @@ fn find_overlapping<'a>(
     all.filter(|(_, held)| rights.iter().any(|right| right.overlaps(held))).collect()
 }
 
-/// Warns about each right that still gives a part of `removed`, and returns them as JSON.
+/// Warns about each remaining right that still grants part of `removed`. Returns those rights as JSON.
 fn warn_about_remaining_rights(own: &GranteeRights, patterns: &[GranteeRights], removed: &RightSet) -> Vec<Value> {
     let mut json = Vec::new();
     for (holder, right) in find_overlapping([own].into_iter().chain(patterns), removed) {

@@ -1,13 +1,14 @@
-//! Chooses the calls that change a grantee's rights. One call is atomic, and waits for one approval, so it uses as few as it can.
+//! Chooses the calls that change a grantee's rights. Uses as few calls as possible, because each call is atomic and needs its own
+//! approval.
 
 use crate::rights::{Right, RightSet, filter_rights, tenants_of};
 use claviger_client::v1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RightsCall {
-    /// Without rights it is a `DeleteRole` with a revision, which keeps the same rights as `SetRole` does.
+    /// An empty set is sent as a `DeleteRole` with a revision. That call keeps the same rights that `SetRole` would keep.
     SetRole(RightSet),
-    /// With the tenant.
+    /// The string is the tenant.
     AddGrants(String, RightSet),
     RemoveGrants(String, RightSet),
 }
@@ -16,9 +17,9 @@ pub enum RightsCall {
 pub enum CallChoice {
     /// Only `AddGrants` and `RemoveGrants`: the command has not read the rights in other tenants.
     OnlyGrants,
-    /// One of those if it is enough.
+    /// A single `AddGrants` or `RemoveGrants`, if that is enough.
     Fewest,
-    /// `SetRole` for all rights that it knows.
+    /// `SetRole` for all rights that `SetRole` supports.
     PreferRole,
 }
 
@@ -47,7 +48,7 @@ pub fn plan_calls(has: &RightSet, wanted: &RightSet, choice: CallChoice) -> Vec<
         CallChoice::PreferRole => changes_role || (changed.is_empty() && !role.is_empty()),
     };
 
-    // A `DeleteRole` adds nothing that needs room, and an earlier call would outdate its revision.
+    // A `DeleteRole` stays first. It adds no rights that need an earlier removal, and an earlier call would make its revision stale.
     let front = usize::from(needs_role_call && role.is_empty());
     let role_call = RightsCall::SetRole(role);
     let then = if needs_role_call { role_call.apply_to(has) } else { has.clone() };
@@ -59,7 +60,8 @@ pub fn plan_calls(has: &RightSet, wanted: &RightSet, choice: CallChoice) -> Vec<
         let added = in_tenant(&(wanted - &then));
         let removed = in_tenant(&(&then - wanted));
 
-        // Removals come last, so that a refused addition takes nothing away. But `administer` excludes most other rights.
+        // Removals come last, so that nothing is taken away if an addition is refused. The exception is `administer`: it conflicts
+        // with most other rights, so the removal must come first.
         let makes_room = in_tenant(&changed).iter().any(Right::is_administer) && !in_tenant(&(wanted - has)).is_empty();
         if !added.is_empty() {
             calls.push(RightsCall::AddGrants(tenant.clone(), added));

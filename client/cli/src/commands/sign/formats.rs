@@ -1,4 +1,5 @@
-//! Reads signatures and digests in the forms that other tools write, and says which form is wanted if one does not fit.
+//! Reads signatures and digests in the formats that other tools write. If the input does not fit, the error names the expected
+//! format.
 
 use crate::display;
 use crate::failure::Failure;
@@ -9,17 +10,17 @@ use claviger_core::crypto::jose;
 use serde_json::Value;
 use std::path::Path;
 
-/// The longest signature has 4,627 bytes. In hexadecimal with spaces and in UTF-16 it has six times as many.
+/// The longest signature has 4,627 bytes. As space-separated hex in UTF-16, it is six times as long.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// Where the JSON of Claviger and Google, of AWS, and of Vault has the signature.
+/// The location of the signature in the JSON output of Claviger and Google, of AWS, and of Vault.
 const JSON_POINTERS: [&str; 6] = ["/signature", "/mac", "/Signature", "/Mac", "/data/signature", "/data/hmac"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct ParsedSignature {
-    /// As a node takes it.
+    /// The signature in the form that nodes accept.
     pub bytes: Vec<u8>,
-    /// Only the JSON of `claviger sign` names it.
+    /// The key version. Only the JSON output of `claviger sign` includes it.
     pub version: Option<u32>,
 }
 
@@ -67,7 +68,7 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
     ))
 }
 
-/// None if no signature of the algorithm looks like this.
+/// Returns None if `bytes` cannot be a signature of this algorithm.
 fn normalize_der_or_jws_signature(algorithm: Algorithm, bytes: &[u8]) -> Option<Vec<u8>> {
     if algorithm.is_transit() {
         let hashes = [HashAlgorithm::Sha256, HashAlgorithm::Sha384, HashAlgorithm::Sha512];
@@ -107,7 +108,7 @@ pub fn hash_name(hash: HashAlgorithm) -> String {
 pub fn parse_digest(line: &str) -> Option<Vec<u8>> {
     let line = Some(line.trim()).filter(|line| line.lines().count() == 1)?;
 
-    // A file's name may hold anything, so the beginning of the line decides where the digest stands.
+    // A file name can contain any text, so use the beginning of the line to decide where the digest is.
     let is_labelled = line.split_once('(').is_some_and(|(label, _)| label.starts_with("SHA") && label.len() <= 16);
     let word = if is_labelled { line.rsplit_once("= ")?.1 } else { line.trim_start_matches('\\').split(' ').next()? };
     let word = word.split_once(':').filter(|(label, _)| label.starts_with("sha")).map_or(word, |(_, digest)| digest);

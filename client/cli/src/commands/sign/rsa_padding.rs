@@ -1,4 +1,5 @@
-//! Explains why a node has refused an RSA signature that another tool accepts. This only chooses the message: it accepts nothing.
+//! Explains why a node has refused an RSA signature that another tool accepts. This module only chooses the error message: it never
+//! accepts a signature.
 
 use super::formats::{digest_len, hash_name};
 use crate::failure::Failure;
@@ -7,7 +8,7 @@ use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey;
 
-/// Some if `signature` is of this key and digest, but has another padding than the key's algorithm.
+/// Returns Some if `signature` matches this key and digest, but its padding differs from the padding of the key's algorithm.
 pub fn explain_padding_mismatch(
     scheme: RsaScheme,
     hash: HashAlgorithm,
@@ -49,7 +50,8 @@ pub fn explain_padding_mismatch(
     ))
 }
 
-/// The length of the salt, if `encoded` is a PSS encoding of `digest` (RFC 8017 §9.1.2). The modulus has whole bytes.
+/// Returns the salt length, if `encoded` is a PSS encoding of `digest` (RFC 8017 §9.1.2). Assumes that the modulus length is a whole
+/// number of bytes.
 fn pss_salt_len(hash: HashAlgorithm, digest: &[u8], encoded: &[u8]) -> Option<usize> {
     let hash_of = |parts: &[&[u8]]| {
         let mut context = hash.start_incremental_hash();

@@ -52,7 +52,7 @@ impl SchemeArgs {
         })
     }
 
-    /// None without options: the calls of older nodes are then enough.
+    /// Returns None if no option is set. The command can then use the calls that older nodes support.
     pub fn to_proto(&self) -> Option<v1::SignatureScheme> {
         let scheme = message!(v1::SignatureScheme {
             hash: self.hash.map_or(0, |hash| hash as i32),

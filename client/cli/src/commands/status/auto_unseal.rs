@@ -3,7 +3,7 @@
 use crate::display::format_nodes;
 use claviger_client::v1::{NodeStatus, SealState};
 
-/// None if the node does not say.
+/// Returns None if the node does not report whether it can open itself.
 pub fn opens_itself(auto_unseal: &str) -> Option<bool> {
     (!auto_unseal.is_empty()).then(|| auto_unseal == "ready")
 }

@@ -6,10 +6,11 @@ use crate::display::format_nodes;
 use claviger_client::v1::{self, MemberRole, SealState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Other nodes report this reason: the diverged member may not know it.
+/// Other nodes report this reason, because the member itself may not know that it has diverged.
 const DIVERGED: &str = "diverged";
 
-/// None if the node can answer, else the reason. A node before 0.3.0 does not say: it counts as serving while it is open.
+/// Returns why the node cannot answer, or None if it can. A node before 0.3.0 does not report this, and counts as serving while it is
+/// open.
 fn not_serving_reason(state: SealState, serving: Option<bool>, given: &str) -> Option<&str> {
     match (serving, state) {
         (Some(true), _) | (None, SealState::Open) => None,
@@ -27,7 +28,7 @@ pub fn is_working_witness(status: &v1::GetSealStatusResponse) -> bool {
     status.witness && status.state() == SealState::Sealed
 }
 
-/// A reason of `docs/errors.md` in words.
+/// Translates a reason code from `docs/errors.md` into plain words.
 pub fn not_serving_reason_in_words(reason: &str) -> &str {
     match reason {
         "not_founded" => "not initialized",
@@ -85,7 +86,8 @@ impl GatheredStatus {
         reasons
     }
 
-    /// The members that cannot answer, by reason: "nodes 1 and 2: sealed; node 3: stopping". None if all that were heard of can.
+    /// Lists the members that cannot answer, grouped by reason: "nodes 1 and 2: sealed; node 3: stopping". Returns None if all known
+    /// members can answer.
     pub fn describe_not_serving(&self) -> Option<String> {
         let mut by_reason = BTreeMap::<&str, Vec<u64>>::new();
         for (node, reason) in self.not_serving_reasons() {
@@ -105,8 +107,8 @@ impl GatheredStatus {
         self.voter_counts_if_majority_lost().is_none() && self.not_serving_reasons().values().any(Option::is_none)
     }
 
-    /// The number of lost voters and of all voters, if no majority is left. A lost voter answers neither this program nor any asked
-    /// node, or has lost its data.
+    /// Returns the number of lost voters and the number of all voters, if no majority is left. A voter is lost if it has lost its
+    /// data, or if neither this program nor any asked node can reach it.
     pub fn voter_counts_if_majority_lost(&self) -> Option<(usize, usize)> {
         // A serving leader that was not asked may reach voters that the asked nodes do not.
         let leader = self.newest_cluster_status()?.leader;
@@ -128,7 +130,7 @@ impl GatheredStatus {
         (lost > 0 && lost * 2 >= voters.len()).then_some((lost, voters.len()))
     }
 
-    /// The members that this asked node cannot reach. None if it has not said.
+    /// Returns the members that this asked node cannot reach, or None if the node has not reported them.
     pub fn members_unreachable_from(&self, node: u64) -> Option<BTreeSet<u64>> {
         let view = self.views.iter().find(|view| view.node == node)?;
         let silent = view.nodes.iter().filter(|other| !other.reachable && !self.is_retired(other.node));
@@ -145,7 +147,7 @@ impl GatheredStatus {
         asked.into_iter().filter_map(sentence).collect()
     }
 
-    /// One sentence for each member, and each cause that keeps an asked node from connecting to it.
+    /// Says why asked nodes cannot connect to members. Returns one sentence per member and cause.
     pub fn describe_unreachable_causes(&self) -> BTreeSet<String> {
         let reports = self.views.iter().flat_map(|view| &view.nodes);
         let explained = reports.filter(|node| !node.unreachable_cause.is_empty() && !self.is_retired(node.node));
@@ -167,7 +169,7 @@ impl GatheredStatus {
         ))
     }
 
-    /// True if every member has answered itself. Any other address then belongs to no member: to a retired node, for example.
+    /// True if every member has answered directly. In that case, any other address belongs to a non-member, such as a retired node.
     pub(super) fn have_all_members_answered(&self) -> bool {
         self.newest_cluster_status().is_some() && self.members().all(|member| self.has_answered(member.node))
     }

@@ -1,4 +1,4 @@
-//! Reads from a status how far a takeover has come, and names the next command.
+//! Determines the progress of a takeover from a status, and names the next command.
 
 use super::GatheredStatus;
 use crate::display::{format_nodes, join_with_commas};
@@ -6,7 +6,7 @@ use crate::period;
 use claviger_client::v1::{MemberRole, NodeStatus, SealState};
 
 pub struct TakeoverStep {
-    /// Whole sentences.
+    /// The current situation, in complete sentences.
     pub situation: String,
     pub command: String,
 }

@@ -37,7 +37,7 @@ impl KeyComparer<'_> {
         }
 
         let old = &outcome.old;
-        // Any other key only has the same name, and is skipped for that reason.
+        // Any other key in the tenant is unrelated and only has the same name. The import skips it because of that name conflict.
         let here = here.filter(|key| has_imported_version(key) || outcome.state == KeyState::Unchanged);
         let found = match here {
             Some(here) => {
@@ -55,12 +55,13 @@ impl KeyComparer<'_> {
         Ok(outcome)
     }
 
-    /// False for a first import, and for one that takes a mount key by key.
+    /// False for a first import, and for an import that copies only selected keys of the mount.
     fn expects_all_keys(&self) -> bool {
         self.is_whole_mount && find_earlier_import(self.keys).is_some()
     }
 
-    /// The keys that the old server lacks, without those that the tenant had before its first import. `compared` is sorted by name.
+    /// Returns the keys that are missing from the old server, except keys that the tenant had before its first import. `compared` is
+    /// sorted by name.
     pub fn list_keys_only_here(&self, compared: &[KeyOutcome]) -> Vec<KeyOutcome> {
         let Some(wrapping_key) = find_earlier_import(self.keys).filter(|_| self.is_whole_mount) else {
             return Vec::new();
@@ -82,7 +83,7 @@ impl KeyComparer<'_> {
         outcomes
     }
 
-    /// Adds the versions that `matches` lacks.
+    /// Compares the public keys of the versions that are not in `matches` yet, and adds the results to `matches`.
     async fn compare_public_keys(
         &self,
         old: &OldKey,
@@ -102,7 +103,7 @@ impl KeyComparer<'_> {
                 Ok(answer) => {
                     matches.extend(decode_public_key(&answer.pem).map(|der| (number, der.ends_with(&there))));
                 }
-                // For example, the version waits for a backup. Its date and origin decide then.
+                // This happens, for example, if the version is waiting for a backup. It is then compared by its date and origin.
                 Err(Error::Refused { .. } | Error::Denied { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -111,7 +112,7 @@ impl KeyComparer<'_> {
     }
 }
 
-/// A SubjectPublicKeyInfo in PEM. For Ed25519, the old server shows only the last 32 bytes of it, in Base64.
+/// Decodes a SubjectPublicKeyInfo in PEM. For Ed25519, the old server shows only the last 32 bytes of that structure, in Base64.
 fn decode_public_key(text: &str) -> Option<Vec<u8>> {
     let der = pem::parse(text).map(pem::Pem::into_contents);
     der.ok().or_else(|| BASE64.decode(text.as_bytes()).ok()).filter(|bytes| !bytes.is_empty())

@@ -1,4 +1,4 @@
-//! Imports the versions and settings of one key. Each call can be repeated, and is the same call for custodians each time.
+//! Imports the versions and settings of one key. Each call can be repeated, and custodians see a repeat as the same call.
 
 use super::KeyError;
 use super::drift::{MaterialMatches, creation_seconds, describe_conflict, is_destroyed, name_versions};
@@ -29,12 +29,12 @@ pub struct KeyImporter<'a> {
 /// Why a call was not carried out yet.
 pub enum PendingApproval {
     Request(String),
-    /// The caller has as many requests as the cluster allows.
+    /// The caller already has the maximum number of approval requests.
     NotRequested,
 }
 
 impl<'a> KeyImporter<'a> {
-    /// Creates the tenant's wrapping key, unless an earlier run has.
+    /// Creates the tenant's wrapping key, unless an earlier run has created it.
     pub async fn new(client: &'a Client, tenant: &Segment, marks_tenant: bool) -> Result<KeyImporter<'a>, Failure> {
         let wrapping_key = format!("tenants/{tenant}/keys/{WRAPPING_KEY}");
         if crate::commands::key::is_key_missing(client, &wrapping_key).await {
@@ -59,8 +59,8 @@ impl<'a> KeyImporter<'a> {
         secrets: &BTreeMap<u32, SecretBytes>,
         matches: &mut MaterialMatches,
     ) -> Result<KeyState, KeyError> {
-        // The versions that are here come first: they prove that this is the same key, before any version is added to it. Then the
-        // newest comes, so that an interrupted import does not encrypt with an old version.
+        // First import the versions that this cluster already has: they prove that this is the same key, before any version is added.
+        // Then import the newest version, so that the key does not encrypt with an old version if the import is interrupted.
         let mut versions = Vec::from_iter(secrets.iter().rev());
         versions.retain(|(number, _)| !plan.find_existing_version(**number).is_some_and(is_destroyed));
         versions.sort_by_key(|(number, _)| plan.find_existing_version(**number).is_none());
@@ -123,7 +123,7 @@ impl<'a> KeyImporter<'a> {
     }
 }
 
-/// If the old server shows no date, a version gets the date of the next higher one, which was imported before it.
+/// If the old server shows no date for a version, uses the date of the next higher version, which was imported earlier.
 fn choose_creation_seconds(old: &OldKey, here: &v1::Key, number: u32) -> Option<u64> {
     let next_higher = || here.versions.iter().find(|version| version.number > number);
     old.creation_seconds(number).or_else(|| next_higher().map(creation_seconds))
@@ -145,7 +145,8 @@ fn classify_refusal(error: Error) -> Result<PendingApproval, KeyError> {
     })
 }
 
-/// Only makes settings stricter, so that a later run does not undo what was changed here. None if nothing is to change.
+/// Only makes settings stricter, so that a later run does not undo changes made in this cluster. Returns None if nothing needs to
+/// change.
 fn build_update(key: &v1::Key, old: &OldKey) -> Option<v1::UpdateKeyRequest> {
     let mut labels = key.labels.clone();
     let min_encryption = labels.get(MIN_ENCRYPTION_LABEL).and_then(|value| value.parse().ok()).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Finds the settings and uses of the old mount that do not move.
+//! Finds the settings and uses of the old mount that are not migrated.
 
 use super::old_server::{OldServer, OldServerError};
 use super::outcome::KeyOutcome;
@@ -56,7 +56,7 @@ struct Tuning {
 }
 
 impl MountSettings {
-    /// Never fails, because the import needs none of these settings.
+    /// Never fails: the import does not need these settings.
     pub async fn read(server: &OldServer, has_wrapping_key: bool) -> MountSettings {
         let mount = server.mount();
         let mut unread = Vec::new();
@@ -120,7 +120,7 @@ async fn read_setting<T: DeserializeOwned + Default>(server: &OldServer, path: S
     }
 }
 
-/// What programs can do on the old server, but not here.
+/// Lists what programs can do on the old server, but not in this cluster.
 pub fn list_differences(
     server: &OldServer,
     tenant: &Segment,
@@ -143,7 +143,7 @@ pub fn list_differences(
     differences
 }
 
-/// One line for each kind of loss, because a mount can have thousands of keys.
+/// Returns one line per kind of loss, not per key, because a mount can have thousands of keys.
 fn list_key_differences(outcomes: &[KeyOutcome]) -> Vec<String> {
     let describe = |lost: &str, applies: fn(&KeyOutcome) -> bool| {
         let names = Vec::from_iter(outcomes.iter().filter(|key| key.can_move() && applies(key)).map(|key| &key.name));

@@ -1,4 +1,4 @@
-//! Compares one key on both servers, version by version, and says how to bring them together again.
+//! Compares one key on both servers, version by version, and says how to bring the two copies back in sync.
 
 use super::mark::has_imported_version;
 use super::plan::OldKey;
@@ -32,8 +32,8 @@ pub struct Drift {
     pub message: String,
 }
 
-/// By version: true if both servers hold the same secret. An import or a public key shows that. Other versions are judged by
-/// their dates and origins.
+/// Maps a version number to true if both servers hold the same secret. The result comes from an import or from comparing public keys.
+/// Versions without an entry are compared by their dates and origins.
 pub type MaterialMatches = BTreeMap<u32, bool>;
 
 impl DriftKind {
@@ -56,7 +56,7 @@ impl DriftKind {
         }
     }
 
-    /// None without versions. `describe` gets them as text, such as "versions 1-3".
+    /// Returns None if `versions` is empty. `describe` receives the versions as text, such as "versions 1-3".
     fn for_versions(self, versions: Vec<u32>, describe: impl FnOnce(String) -> String) -> Option<Drift> {
         (!versions.is_empty()).then(|| Drift { kind: self, message: describe(name_versions(&versions)), versions })
     }
@@ -81,7 +81,7 @@ pub fn find_missing_versions(old: &OldKey, here: Option<&v1::Key>) -> Option<Dri
     })
 }
 
-/// For a key that the old server does not have.
+/// Returns the drift for a key that the old server does not have.
 pub fn find_key_only_here(here: &v1::Key) -> Option<Drift> {
     let name = shell_quote(&here.name);
     let stored = select_versions(here, |version| !is_erased(version));
@@ -138,7 +138,7 @@ pub fn creation_seconds(version: &v1::KeyVersion) -> u64 {
     version.create_time.and_then(|time| time.seconds.try_into().ok()).unwrap_or(0)
 }
 
-/// What to say if both servers have `versions`, but with different secrets.
+/// Returns the message for `versions` that exist on both servers, but with different secrets.
 pub fn describe_conflict(versions: &str, is_imported: bool) -> String {
     if is_imported {
         return format!(
@@ -155,7 +155,7 @@ pub fn describe_conflict(versions: &str, is_imported: bool) -> String {
 fn find_other_material(old: &OldKey, here: &v1::Key, matches: &MaterialMatches) -> Option<Drift> {
     let differs = |version: &&v1::KeyVersion| match matches.get(&version.number) {
         Some(is_same) => !is_same,
-        // An import by 0.5.0 has its own date, which is later than the old server's.
+        // Release 0.5.0 gave an imported version the date of the import, which is later than the date on the old server.
         None if version.imported => {
             old.creation_seconds(version.number).is_some_and(|there| there > creation_seconds(version))
         }
@@ -218,7 +218,7 @@ fn find_versions_retired_there(old: &OldKey, here: &v1::Key) -> Option<Drift> {
     })
 }
 
-/// Versions that no longer decrypt there are reported as retired already.
+/// Skips the versions that no longer decrypt on the old server, because they are already reported as retired.
 fn find_raised_encryption_minimum(old: &OldKey, here: &v1::Key) -> Option<Drift> {
     let lowest_here: u32 = here.labels.get(MIN_ENCRYPTION_LABEL).and_then(|value| value.parse().ok()).unwrap_or(0);
     let refused = lowest_here.max(old.min_decryption_version)..old.min_encryption_version;
@@ -324,7 +324,7 @@ fn is_erased(version: &v1::KeyVersion) -> bool {
     is_destroyed(version) || version.state() == v1::KeyVersionState::DestroyScheduled
 }
 
-/// Such as "1-3" and "7". `numbers` ascend.
+/// Formats consecutive numbers as ranges, such as "1-3" and "7". `numbers` must be in ascending order.
 pub fn format_runs(numbers: &[u32]) -> Vec<String> {
     let format_run = |run: &[u32]| match run {
         [first, .., last] => format!("{first}-{last}"),
@@ -338,7 +338,7 @@ pub fn name_versions(numbers: &[u32]) -> String {
     format!("{noun} {}", format_runs(numbers).join(", "))
 }
 
-/// The option takes one range. The next run of the command names the next one.
+/// Formats only the first range, because the option accepts one range. The next run of the command shows the next range.
 fn format_version_option(numbers: &[u32]) -> String {
     format!("--version {}", format_runs(numbers).first().map_or("", String::as_str))
 }

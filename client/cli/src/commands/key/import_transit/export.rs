@@ -1,4 +1,4 @@
-//! Reads the secrets of a key from the old server, and checks that they give the old server's results here.
+//! Reads the secrets of a key from the old server, and checks that they produce the same results here as on the old server.
 
 use super::KeyError;
 use super::old_server::{OldServer, OldServerError};
@@ -21,11 +21,11 @@ use zeroize::Zeroizing;
 const PROBE: &[u8] = b"claviger key import-transit: a test of this key's format";
 
 pub struct ExportedKey {
-    /// By version, in the form that `ImportKey` takes.
+    /// The secret of each version, in the form that `ImportKey` accepts.
     pub secrets: BTreeMap<u32, SecretBytes>,
-    /// True if the token may not make the old server use the key.
+    /// True if the token does not allow using the key on the old server.
     pub is_unchecked: bool,
-    /// Vault before 0.6.2 made no HMAC keys, and gives one only to a key's latest version.
+    /// Vault before 0.6.2 created no HMAC keys, and Vault adds a missing HMAC key only to a key's latest version.
     pub versions_without_hmac_key: Vec<u32>,
 }
 
@@ -109,7 +109,7 @@ async fn export_secrets(server: &OldServer, plan: &KeyPlan, old: &OldKey) -> Res
     Ok(ExportedKey { secrets, is_unchecked: false, versions_without_hmac_key })
 }
 
-/// The HMAC key follows from the cipher's key, so that a repeated import finds the same secret.
+/// Derives the HMAC key from the cipher key, so that a repeated import produces the same secret.
 fn append_hmac_key(cipher_key: &SecretBytes) -> SecretBytes {
     let hmac_key = Zeroizing::new(sha256_of_secret(&[b"claviger/v1/transit-hmac-key\0", cipher_key.expose()]).0);
     SecretBytes::from_vec([cipher_key.expose(), &hmac_key[..]].concat())
@@ -125,7 +125,7 @@ fn decode_secret(algorithm: Algorithm, version: u32, parts: &[&[u8]]) -> Result<
         return parse_private_key(parts[0], algorithm, false).map_err(|_| malformed(version));
     }
 
-    // Never grows, so that no copy stays behind.
+    // The buffer never grows, so no copy of the secret is left in memory.
     let mut secret = Zeroizing::new(Vec::with_capacity(parts.iter().map(|part| part.len()).sum()));
     for part in parts {
         secret.extend_from_slice(&Zeroizing::new(BASE64.decode(part).map_err(|_| malformed(version))?));

@@ -1,4 +1,4 @@
-//! Marks a tenant as shared with the old server, and says what its state means.
+//! Marks a tenant as shared with the old server, and explains each state of that mark.
 
 use super::copy::{PendingApproval, find_pending_approval};
 use crate::failure::Failure;
@@ -8,21 +8,21 @@ use claviger_core::name::Segment;
 use serde_json::{Value, json};
 
 pub const WRAPPING_KEY: &str = "claviger-import";
-/// On the wrapping key of an import that marks its tenant. While the mark waits for approval, only this label tells the tenant
-/// from one that 0.5.0 has imported.
+/// An import that marks its tenant puts this label on its wrapping key. While the mark waits for approval, only this label
+/// distinguishes the tenant from a tenant that was imported by 0.5.0.
 pub const MARKS_TENANT_LABEL: &str = "marks-tenant";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum TenantMark {
     /// The first run that copies a key sets the mark.
     Planned,
-    /// This run has set it.
+    /// This run has set the mark.
     Set,
-    /// With the number of its request for approval, unless the caller has too many requests.
+    /// The mark waits for approval. Holds the request number, or None if the caller has too many requests.
     Waiting(Option<String>),
     Shared,
     Finished,
-    /// An earlier import has set no mark, and its move may be long over.
+    /// An earlier import did not set the mark, and that migration may have finished long ago.
     Suggested,
     /// The feature level is too low.
     Unavailable,
@@ -43,7 +43,7 @@ pub fn find_earlier_import(keys: &[v1::Key]) -> Option<&v1::Key> {
     keys.iter().find(|key| is_import_wrapping_key(key)).filter(|_| keys.iter().any(has_imported_version))
 }
 
-/// The command that marks the tenant. With `=false`, it ends the sharing.
+/// Returns the command that marks the tenant. With `=false` appended, the command ends the sharing.
 pub fn format_share_command(tenant: &str) -> String {
     format!("claviger key policy --tenant {tenant} --shared-with-old-server")
 }

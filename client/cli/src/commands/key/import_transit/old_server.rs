@@ -1,4 +1,4 @@
-//! Calls one mount of Vault or OpenBao. Starting their command for each request would take a quarter of an hour for 1,000 keys.
+//! An HTTP client for one mount of Vault or OpenBao. Running their CLI for each request would take 15 minutes for 1,000 keys.
 
 use super::tls;
 use crate::display::quote_unless_plain;
@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Holds the export of 4,096 RSA keys.
+/// Large enough for the export of 4,096 RSA keys.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 const ERROR_CHARS_MAX: usize = 200;
@@ -109,7 +109,7 @@ impl OldServer {
         self.namespace.as_deref()
     }
 
-    /// The command that the user probably has, for advice.
+    /// Returns the name of the CLI that the user probably has, for use in hints.
     pub fn program_name(&self) -> &'static str {
         if std::env::var_os("BAO_ADDR").is_some_and(|value| !value.is_empty()) { "bao" } else { "vault" }
     }
@@ -141,7 +141,7 @@ impl OldServer {
         self.call(Method::GET, self.url_of(path), None).await
     }
 
-    /// As [`OldServer::read`], for a path below `/v1/`.
+    /// Like [`OldServer::read`], but `path` is relative to `/v1/`.
     pub async fn read_outside_mount<T: DeserializeOwned>(&self, path: &str) -> Result<T, OldServerError> {
         self.call(Method::GET, self.url_below_root(path.split('/')), None).await
     }
@@ -312,7 +312,7 @@ fn has_empty_errors(answer: &[u8]) -> bool {
     serde_json::from_slice::<ErrorAnswer>(answer).is_ok_and(|answer| answer.errors.is_empty())
 }
 
-/// Repeats only the field `errors`: any other text may come from a proxy, or hold a key.
+/// Shows only the `errors` field, because any other text may come from a proxy or contain a key.
 fn describe_refusal(status: StatusCode, answer: &[u8]) -> String {
     let errors =
         serde_json::from_slice::<ErrorAnswer>(answer).map(|answer| answer.errors.join("; ")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What has become of one key.
+//! The outcome of the import for one key.
 
 use super::drift::{Drift, MaterialMatches, name_versions};
 use super::plan::{KeyPlan, Obstacle, OldKey};
@@ -6,9 +6,9 @@ use claviger_core::algorithm::Algorithm;
 use std::ops::RangeInclusive;
 
 pub struct KeyOutcome {
-    /// As the old server has it, so it may hold any character.
+    /// The name on the old server. It may contain any character.
     pub name: String,
-    /// Empty if it could not be read.
+    /// Empty if the key could not be read from the old server.
     pub old: OldKey,
     /// True if the old server has no key of this name.
     pub is_absent: bool,
@@ -29,11 +29,11 @@ pub struct KeyOutcome {
 pub enum KeyState {
     Planned,
     Copied,
-    /// Both servers had it already.
+    /// Both servers already had the key.
     Unchanged,
     /// The servers differ in a way that an import does not fix.
     Drifted,
-    /// With the numbers of its requests for approval.
+    /// Holds the numbers of the key's approval requests.
     Waiting(Vec<String>),
     Skipped(String),
 }
@@ -56,7 +56,7 @@ impl KeyState {
 }
 
 impl KeyOutcome {
-    /// For a key of which nothing will be copied.
+    /// Builds the outcome for a key that will not be copied.
     pub fn without_plan(name: &str, old: OldKey, state: KeyState) -> KeyOutcome {
         KeyOutcome {
             name: name.into(),
@@ -101,7 +101,7 @@ impl KeyOutcome {
         !self.old.key_type.is_empty()
     }
 
-    /// True also if the key must first become exportable, or needs its use chosen.
+    /// Also true if the user must first make the key exportable, or choose its use.
     pub fn can_move(&self) -> bool {
         self.algorithm.is_some() || self.old.is_rsa()
     }

@@ -1,4 +1,4 @@
-//! Decides from metadata what a key of the old server becomes here, or why it cannot move.
+//! Uses metadata to decide how a key of the old server is imported, or why it cannot be imported.
 
 use super::drift::{is_destroyed, is_taken_back, list_missing_versions};
 use super::mark::has_imported_version;
@@ -31,7 +31,7 @@ pub struct OldKey {
     convergent_encryption_version: i32,
     exportable: bool,
     pub allow_plaintext_backup: bool,
-    /// Only for a key that was imported into the old server.
+    /// Set only for a key that was imported into the old server.
     pub imported_key_allow_rotation: Option<bool>,
     pub restore_info: Option<RestoreInfo>,
     pub soft_deleted: bool,
@@ -74,9 +74,9 @@ pub struct KeyPlan {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Obstacle {
     pub reason: String,
-    /// False for a key that could not move even then, because the setting cannot be undone.
+    /// True if the key must be made exportable. False if the key could not move even then, because that setting cannot be undone.
     pub needs_exportable: bool,
-    /// What the key becomes once it is exportable. None if that is not known.
+    /// The algorithm that the key will have here once it is exportable. None if that is not known.
     pub algorithm: Option<Algorithm>,
 }
 
@@ -107,12 +107,12 @@ impl OldKey {
         self.min_decryption_version.max(1)..=self.latest_version
     }
 
-    /// The numbers of a restored key can have gaps.
+    /// The version numbers of a restored key can have gaps.
     pub fn has_usable_version(&self, number: u32) -> bool {
         self.usable_versions().contains(&number) && self.keys.as_ref().is_none_or(|keys| keys.contains_key(&number))
     }
 
-    /// Ascending. Cut short for an HMAC key that has too many versions to move.
+    /// Returns the versions in ascending order. Truncates the list for an HMAC key that has too many versions to move.
     pub fn list_usable_versions(&self) -> Vec<u32> {
         match &self.keys {
             Some(keys) => keys.keys().copied().filter(|number| self.has_usable_version(*number)).collect(),
@@ -120,13 +120,13 @@ impl OldKey {
         }
     }
 
-    /// The versions that still exist on the old server, but do not decrypt, and are below the lowest one that was copied.
+    /// Returns the versions below `lowest_copied` that still exist on the old server, but no longer decrypt.
     pub fn retired_versions_below(&self, lowest_copied: Option<u32>) -> RangeInclusive<u32> {
         let end = self.min_decryption_version.min(lowest_copied.unwrap_or(u32::MAX));
         self.min_available_version.max(1)..=end.saturating_sub(1)
     }
 
-    /// Since 1970. None if the old server shows no date.
+    /// Returns seconds since 1970, or None if the old server shows no date.
     pub fn creation_seconds(&self, number: u32) -> Option<u64> {
         let version = self.keys.as_ref()?.get(&number)?;
         let seconds = match version["creation_time"].as_str() {
@@ -145,7 +145,8 @@ impl OldKey {
         self.keys.iter().flat_map(BTreeMap::values).any(has_chain)
     }
 
-    /// True for a key that Claviger has generated, and that custodians have restored on the old server. It accepts no import.
+    /// True for a key that Claviger generated and that custodians restored on the old server. Nothing can be imported into such a
+    /// key.
     pub fn is_copy_of_generated_key(&self, here: &v1::Key) -> bool {
         let mut shared = here.versions.iter().filter(|version| self.has_usable_version(version.number));
         let has_algorithm =
@@ -292,7 +293,7 @@ fn check_policy_allows(algorithm: Algorithm, rules: KeyRules) -> Result<(), Stri
     }
 }
 
-/// Only the import of a version that both keys have can prove that they are the same.
+/// Two keys can be proven to be the same only by importing a version that both keys have.
 fn check_may_be_same_key(existing: &v1::Key, algorithm: Algorithm, old: &OldKey) -> Result<(), String> {
     if !has_imported_version(existing) {
         return Err(NAME_TAKEN.into());

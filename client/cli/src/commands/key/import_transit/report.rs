@@ -1,4 +1,4 @@
-//! Shows what each key becomes and loses, and what to do next.
+//! Shows how each key is imported, what it loses, and what to do next.
 
 use super::differences::{MountSettings, list_differences};
 use super::drift::{DriftKind, format_runs};
@@ -91,7 +91,7 @@ fn key_json(key: &KeyOutcome) -> Value {
     })
 }
 
-/// Without one that the report already shows as the reason for a skip.
+/// Leaves out a message that the report already shows as the reason for skipping the key.
 fn list_drift_messages(key: &KeyOutcome) -> Vec<String> {
     let messages = key.drift.iter().map(|drift| drift.message.clone());
     messages.filter(|message| Some(message.as_str()) != key.skip_reason()).collect()

@@ -1,4 +1,4 @@
-//! The TLS settings for the old server, from the variables of its own command.
+//! Reads the TLS settings for the old server from the environment variables that its own CLI uses.
 
 use super::old_server::read_variable;
 use crate::failure::Failure;
@@ -12,7 +12,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStor
 use std::path::Path;
 use std::sync::Arc;
 
-/// Holds a distribution's whole bundle of CAs.
+/// Large enough for a distribution's whole CA bundle.
 const PEM_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl OldServerVerifier {
     }
 }
 
-/// Empty if no variable names any.
+/// Returns an empty list if no environment variable names a trusted certificate.
 fn read_trusted_certificates() -> Result<Vec<CertificateDer<'static>>, Failure> {
     if let Some(file) = read_variable("CACERT") {
         return read_certificates(Path::new(&file));
