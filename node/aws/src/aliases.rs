@@ -73,7 +73,7 @@ pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<St
     fields.refuse_remaining()?;
 
     let Some(key) = key else { return list_tenant(scope, &page).await };
-    // SPIRE deletes a key if the first page of its aliases is empty, so this list is not cut from the tenant's.
+    // Query this key's aliases directly. Filtering the tenant's list could give an empty first page, and SPIRE would then delete the key.
     let AwsKey { record, annotations, .. } = AwsKey::fetch(scope, key).await?;
     let aliases = if annotations.aliases.is_empty() {
         Vec::new()
@@ -109,7 +109,7 @@ async fn list_tenant(scope: &CallScope<'_>, page: &PageRequest) -> Result<String
 
 async fn fetch_aliases(scope: &CallScope<'_>, tenant: &Segment, query: AliasQuery) -> Result<AliasList, Refusal> {
     match call!(scope.session, ListAliases, |service, ctx| service.list_aliases(ctx, tenant.clone(), query).await) {
-        // A cluster with members of 0.3.0 has no alias.
+        // A cluster that still has members of version 0.3.0 cannot have aliases.
         Err(failed) if failed.error == InvalidRequest::NeedsUpgrade.into() => Ok(AliasList::default()),
         listed => Ok(listed?.0),
     }

@@ -168,7 +168,7 @@ pub async fn derive_shared_secret(scope: &CallScope<'_>, mut fields: RequestFiel
     ))
 }
 
-/// The version is compared after the encryption, so a rotation cannot come between the two.
+/// Builds the ciphertext blob. The key version is checked after the encryption, so a concurrent rotation cannot bypass the check.
 fn encode_blob(name: &KeyName, algorithm: &str, ciphertext: &[u8], version: u32) -> Result<String, Error> {
     match (algorithm, version) {
         (SYMMETRIC, _) => Ok(BASE64.encode(&wrap_ciphertext(name, ciphertext))),
@@ -180,14 +180,14 @@ fn encode_blob(name: &KeyName, algorithm: &str, ciphertext: &[u8], version: u32)
     }
 }
 
-/// A symmetric ciphertext names its version.
+/// Returns 0 for a symmetric key, because a symmetric ciphertext already contains its key version.
 fn version_for_decryption(algorithm: &str) -> u32 {
     if algorithm == SYMMETRIC { 0 } else { ONLY_VERSION }
 }
 
 fn refuse_decryption(failed: ServiceError) -> Refusal {
     match failed.error {
-        // A retired version, or one of our streams.
+        // The key version is retired, or the ciphertext is in Claviger's streaming format.
         Error::InvalidRequest(InvalidRequest::BelowMinimum | InvalidRequest::BadRequest(_)) => {
             Refusal::from(failed).with_code(ErrorCode::InvalidCiphertextException)
         }
@@ -195,17 +195,17 @@ fn refuse_decryption(failed: ServiceError) -> Refusal {
     }
 }
 
-/// What a request wants to have decrypted.
+/// The ciphertext that a request asks to decrypt.
 pub struct CiphertextSource {
     key: SourceKey,
     algorithm: Option<String>,
-    /// Without the name of the key.
+    /// The ciphertext, without the key name prefix.
     pub ciphertext: Vec<u8>,
 }
 
 enum SourceKey {
     InBlob(KeyName),
-    /// With the key that the blob names, if it does.
+    /// The request names the key. The second value is the key name in the blob, if the blob has one.
     InRequest(KeyId, Option<KeyName>),
 }
 

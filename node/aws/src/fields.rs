@@ -8,9 +8,9 @@ use serde_json::{Map, Value};
 use std::ops::RangeInclusive;
 
 const DEPTH_MAX: usize = 8;
-/// Of a plaintext or a message, as at AWS.
+/// Maximum size of a plaintext or a message, as in AWS.
 pub const PLAINTEXT_BYTES_MAX: usize = 4_096;
-/// Of a ciphertext, a signature or a MAC, as at AWS.
+/// Maximum size of a ciphertext, a signature or a MAC, as in AWS.
 pub const CIPHERTEXT_BYTES_MAX: usize = 6_144;
 /// The Base64 of the shortest MAC has 44 bytes.
 const UNDECODED_BYTES_MIN: usize = 40;
@@ -66,7 +66,7 @@ impl RequestFields {
         }
     }
 
-    /// Pair for pair, so that the same context opens the ciphertext through every other API.
+    /// Copies the pairs unchanged, so that the same context also decrypts the ciphertext through every other API.
     pub fn take_context(&mut self, name: &str) -> Result<EncryptionContext, Refusal> {
         let Some(value) = self.take(name) else { return Ok(EncryptionContext::empty()) };
         let pairs: Option<Vec<(&String, &str)>> =
@@ -75,7 +75,8 @@ impl RequestFields {
             .map_err(|error| Refusal::invalid_field(name, &format!("is too large: {error}")))
     }
 
-    /// An SDK sends only what its caller has set, and an unknown field could be a restriction. Grant tokens could only add rights.
+    /// Rejects unread fields. An SDK sends only fields that its caller has set, so an unknown field could be a restriction. Grant
+    /// tokens are safe to ignore, because they could only add rights.
     pub fn refuse_remaining(self) -> Result<(), Refusal> {
         let is_harmless = |name: &str, value: &Value| {
             value.is_null() || name == "GrantTokens" || (name == "DryRun" && *value == Value::Bool(false))
@@ -90,7 +91,8 @@ impl RequestFields {
     }
 }
 
-/// A message for a ciphertext, signature or MAC that is text. Such values have many random bytes, so this one was never decoded.
+/// Returns an error message if a ciphertext, signature or MAC looks like Base64 text. Real values contain many random bytes, so the
+/// caller must have forgotten to decode this value.
 pub fn describe_undecoded_value(field: &str, value: &[u8]) -> Option<String> {
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=-_\" \r\n".contains(byte);
     (value.len() >= UNDECODED_BYTES_MIN && value.iter().all(is_base64)).then(|| {
@@ -101,7 +103,7 @@ pub fn describe_undecoded_value(field: &str, value: &[u8]) -> Option<String> {
     })
 }
 
-/// Any other text may be a misplaced secret, and is not repeated.
+/// Returns `name` only if it looks like a field name. Other text may be a misplaced secret, so errors must not repeat it.
 pub fn printable_field_name(name: &str) -> &str {
     let looks_like_name = (1..=32).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphabetic());
     if looks_like_name { name } else { "a field" }

@@ -13,7 +13,7 @@ const INVOCATION_HEADER: &str = "amz-sdk-invocation-id";
 const DOMAIN: &[u8] = b"claviger/v1/aws-invocation\0";
 
 pub struct Invocation {
-    /// None without the header. A retry is then a new call, as at AWS.
+    /// None if the request lacks the invocation header. A retry then counts as a new call, as in AWS.
     pub idempotency_key: Option<IdempotencyKey>,
     name_bytes: [u8; 16],
 }
@@ -30,7 +30,8 @@ impl Invocation {
         Invocation { idempotency_key: header.map(|_| IdempotencyKey::new(RequestId(id), request.body)), name_bytes }
     }
 
-    /// A UUID, because Terraform checks for one. It begins with `0000`: otherwise a grant for `db*` would cover one in 256 new keys.
+    /// Returns a UUID, because Terraform expects that format. The UUID starts with `0000`: with a random start, a grant for `db*`
+    /// would match one in 256 new keys.
     pub fn generate_key_name(&self) -> String {
         let mut bytes = self.name_bytes;
         bytes[..2].fill(0);

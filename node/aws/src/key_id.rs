@@ -1,5 +1,5 @@
-//! From AWS's names of a key to ours, and back. `NAME` and its ARN mean the key `NAME`. `alias/NAME` and its ARN mean the
-//! alias `NAME`, or the key with that name.
+//! Converts between AWS key identifiers and Claviger key names. `NAME` and its ARN mean the key `NAME`. `alias/NAME` and its ARN
+//! mean the alias `NAME`, or the key with that name.
 
 use crate::fields::RequestFields;
 use crate::reply::{ErrorCode, Refusal};
@@ -13,7 +13,7 @@ use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The tenant of a credential that names none.
+/// The tenant to use if the credential does not name a tenant.
 const DEFAULT_TENANT: &str = "default";
 const ACCOUNT_DIGITS: usize = 12;
 
@@ -25,7 +25,7 @@ pub enum KeyOrAlias {
 /// A key, as a request names it.
 pub struct KeyId {
     pub key: KeyOrAlias,
-    /// Only an ARN has one.
+    /// None unless the request names the key by an ARN.
     pub location: Option<ArnLocation>,
 }
 
@@ -40,7 +40,7 @@ impl KeyId {
         KeyId::parse(field, &fields.take_required_text(field)?)
     }
 
-    /// For calls that change a key. An alias could point elsewhere by the time of a retry.
+    /// Takes a key ID and rejects aliases. Calls that change a key use this, because an alias could point to another key on a retry.
     pub fn take_without_alias(fields: &mut RequestFields, field: &str) -> Result<KeyId, Refusal> {
         let text = fields.take_required_text(field)?;
         if names_alias(&text) {
@@ -65,7 +65,7 @@ impl KeyId {
 
         let rule = "must be NAME, alias/NAME or an ARN. A key's name matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}, and an alias matches \
                     [A-Za-z0-9/_-]{1,250} without aws/ in front";
-        // A name with a dot can only be a key's.
+        // A name with a dot cannot be an alias, so it must be a key name.
         let alias = if names_alias(text) { name.parse().ok().map(KeyOrAlias::Alias) } else { None };
         let key = alias.or_else(|| name.parse().ok().map(KeyOrAlias::Key));
         let key = key.ok_or_else(|| Refusal::invalid_field(field, rule).with_code(code))?;
@@ -91,10 +91,10 @@ fn split_arn(arn: &str) -> Option<(ArnLocation, &str)> {
     Some((ArnLocation { partition: partition.into(), region: region.into(), account: account.into() }, name))
 }
 
-/// A key, displayed as the ARN that answers give for it. That needs no escaping in JSON.
+/// A key that is displayed as its ARN in responses. The ARN needs no escaping in JSON.
 pub struct KeyArn {
     pub name: KeyName,
-    /// For the call that uses the key. Resolving an alias has already waited for a read index.
+    /// Read options for the call that uses the key. If an alias was resolved, that step has already waited for a read index.
     pub read: ReadOptions,
     location: ArnLocation,
 }
@@ -122,10 +122,10 @@ impl fmt::Display for KeyArn {
     }
 }
 
-/// The caller of one request, and where its short names point.
+/// The caller of one request, and the context needed to resolve key names that are not ARNs.
 pub struct CallScope<'a> {
     has_resolved_alias: AtomicBool,
-    /// The call of the service that the request is meant to cause, if any.
+    /// The service operation that the request asks for, if any.
     operation: Option<Operation>,
     /// An alias that was resolved without a read index, and its key.
     stale_alias: OnceLock<(AliasName, KeyName)>,
@@ -148,14 +148,15 @@ impl<'a> CallScope<'a> {
         })
     }
 
-    /// For a key that the request does not name by an ARN.
+    /// Builds the ARN of a key that the request did not name by an ARN.
     pub fn arn_of(&self, name: KeyName) -> KeyArn {
         let location =
             ArnLocation { partition: "aws".into(), region: self.region.into(), account: account_of(&name.tenant) };
         KeyArn { name, read: ReadOptions::default(), location }
     }
 
-    /// The answer repeats partition and region of an ARN: the Encryption SDKs compare it with the ARN that they sent.
+    /// Resolves a key ID. The result keeps the partition and region of the request's ARN, because the Encryption SDKs compare the
+    /// ARN in the response with the ARN that they sent.
     pub async fn resolve(&self, KeyId { key, location }: KeyId) -> Result<KeyArn, Refusal> {
         let tenant = match &location {
             Some(ArnLocation { account, .. }) if *account != account_of(&self.tenant) => {
@@ -187,7 +188,8 @@ impl<'a> CallScope<'a> {
         self.session.resolve_alias(&name).await.map_err(|error| explain_unresolved_alias(error.into(), &name))
     }
 
-    /// True if an alias was resolved without a read index, and no longer leads to that key. This node's records are then current.
+    /// Returns true if an alias was resolved without a read index and now points to a different key. After this check, the node's
+    /// records are up to date.
     pub async fn has_alias_moved(&self) -> Result<bool, Refusal> {
         let Some((name, key)) = self.stale_alias.get() else { return Ok(false) };
         let (current, _) =
@@ -220,7 +222,7 @@ impl<'a> CallScope<'a> {
         let problem = match found.as_slice() {
             [tenant] => return Ok(tenant.clone()),
             [] => "you have no grant in a tenant with the account",
-            // A tenant may be named by the digits of another. It must not receive what was meant for that one.
+            // One tenant's name may equal another tenant's account number. Do not guess, or the request could reach the wrong tenant.
             _ => "you have grants in several tenants with the account",
         };
         let message = format!("denied: {problem} {account}; your own account is {}", account_of(&self.tenant));

@@ -9,7 +9,8 @@ use claviger_core::name::KeyName;
 use claviger_server::service::{RequestContext, Service};
 
 pub const SYMMETRIC: &str = "SYMMETRIC_DEFAULT";
-/// AWS has no versions of asymmetric and HMAC keys, and its clients keep a public key for ever. So here such a key is this version.
+/// The only version of an asymmetric or HMAC key that this API uses. In AWS such keys have no versions, and clients cache a public
+/// key forever.
 pub const ONLY_VERSION: u32 = 1;
 const OAEP_SHA_1: &str = "RSAES_OAEP_SHA_1";
 const RSA_SIGNING_ALGORITHMS: [&str; 6] = [
@@ -39,7 +40,7 @@ impl KeyUsage {
         }
     }
 
-    /// The field that names the algorithm. In the description of a key it ends with an `s`.
+    /// Returns the name of the request field that holds the algorithm. In key metadata, the field name ends with an extra `s`.
     pub fn algorithm_field(self) -> &'static str {
         match self {
             KeyUsage::Encrypt => "EncryptionAlgorithm",
@@ -65,7 +66,7 @@ pub struct KeySpec {
 }
 
 impl KeySpec {
-    /// None if no call of this API can use such a key.
+    /// Returns None if no call of this API can use a key with this algorithm.
     pub fn for_algorithm(algorithm: Algorithm) -> Option<KeySpec> {
         use Algorithm::*;
         use KeyUsage::*;
@@ -115,21 +116,21 @@ impl KeySpec {
         Some(KeySpec { name, usage, algorithms })
     }
 
-    /// The algorithms that CreateKey offers. An RSA key with a single scheme would not do what AWS promises.
+    /// Returns the algorithms that CreateKey offers. RSA algorithms with a single scheme are left out: they would not behave as in AWS.
     pub fn all_creatable() -> impl Iterator<Item = (Algorithm, KeySpec)> {
         let offered =
             Algorithm::ALL.iter().filter(|one| one.has_several_schemes() || !matches!(one.family(), Family::Rsa(..)));
         offered.filter_map(|algorithm| Some((*algorithm, KeySpec::for_algorithm(*algorithm)?)))
     }
 
-    /// As [`KeySpec::for_algorithm`], with the error for a caller that asks about such a key.
+    /// Like [`KeySpec::for_algorithm`], but returns an error for the caller instead of None.
     pub fn require_for_algorithm(algorithm: Algorithm) -> Result<KeySpec, Refusal> {
         let unsupported = crate::reply::ErrorCode::UnsupportedOperationException;
         KeySpec::for_algorithm(algorithm).ok_or_else(|| Refusal::new(unsupported, describe_only_use(algorithm)))
     }
 }
 
-/// The default for all but RSA's algorithms, because other keys have only one here.
+/// Returns the default scheme unless `algorithm` is an RSA algorithm. Other key types have only one scheme in this API.
 pub fn parse_signature_scheme(algorithm: &str) -> SignatureScheme {
     use HashAlgorithm::{Sha256, Sha384, Sha512};
     use SignaturePadding::{Pkcs1, Pss};
@@ -157,7 +158,7 @@ fn is_known_algorithm(usage: KeyUsage, name: &str) -> bool {
         || KeySpec::all_creatable().any(|(_, spec)| spec.usage == usage && spec.algorithms.contains(&name))
 }
 
-/// The message for a request that does not fit its key.
+/// Returns the error message for a request whose usage or algorithm does not match the key.
 pub fn describe_only_use(algorithm: Algorithm) -> String {
     let ours = algorithm.as_str();
     match KeySpec::for_algorithm(algorithm) {
@@ -182,7 +183,8 @@ pub async fn run_if_key_fits<T>(
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     let Some(key_algorithm) = service.key_algorithm(ctx, name).await? else {
-        // The key is absent or hidden, and the service says which. If it was made just now, it is not checked.
+        // The key is missing or hidden, so run `work` to get the service's error. If `work` succeeds, the key was created just now
+        // and has not been checked, so make the client retry.
         return work.await.and(Err(UnavailableReason::Contended.into()));
     };
 

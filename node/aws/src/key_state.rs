@@ -1,4 +1,4 @@
-//! AWS has one state for a key. Here a key and each of its versions have their own.
+//! Maps key states. AWS has one state per key, but in Claviger the key and each of its versions have separate states.
 
 use crate::key_spec::ONLY_VERSION;
 use claviger_core::algorithm::Algorithm;
@@ -8,7 +8,7 @@ use claviger_core::name::KeyName;
 use claviger_core::time::UnixMs;
 use claviger_server::service::{RequestContext, Service};
 
-/// `KeyState`, and the time of a pending deletion. None if the key is destroyed.
+/// Returns the `KeyState` and the time of a pending deletion, or None if the key is destroyed.
 pub fn key_state(key: &KeyRecord) -> Option<(&'static str, Option<UnixMs>)> {
     let is_symmetric = key.algorithm == Algorithm::Aes256Gcm;
     let remaining: Vec<VersionState> = (key.versions.iter())
@@ -25,8 +25,8 @@ pub fn key_state(key: &KeyRecord) -> Option<(&'static str, Option<UnixMs>)> {
     Some((if is_enabled { "Enabled" } else { "Disabled" }, None))
 }
 
-/// The service calls a disabled key disabled, even if it is also pending deletion. AWS reports the deletion, because enabling the
-/// key would not help.
+/// If a key is both disabled and pending deletion, reports the deletion, as AWS does. The service reports such a key as disabled,
+/// but enabling the key would not help.
 pub async fn prefer_pending_deletion<T>(
     service: &Service,
     ctx: &RequestContext,

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 /// As at AWS.
 const LIMIT_DEFAULT: usize = 100;
 
-/// A key that exists for this API.
+/// A key that is visible through this API.
 pub struct AwsKey {
     pub arn: KeyArn,
     pub record: KeyRecord,
@@ -51,7 +51,7 @@ impl AwsKey {
         Ok(AwsKey { annotations: details.annotations, ..AwsKey::new(arn, details.key)? })
     }
 
-    /// Takes `KeyId` as the last field of a request.
+    /// Takes `KeyId` and fetches the key. Take all other fields first, because this rejects any field that remains.
     pub async fn fetch_to_read(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<AwsKey, Refusal> {
         let id = KeyId::take(&mut fields, "KeyId")?;
         fields.refuse_remaining()?;
@@ -122,7 +122,7 @@ pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<St
     Ok(format_page("Keys", keys.into_iter().map(entry).collect(), next.map(Vec::from)))
 }
 
-/// Leaves out the keys that DescribeKey would refuse, as clients describe each key that they list. Also returns the next position.
+/// Returns one page of keys and the next position. Omits keys that DescribeKey would reject, because clients describe every listed key.
 pub async fn fetch_page(
     scope: &CallScope<'_>,
     after: Option<[u8; 32]>,

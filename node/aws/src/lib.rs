@@ -38,7 +38,7 @@ use key_spec::KeyUsage::{Mac, Sign};
 use reply::{ErrorCode, KMS_CONTENT_TYPE, Refusal};
 use sigv4::SignedRequest;
 
-/// The signature covers the body, so a stranger may send this much.
+/// Maximum request body size. The signature covers the body, so even an unauthenticated client may send this much.
 pub const BODY_BYTES_MAX: usize = 64 << 10;
 const TARGET_HEADER: &str = "x-amz-target";
 const EMPTY_ANSWER: &str = "{}";
@@ -51,9 +51,10 @@ pub struct AwsRequest<'a> {
     pub body: &'a [u8],
 }
 
-/// Authenticates, answers and audits one request. `stranger`: the session of its connection, which has no caller.
+/// Authenticates, answers and audits one request. `stranger` is the connection's session, which has no authenticated caller.
 ///
-/// A KMS call passes its caller to `admit` before it runs, because a rotation can take longer than a stranger may stay connected.
+/// A KMS call passes its caller to `admit` before it runs, because a rotation can take longer than the time limit for
+/// unauthenticated connections.
 pub async fn handle_request(
     stranger: &Session,
     request: &AwsRequest<'_>,
@@ -75,7 +76,7 @@ pub async fn handle_request(
         body.map(|body| AwsReply::new(200, KMS_CONTENT_TYPE, body))
     };
 
-    // If the node could not check the credential, a record would blame the caller.
+    // Write no audit record if the node could not check the credential: the record would wrongly blame the caller.
     if let Err(refusal) = &answer
         && (authenticated.is_some() || !refusal.code.is_fault_of_node())
     {
@@ -88,7 +89,7 @@ pub async fn handle_request(
     AwsReply { authenticated: authenticated.map(|session| session.connection), close, ..reply }
 }
 
-/// With the statuses of Transit's `sys/health`.
+/// Answers a health check with the same status codes as Transit's `sys/health`.
 fn health_reply(stranger: &Session, query: &str) -> AwsReply {
     let seal = stranger.current_seal_state();
     let initialized = seal != NodeSealState::Uninitialized;
@@ -147,7 +148,7 @@ async fn answer_kms_call(
 
     let scope = &CallScope::new(session, signed.region, intended_operation(call))?;
     let answer = match dispatch_kms_call(scope, request, format, call).await {
-        // The alias's new key may serve the request. Only a use of a key can have a stale alias, so a repetition changes nothing.
+        // If the alias has moved, retry with its new key. The retry is safe: calls that change a key never use a stale alias.
         Err(refusal) if !refusal.code.is_fault_of_node() => match Box::pin(scope.has_alias_moved()).await {
             Ok(true) => Box::pin(dispatch_kms_call(scope, request, format, call)).await,
             Ok(false) => Err(refusal),
@@ -177,7 +178,7 @@ async fn dispatch_kms_call(
 ) -> Result<String, Refusal> {
     let fields = RequestFields::parse(request.body)?;
 
-    // All but the three calls of envelope encryption are boxed, so that the futures of those three stay small.
+    // Box every call except the three envelope encryption calls, so that the futures of those three stay small.
     match call {
         "Encrypt" => crypto::encrypt(scope, fields).await,
         "Decrypt" => crypto::decrypt(scope, fields).await,
@@ -233,7 +234,7 @@ async fn answer_management_call(
     }
 }
 
-/// The call of the service that a request was meant to cause, if any.
+/// Returns the service operation that a request asked for, if any.
 fn intended_operation(call: &str) -> Option<Operation> {
     Some(match call {
         "Encrypt" => Operation::Encrypt,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 /// As at AWS.
 const LIMIT_MAX: usize = 1_000;
-/// A higher `Limit` gets pages of this many entries.
+/// Maximum page size, even if the request's `Limit` is higher.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 
 pub struct PageRequest {
@@ -24,7 +24,7 @@ impl PageRequest {
         Ok(PageRequest { limit, marker })
     }
 
-    /// A page of a list that is known as a whole. Its marker counts the entries of the earlier pages.
+    /// Returns one page of the complete list `all`. The marker is the number of entries on earlier pages.
     pub fn cut(&self, field: &str, all: impl IntoIterator<Item = Value>) -> Result<String, Refusal> {
         let start = parse_position(&self.marker)?.map_or(0, u16::from_be_bytes);
         let mut rest = all.into_iter().skip(start.into());
@@ -38,7 +38,7 @@ pub fn bad_marker() -> Refusal {
     Refusal::new(ErrorCode::InvalidMarkerException, "Marker must be the NextMarker of an earlier page")
 }
 
-/// None for the start of a list.
+/// Returns None if the marker points to the start of the list.
 pub fn parse_position<const N: usize>(marker: &[u8]) -> Result<Option<[u8; N]>, Refusal> {
     (!marker.is_empty()).then(|| marker.try_into().map_err(|_| bad_marker())).transpose()
 }

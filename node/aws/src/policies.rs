@@ -1,6 +1,6 @@
-//! Key policies and grants. Every key has AWS's default policy, which leaves all decisions to the account, and no grant. We refuse
-//! a policy with another meaning, because we would not enforce it. We store another wording, because Terraform polls until it reads
-//! its own policy back.
+//! Key policies and grants. Every key has AWS's default policy, which leaves all decisions to the account. No key has grants. We
+//! reject a policy with a different meaning, because we would not enforce it. We store an equivalent policy as it was written,
+//! because Terraform polls until it reads its own policy back.
 
 use crate::fields::RequestFields;
 use crate::key_id::{CallScope, KeyArn};
@@ -28,7 +28,7 @@ fn default_policy(arn: &KeyArn) -> Value {
     json!({ "Version": "2012-10-17", "Id": "key-default-1", "Statement": [statement] })
 }
 
-/// In a policy, a list of one value means that value.
+/// In a policy, a list with one value is equivalent to the value itself.
 fn unwrap_single_values(value: Value) -> Value {
     match value {
         Value::Array(mut items) if items.len() == 1 => unwrap_single_values(items.remove(0)),
@@ -37,7 +37,7 @@ fn unwrap_single_values(value: Value) -> Value {
     }
 }
 
-/// An account's number is short for its root.
+/// In a principal, an account number is shorthand for the account's root.
 fn is_default_statement(statement: &Value, arn: &KeyArn) -> bool {
     let Value::Object(mut fields) = unwrap_single_values(statement.clone()) else { return false };
     fields.retain(|name, value| name != "Sid" || !value.is_string());
@@ -57,13 +57,13 @@ fn has_default_meaning(policy: &Value, arn: &KeyArn) -> bool {
     })
 }
 
-/// Refuses a policy that does not mean what the default means. The result is empty for the default itself, which therefore works at
-/// every feature level.
+/// Rejects a policy that is not equivalent to the default policy. Returns an empty string for the default policy itself, so setting
+/// the default works at every feature level.
 pub fn wording_to_store(text: String, arn: &KeyArn) -> Result<String, Refusal> {
     match serde_json::from_str(&text).map(unwrap_single_values) {
         Ok(policy) if policy == unwrap_single_values(default_policy(arn)) => Ok(String::new()),
         Ok(policy) if has_default_meaning(&policy, arn) => Ok(text),
-        // Terraform would retry a MalformedPolicyDocumentException.
+        // Do not return MalformedPolicyDocumentException here: Terraform would retry it.
         _ => Err(Refusal::new(
             ErrorCode::UnsupportedOperationException,
             "only the default key policy is supported, which allows kms:* to the account's root: leave out Policy or its other \

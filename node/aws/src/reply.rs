@@ -11,7 +11,7 @@ use data_encoding::HEXLOWER;
 use http::header::{ACCEPT, HeaderMap};
 use serde_json::{Value, json};
 
-/// The header in which every answer has its id. SDKs show that id in their errors.
+/// The header that carries the ID of each response. SDKs show this ID in their errors.
 pub const ANSWER_ID_HEADER: &str = "x-amzn-requestid";
 pub(crate) const KMS_CONTENT_TYPE: &str = "application/x-amz-json-1.1";
 const STS_NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
@@ -21,7 +21,7 @@ pub struct AwsReply {
     pub status: u16,
     pub headers: Vec<(&'static str, String)>,
     pub body: String,
-    /// The connection with the request's caller, if its credential was good.
+    /// The connection and its authenticated caller. None if the request's credential was not accepted.
     pub authenticated: Option<ClientConnection>,
     /// True if the connection must end after this answer: the credential was refused, or a retry should reach another node.
     pub close: bool,
@@ -41,7 +41,8 @@ enum Protocol {
     StsJson,
 }
 
-/// How one request is answered. Its head decides that, so a request whose body is not read also gets an error that its client can parse.
+/// The format of the response to one request. It depends only on the request head, so the client can parse an error even if the
+/// request body was never read.
 pub struct ReplyFormat {
     protocol: Protocol,
     request_id: String,
@@ -68,7 +69,8 @@ impl ReplyFormat {
         self.protocol != Protocol::Kms
     }
 
-    /// For the header [`ANSWER_ID_HEADER`]. It is not in the audit log: records with different ids cannot be merged.
+    /// Returns the value of the header [`ANSWER_ID_HEADER`]. The audit log omits this ID, because records with different IDs cannot
+    /// be merged.
     pub fn request_id(&self) -> &str {
         &self.request_id
     }
@@ -87,7 +89,7 @@ impl ReplyFormat {
         AwsReply { close: true, ..self.refuse(Refusal::new(ErrorCode::SerializationException, message)) }
     }
 
-    /// XML has a time as text, and JSON in seconds since 1970.
+    /// Encodes a time as text for XML, or as seconds since 1970 for JSON.
     pub(crate) fn encode_sts_time(&self, time: UnixMs) -> Value {
         if self.protocol == Protocol::StsJson { json!(time.0 / 1_000) } else { json!(time.to_string()) }
     }
@@ -142,7 +144,8 @@ fn encode_xml(content: &Value) -> String {
     }
 }
 
-/// Each is sent by its name. SDKs repeat a call after a status of 500 or more, `ThrottlingException` and `LimitExceededException`.
+/// Each variant is sent under its own name. SDKs retry after a status of 500 or higher, and after `ThrottlingException` or
+/// `LimitExceededException`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorCode {
     AccessDeniedException,
@@ -191,12 +194,12 @@ impl ErrorCode {
     }
 }
 
-/// Why a request failed. The message repeats nothing of the request that may be a secret.
+/// Why a request failed. The message never contains a part of the request that may be secret.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub code: ErrorCode,
     pub message: String,
-    /// For the audit record, if the service has not written one.
+    /// The outcome to audit if the service has not already written a record.
     pub outcome: OutcomeCode,
 }
 
@@ -209,12 +212,12 @@ impl Refusal {
         Refusal { code, message: message.into(), outcome }
     }
 
-    /// `problem`: the rest of a sentence about the field.
+    /// `problem` completes a sentence that starts with the field's name.
     pub fn invalid_field(field: &str, problem: &str) -> Refusal {
         Refusal::new(ErrorCode::ValidationException, format!("{field} {problem}"))
     }
 
-    /// The same refusal under the name that one call has for it.
+    /// Replaces the error code, for a call that uses a different code for the same error.
     pub fn with_code(self, code: ErrorCode) -> Refusal {
         Refusal { code, ..self }
     }
@@ -267,7 +270,7 @@ fn code_for_error(error: &Error) -> ErrorCode {
     }
 }
 
-/// A message with AWS's names of fields and algorithms, where the service's own would mislead.
+/// Returns a message that uses AWS's field and algorithm names, if the service's own message would mislead.
 fn reword_for_aws(refused: &InvalidRequest) -> Option<String> {
     use InvalidRequest::*;
 

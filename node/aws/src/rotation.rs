@@ -77,7 +77,7 @@ pub async fn get_status(scope: &CallScope<'_>, fields: RequestFields) -> Result<
     Ok(answer.to_string())
 }
 
-/// Entries have no `RotationType`, because a version does not record what caused it.
+/// Entries have no `RotationType`, because a key version does not record why it was created.
 pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
     let page = PageRequest::take(&mut fields, PAGE_ENTRIES_MAX)?;
     if fields.take_text("IncludeKeyMaterial")?.is_some_and(|which| which != "ROTATIONS_ONLY") {

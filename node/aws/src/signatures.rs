@@ -21,7 +21,7 @@ pub async fn sign(scope: &CallScope<'_>, fields: RequestFields, usage: KeyUsage)
     Ok(format!(r#"{{"{field}":"{value}","KeyId":"{arn}","{}":"{algorithm}"}}"#, usage.algorithm_field()))
 }
 
-/// A bad signature is an error, never `false`: AWS's callers do not look at the answer.
+/// Reports a bad signature as an error, never as `false`, because AWS clients do not check the result field.
 pub async fn verify(scope: &CallScope<'_>, mut fields: RequestFields, usage: KeyUsage) -> Result<String, Refusal> {
     let field = signature_field(usage);
     let signature = fields.take_required_bytes(field, CIPHERTEXT_BYTES_MAX)?;

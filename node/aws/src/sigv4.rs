@@ -18,7 +18,7 @@ use std::time::UNIX_EPOCH;
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const DATE_HEADER: &str = "x-amz-date";
 const TOKEN_HEADER: &str = "x-amz-security-token";
-/// Of long-term and of temporary keys. Our ids begin with `CLAV`.
+/// Prefixes of Amazon's long-term and temporary access key IDs. Our IDs begin with `CLAV`.
 const AMAZON_ID_PREFIXES: [&str; 2] = ["AKIA", "ASIA"];
 const CLOCKS_APART_MS_MAX: u64 = 300_000;
 const REGION_BYTES_MAX: usize = 64;
@@ -27,7 +27,7 @@ const REGION_BYTES_MAX: usize = 64;
 pub struct SignedRequest<'a> {
     id: &'a str,
     day: &'a str,
-    /// Passes [`is_region`].
+    /// Already validated with [`is_region`].
     pub region: &'a str,
     service: &'a str,
     session_token: Option<&'a str>,
@@ -78,7 +78,8 @@ impl<'a> SignedRequest<'a> {
         PresentedCredential::SigV4 { id: self.id, session_token: self.session_token, request }
     }
 
-    /// Names the likely cause of a bad signature. Only the request decides the message, so a stranger learns nothing about credentials.
+    /// Names the likely cause of a bad signature. The message depends only on the request, so it reveals nothing about stored
+    /// credentials.
     pub fn explain_refusal(&self, error: Error) -> Refusal {
         if error != TokenRefused::Invalid.into() {
             return error.into();
@@ -106,7 +107,7 @@ impl<'a> SignedRequest<'a> {
     }
 }
 
-/// Also for the partition of an ARN. Answers repeat both, and need not escape them.
+/// Validates a region, or the partition of an ARN. Responses can then include both without escaping.
 pub fn is_region(text: &str) -> bool {
     (1..=REGION_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
@@ -156,7 +157,7 @@ fn parse_authorization(header: &str) -> Option<Authorization<'_>> {
     Some(Authorization { credential: credential?, signed_headers: signed_headers?, signature })
 }
 
-/// Day and region.
+/// Returns the date and the region of a credential scope.
 fn parse_scope<'a>(scope: &'a str, service: &str) -> Option<(&'a str, &'a str)> {
     let day_and_region = scope.strip_suffix("/aws4_request")?.strip_suffix(service)?.strip_suffix('/')?;
     day_and_region.split_once('/').filter(|(_, region)| is_region(region))
@@ -169,7 +170,7 @@ fn parse_time(text: &str) -> Option<UnixMs> {
     Some(UnixMs(time.duration_since(UNIX_EPOCH).ok()?.as_secs() * 1_000))
 }
 
-/// Some SDKs correct their clock after this error, by the answer's `Date`.
+/// After this error, some SDKs correct their clock from the response's `Date` header.
 fn check_clock(signed_at: UnixMs, now: UnixMs) -> Result<(), Refusal> {
     if signed_at.0.abs_diff(now.0) <= CLOCKS_APART_MS_MAX {
         return Ok(());
@@ -185,12 +186,13 @@ fn build_canonical_request(request: &AwsRequest<'_>, signed_headers: &str) -> Re
     let headers = request.headers;
     let names = || signed_headers.split(';');
 
-    // A name that came twice would let a short request cost a long hash.
+    // Reject duplicate header names: they would let a short request make the node hash a lot of data.
     if !names().is_sorted_by(|a, b| a < b) || signed_headers.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Err(incomplete("SignedHeaders must be in lower case and sorted, each once"));
     }
 
-    // SigV4 lets a client add its session token after signing. Another token would give another secret key, so it is bound anyway.
+    // SigV4 lets a client add its session token after signing. The signature still binds the token, because a different token would
+    // give a different secret key.
     for needed in ["host", DATE_HEADER, TARGET_HEADER] {
         if !names().any(|name| name == needed) && (needed == "host" || headers.contains_key(needed)) {
             return Err(incomplete(format!("the header {needed} must be signed")));

@@ -11,7 +11,7 @@ use claviger_server::{PresentedCredential, Session, call};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The form is parsed before its sender is known.
+/// Limits the number of form fields, because the form is parsed before the sender is authenticated.
 const FIELDS_MAX: usize = 32;
 
 /// No Debug: it holds a JWT.
@@ -40,7 +40,7 @@ impl StsRequest {
                 take("RoleArn");
                 take("RoleSessionName");
 
-                // A file usually ends with a line break, which SDKs send too.
+                // A token file usually ends with a line break, and SDKs send that line break too.
                 let jwt =
                     take("WebIdentityToken").ok_or_else(|| invalid("WebIdentityToken", "is missing"))?.trim().into();
                 let lifetime_ms = match take("DurationSeconds").map(|seconds| seconds.parse::<u64>()) {
@@ -68,7 +68,7 @@ impl StsRequest {
     }
 }
 
-/// A login has no signature, so its fields may also be in the URL of a GET or POST, where Envoy and other small clients put them.
+/// A login has no signature, so its fields may also be in the URL of a GET or POST. Envoy and other small clients send them that way.
 fn parse_request(request: &AwsRequest<'_>) -> Result<StsRequest, Refusal> {
     let is_login_in_url = form_urlencoded::parse(request.query.as_bytes())
         .any(|(name, value)| name == "Action" && value == "AssumeRoleWithWebIdentity");

@@ -1,4 +1,4 @@
-//! The calls of AWS KMS that Claviger refuses, each with what to do in its place.
+//! The AWS KMS calls that Claviger does not support, each with an alternative.
 
 use crate::reply::{ErrorCode, Refusal};
 

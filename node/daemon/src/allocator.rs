@@ -4,7 +4,7 @@
 
 use std::ffi::{c_int, c_void};
 
-/// Wipes freed memory: secrets pass through buffers of libraries that do not wipe them.
+/// Wipes freed memory, because secrets pass through library buffers that the libraries do not wipe.
 #[global_allocator]
 static ALLOCATOR: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 
@@ -15,11 +15,12 @@ pub fn configure() {
     keep_large_blocks_out_of_the_heap();
 }
 
-/// glibc gives a large block a mapping of its own, which ends when the block is freed. But it then raises its limit for "large",
-/// unless that limit was set. RocksDB's write buffers would come from the heap, which keeps them after each flush.
+/// glibc gives each large block its own mapping, and unmaps it when the block is freed. After that, glibc raises its threshold for
+/// "large", unless the threshold was set explicitly. RocksDB's write buffers would then come from the heap, which does not release
+/// them after a flush.
 #[cfg(target_env = "gnu")]
 fn keep_large_blocks_out_of_the_heap() {
-    /// glibc's limit at the start.
+    /// glibc's initial mmap threshold.
     const LARGE_BYTES: c_int = 128 << 10;
 
     // SAFETY: the call takes no pointers.
@@ -29,7 +30,7 @@ fn keep_large_blocks_out_of_the_heap() {
 /// mimalloc asks for transparent huge pages. With them, Linux refills the pages that the node has returned, and a page fault can
 /// wait for memory compaction.
 fn turn_off_huge_pages() {
-    // Emulators and some sandboxes refuse the call. The node works there too.
+    // Emulators and some sandboxes reject this call. Ignore the error, because the node works without it.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 

@@ -1,6 +1,6 @@
-//! Limits on the bodies of requests. The next part of a message must arrive in time. The bytes of long messages and
-//! long answers are limited until the answer has been sent, in all and for each caller. So no caller can fill the
-//! memory, or lock others out, with messages that never end or answers that it never reads.
+//! Limits on request bodies. Each part of a message must arrive before a timeout. Long messages and long responses count against a
+//! byte budget, both per node and per caller, until the response has been sent. So a caller cannot fill the memory or lock others
+//! out by never finishing a message or never reading a response.
 
 use crate::shares::{Holder, ShareRules, Shares};
 use bytes::Bytes;
@@ -22,13 +22,13 @@ use tonic::Status;
 const PART_MS_MAX: u64 = 30_000;
 /// The timeout restarts after each part of this length, so that a long message can arrive over a slow connection.
 const PART_BYTES: usize = 256 << 10;
-/// The maximum bytes, in one node, of long messages whose answers were not sent yet. One certificate gets half of them.
+/// Maximum total size of long messages that a node has not answered yet. One certificate may use half of this budget.
 const LONG_BYTES_MAX: usize = 256 << 20;
-/// The maximum bytes of unsent long answers to short messages (lists): in one node, and for one certificate.
+/// Maximum total size of unsent long responses to short messages, such as lists: per node, and per certificate.
 const ANSWERS_BYTES_MAX: usize = 256 << 20;
 const ANSWERS_BYTES_PER_KEY_MAX: usize = 32 << 20;
-/// Longest message or answer, in bytes, that counts as short. Short ones are never refused because of what others send.
-/// Every encryption is short.
+/// Maximum size of a short message or response, in bytes. Load from other callers never causes a short one to be rejected. Every
+/// encryption is short.
 pub const SHORT_BYTES: usize = 128 << 10;
 
 /// Counts the bytes of long messages or answers in flight.
@@ -88,7 +88,7 @@ impl Drop for ByteReservation {
 /// The body of a request that is not a stream.
 pub struct BodyLimit {
     body: tonic::body::Body,
-    /// Ends when the next part is late. None until the body had to wait: most messages arrive with their headers.
+    /// Fires when the next part is late. None until a read has to wait, because most messages arrive together with their headers.
     part_deadline: Option<Pin<Box<Sleep>>>,
     bytes: usize,
     /// Offset at which the next part begins, in bytes.

@@ -1,4 +1,4 @@
-//! A connection after its TLS handshake. Reading from it fails once its client has lost the right to it.
+//! A connection after its TLS handshake. Reads fail once the client is no longer allowed to stay connected.
 
 use crate::{
     connection_limit::ConnectionSlot,
@@ -23,8 +23,8 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-/// A connection with a certificate lives at least this long, in milliseconds, so that its caller learns why calls are
-/// refused. This does not apply if the certificate expires or loses its authority.
+/// Minimum lifetime of a connection with a certificate, in milliseconds, so that the caller learns why its calls are rejected. This
+/// does not apply if the certificate expires or its CA is no longer trusted.
 pub const CLOSE_GRACE_MS: u64 = 5_000;
 
 pub struct AcceptedConnection<I> {
@@ -35,7 +35,7 @@ pub struct AcceptedConnection<I> {
     listener_config: Arc<ListenerConfig<I>>,
 }
 
-/// What gives a client the right to its connection.
+/// The credential that allows a client to stay connected.
 pub enum Proof<I> {
     Certificate(ProvenCertificate),
     Token(AdmissionWatch<I>),
@@ -62,7 +62,7 @@ impl<I> AcceptedConnection<I> {
         &self.info
     }
 
-    /// None at a port for certificates.
+    /// Returns None on a port that authenticates by certificate.
     pub fn admission(&self) -> Option<Arc<Admission<I>>> {
         match &self.proof {
             Proof::Certificate(_) => None,
@@ -70,7 +70,7 @@ impl<I> AcceptedConnection<I> {
         }
     }
 
-    /// Why the connection must be closed now, if it must.
+    /// Returns the reason if the connection must be closed now.
     fn close_reason(&mut self) -> Option<&'static str> {
         let config = &self.listener_config;
         let certificate = match &mut self.proof {
@@ -91,7 +91,7 @@ impl<I> AcceptedConnection<I> {
         (config.close_reason)(&self.info)
     }
 
-    /// Also checked for writes: a stranger that reads nothing must not keep its connection.
+    /// Writes check this too, so that an unauthenticated client cannot keep its connection by never reading.
     fn check_not_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         match &mut self.proof {
             Proof::Certificate(_) => Ok(()),

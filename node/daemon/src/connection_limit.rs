@@ -1,4 +1,4 @@
-//! Limits the connections of one listener, or its requests. A flood leaves room for other callers, and for an
+//! Limits the connections or the requests of one listener. Even during a flood, there is room for other callers and for an
 //! administrator who must seal the node. [`crate::shares`] has the rules.
 
 use crate::shares::{Holder, LimitReached, Load, ShareRules, Shares};
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// Connections or requests that a certificate with a cluster role always gets.
 const RESERVED_PER_KEY: usize = 16;
-/// Clients that are refused connect again at once, and would fill the log.
+/// Refusals are logged only this often, because refused clients reconnect at once and would fill the log.
 const LOG_REFUSAL_EVERY: Duration = Duration::from_secs(1);
 
 pub struct ConnectionLimit {
@@ -37,7 +37,7 @@ impl ConnectionLimit {
         Arc::new(ConnectionLimit { shares: Shares::new(rules, service), refusal_logged_at: Mutex::default() })
     }
 
-    /// Room for a connection. A refusal is counted and logged.
+    /// Reserves a slot for one connection. If there is no room, counts and logs the refusal.
     pub fn try_acquire_slot(self: &Arc<Self>, holder: &Holder, traffic: &ListenerMetrics) -> Option<ConnectionSlot> {
         match self.try_acquire(holder) {
             Ok(permit) => Some(ConnectionSlot { _permit: permit, _counted: GaugeGuard::new(&traffic.connections) }),
@@ -50,7 +50,7 @@ impl ConnectionLimit {
     }
 
     /// # Errors
-    /// All permits are taken, or the holder has its share.
+    /// Fails if all permits are taken, or if the holder has used up its share.
     pub fn try_acquire(self: &Arc<Self>, holder: &Holder) -> Result<ConnectionPermit, LimitReached> {
         self.shares.try_take(holder, 0, 1)?;
         Ok(ConnectionPermit { limit: self.clone(), holder: holder.clone() })

@@ -45,14 +45,14 @@ pub fn check_exists_or_can_be_created(folder: &Path) -> Result<(), String> {
     }
 }
 
-/// Completes when the data folder is gone and the node must end. A node that is the only voter goes on: its open files
-/// hold the only copy of the keys, which can still be saved.
+/// Completes when the data folder is gone and the node must exit. If the node is the only voter, it keeps running: its open files
+/// hold the only copy of the keys, and that copy can still be saved.
 pub async fn wait_until_gone_unless_only_voter(node: &Node, disk: Arc<RocksDisk>) -> FolderGone {
     let mut logged = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
 
-        // On a thread of its own: a disk that hangs delays this check, but no other task.
+        // Use a separate thread, so that a hanging disk delays only this check and no other task.
         let looking = disk.clone();
         let check = tokio::task::spawn_blocking(move || looking.is_folder_still_at_its_path());
         if check.await.unwrap_or(true) {

@@ -31,7 +31,7 @@ use std::{
 };
 use zeroize::Zeroizing;
 
-/// A file that marks a folder as one of ours.
+/// A file that marks a folder as created by a development node.
 const MARKER: &str = "claviger-development-node";
 const MARKER_TEXT: &str =
     "This folder belongs to `clavigerd dev`. Its keys lie open in it: keep nothing of worth here.\n";
@@ -65,10 +65,10 @@ pub struct DevFolder {
 }
 
 impl DevFolder {
-    /// Takes a new folder, an empty one, or one that an earlier development node has made.
+    /// Accepts a new folder, an empty folder, or a folder that an earlier development node created.
     ///
     /// # Errors
-    /// The folder holds something else, which is left as it is, or an address is not allowed.
+    /// Fails if an address is not allowed, or if the folder holds other files. Those files are not changed.
     pub fn open_or_create(folder: &Path, options: DevOptions) -> Result<DevFolder, BoxError> {
         let DevOptions { listen, allow_remote, keys, short_periods, protocols } = options;
         let is_local = protocols.addresses().chain([listen]).all(|address| address.ip().is_loopback());
@@ -124,7 +124,7 @@ impl DevFolder {
         }
     }
 
-    /// Ok if initialization failed because the node was initialized before.
+    /// Returns Ok if initialization failed only because the node is already initialized.
     pub fn ignore_already_initialized(failure: Error) -> Result<(), BoxError> {
         match failure {
             Error::InvalidRequest(InvalidRequest::AlreadyInitialized) => Ok(()),
@@ -172,7 +172,7 @@ impl DevFolder {
     }
 }
 
-/// A caller cannot connect to `0.0.0.0` or `[::]` on every system.
+/// Some systems do not let a client connect to `0.0.0.0` or `[::]`.
 fn address_to_dial(listen: SocketAddr) -> SocketAddr {
     match listen.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, listen.port()).into(),
@@ -196,7 +196,7 @@ fn create_or_verify_dev_folder_marker(folder: &Path) -> Result<(), BoxError> {
     made.map_err(|e| format!("{}: {e}", folder.display()))?;
 
     let marker = folder.join(MARKER);
-    // A container engine creates a missing folder for a mount as root.
+    // If a mounted folder does not exist, a container engine creates it with root as the owner.
     let not_ours =
         |e: io::Error| format!("{}: {e}; the node's user must be able to write this folder", folder.display());
 
@@ -213,7 +213,7 @@ fn create_or_verify_dev_folder_marker(folder: &Path) -> Result<(), BoxError> {
     Ok(write_private_file(&marker, MARKER_TEXT).map_err(not_ours)?)
 }
 
-/// Creates slot key, authorities and certificates. The folder `tls` exists only once all of them do.
+/// Creates the slot key, CAs and certificates. The folder `tls` appears only after all of them are written.
 fn create_keys_and_certificates(folder: &Path) -> Result<(), BoxError> {
     write_private_file(&folder.join("slot.key"), &generate_slot_key())?;
 
@@ -276,14 +276,14 @@ impl DevAuthority {
     fn issue_certificate(&self, uri: &str) -> Result<(String, Zeroizing<String>), rcgen::Error> {
         let key = KeyPair::generate_for(self.algorithm)?;
 
-        // Only the node's certificate gets the names of this machine: another holder of them could pose as the node.
-        // Our own tools do not check these names, but other clients do.
+        // Only the node's certificate gets this machine's host names, because any other certificate with them could pose as the
+        // node. Our own tools do not check these names, but other clients do.
         let names = if uri == NODE { &LOCAL_HOST_NAMES[..] } else { &[] };
         let mut params = CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())?;
         params.subject_alt_names.push(SanType::URI(uri.try_into()?));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        // Python 3.13 refuses a certificate without it.
+        // Python 3.13 rejects a certificate without this extension.
         params.use_authority_key_identifier_extension = true;
 
         Ok((params.signed_by(&key, &self.issuer)?.pem(), Zeroizing::new(key.serialize_pem())))

@@ -53,7 +53,7 @@ fn lower_case_name(algorithm: Algorithm) -> String {
 }
 
 impl DevKey {
-    /// Keeps the key of an earlier start.
+    /// Creates the key, unless it exists from an earlier start.
     ///
     /// # Errors
     /// The node refuses, or the key exists with another algorithm.

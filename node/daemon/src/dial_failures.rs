@@ -19,7 +19,8 @@ struct AddressState {
 }
 
 impl DialFailures {
-    /// A lookup that is still running counts, because callers give up sooner than a resolver whose packets are dropped.
+    /// Returns why `address` is unreachable. A DNS lookup that is still running counts as a failure: if DNS packets are dropped,
+    /// callers time out before the resolver does.
     pub fn find(&self, address: &str) -> Option<DialFailure> {
         let addresses = self.0.lock();
         let state = addresses.get(address)?;
@@ -46,7 +47,7 @@ impl DialFailures {
     }
 }
 
-/// The cause that an error itself proves, at whichever step it happened.
+/// Returns the cause if the error alone identifies it, no matter which connection step failed.
 pub fn classify(error: &io::Error) -> Option<DialFailure> {
     use AlertDescription::{BadCertificate, CertificateExpired, CertificateUnknown, DecryptError, UnknownCA};
 

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 /// At 100,000 calls per second, the audit log takes 14 MB of the reserve in this time.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
-/// The metric's value for a disk that does not fill: a hundred years.
+/// The metric's value if the disk is not filling up: 100 years.
 const DAYS_MAX: f64 = 36_500.0;
 
 type FloatGauge = Gauge<f64, AtomicU64>;
@@ -30,7 +30,7 @@ pub fn start_tasks(config: &DaemonConfig, node: &Arc<Node>, disk: &Arc<RocksDisk
     tasks
 }
 
-/// Calls do not measure the disk themselves, because a disk can hang.
+/// Measures the disk in the background. API calls do not measure it themselves, because a disk can hang.
 async fn report_disk_usage_forever(node: Arc<Node>, disk: Arc<RocksDisk>) {
     loop {
         let node = node.clone();

@@ -19,7 +19,7 @@ use zeroize::Zeroize;
 
 /// The maximum bytes drawn from one seed.
 const RESEED_BYTES_MAX: u64 = 1 << 20;
-/// Longest age of a seed, in full seconds of [`CLOCK`]: in real time up to one second more.
+/// Maximum age of a seed, in whole seconds of [`CLOCK`]. The real age can be up to one second more.
 const RESEED_SECONDS_MAX: i64 = 1;
 /// Wall clock with the resolution of the kernel's tick: it is read for each nonce, so it must be cheap. It includes the
 /// time in which the machine is suspended. If the clock is set, forward or back, the generator is reseeded.
@@ -45,7 +45,7 @@ struct ThreadRng {
     /// Start of the bytes that were not handed out yet. All bytes before it are zero.
     unused: usize,
     drawn_bytes: u64,
-    /// By [`CLOCK`], in seconds. None before the first seed.
+    /// The time of the last reseed, in seconds of [`CLOCK`]. None before the first seed.
     seeded_at: Option<i64>,
 }
 
@@ -126,7 +126,7 @@ impl Drop for ThreadRng {
 /// Fills `out` from the system.
 ///
 /// # Panics
-/// If the system has no randomness: then a key store cannot do anything safely.
+/// Panics if the system provides no randomness, because a key store cannot work safely without it.
 fn fill_from_getrandom(out: &mut [u8]) {
     let mut done = 0;
     while done < out.len() {

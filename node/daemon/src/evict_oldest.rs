@@ -1,4 +1,4 @@
-//! Runs a limited number of tasks for connections that have proven nothing yet. A new task evicts the oldest one.
+//! Runs a limited number of tasks for connections that are not authenticated yet. At the limit, a new task evicts the oldest one.
 //! Stalled connections are evicted first, so they cannot block healthy ones.
 
 use std::collections::BTreeMap;
@@ -32,11 +32,11 @@ impl EvictOldest {
         }
     }
 
-    /// Removes a task that has ended. Never completes while there is none.
+    /// Waits until a task ends, and removes it. Never completes while there are no tasks.
     pub async fn reap_finished_task(&mut self) {
         match self.tasks.join_next().await {
             Some(Ok(number)) => _ = self.by_age.remove(&number),
-            // Aborted tasks were removed before. One that panicked is removed when it is the oldest.
+            // An aborted task has already been removed. A task that panicked is removed when it becomes the oldest.
             Some(Err(_)) => {}
             None => std::future::pending().await,
         }

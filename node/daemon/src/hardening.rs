@@ -12,7 +12,7 @@ use std::{fs, io};
 /// Raises the limit of open files as far as the system allows: each connection needs one.
 ///
 /// # Errors
-/// The system refuses. Then the process must end, because it is not hardened.
+/// Fails if the system rejects a step. The process must then exit, because it is not hardened.
 pub fn harden_process() -> io::Result<()> {
     umask(Mode::RWXG | Mode::RWXO);
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
@@ -24,7 +24,7 @@ pub fn harden_process() -> io::Result<()> {
     Ok(())
 }
 
-/// Warns if `sockets` at one port would use up the open files. The node could then accept no administrator's connection.
+/// Warns if `sockets` connections on one port would reach the open file limit. At that limit, an administrator could not connect.
 pub fn check_open_files_limit(sockets: usize) {
     if let Some(warning) = describe_low_open_files_limit(getrlimit(Resource::Nofile).current, sockets) {
         tracing::warn!("{warning}");
@@ -40,8 +40,8 @@ fn describe_low_open_files_limit(limit: Option<u64>, sockets: usize) -> Option<S
     ))
 }
 
-/// Locks the whole memory of the process, so that none of it is written to swap: plaintexts pass through buffers of
-/// libraries too. Logs the result, or what is missing.
+/// Locks all memory of the process to keep it out of swap, because plaintexts also pass through library buffers. Logs the result,
+/// or what is missing.
 pub fn try_lock_memory_and_log() {
     match lock_memory() {
         Ok(()) => tracing::info!("memory is locked: no key reaches the swap"),
@@ -53,7 +53,7 @@ pub fn try_lock_memory_and_log() {
     }
 }
 
-/// Refuses if locked memory is limited: reaching that limit later would end the process.
+/// Fails if there is a limit on locked memory, because reaching that limit later would end the process.
 fn lock_memory() -> io::Result<()> {
     let bound = getrlimit(Resource::Memlock).maximum;
     let exempt = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));

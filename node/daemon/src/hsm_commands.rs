@@ -11,8 +11,8 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Creates the key that `[hsm]` names inside its token, and returns a report. `pin_file` replaces the PIN file of the
-/// configuration; `-` is standard input. If `[hsm]` names a program, only tests it.
+/// Creates the key named in `[hsm]` inside the token, and returns a report. `pin_file` overrides the configured PIN file; `-` means
+/// standard input. If `[hsm]` names a program, this function only tests the program.
 ///
 /// # Errors
 /// The section or the PIN is missing, the token refuses, or the new key does not decrypt what it has encrypted.
@@ -31,10 +31,11 @@ pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<S
     ))
 }
 
-/// Prints each result as soon as it is known, because a slow device takes minutes. The lines are comments, as they follow the settings.
+/// Prints each result as soon as it is known, because a slow device takes minutes. The lines are printed as comments, because they
+/// follow the printed settings.
 ///
 /// # Errors
-/// The login fails. A mechanism that the device lacks is no error.
+/// Fails if the login fails. It is not an error if the device lacks a mechanism.
 pub fn test_hsm(file: &Path, pin_file: Option<&Path>) -> CommandResult {
     let (config, section) = load_config(file)?;
     let hsm = match section {
@@ -44,7 +45,7 @@ pub fn test_hsm(file: &Path, pin_file: Option<&Path>) -> CommandResult {
         }
     };
 
-    // The test goes on without its output, so that it deletes its keys.
+    // Continue the test even if printing fails, so that the test deletes its keys.
     let mut written = Ok(());
     let mut print = |DeviceFinding { subject, outcome }| {
         let line = match outcome {
@@ -76,7 +77,7 @@ fn test_program(section: ProgramSection, pin_file: Option<&Path>) -> CommandResu
     let report = format!("the program `{}` has printed the same key twice\n", section.program);
     let program = KeyProgram::new(section, RUN_TIME_MAX, Arc::new(MachineEntropy));
 
-    // The program has a process group of its own, which Ctrl-C does not reach. Dropping the run kills it.
+    // The program runs in its own process group, so Ctrl-C does not reach it. Dropping the future kills the program.
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         tokio::select! {
             biased;

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::{error, fmt, fs, io};
 
-/// The key in `[tls.peers]` is not the one that the node had.
+/// The key in `[tls.peers]` differs from the key that the node used before.
 #[derive(Debug)]
 pub struct IdentityKeyMismatch {
     key_file: PathBuf,
@@ -37,8 +37,8 @@ fn format_identity_line(identity: &PeerCertificate) -> String {
     format!("node {} ed25519 {}\n", identity.claimed_id, hex::encode(identity.key.0))
 }
 
-/// Compares the node's key with the file. A file that is missing, damaged or of another node proves nothing: the node then
-/// compares with its member list. The outer error means that the file cannot be read.
+/// Compares the node's key with the key in the file. The check passes if the file is missing, damaged or from another node: the
+/// node later compares its key with the member list. The outer error means that the file cannot be read.
 pub fn check_key_matches(
     config: &DaemonConfig,
     identity: &PeerCertificate,
@@ -66,7 +66,7 @@ pub fn read_node_number(config: &DaemonConfig) -> Option<u64> {
     number.parse().ok()
 }
 
-/// Writes the file after a good start. The node runs without it too.
+/// Writes the file after a successful start. The node also runs without the file.
 pub fn save_node_public_key(config: &DaemonConfig, identity: &PeerCertificate) {
     let path = identity_file_path(config);
     let line = format_identity_line(identity);
@@ -74,7 +74,7 @@ pub fn save_node_public_key(config: &DaemonConfig, identity: &PeerCertificate) {
         return;
     }
 
-    // Renamed, so that a power cut cannot leave a line that looks whole and holds another key.
+    // Write a new file and rename it, so that a power cut cannot leave a line that looks complete but holds a wrong key.
     let new = path.with_extension("new");
     let written =
         fs::write(&new, line).and_then(|()| fs::File::open(&new)?.sync_all()).and_then(|()| fs::rename(&new, &path));

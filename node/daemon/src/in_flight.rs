@@ -1,5 +1,5 @@
-//! Limits the requests in flight. One more is refused at once and at little cost. Each caller gets only its share of
-//! them, and a message must arrive in time: requests that never end cannot lock other callers out.
+//! Limits the requests in flight. A request over the limit is rejected immediately and cheaply. Each caller gets only a share of
+//! the limit, and each message has a timeout, so requests that never end cannot lock out other callers.
 
 use crate::{
     body_limit::{BodyLimit, ByteBudget, ByteReservation},
@@ -26,7 +26,7 @@ use tonic::Status;
 /// flooded node. A health watch can last as long as its caller likes.
 pub const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
 const SEAL_PATH_PREFIX: &str = "/claviger.v1.Seal/";
-/// The maximum number of requests in flight under [`SEAL_PATH_PREFIX`], in all and for one certificate.
+/// Maximum requests in flight under [`SEAL_PATH_PREFIX`]: in total, and per certificate.
 const SEAL_MAX: usize = 1_024;
 const SEAL_PER_KEY_MAX: usize = 16;
 
@@ -43,7 +43,7 @@ pub struct InFlightLimit {
 }
 
 impl InFlightLimit {
-    /// At most `total_max` requests, half of them with one certificate. `service` knows the callers' rights.
+    /// Allows up to `total_max` requests. One certificate may use half of them. `service` knows the callers' rights.
     pub fn new(total_max: usize, service: Option<Arc<Service>>, traffic: ListenerMetrics) -> Self {
         InFlightLimit::with_per_key_max(total_max, total_max.div_ceil(2), service, traffic)
     }
@@ -65,12 +65,12 @@ impl InFlightLimit {
         }
     }
 
-    /// A permit for one more request. None if there are too many, which is counted.
+    /// Returns a permit for one more request. At the limit, counts the refusal and returns None.
     pub fn try_acquire(&self, holder: &Holder) -> Option<RequestPermit> {
         self.count_admitted_or_turned_away(self.general.try_acquire(holder))
     }
 
-    /// Like `try_acquire`, and waits until the request may begin.
+    /// Like `try_acquire`, but also waits until the request may begin.
     pub async fn admit(&self, holder: &Holder) -> Option<RequestPermit> {
         let permit = self.try_acquire(holder)?;
         if let Some(turn) = self.pacer.turn_for(permit.share.load()) {
@@ -89,7 +89,7 @@ impl InFlightLimit {
         self.count_admitted_or_turned_away(limit.try_acquire(holder))
     }
 
-    /// Counts the bytes of one message, once it is long.
+    /// Returns a reservation that counts the bytes of one message once the message becomes long.
     pub fn new_byte_reservation(&self, holder: Holder) -> ByteReservation {
         ByteReservation::new(holder, self.messages.clone())
     }
@@ -168,7 +168,7 @@ pub struct PermitHoldingFuture<F> {
     /// None once the call has begun.
     turn: Option<Turn>,
     answer: Pin<Box<F>>,
-    /// None once the body has it.
+    /// None after the resources have moved to the response body.
     held: Option<CallResources>,
 }
 

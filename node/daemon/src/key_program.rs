@@ -21,16 +21,16 @@ use tokio::time::Instant;
 
 /// Longest run of the program. A hardware TPM can need many seconds to derive its primary key.
 pub const RUN_TIME_MAX: Duration = Duration::from_secs(30);
-/// A probe runs a working program this rarely: each run may be billed, and leaves a record at the other key store.
+/// Minimum time between probe runs of a working program. Each run may be billed, and leaves a record in the external key store.
 const RECHECK_AFTER: Duration = Duration::from_secs(300);
 /// The pause before a retry doubles from the first value to the second.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const LOCK_RETRY_AFTER: Duration = Duration::from_secs(15);
-/// Runs for `slot add` that may fail in a row without that pause, so that a repaired program works at once.
+/// How many consecutive runs for `slot add` may fail before the retry pause applies. A repaired program can thus be tried at once.
 const LOCK_FAILURES_MAX: u32 = 3;
 const KEY_ID_DOMAIN: &[u8] = b"claviger/v1/program-key-id\0";
 
-/// Names a key without revealing it. A slot holds it, so that slots of other keys are skipped without a run.
+/// Identifies a key without revealing it. Each slot stores the ID, so slots for other keys can be skipped without running the program.
 type KeyId = [u8; 8];
 
 #[derive(Clone)]
@@ -40,17 +40,17 @@ struct Shared {
     settings: ProgramSection,
     time_limit: Duration,
     entropy: Arc<dyn Entropy>,
-    /// Held during a run: a TPM has room for few sessions.
+    /// Held while the program runs, because a TPM supports only a few sessions at a time.
     running: tokio::sync::Mutex<()>,
     last_run: Mutex<Option<LastRun>>,
-    /// The key that has last unlocked a slot.
+    /// The key that most recently unlocked a slot.
     slot_key: Mutex<Option<KeyId>>,
 }
 
 struct LastRun {
     result: Result<KeyId, HsmFailed>,
     ended: Instant,
-    /// True if a slot was refused since, because it needs another key.
+    /// True if, since this run, a slot was rejected because it needs a different key.
     is_other_key_wanted: bool,
     retry_after: Duration,
     /// Failed runs for `slot add` since the program last worked.
@@ -134,7 +134,7 @@ impl KeyProgram {
             Some(LastRun { result, ended: Instant::now(), is_other_key_wanted: false, retry_after, lock_failures });
     }
 
-    /// True if the program last printed another key. A probe then runs it again soon.
+    /// Returns true if the program's last run printed a key other than `wanted`. In that case, a probe soon runs the program again.
     fn note_if_other_key_is_wanted(&self, wanted: &KeyId) -> bool {
         let mut last_run = self.0.last_run.lock();
         let Some(last) = last_run.as_mut() else { return false };

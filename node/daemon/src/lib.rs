@@ -64,8 +64,8 @@ const _: () = assert!(!claviger_core::MUTANTS, "a daemon is never built with pla
 /// Result of a subcommand. The error is a sentence for the operator.
 pub type CommandResult<T = ()> = Result<T, Box<dyn Error>>;
 
-/// Runs a node until a signal or an error ends it. `ticket` is a file with a join ticket: a node that belongs to no
-/// cluster yet joins the one that issued it.
+/// Runs a node until a signal or an error stops it. `ticket` is a file with a join ticket. If the node is not in a cluster yet, it
+/// joins the cluster that issued the ticket.
 ///
 /// # Errors
 /// Why the node could not start, or had to end.
@@ -89,7 +89,7 @@ pub fn needs_operator_before_restart(error: &(dyn Error + 'static)) -> bool {
         || error.downcast_ref::<NodeExit>().is_some_and(|ended| ended.needs_operator)
 }
 
-/// Like [`run_node`], with hooks: for planted bugs, and for services to measure against.
+/// Like [`run_node`], but with hooks that inject bugs or add baseline services for benchmarks.
 ///
 /// # Errors
 /// As [`run_node`].
@@ -130,12 +130,12 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     data_folder::check_exists_or_can_be_created(&config.node.data_dir)?;
     let mut text = config.to_string();
     match identity_file::check_key_matches(&config, &configs.identity) {
-        // Returned as text, so that the exit status is not 3: that status is only for a node that was started.
+        // Convert the error to text, so that the exit status is not 3. That status is only for a node that was started.
         Ok(compared) => compared.map_err(|other| other.to_string())?,
         Err(e) => writeln!(text, "# tls.peers: the key was not compared with the key in the data folder: {e}")?,
     }
-    // Only a warning: a service that checks before each start must reach the start, whose exit status 3 ends its
-    // retries.
+    // Only warn. If a service runs this check before each start, it must get as far as the start, because exit status 3 from the
+    // start is what stops the service's retries.
     let obstacle = describe_unusable_data_folder(&config);
     if let Some(obstacle) = &obstacle {
         writeln!(text, "# node: {obstacle}")?;
@@ -149,8 +149,8 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
         writeln!(text, "# hsm: the program was not run; `clavigerd hsm-key` tries it")?;
     }
     if let Some(HsmSection::Pkcs11(hsm)) = &config.hsm {
-        // Only a warning, because a node without its HSM still votes. And no login: a service that checks before each
-        // start would try a wrong PIN twice.
+        // Only warn, because a node can still vote without its HSM. Do not log in to the HSM: if a service runs this check before
+        // each start, a wrong PIN would be tried twice.
         let pin = tls::read_pin(&hsm.pin_file).map(drop).map_err(|error| error.to_string());
         let module_exists =
             std::fs::metadata(&hsm.module).map(drop).map_err(|e| format!("{}: {e}", hsm.module.display()));

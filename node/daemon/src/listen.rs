@@ -1,6 +1,6 @@
-//! Accepts connections. Strangers get a limited number of short TLS handshakes, and only connections with a proven
-//! certificate go on; at a port for tokens, a handshake lasts until the first good token. A further handshake evicts the
-//! oldest one, so a flood of half-open connections cannot block a good one.
+//! Accepts connections. The number and duration of TLS handshakes are limited, and only connections with a verified certificate
+//! continue. On a token port, a connection counts as a handshake until it presents a valid token. At the limit, a new handshake
+//! evicts the oldest one, so a flood of half-open connections cannot block a legitimate client.
 
 use crate::{
     config::LimitsSection,
@@ -48,22 +48,22 @@ use tonic::{service::Routes, transport::Server};
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
 /// Connections that the system holds for us before we accept them.
 const BACKLOG: u32 = 4_096;
-/// Proven connections that wait for gRPC to take them.
+/// Maximum authenticated connections that wait for the gRPC server to take them.
 const QUEUED_CONNECTIONS_MAX: usize = 64;
 /// Pause when the process has no file descriptor left, in milliseconds: no event signals that one is free.
 const NO_FILES_PAUSE_MS: u64 = 10;
 /// The protocol name of callers in TLS (ALPN).
 pub const HTTP2: &[u8] = b"h2";
-/// KMIP has no such name, and without one HTTP clients speak HTTP/1.1.
+/// No ALPN name. KMIP does not have one, and HTTP clients use HTTP/1.1 if none is negotiated.
 pub const NO_ALPN: &[u8] = b"";
-/// HTTP/2 windows, in bytes: of one stream, of a connection.
+/// HTTP/2 window sizes, in bytes: per stream, and per connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// Read from a connection before its first good token: enough for the longest headers, and some calls beside them.
+/// Maximum bytes read from a connection before its first valid token. This is enough for the longest headers and a few calls.
 const STRANGER_HTTP2_BYTES_MAX: usize = 64 << 10;
-/// Most bytes of all headers of one request.
+/// Maximum total size of one request's headers.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// Unread calls that a caller may always cancel: the default of h2.
+/// A caller may always cancel this many calls that the node has not read yet. This is h2's default.
 const PENDING_RESETS_MIN: usize = 20;
 /// A silent connection gets a ping after this time, and is dropped if it does not answer; in milliseconds.
 const KEEP_ALIVE_MS: u64 = 20_000;
@@ -81,8 +81,8 @@ pub async fn wait_for_stop(mut stop: StopSignal) {
 /// Returns the reason if a connection must be closed now. `I` describes its other end.
 pub type CloseReasonFn<I> = dyn Fn(&I) -> Option<&'static str> + Send + Sync;
 
-/// Builds, from the leaf certificate in DER and the client's address, the value that handlers find in a request's
-/// extensions. None refuses the connection. At a port for tokens the certificate is empty.
+/// Takes the DER leaf certificate and the client's address, and builds the value that handlers find in a request's extensions.
+/// Returns None to reject the connection. On a token port, the certificate is empty.
 pub type AdmitFn<I> = dyn Fn(Bytes, IpAddr) -> Option<I> + Send + Sync;
 
 /// Settings of a listener. `I` is what gRPC handlers learn about the certificate of a connection.
@@ -97,10 +97,10 @@ pub struct ListenerConfig<I> {
     /// Knows the callers' rights, and records refused certificates in its audit log. None at the port for peers.
     pub service: Option<Arc<Service>>,
     pub admit: Box<AdmitFn<I>>,
-    /// Decides whether to close a connection. Not called in its first moments, so that callers learn why their calls
-    /// are refused. At a port for tokens it gets the caller of the first good token.
+    /// Decides whether to close a connection. It is not called during a short grace period after connecting, so that callers learn
+    /// why their calls are rejected. On a token port, it receives the caller of the first valid token.
     pub close_reason: Box<CloseReasonFn<I>>,
-    /// Whether other responses are about to be written. A small write then waits, and is sent together with them.
+    /// Returns true if more responses are about to be written. A small write is then delayed and sent together with them.
     pub more_follows: Box<dyn Fn() -> bool + Send + Sync>,
     /// To check whether a certificate has expired.
     pub clock: Arc<dyn Clock>,
@@ -111,12 +111,12 @@ pub struct ListenerConfig<I> {
 /// Binds an address, with a backlog that is long enough for a flood.
 ///
 /// # Errors
-/// Names the address.
+/// Fails if the address cannot be bound. The error includes the address.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let bound = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
-        // Connections inherit it. KMIP has no pings, so nothing else notices a client that has vanished.
+        // Accepted connections inherit this option. KMIP has no pings, so only TCP keepalive detects a client that has vanished.
         socket.set_keepalive(true)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
@@ -127,7 +127,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 /// Serves `routes` on `listener` until `stop`; then lets requests in flight finish.
 ///
 /// # Errors
-/// Those of the gRPC server, which has none once it runs.
+/// Returns the gRPC server's errors. The server cannot fail once it is running.
 pub async fn serve_grpc<I>(
     listener: TcpListener,
     listener_config: ListenerConfig<I>,
@@ -154,11 +154,11 @@ where
 
 /// A gRPC server with the limits and timeouts of every connection.
 pub fn configure_grpc_server(limits: &LimitsSection) -> Server {
-    // During a stall, every call in flight may time out before the node reads it. More resets than that close the
-    // connection, as a defence against rapid resets (CVE-2023-44487).
+    // During a stall, every call in flight may time out before the node reads it, so allow one pending reset per stream. More
+    // resets close the connection, as a defence against rapid resets (CVE-2023-44487).
     let pending_resets_max = (limits.streams_per_connection as usize).max(PENDING_RESETS_MIN);
 
-    // No grace period: with one, tonic 0.14.9 never sends GOAWAY. Calls and streams in flight go on.
+    // Set no grace period: if one is set, tonic 0.14.9 never sends GOAWAY. Calls and streams in flight continue.
     let server = match limits.connection_age_seconds {
         0 => Server::builder(),
         seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),
@@ -317,7 +317,7 @@ async fn handshake_and_admit<I: ToHolder>(
     let _ = accepted_tx.send(AcceptedConnection::new(stream, listener_config, info, Proof::Certificate(proven))).await;
 }
 
-/// A client that shows no certificate, such as a port scanner or a load balancer's probe, gets no record.
+/// Writes no audit record for a client without a certificate, such as a port scanner or a load balancer's probe.
 fn audit_if_certificate_refused<I>(listener_config: &ListenerConfig<I>, address: IpAddr, error: &io::Error) {
     let Some(service) = &listener_config.service else { return };
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -330,7 +330,7 @@ fn audit_if_certificate_refused<I>(listener_config: &ListenerConfig<I>, address:
     service.audit_refused_certificate(address, expired_at);
 }
 
-/// The leaf certificate that the handshake has proven, in DER, and its contents.
+/// Returns the leaf certificate that the handshake verified, both as DER and parsed.
 fn peer_leaf_certificate(stream: &TlsStream<TcpStream>) -> Option<(Bytes, LeafCertificate)> {
     let leaf = Bytes::copy_from_slice(stream.get_ref().1.peer_certificates()?.first()?);
     let cert_info = parse_leaf_certificate(&leaf)?;
@@ -342,7 +342,8 @@ async fn accept_tls(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<Tls
     TlsAcceptor::from(tls).accept(stream).await
 }
 
-/// Logs the causes that a client's own message does not explain. Any stranger can cause them, so each is logged only once an hour.
+/// Logs handshake failures that the client's own error message does not explain. Any client can trigger them, so each cause is
+/// logged only once per hour.
 fn log_tls_incompatibility(port: ListenerKind, address: IpAddr, error: &io::Error) {
     use rustls::PeerIncompatible::*;
     const LOG_INTERVAL: Duration = Duration::from_secs(3_600);

@@ -17,11 +17,11 @@ use claviger_server::{ClientConnection, Node, Session};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 
-/// Longest wait for requests of callers when the node stops, in milliseconds.
+/// How long a stopping node waits for caller requests to finish, in milliseconds.
 pub const DRAIN_MS_MAX: u64 = 5_000;
 /// Longest wait until the node has handed over its leadership and sealed itself, in milliseconds.
 const SHUTDOWN_MS_MAX: u64 = 15_000;
-/// Requests of peers in flight, in all and with one certificate: one peer leaves room for the votes of others.
+/// Maximum peer requests in flight: in total, and per certificate. The second limit keeps one peer from blocking the votes of others.
 const PEER_REQUESTS_MAX: usize = 4_096;
 const PEER_REQUESTS_PER_KEY_MAX: usize = 512;
 
@@ -70,7 +70,7 @@ impl Sockets {
     }
 }
 
-/// The listeners. Callers are stopped first, while peers can still take over.
+/// The running listeners. The caller listeners stop first, so that peers can still take over.
 pub struct RunningListeners {
     callers: ListenerGroup,
     peers: ListenerGroup,

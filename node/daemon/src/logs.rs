@@ -10,8 +10,8 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 static IS_RAFT_MUTED: AtomicBool = AtomicBool::new(false);
 
-/// Call this before Raft is stopped on purpose. openraft logs an error for each message that still arrives, and `ERROR` alerts people.
-/// The ledger reports real failures itself.
+/// Call this before stopping Raft on purpose. Otherwise openraft logs an error for each message that still arrives, and `ERROR`
+/// lines trigger alerts. The ledger reports real failures itself.
 pub fn mute_raft() {
     IS_RAFT_MUTED.store(true, Ordering::Relaxed);
 }

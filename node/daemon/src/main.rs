@@ -61,8 +61,8 @@ fn main() {
     exit_without_handlers(status);
 }
 
-/// A thread may still be in RocksDB or in the HSM's module, and their static destructors would crash it. The node has synced
-/// everything that it has acknowledged.
+/// Exits without running exit handlers. A thread may still be inside RocksDB or the HSM module, and their static destructors would
+/// crash that thread. No data is lost, because the node has synced everything that it acknowledged.
 #[allow(unsafe_code, reason = "the standard library cannot exit without running exit handlers")]
 fn exit_without_handlers(status: u8) -> ! {
     // If standard output is closed, the text is lost.

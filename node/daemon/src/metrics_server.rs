@@ -14,16 +14,16 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Most connections at once. A further one evicts the oldest.
+/// Maximum concurrent connections. At the limit, a new connection evicts the oldest.
 const CONNECTIONS_MAX: usize = 16;
-/// Longest head of a request, in milliseconds and in bytes.
+/// Limits on a request head: the time to receive it, in milliseconds, and its size, in bytes.
 const HEAD_MS_MAX: u64 = 2_000;
 const HEAD_BYTES_MAX: usize = 8 << 10;
-/// Longest connection, in milliseconds.
+/// Maximum lifetime of a connection, in milliseconds.
 const CONNECTION_MS_MAX: u64 = 60_000;
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The format of Prometheus before OpenMetrics.
+/// The Prometheus text format, which predates OpenMetrics.
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Renders all metrics in the OpenMetrics text format.
@@ -90,8 +90,8 @@ fn wants_prometheus_text<T>(request: &Request<T>) -> bool {
     names("text/plain") && !names("application/openmetrics-text")
 }
 
-/// Converts to the older format. There the description of a counter has the suffix `_total` too, and `# UNIT` and `#
-/// EOF` do not exist.
+/// Converts OpenMetrics to the older Prometheus format. In that format, a counter's description also has the suffix `_total`, and
+/// there are no `# UNIT` or `# EOF` lines.
 fn to_prometheus_text(openmetrics: &str) -> String {
     let mut text = String::with_capacity(openmetrics.len());
     let mut help = "";

@@ -46,15 +46,16 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 const CONNECT_MS_MAX: u64 = 2_000;
 /// After a failure an address is not dialled again for this time, in milliseconds.
 const REDIAL_PAUSE_MS: u64 = 50;
-/// TCP doubles its pause after each lost packet, so an outage can last twice as long as its cause. A new connection tries every
-/// second. So new calls leave a connection that has answered nothing for this long, which is twice the longest round trip.
+/// New calls move to a new connection if the current one has answered nothing for this long, which is twice the longest round trip.
+/// TCP doubles its retransmission delay after each lost packet, so an old connection can stay silent twice as long as the outage
+/// lasts. A new connection retries every second.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// A connection that is silent for this long is dropped.
 const DROPPED_AFTER: Duration =
     Duration::from_millis(peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP_ALIVE_ANSWER_MS_MAX);
 /// The maximum number of addresses that are remembered. A cluster has fewer, so only a mistake can reach this limit.
 const CONNECTIONS_MAX: usize = 256;
-/// A longer frame, in bytes, uses the connection for long frames.
+/// Frames larger than this many bytes use the connection for long frames.
 const SHORT_BYTES_MAX: usize = 64 << 10;
 
 /// Calls peers over mutual TLS.
@@ -107,7 +108,7 @@ impl Network for PeerNetwork {
                 }
                 let connection =
                     pool.reuse_connection_or_dial(&pool_key)?.await.map_err(|_| PeerCallFailed::Unreachable)?;
-                // The connection may be old: the first caller may have given up long ago.
+                // The connection may be old, because the call that opened it may have given up long ago.
                 if !connection.is_usable(pool.clock.now()) {
                     return Err(PeerCallFailed::Unreachable);
                 }
@@ -126,7 +127,7 @@ impl Network for PeerNetwork {
         let dial = self.0.reuse_connection_or_dial(&PoolKey { to: to.to_owned(), long: false });
         Box::pin(async move {
             let Ok(dial) = dial else { return };
-            // Holds no sender, which would keep a replaced connection open.
+            // Do not hold a sender here: it would keep a replaced connection open.
             let Ok(mut ended) = dial.await.map(|connection| connection.ended) else { return };
             let _ = ended.changed().await;
         })
@@ -164,7 +165,7 @@ impl Network for PeerNetwork {
 }
 
 impl PeerConnectionPool {
-    /// The connection to an address: an open one, one that is being made, or a new one.
+    /// Returns the connection to an address. Reuses an open connection or a dial in progress, and otherwise dials.
     fn reuse_connection_or_dial(self: &Arc<Self>, pool_key: &PoolKey) -> Result<SharedDial, PeerCallFailed> {
         let mut dials = self.dials.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(last) = dials.get(pool_key) {
@@ -190,10 +191,10 @@ impl PeerConnectionPool {
         Ok(dial)
     }
 
-    /// Returns a new connection only once that works, because the old one may just be congested.
+    /// Returns a replacement only after the replacement has connected, because the old connection may just be congested.
     fn replace_if_stalled(self: &Arc<Self>, old: &OutboundConnection, pool_key: &PoolKey) -> Option<SharedDial> {
         let mut replacement = old.replacement.lock().unwrap_or_else(PoisonError::into_inner);
-        // A long frame may need that time on a narrow link.
+        // On a slow link, a long frame may take this long even though the connection is not stalled.
         if pool_key.long || !old.pending.is_stalled() {
             *replacement = None;
             return None;
@@ -204,7 +205,7 @@ impl PeerConnectionPool {
         replacement.take().filter(|_| is_connected)
     }
 
-    /// Connects in a task of its own: a call with a short deadline does not cancel the attempt for other calls.
+    /// Connects in a separate task, so that a call with a short deadline does not cancel the attempt for other calls.
     fn spawn_dial(self: Arc<Self>, to: String) -> SharedDial {
         let task = tokio::spawn(async move {
             let mut cause = DialFailure::UnknownName;
@@ -262,7 +263,7 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(lookup_host(address).await?.collect())
 }
 
-/// One connection, with the certificate that the peer has proven.
+/// One connection, with the peer's verified certificate.
 #[derive(Clone)]
 struct OutboundConnection {
     requests: mpsc::Sender<QueuedRequest>,
@@ -277,7 +278,7 @@ struct OutboundConnection {
 }
 
 impl OutboundConnection {
-    /// Starts the connection's task. It ends with the connection, or when all senders are dropped.
+    /// Starts the connection's task. The task ends when the connection closes or all senders are dropped.
     fn spawn(
         stream: TlsStream<TcpStream>,
         from: PeerCertificate,
@@ -335,7 +336,7 @@ struct PendingRequests {
     last_call_id: AtomicU64,
     /// When the peer last read or sent something.
     last_activity: Mutex<Instant>,
-    /// When the first request since the last answer was sent.
+    /// The send time of the first request after the last response.
     unanswered_since: Mutex<Option<Instant>>,
     /// The latest deadline of a long frame. Until then the peer may be silent, because the frame may still be in a buffer or proxy.
     transfer_until: Mutex<Instant>,
@@ -353,8 +354,8 @@ impl PendingRequests {
         }
     }
 
-    /// Called for each answer, and for each written part of a long frame: on a slow connection, its answer arrives much
-    /// later.
+    /// Called for each response. Also called for each written part of a long frame, because on a slow connection the response to
+    /// such a frame arrives much later.
     fn record_activity(&self) {
         *self.last_activity.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
@@ -391,7 +392,7 @@ impl PendingRequests {
         ended
     }
 
-    /// None if the caller gave up before the frame was written.
+    /// Returns None if the caller gave up before the frame was written.
     fn register_and_build_wire_request(
         &self,
         QueuedRequest { kind, body, deadline, answer }: QueuedRequest,
@@ -401,7 +402,7 @@ impl PendingRequests {
         }
 
         self.lock_unanswered_since().get_or_insert_with(Instant::now);
-        // Repeated frames must not keep a dead connection for ever.
+        // Do not extend the deadline on a silent connection: retried frames would keep a dead connection open forever.
         if body.len() > SHORT_BYTES_MAX && self.idle_time() <= DROPPED_AFTER {
             let mut transfer_until = self.lock_transfer_until();
             *transfer_until = (*transfer_until).max(Instant::now() + deadline);

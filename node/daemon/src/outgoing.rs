@@ -15,8 +15,7 @@ use std::{
 };
 use tonic::{Status, codegen::http::HeaderMap};
 
-/// Bytes that are handed to HTTP/2 at once. A slow reader takes one piece after another, which shows that it still
-/// reads.
+/// Maximum bytes passed to HTTP/2 at once. With small pieces, the node can see that a slow reader is still making progress.
 const PIECE_BYTES: usize = SHORT_BYTES;
 
 /// The permits and reservations that a call holds until its response was sent.
@@ -24,7 +23,7 @@ pub struct CallResources {
     pub _permit: RequestPermit,
     pub message: Arc<ByteReservation>,
     pub answer: ByteReservation,
-    /// Tracks what this connection's other end has not read yet.
+    /// Tracks the data that the client has not read yet.
     pub unread: Arc<SendTracker>,
     pub sent: SendKind,
 }
@@ -61,7 +60,7 @@ impl OutgoingBody {
         Frame::data(Bytes::from_owner(BodyPiece { bytes, _sending: sending, _held: self.held.clone() }))
     }
 
-    /// Accepts a produced frame. A long answer to a short message needs room under the limit; otherwise the caller gets
+    /// Takes a frame of the response. A long response to a short message must fit into the byte budget; otherwise the caller gets
     /// an error.
     fn first_piece_or_over_budget_error(&mut self, data: Bytes) -> Frame<Bytes> {
         let CallResources { message, answer, sent, .. } = &*self.held;

@@ -1,20 +1,21 @@
 //! Lets a flood of requests begin a few at a time.
 //!
-//! tokio runs ready tasks in their order. If thousands of requests are ready, each step of Raft and of every other caller waits for all of
-//! them. So on a busy port, only a few requests begin in each pass through the runtime's queue. Callers with many requests wait in a lane of
-//! their own. A request leaves its lane before it begins, so one that waits for a far leader or an HSM holds up no other.
+//! tokio runs ready tasks in order. If thousands of requests are ready, each step of Raft and of every other caller waits for all
+//! of them. So on a busy port, only a few requests begin in each pass through the runtime's queue. Callers with many requests wait
+//! in a separate lane. A request leaves its lane before it begins, so a request that waits for a distant leader or an HSM does not
+//! delay others.
 
 use crate::shares::Load;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Up to this many requests in flight, none waits.
+/// No request waits while the number of requests in flight is within this limit.
 const UNPACED_REQUESTS_MAX: usize = 80;
 /// A SPIFFE ID with more requests in flight uses the lane for floods.
 const MODEST_REQUESTS_MAX: usize = 32;
-/// Requests of one lane that begin in one pass, for each thread of the runtime. Another caller then waits 0.11 times as long as a
-/// flood of 2,000 encryptions, and 0.14 times with 6.
+/// How many requests per lane and runtime thread begin in one pass. During a flood of 2,000 encryptions, another caller waits 0.11
+/// times as long as the flood's requests do. With the value 6, that ratio is 0.14.
 const STARTS_PER_THREAD: usize = 3;
 
 /// Completes when a request may begin.
@@ -32,7 +33,7 @@ impl Pacer {
         Arc::new(Pacer { modest: lane(), flooding: lane() })
     }
 
-    /// None if the request may begin at once.
+    /// Returns None if the request may begin at once.
     pub fn turn_for(self: &Arc<Self>, load: Load) -> Option<Turn> {
         if load.total <= UNPACED_REQUESTS_MAX {
             return None;

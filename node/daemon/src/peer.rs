@@ -1,5 +1,4 @@
-//! The listener for peers: reads frames, and passes them to the node with the certificate that the connection has
-//! proven.
+//! The peer listener. It reads frames and passes them to the node, together with the connection's verified certificate.
 
 use crate::{
     connection::AcceptedConnection,
@@ -29,8 +28,8 @@ use tokio::{
 
 /// Longest reason for a refusal, in bytes.
 const REASON_BYTES_MAX: usize = 1_024;
-/// A longer answer, in bytes, keeps its permit until it is written, which limits the number that can wait. A shorter
-/// one frees its permit at once, so that a peer that reads no answers cannot block others.
+/// A response larger than this many bytes keeps its permit until it is written, which limits how many large responses can wait. A
+/// smaller response frees its permit at once, so that a peer that reads no responses cannot block other peers.
 const SHORT_BYTES_MAX: usize = 4 << 10;
 /// A connection is dropped if the peer reads nothing of an answer for this time, in milliseconds.
 const WRITE_STALL_MS_MAX: u64 = peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP_ALIVE_ANSWER_MS_MAX;
@@ -67,7 +66,7 @@ pub async fn serve_peer_connections(
     while handlers.join_next().await.is_some() {}
 }
 
-/// An answer, with its permit if it keeps that until it is written.
+/// A response, with its permit if the permit must be held until the response is written.
 struct QueuedReply {
     reply: Reply,
     permit: Option<RequestPermit>,
@@ -83,7 +82,7 @@ struct PeerHandler {
 }
 
 impl PeerHandler {
-    /// Ends with the connection, or after a stop as soon as everything is answered.
+    /// Returns when the connection closes. After a stop signal, returns as soon as all requests are answered.
     async fn serve_connection(self, connection: AcceptedConnection<PeerCertificate>) {
         let from = *connection.peer_info();
         let (requests, mut out) = peer_framing::split_into_frame_reader_and_writer(connection);
@@ -120,7 +119,7 @@ impl PeerHandler {
         while !(stopping && handling.is_empty() && done.is_empty()) {
             tokio::select! {
                 biased;
-                // First in order: a peer that sends without pause must not keep the node from stopping.
+                // Poll this branch first, so that a peer that sends continuously cannot keep the node from stopping.
                 () = &mut stops, if !stopping => stopping = true,
                 Some(answered) = handling.next() => done.push_back(answered),
                 room = answers.reserve(), if !done.is_empty() => {
@@ -160,7 +159,7 @@ impl PeerHandler {
         answered(result, permit.filter(|_| long))
     }
 
-    /// None if the peer no longer waits for the answer.
+    /// Returns None if the peer is no longer waiting for the response.
     async fn dispatch_to_node(
         &self,
         from: PeerCertificate,
@@ -175,7 +174,7 @@ impl PeerHandler {
         let limit = Duration::from_millis(u64::from(within_ms).min(PEER_CALL_MS_MAX));
         let result = timeout(limit, self.node.handle(from, Frame { kind, body })).await.ok()?;
         Some(match result {
-            // A longer answer would end the connection, and with it other calls.
+            // Sending an oversized response would close the connection and fail the other calls on it.
             Ok(body) if body.len() > FRAME_BYTES_MAX => WireResult::Refused("the answer is too long".into()),
             Ok(body) => WireResult::Body(body),
             Err(reason) => WireResult::Refused(reason.chars().take(REASON_BYTES_MAX / char::MAX.len_utf8()).collect()),
@@ -183,8 +182,7 @@ impl PeerHandler {
     }
 }
 
-/// The time since which the peer has read nothing of the answer that is being written. None if nothing is being
-/// written.
+/// When the peer last made progress reading the current response. None if no response is being written.
 #[derive(Default)]
 struct WriteProgress(Mutex<Option<Instant>>);
 
@@ -223,7 +221,7 @@ fn too_many_requests_refusal() -> WireResult {
     WireResult::Refused("this node is handling too many requests; try again".into())
 }
 
-/// An invalid message ends the connection: the next message may not begin where it seems to.
+/// An invalid message closes the connection, because the start of the next message is no longer certain.
 fn decode_request(req: Option<io::Result<BytesMut>>) -> io::Result<Ask> {
     let req = req.ok_or(io::ErrorKind::UnexpectedEof)??;
     Ask::decode(req.freeze()).map_err(io::Error::other)

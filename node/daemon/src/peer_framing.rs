@@ -20,14 +20,14 @@ pub const PROTOCOL: &[u8] = b"claviger-peer/1";
 pub const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX + 1_024;
 /// After this long without traffic, in milliseconds, the end that dialled sends a ping.
 pub const KEEP_ALIVE_MS: u64 = 5_000;
-/// If nothing arrives for this time after that, in milliseconds, it drops the connection.
+/// If nothing arrives within this many milliseconds after the ping, the end that dialled drops the connection.
 pub const KEEP_ALIVE_ANSWER_MS_MAX: u64 = 3_000;
 /// How often each end checks whether the other one is silent, in milliseconds.
 pub const LIVENESS_CHECK_MS: u64 = 1_000;
 /// Frame kind of a ping. Its answer is empty.
 pub const PING: u32 = 0;
 
-/// Most messages that wait to be written on one connection.
+/// Maximum messages that wait to be written on one connection.
 pub const QUEUED_MESSAGES_MAX: usize = 256;
 /// Messages are gathered up to this size, in bytes, and written at once.
 const WRITE_BATCH_BYTES: usize = 64 << 10;
@@ -47,7 +47,7 @@ pub fn split_into_frame_reader_and_writer<S: AsyncRead + AsyncWrite>(stream: S) 
 /// `on_progress` is called whenever a part was written and more is left.
 ///
 /// # Errors
-/// Those of the connection.
+/// Fails if writing to the connection fails.
 pub async fn write_queued_messages_in_batches<S: AsyncWrite, T, M: Message, P>(
     to: &mut WriteHalf<S>,
     from: &mut mpsc::Receiver<T>,
@@ -71,7 +71,7 @@ pub async fn write_queued_messages_in_batches<S: AsyncWrite, T, M: Message, P>(
             if to.write_buf(&mut out).await? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            // A message written in one piece proves nothing about the other end: the system has buffered it.
+            // A message written in one piece does not show that the peer is reading, because the kernel has only buffered it.
             if out.has_remaining() {
                 on_progress();
             }

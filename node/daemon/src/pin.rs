@@ -15,15 +15,15 @@ const DOMAIN: &[u8] = b"claviger/v1/refused-pin\0";
 /// Longest PIN on standard input, in bytes.
 const PIN_BYTES_MAX: usize = 4_096;
 
-/// Identifies each refused PIN, by the hash of a signature with the node's identity key: only this node can compare
-/// a PIN with it.
+/// Identifies each rejected PIN by the hash of a signature made with the node's identity key. Only this node can therefore check a
+/// PIN against the marker.
 struct RefusedPinMarker {
     file: PathBuf,
     identity: SigningKey,
 }
 
 pub struct PinSource {
-    /// Its name in messages, usually a file.
+    /// The name of the PIN's source in messages, usually a file name.
     from: String,
     read: Box<dyn Fn() -> Result<SecretBytes, String> + Send + Sync>,
 }
@@ -58,7 +58,7 @@ impl PinSource {
     }
 }
 
-/// Settings for the HSM's key. `data` and `identity` are the node's: they serve to remember a refused PIN.
+/// Builds the settings for the HSM key. The node's data folder (`data`) and `identity` are used to remember a rejected PIN.
 pub fn pkcs11_settings_with_pin_guard(
     hsm: &Pkcs11Section,
     pin: PinSource,

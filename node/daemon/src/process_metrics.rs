@@ -96,7 +96,7 @@ pub fn metrics_renderer(node: Arc<Node>, tls: Arc<LiveTls>, disk: Arc<RocksDisk>
     })
 }
 
-/// A scrape does not measure the offset, because it must not wait for other nodes.
+/// Measures the clock offset in the background, because a scrape must not wait for other nodes.
 pub async fn measure_clock_offset_forever(node: Arc<Node>) {
     loop {
         tokio::time::sleep(CLOCK_OFFSET_INTERVAL).await;

@@ -1,5 +1,5 @@
-//! The file `removed` in the data folder: the node has learnt that it left its cluster. Without it, a node that starts where it reaches no
-//! member would not know, and could be opened as a second cluster.
+//! The file `removed` in the data folder records that the node has left its cluster. Without the file, a removed node that restarts
+//! and reaches no member would not know this, and could be opened as a second cluster.
 
 use std::path::{Path, PathBuf};
 use std::{error, fmt, fs};

@@ -1,5 +1,5 @@
-//! Divides a limit among callers: connections, requests or bytes. It counts for each key and for each SPIFFE ID,
-//! because every pod of a workload has a key of its own, and gets new ones freely.
+//! Divides a limit on connections, requests or bytes among callers. Usage is counted per key and also per SPIFFE ID, because every
+//! pod of a workload has its own key and can get new keys freely.
 
 use claviger_core::name::Digest;
 use claviger_core::policy::Caller;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The caller or peer that a connection, a request or a message is counted for.
 #[derive(Clone)]
 pub struct Holder {
-    /// Of the certificate or the credential.
+    /// The digest that identifies the certificate or the credential.
     key: Digest,
     /// None for a peer, and for a client that is not authenticated.
     caller: Option<Caller>,
@@ -54,10 +54,10 @@ impl ToHolder for PeerCertificate {
 #[derive(Clone, Copy)]
 pub struct ShareRules {
     pub total_max: usize,
-    /// None: half of what other keys leave free, for what can be held for ever. With a number, a key always gets its
-    /// first request or message.
+    /// The limit per key. If None, a key may take half of what other keys leave free; use this for resources that can be held
+    /// forever. If set, a key's first request or message is always allowed.
     pub per_key_max: Option<usize>,
-    /// What each key with a cluster role always gets, also beyond `total_max`.
+    /// The amount that each key with a cluster role can always take, even beyond `total_max`.
     pub reserved_per_key: usize,
 }
 
@@ -65,13 +65,13 @@ pub struct ShareRules {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitReached {
     Total,
-    /// The rest is kept for callers with rights.
+    /// The remaining capacity is reserved for callers with rights.
     NoRights,
     PerKey,
     PerId,
 }
 
-/// How much of a limit is taken: in all, and by one SPIFFE ID.
+/// How much of a limit is in use: in total, and by one SPIFFE ID.
 #[derive(Clone, Copy)]
 pub struct Load {
     pub total: usize,
@@ -98,10 +98,10 @@ impl Shares {
         Shares { rules, service, taken: Mutex::default() }
     }
 
-    /// Takes `more` for one connection, request or message, which has taken `so_far` before.
+    /// Takes `more` units for one connection, request or message that already holds `so_far` units.
     ///
     /// # Errors
-    /// There is no room. Nothing is taken then.
+    /// Fails if there is no room. In that case nothing is taken.
     pub fn try_take(&self, holder: &Holder, so_far: usize, more: usize) -> Result<(), LimitReached> {
         // The rights are looked up only if they make a difference.
         self.try_take_as(holder, Priority::NoRights, so_far, more).or_else(|_| {
@@ -138,7 +138,7 @@ impl Shares {
         }
     }
 
-    /// What is taken in all, and the number of entries for keys and IDs.
+    /// Returns the total amount in use, and the number of entries for keys and IDs.
     #[cfg(test)]
     pub fn taken_and_entries(&self) -> (usize, usize) {
         let taken = self.taken.lock();
@@ -168,7 +168,7 @@ impl ShareRules {
 
         let left_by_others = |own: usize| self.total_max.saturating_sub(taken.all - own);
         let left = left_by_others(of_id);
-        // With rights, an ID gets much more than half: one workload with many replicas is often the only user of a cluster.
+        // An ID with rights may take much more than half, because one workload with many replicas is often a cluster's only user.
         let per_id_max = if !has_rights {
             left.div_ceil(2)
         } else if of_id == of_key {

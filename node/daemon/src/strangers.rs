@@ -1,6 +1,6 @@
-//! The standing of a connection at a port for tokens. It is a *stranger* until its first good token: it then counts as a
-//! handshake in flight, so it is evicted like one, and takes nothing from the limits of other callers. With that token
-//! it is *admitted*, and counts under the token's credential.
+//! The state of a connection on a token port. A connection is a *stranger* until it presents a valid token. A stranger counts as a
+//! handshake in flight: it can be evicted like a handshake, and does not use the limits of other callers. After its first valid
+//! token, the connection is *admitted*, and counts against that token's credential.
 
 use crate::{
     connection_limit::{ConnectionLimit, ConnectionSlot},
@@ -24,10 +24,10 @@ use tokio_util::sync::CancellationToken;
 pub const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);
 /// A stranger that was told to leave has this time to read its answers.
 const STRANGER_LEAVE_TIME: Duration = Duration::from_secs(1);
-/// The same for an admitted connection, on which a proxy may have calls of other callers in flight.
+/// An admitted connection that was told to leave has this long, because a proxy may have calls of other callers in flight on it.
 const ADMITTED_LEAVE_TIME: Duration = Duration::from_secs(5);
-/// How often an admitted connection's credential is looked up. Each request is authenticated by itself, so this only
-/// frees the connection.
+/// How often the credential of an admitted connection is rechecked. Each request is authenticated separately, so this check only
+/// serves to close connections whose credential is no longer valid.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Shared by a connection and its requests. `I` describes a caller.
@@ -41,14 +41,14 @@ pub struct Admission<I> {
 }
 
 impl<I: Clone + ToHolder> Admission<I> {
-    /// Notes that a request had a good token of `caller`. False if the connection is a stranger, and the
-    /// limit on connections has no room for it.
+    /// Records that a request had a valid token for `caller`. Returns false if the connection is still a stranger and the
+    /// connection limit is reached.
     pub fn admit(&self, caller: &I) -> bool {
         if self.admitted.get().is_none() {
             let Some(slot) = self.limit.try_acquire_slot(&caller.to_holder(), &self.traffic) else {
                 return self.caller().is_some();
             };
-            // The error means that another request of this connection was first.
+            // An error means that another request has already admitted this connection.
             let _ = self.admitted.set((caller.clone(), slot));
             self.reader.wake();
         }
@@ -76,23 +76,23 @@ impl<I> Admission<I> {
 /// The socket's side of an [`Admission`]: decides whether the connection may go on.
 pub struct AdmissionWatch<I> {
     pub admission: Arc<Admission<I>>,
-    /// Until the connection is admitted. The other end is in its [`StrangerSlot`].
+    /// Set until the connection is admitted. The receiver is in the connection's [`StrangerSlot`].
     slot: Option<oneshot::Sender<()>>,
-    /// Bytes that are still read while it is a stranger. Further ones stay in the socket.
+    /// How many more bytes may be read while the connection is a stranger. Further bytes stay in the socket.
     read_bytes_left: usize,
     checked_at: Instant,
     /// Since when and why an admitted connection must close.
     closing: Option<(Instant, &'static str)>,
 }
 
-/// A stranger's place among the handshakes of a listener. Dropping it closes the connection, unless that is admitted.
+/// A stranger's slot among the handshakes of a listener. Dropping the slot closes the connection, unless the connection was admitted.
 pub struct StrangerSlot {
     released: oneshot::Receiver<()>,
     leaving: CancellationToken,
 }
 
 impl StrangerSlot {
-    /// Holds the place until the connection is admitted or has ended. False if its time ran out first.
+    /// Holds the slot until the connection is admitted or closed. Returns false if the stranger timed out first.
     pub async fn hold(mut self) -> bool {
         tokio::select! {
             biased;
@@ -104,7 +104,7 @@ impl StrangerSlot {
 }
 
 impl<I> AdmissionWatch<I> {
-    /// For a new connection, of which at most about `read_bytes_max` are read before it is admitted.
+    /// Creates the state of a new connection. Up to about `read_bytes_max` bytes are read before the connection is admitted.
     pub fn new(limit: Arc<ConnectionLimit>, traffic: ListenerMetrics, read_bytes_max: usize) -> (Self, StrangerSlot) {
         let (slot, released) = oneshot::channel();
         let leaving = CancellationToken::new();
@@ -126,7 +126,7 @@ impl<I> AdmissionWatch<I> {
         (watch, StrangerSlot { released, leaving })
     }
 
-    /// Fails if this is a stranger that has lost its place. Otherwise `cx` is woken when it does, or is admitted.
+    /// Fails if the connection is a stranger that was evicted. Otherwise arranges to wake `cx` on eviction or admission.
     pub fn check_not_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let Some(slot) = &mut self.slot else { return Ok(()) };
         self.admission.reader.register(cx.waker());
@@ -147,8 +147,8 @@ impl<I> AdmissionWatch<I> {
         self.read_bytes_left = self.read_bytes_left.saturating_sub(bytes);
     }
 
-    /// Why an admitted connection must be cut off now. When `reason_for` first returns a reason, the connection is told
-    /// to leave, and has `ADMITTED_LEAVE_TIME` to do so.
+    /// Returns the reason if an admitted connection must be closed now. When `reason_for` first returns a reason, the connection is
+    /// told to leave, and has `ADMITTED_LEAVE_TIME` to do so.
     pub fn close_reason(&mut self, reason_for: impl FnOnce(&I) -> Option<&'static str>) -> Option<&'static str> {
         let caller = self.admission.caller()?;
         let now = Instant::now();

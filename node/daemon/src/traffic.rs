@@ -14,9 +14,9 @@ struct ListenerLabel {
 /// The metrics of one listener. Clones share them.
 #[derive(Clone, Default)]
 pub struct ListenerMetrics {
-    /// Open connections with a proven certificate, or a good token.
+    /// Open connections with a verified certificate or a valid token.
     pub connections: Gauge,
-    /// Proven connections that were closed at once because there were too many.
+    /// Authenticated connections that were closed at once because of the connection limit.
     pub connections_refused: Counter,
     /// Failed handshakes: certificate refused, timeout, or evicted by newer ones. At a port for tokens, a handshake
     /// lasts until the first good token.
@@ -82,7 +82,7 @@ pub struct HandshakeGuard {
 }
 
 impl HandshakeGuard {
-    /// The certificate is proven, or a stranger has shown a token or has left in time.
+    /// Call this when the certificate is verified, or when a stranger has presented a token or disconnected before its timeout.
     pub fn mark_succeeded(mut self) {
         self.done = true;
     }

@@ -37,7 +37,7 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(45);
 pub struct Hooks {
     pub disk: fn(Arc<dyn Disk>) -> Arc<dyn Disk>,
     pub network: fn(Arc<dyn Network>) -> Arc<dyn Network>,
-    /// Services that this adds have the same TLS and limits, but the node does not authorize their callers.
+    /// Adds gRPC services. They use the same TLS settings and limits, but the node does not authorize their callers.
     pub routes: fn(Routes, &Arc<Node>) -> Routes,
 }
 
@@ -73,8 +73,8 @@ pub fn build_runtime_and_run_node(
     result
 }
 
-/// Test helpers call a development node as soon as it prints its banner. A node that does not open still starts, so that its status
-/// can say why.
+/// Waits for the node to open, because test scripts call a development node as soon as it prints its banner. If the node does not
+/// open, startup continues, so that the node's status can say why.
 async fn wait_until_open(node: &Node) {
     const WAIT_MAX: Duration = Duration::from_secs(10);
     const CHECK_EVERY: Duration = Duration::from_millis(5);
@@ -92,14 +92,14 @@ async fn run_node(
     hooks: Hooks,
 ) -> Result<(), StartError> {
     let mut shutdown_signals = ShutdownSignals::install_handlers()?;
-    // From the start, because a SIGHUP without a handler ends the process.
+    // Install the handler first, because a SIGHUP without a handler ends the process.
     let hangup = signal(SignalKind::hangup())?;
 
     crate::removal::check_not_removed(&config.node.data_dir)?;
     let clock = Arc::new(MachineClock);
     let tls = LiveTls::load(&config, clock.clone())?;
     let identity = tls.configs().identity;
-    // If the file cannot be read, opening the folder says why.
+    // Ignore a read error here: opening the data folder reports the cause.
     identity_file::check_key_matches(&config, &identity).unwrap_or(Ok(()))?;
 
     let sockets = Sockets::bind(&config)?;
@@ -163,7 +163,7 @@ async fn run_node(
     }
     notify_systemd(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     if outcome.as_ref().is_err_and(|error| error.is::<FolderGone>()) {
-        // No orderly stop: the node could vote meanwhile, and would lose that vote.
+        // Skip the graceful shutdown: the node could cast a vote during it, and that vote would not be saved.
         return outcome;
     }
 
@@ -244,7 +244,7 @@ fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartEr
     Ok(NodeHsm { hsm: Arc::new(started), required: hsm.needed, extra_wait: Duration::ZERO })
 }
 
-/// After a failed write it is unknown what the disk holds. No further answer may leave, so there is no orderly stop.
+/// After a failed write, the disk's contents are unknown. The node must not send another response, so it skips the graceful shutdown.
 fn abort_on_disk_failure(failure: &claviger_env::disk::DiskFailed) {
     tracing::error!(error = %failure, "the disk failed; the process ends at once, so that no answer depends on that \
                                        write");
@@ -302,7 +302,7 @@ pub async fn run_watchdog_pings(every: Duration) {
     }
 }
 
-/// Tells systemd. A failure does not matter: the log says the same.
+/// Notifies systemd. Failures are ignored, because the log has the same information.
 fn notify_systemd(state: &[NotifyState<'_>]) {
     if let Err(e) = sd_notify::notify(state) {
         tracing::debug!(error = %e, "systemd could not be told");

@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::task::{Context, Poll};
 
-/// Writes of this length or more never wait, in bytes: half of what HTTP/2 gathers before it must write.
+/// A write of at least this many bytes is never delayed. This is half of what HTTP/2 buffers before it must write.
 const HELD_BYTES_MAX: usize = 8 << 10;
 
 /// Decides whether a write to one connection waits.
@@ -17,8 +17,8 @@ pub(crate) struct WriteCoalescer {
 }
 
 impl WriteCoalescer {
-    /// True if a write of `bytes` should wait, because more follows. It waits only as long as it grows. The task is
-    /// woken after all tasks that are ready now.
+    /// Returns true if a write of `bytes` should be delayed because more data follows. A write is delayed only while it keeps
+    /// growing. The task is woken after all tasks that are ready now.
     pub fn should_delay(&mut self, cx: &mut Context<'_>, bytes: usize, more_follows: impl Fn() -> bool) -> bool {
         let waits = bytes > self.bytes && bytes < HELD_BYTES_MAX && more_follows();
         self.bytes = if waits { bytes } else { 0 };

@@ -90,7 +90,7 @@ pub async fn generate_random_bytes(
     })
 }
 
-/// The data may have 64 KiB and a context only 8, so the context holds its digest. Stored ciphertexts depend on this.
+/// Additional data can be 64 KiB, but a context only 8 KiB, so the context holds the data's digest. Stored ciphertexts depend on this.
 fn context_from_aad(data: &[u8], given: Option<i64>) -> Result<EncryptionContext, InvalidRequest> {
     if data.len() > PLAINTEXT_BYTES_MAX {
         return Err(FieldTooLong("additional_authenticated_data", PLAINTEXT_BYTES_MAX));

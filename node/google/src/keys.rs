@@ -1,4 +1,4 @@
-//! Key rings, keys and versions. Only AES keys are shown. Every key ring exists, and none is stored.
+//! Key rings, keys and versions. Only AES keys are visible. Key rings are not stored: every ring name is treated as existing.
 
 use crate::names::{KeyPath, KeyRingPath};
 use crate::{CallResult, v1};
@@ -109,7 +109,7 @@ pub async fn get_crypto_key(session: &Session, req: v1::GetRequest) -> CallResul
     Ok(key_to_proto(&path, &get_aes_key(session, &path).await?))
 }
 
-/// Keys of other rings are left out of a page, so it may be empty although more follow.
+/// Keys of other rings are filtered out of each page, so a page may be empty although more pages follow.
 pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> CallResult<v1::ListCryptoKeysResponse> {
     call!(session, ListKeys, |service, ctx| {
         let ring = KeyRingPath::parse(&req.parent)?;
@@ -147,7 +147,7 @@ fn keys_in_ring<'a>(ring: &'a KeyRingPath, page: &'a KeyPage) -> impl Iterator<I
     keys.filter_map(|(key, _)| Some((ring.path_if_in_ring(&key.name)?, key)))
 }
 
-/// Carries the count along, so that only the first page reads the whole tenant.
+/// The page token includes the total key count, so that only the first page has to read the whole tenant.
 struct KeysPageToken {
     after: Digest,
     total_size: i32,
@@ -156,7 +156,7 @@ struct KeysPageToken {
 impl std::str::FromStr for KeysPageToken {
     type Err = ();
 
-    /// A token of 0.2.0 has no count.
+    /// A page token from version 0.2.0 has no count.
     fn from_str(text: &str) -> Result<KeysPageToken, ()> {
         let (after, total_size) = text.split_once('.').unwrap_or((text, "0"));
         Ok(KeysPageToken { after: after.parse().map_err(drop)?, total_size: total_size.parse().map_err(drop)? })
@@ -196,7 +196,7 @@ pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyReques
     Ok(key_to_proto(&path, &key))
 }
 
-/// The new version is the primary one at once.
+/// The new version immediately becomes the primary version.
 pub async fn create_crypto_key_version(
     session: &Session,
     req: v1::CreateCryptoKeyVersionRequest,
@@ -253,7 +253,7 @@ pub async fn update_crypto_key_version(
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
 
     let (key, _) = match version.state {
-        // In these two cases the version would be enabled, and still not work.
+        // Reject these two cases, because the version would still be unusable after it is enabled.
         ENABLED if key.state != KeyState::Enabled => return Err(KEY_DISABLED.into()),
         ENABLED if number < key.min_decrypt => return Err(RETIRED.into()),
         ENABLED => {
@@ -327,7 +327,7 @@ fn refuse_unsupported_fields<const N: usize>(fields: [(&'static str, bool); N]) 
     }
 }
 
-/// The size of the page, and its token.
+/// Returns the page size and the page token.
 fn parse_paging<T: std::str::FromStr>(req: &v1::ListRequest) -> ParseResult<(usize, Option<T>)> {
     refuse_unsupported_fields([
         ("filter", !req.filter.is_empty()),

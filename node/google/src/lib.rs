@@ -42,7 +42,7 @@ pub fn add_routes(routes: Routes, service: Arc<Service>) -> Routes {
 
 struct GoogleApi;
 
-/// Each line ends with the operation under which a refusal is recorded if the request does not reach the service.
+/// Each line ends with the operation name to audit if the request is rejected before it reaches the service.
 macro_rules! rpcs {
     ($($module:ident::$rpc:ident($request:ident) -> $response:ident, $operation:ident;)+) => {
         #[tonic::async_trait]

@@ -21,7 +21,7 @@ fn parse_id(text: &str) -> NameResult<ShortKeyName> {
 }
 
 pub struct KeyRingPath {
-    /// As the caller wrote it.
+    /// The resource name exactly as the caller wrote it.
     pub path: String,
     pub tenant: Segment,
     id: ShortKeyName,
@@ -59,7 +59,7 @@ impl KeyRingPath {
         })
     }
 
-    /// None if that key is not in this ring.
+    /// Returns None if the key `name` is not in this ring.
     pub fn path_if_in_ring(&self, name: &KeyName) -> Option<KeyPath> {
         self.key_path(name.key.as_str().rsplit('.').next()?).ok().filter(|found| found.name == *name)
     }

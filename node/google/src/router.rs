@@ -1,5 +1,5 @@
-//! Passes each request to the generated server, with its session. Records the requests that this server refuses by itself, and
-//! names an alternative to a call that is not served.
+//! Passes each request and its session to the generated server. Audits the requests that the generated server rejects itself, and
+//! suggests an alternative for each unsupported call.
 
 use crate::GoogleApi;
 use crate::v1::key_management_service_server::{KeyManagementServiceServer, SERVICE_NAME};
@@ -22,7 +22,7 @@ pub const IAM: usize = 1;
 pub const LOCATIONS: usize = 2;
 pub const OPERATIONS: usize = 3;
 
-/// Routes `SERVICES[N]` to the generated server, whose answer to an unknown call has no message.
+/// Routes `SERVICES[N]` to the generated server. That server answers an unknown call without an error message.
 #[derive(Clone)]
 pub(crate) struct Router<const N: usize> {
     pub server: KeyManagementServiceServer<GoogleApi>,
@@ -52,7 +52,7 @@ impl<const N: usize> Service<http::Request<Body>> for Router<N> {
         Box::pin(async move {
             let response = answer.await?;
 
-            // The refusals of handlers have details, and are recorded already.
+            // An error with details comes from a handler, and has already been audited.
             let status = Status::from_header_map(response.headers()).filter(|status| status.details().is_empty());
             let Some(status) = status else { return Ok(response) };
             let kind = match status.code() {

@@ -18,7 +18,7 @@ pub const OBJECT_TYPE: &str = "Object Type";
 pub const ORIGINAL_CREATION_DATE: &str = "Original Creation Date";
 const POLICY_NAME: &str = "Operation Policy Name";
 
-/// An Activation Date up to this far ahead means "now" by a client's clock.
+/// An Activation Date up to this far in the future is treated as "now", to allow for clock skew.
 const SKEW_SECONDS: i64 = 300;
 
 /// Attributes that only describe an object, each with the first minor version that has it. Names that begin with `x-`
@@ -38,7 +38,7 @@ const DESCRIPTIVE_ATTRIBUTES: [(&str, u32); 13] = [
     ("Extractable", 4),
     ("Sensitive", 4),
 ];
-/// A client that sets one of these relies on a restriction that no node would enforce.
+/// No node enforces these attributes, so a client that sets one would rely on a restriction that does not exist.
 const NOT_ENFORCED: [&str; 5] =
     [ACTIVATION_DATE, "Deactivation Date", "Process Start Date", "Protect Stop Date", "Usage Limits"];
 /// Standard attributes that follow from an object's material or history. A client can neither set them nor search by them.
@@ -82,7 +82,7 @@ const READ_ONLY: &[&str] = &[
 #[derive(Clone)]
 pub struct Attribute<'a> {
     pub name: &'a str,
-    /// Its place among the attributes of that name.
+    /// The position among the attributes with the same name.
     pub index: u32,
     pub value: TtlvItem,
 }
@@ -99,7 +99,7 @@ impl<'a> Attribute<'a> {
         })
     }
 
-    /// The index 0 may be left out, but PyKMIP expects it of a name.
+    /// The standard allows omitting index 0, but PyKMIP expects an index on a Name attribute.
     pub fn into_item(self) -> TtlvItem {
         let index = (self.index > 0 || self.name == NAME).then(|| Tag::AttributeIndex.integer(self.index));
         Tag::Attribute.structure([Tag::AttributeName.text(self.name)].into_iter().chain(index).chain([self.value]))
@@ -128,7 +128,7 @@ impl<'a> Attribute<'a> {
             }
             name if NOT_KEPT.contains(&name) || READ_ONLY.contains(&name) => Err(ResultReason::InvalidField
                 .with_message(format!("a client cannot set or change the attribute {name}: leave it out"))),
-            // Any other name is the client's own text, and is not repeated.
+            // Any other attribute name is free text from the client, so the error does not repeat it.
             _ => Err(ResultReason::InvalidField
                 .with_message("a client cannot set or change that attribute; custom attributes must begin with x-")),
         }
@@ -189,7 +189,7 @@ impl StoredAttribute {
     }
 }
 
-/// The object that the payload of a Create or a Register asks for.
+/// Parses the new object from the payload of a Create or Register request.
 pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
     let kind = req.required_field(Tag::ObjectType)?;
     let template = req.required_field(Tag::TemplateAttribute)?;
@@ -232,7 +232,7 @@ impl Template {
         Ok(template)
     }
 
-    /// Empty if `req` lacks the field.
+    /// Returns an empty template if `req` lacks the field.
     pub fn parse_optional(req: &TtlvItem, tag: Tag, now: UnixMs) -> Result<Template> {
         Ok(req.optional_field(tag, |item| Template::parse(item, now))?.unwrap_or_default())
     }
@@ -279,7 +279,7 @@ fn set_once(name: &str, field: &mut u32, value: u32) -> Result<()> {
     Ok(())
 }
 
-/// All attributes of an object that KMIP 1.`minor` knows.
+/// Returns all of the object's attributes that exist in KMIP 1.`minor`.
 pub fn all_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
     const UNINTERPRETED_TEXT: u32 = 1;
 

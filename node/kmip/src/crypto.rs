@@ -32,7 +32,7 @@ pub async fn encrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult 
         service.encrypt_raw(ctx, batch.object_path_in_callers_tenant(ctx, id).await?, input).await
     })?;
 
-    // Before 1.4 the tag has no field, and follows the data.
+    // Before KMIP 1.4, the authentication tag has no field of its own and is appended to the data.
     let tag = (mode == CipherMode::Gcm && batch.minor >= 4)
         .then(|| output.ciphertext.split_off(output.ciphertext.len() - TAG_BYTES));
     let mut answer = vec![unique_identifier_item(id), Tag::Data.bytes(output.ciphertext)];
@@ -116,7 +116,7 @@ pub fn hash(req: &TtlvItem) -> PayloadResult {
     Ok(vec![Tag::Data.bytes(raw::hash(hash, &single_part_data(req)?))])
 }
 
-/// None for the hash of the object's algorithm.
+/// Returns None if the hash of the object's own algorithm should be used.
 fn parse_mac_hash(parameters: &TtlvItem) -> Result<Option<HashAlgorithm>> {
     let named = parameters.optional_field(Tag::HashingAlgorithm, parse_hashing_algorithm)?;
     let Some(algorithm) = parameters.optional_field(Tag::CryptographicAlgorithm, TtlvItem::as_enumeration)? else {
@@ -149,7 +149,7 @@ fn single_part_data(req: &TtlvItem) -> Result<Vec<u8>> {
     req.required_field(Tag::Data)?.to_bytes()
 }
 
-/// The Cryptographic Parameters of the request, or else those stored with the object.
+/// Returns the request's Cryptographic Parameters. If the request has none, returns the parameters stored with the object.
 async fn given_or_stored_crypto_parameters(batch: &BatchContext<'_>, req: &TtlvItem) -> Result<TtlvItem> {
     if let Some(given) = req.find_field(Tag::CryptographicParameters) {
         return given.as_structure().cloned();
@@ -208,7 +208,7 @@ pub fn parse_cipher_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<Ciphe
     })
 }
 
-/// Refuses parameters that ask for another IV than this encryption would use.
+/// Rejects IV parameters that do not match the IV that this encryption would use.
 fn check_iv_parameters(parameters: &TtlvItem, input: &CipherInput) -> Result<()> {
     if !input.iv.is_empty() {
         return match parameters.optional_field(Tag::RandomIv, TtlvItem::as_boolean)? {
@@ -218,7 +218,7 @@ fn check_iv_parameters(parameters: &TtlvItem, input: &CipherInput) -> Result<()>
         };
     }
 
-    // The standard counts bits, but a length in bytes cannot mean anything else.
+    // The standard gives the IV length in bits. Accept bytes too, because such a value is unambiguous.
     let bytes = input.mode.iv_length() as u32;
     require_one_of(parameters, Tag::IvLength, &[8 * bytes, bytes], "96 for GCM, or 128 for CBC")?;
     require_one_of(parameters, Tag::FixedFieldLength, &[], "left out, because the whole IV is random")?;

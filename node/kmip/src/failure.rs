@@ -26,7 +26,7 @@ impl ResultReason {
     }
 }
 
-/// The message repeats no value that the client sent.
+/// The error message never includes a value that the client sent.
 #[derive(Clone, Debug)]
 pub struct KmipFailure {
     pub reason: ResultReason,

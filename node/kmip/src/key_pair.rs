@@ -31,7 +31,7 @@ pub fn parse_key_pair(req: &TtlvItem, private_id: ObjectId, public_id: ObjectId,
     let mut private = Template::parse_optional(req, Tag::PrivateKeyTemplateAttribute, now)?.with_defaults(&common);
     let mut public = Template::parse_optional(req, Tag::PublicKeyTemplateAttribute, now)?.with_defaults(&common);
 
-    // One half is enough to describe the key.
+    // It is enough if the client gives the algorithm and length for one key of the pair.
     private.default_to_algorithm_and_length_of(&public);
     public.default_to_algorithm_and_length_of(&private);
 
@@ -48,7 +48,7 @@ pub fn parse_key_pair(req: &TtlvItem, private_id: ObjectId, public_id: ObjectId,
     })
 }
 
-/// Like a key that was registered in PKCS #1, so that nodes of earlier releases can serve it.
+/// Builds the object as if it had been registered in PKCS #1 format, so that nodes of earlier releases can serve it.
 fn to_generated_half(template: Template, kind: ObjectKind) -> NewObject {
     let mut new = template.into_new_object(kind);
     new.spec.frame = managed_object::encode_pkcs1_frame(&new.spec);

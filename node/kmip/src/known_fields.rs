@@ -1,4 +1,4 @@
-//! The fields that each operation obeys. All others are refused before the operation runs.
+//! The fields that each operation supports. Any other field is rejected before the operation runs.
 
 use crate::failure::{KmipFailure, Result};
 use crate::operations::KmipOperation;
@@ -31,7 +31,7 @@ pub fn check_batch_item(operation: KmipOperation, item: &TtlvItem) -> Result<()>
     Ok(())
 }
 
-/// None for the operations that only describe the server. Clients send those before they know its versions.
+/// Returns None for operations that only describe the server. Clients send these before they know which versions the server supports.
 fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
     use KmipOperation::*;
 
@@ -61,7 +61,7 @@ fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
         GetAttributeList | Activate | Destroy => &[Tag::UniqueIdentifier],
         AddAttribute | ModifyAttribute => &[Tag::UniqueIdentifier, Tag::Attribute],
         DeleteAttribute => &[Tag::UniqueIdentifier, Tag::AttributeName, Tag::AttributeIndex],
-        // The dates are not stored. They only describe the past, and must not keep a compromised key in use.
+        // The dates are accepted but not stored. They only describe the past, and rejecting them would keep a compromised key in use.
         Revoke => &[Tag::UniqueIdentifier, Tag::RevocationReason, Tag::CompromiseOccurrenceDate, Tag::CompromiseDate],
         Encrypt => &[
             Tag::UniqueIdentifier,
@@ -85,7 +85,8 @@ fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
     })
 }
 
-/// All fields of §3.6. Clients use one set of parameters for several operations, so each reads only those about its algorithm.
+/// All fields of §3.6. Clients reuse one set of parameters for several operations, so each operation reads only the fields for its
+/// own algorithm.
 pub const CRYPTOGRAPHIC_PARAMETERS: &[Tag] = &[
     Tag::BlockCipherMode,
     Tag::PaddingMethod,

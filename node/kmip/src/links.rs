@@ -17,7 +17,7 @@ pub enum LinkType {
 }
 
 impl LinkType {
-    /// Replaces the links of this type.
+    /// Replaces all links of this type with one link to `target`.
     pub fn set(self, attributes: &mut Vec<ObjectAttribute>, target: ObjectId) {
         let link = [Tag::LinkType.enumeration(self as u32), Tag::LinkedObjectIdentifier.text(target)];
 
@@ -29,13 +29,13 @@ impl LinkType {
         attributes.retain(|attribute| self.decode(attribute).is_none());
     }
 
-    /// Skips a link that a client has set to an identifier of another server.
+    /// Returns the linked object. Skips a link whose identifier belongs to another server.
     pub fn find_target(self, object: &ObjectRecord) -> Option<ObjectId> {
         let mut links = object.metadata.attributes.iter().filter_map(|attribute| self.decode(attribute));
         links.find_map(|link| link.find_field(Tag::LinkedObjectIdentifier)?.as_text().ok()?.parse().ok())
     }
 
-    /// None unless the attribute is a link of this type.
+    /// Returns None if the attribute is not a link of this type.
     fn decode(self, attribute: &ObjectAttribute) -> Option<TtlvItem> {
         let value = (attribute.name == LINK).then(|| TtlvItem::decode(&attribute.value).ok())??;
         value.fields().contains(&Tag::LinkType.enumeration(self as u32)).then_some(value)

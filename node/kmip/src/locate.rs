@@ -62,7 +62,7 @@ pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResu
         batch.placeholder = Some(only);
     }
 
-    // Not before 1.3: Ceph's libkmip gives up at this field.
+    // Send the count only from KMIP 1.3 on, because Ceph's libkmip fails on this field.
     let count = (batch.minor >= 3).then(|| Tag::LocatedItems.integer(found.len() as u32));
     Ok(count.into_iter().chain(page.into_iter().map(unique_identifier_item)).collect())
 }
@@ -71,7 +71,7 @@ fn is_type_public_key(condition: &Attribute<'_>) -> bool {
     condition.name == OBJECT_TYPE && condition.value.value == TtlvValue::Enumeration(ObjectKind::PublicKey as u32)
 }
 
-/// A name that both halves of a key pair were given is stored only with the private key.
+/// If both keys of a pair were given the same name, the name is stored only with the private key.
 fn find_public_key_with_same_names(object: &ObjectRecord, wanted: &[Attribute<'_>]) -> Option<ObjectId> {
     let names: Vec<_> = wanted.iter().filter(|condition| condition.name == NAME).cloned().collect();
     let is_named = object.spec.kind == ObjectKind::PrivateKey && matches_object(&names, object);
@@ -115,7 +115,7 @@ fn parse_conditions(req: &TtlvItem) -> Result<Vec<Attribute<'_>>> {
         return Err(ResultReason::InvalidField.with_message("an attribute of this search has no value"));
     }
 
-    // An empty result would deny that such an object exists.
+    // Return an error, because an empty result would wrongly say that no such object exists.
     match conditions.iter().find(|one| NOT_KEPT.contains(&one.name)) {
         Some(Attribute { name, .. }) => Err(ResultReason::FeatureNotSupported
             .with_message(format!("this server cannot search by the attribute {name}: search by Name instead"))),
@@ -123,7 +123,7 @@ fn parse_conditions(req: &TtlvItem) -> Result<Vec<Attribute<'_>>> {
     }
 }
 
-/// All objects are on-line.
+/// All objects are online, so a search for archived objects alone finds nothing.
 fn wants_only_archived(req: &TtlvItem) -> Result<bool> {
     const ON_LINE: u32 = 1;
     const ARCHIVAL: u32 = 2;
@@ -146,7 +146,7 @@ fn matches_all_attributes(wanted: &[Attribute<'_>], object: &[Attribute<'_>]) ->
 fn meets_condition(value: &TtlvValue, condition: &Attribute<'_>, wanted: &[Attribute<'_>]) -> bool {
     match (&condition.value.value, value) {
         (TtlvValue::Integer(bits), TtlvValue::Integer(has)) if condition.name == USAGE_MASK => bits & has == *bits,
-        // The same date attribute twice is a range.
+        // Two conditions on the same date attribute define a date range.
         (TtlvValue::DateTime(_), TtlvValue::DateTime(has)) => {
             let ends = || wanted.iter().filter(|other| other.name == condition.name).map(|other| &other.value.value);
             ends().any(|end| matches!(end, TtlvValue::DateTime(at) if at <= has))

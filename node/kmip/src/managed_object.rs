@@ -27,7 +27,7 @@ fn object_tag(kind: ObjectKind) -> Tag {
     }
 }
 
-/// Takes the material out of the object in a Register, and notes the rest in `spec`.
+/// Extracts the key material from the object in a Register request, and stores the rest of the object in `spec`.
 pub fn extract_material(req: &TtlvItem, spec: &mut ObjectSpec) -> Result<SecretBytes> {
     let mut object = req.required_field(object_tag(spec.kind))?.as_structure()?.clone();
     if !matches!(spec.kind, ObjectKind::Certificate | ObjectKind::Opaque) {
@@ -65,7 +65,7 @@ pub fn encode_pkcs1_frame(spec: &ObjectSpec) -> Vec<u8> {
     build_object(spec, PKCS1, Tag::KeyMaterial.bytes([])).encode()
 }
 
-/// None for certificates and opaque objects.
+/// Returns None for certificates and opaque objects.
 pub fn stored_key_format(spec: &ObjectSpec) -> Option<u32> {
     key_format(&decode_frame(spec).ok()?)
 }
@@ -74,7 +74,8 @@ fn key_format(object: &TtlvItem) -> Option<u32> {
     object.find_field(Tag::KeyBlock)?.find_field(Tag::KeyFormatType)?.as_enumeration().ok()
 }
 
-/// Symmetric keys that were generated, and objects that were registered through gRPC, have no frame of their own.
+/// Decodes the stored structure around the key material. Generated symmetric keys and objects registered through gRPC have no
+/// stored structure, so they get a default one.
 fn decode_frame(spec: &ObjectSpec) -> Result<TtlvItem> {
     if spec.frame.is_empty() {
         Ok(build_object(spec, RAW, Tag::KeyMaterial.bytes([])))

@@ -17,7 +17,7 @@ const BATCH_ITEMS_MAX: usize = 32;
 /// The newest version is 1.4.
 pub(crate) const MINOR_MAX: u32 = 4;
 
-/// The length of the rest of a request that begins with these bytes.
+/// Returns how many bytes of the request follow `head`.
 pub fn request_body_length(head: [u8; HEAD_BYTES]) -> Result<usize> {
     match parse_head(head) {
         (Tag::RequestMessage, item_type::STRUCTURE, length) if length <= MESSAGE_BYTES_MAX - HEAD_BYTES => Ok(length),
@@ -171,7 +171,7 @@ pub(crate) fn protocol_version_item(minor: u32) -> TtlvItem {
     Tag::ProtocolVersion.structure([Tag::ProtocolVersionMajor.integer(1), Tag::ProtocolVersionMinor.integer(minor)])
 }
 
-/// Skips the parts that only the client understands: attribute values, extensions, unknown operations.
+/// Does not check the parts that only the client understands: attribute values, extensions and unknown operations.
 fn refuse_repeated_fields(item: &TtlvItem) -> Result<()> {
     if matches!(item.tag, Tag::AttributeValue | Tag::MessageExtension)
         || (item.tag == Tag::BatchItem && KmipOperation::from_batch_item(item).is_none())

@@ -16,7 +16,7 @@ const OAEP: u32 = 2;
 const PKCS1_V1_5: u32 = 8;
 const MGF1: u32 = 1;
 
-/// A client may name only the padding.
+/// The padding alone can select RSA, because a client may omit the algorithm.
 pub fn asks_for_rsa(parameters: &TtlvItem) -> bool {
     let enumeration = |tag| parameters.find_field(tag).and_then(|field| field.as_enumeration().ok());
 
@@ -61,7 +61,7 @@ pub fn parse_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<OaepInput> {
     })
 }
 
-/// Before 1.4, a client cannot name the hash of MGF1, and PyKMIP never does. It then is the same as the other hash.
+/// Before KMIP 1.4, a client cannot specify the MGF1 hash, and PyKMIP never does. If it is absent, MGF1 uses the OAEP hash.
 fn parse_digest(parameters: &TtlvItem) -> Result<OaepDigest> {
     // The default of RFC 8017 §A.2.1.
     let digest = parameters.optional_field(Tag::HashingAlgorithm, parse_hash)?.unwrap_or(OaepDigest::Sha1);

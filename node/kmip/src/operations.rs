@@ -1,4 +1,4 @@
-//! The operations of a batch (§4). Each that touches an object is a call of the service, with its own audit record.
+//! The operations of a batch (§4). Each operation that touches an object is a separate service call with its own audit record.
 
 use crate::attributes::{self, ACTIVATION_DATE, Attribute};
 use crate::failure::{Result, ResultReason};
@@ -42,7 +42,7 @@ impl KmipOperation {
         matches!(self, Self::Create | Self::CreateKeyPair | Self::Register | Self::Rekey | Self::Locate)
     }
 
-    /// The call of the service that carries it out, if there is one.
+    /// Returns the service operation that implements this KMIP operation, if any.
     pub fn to_service_operation(self) -> Option<Operation> {
         Some(match self {
             Self::Create | Self::CreateKeyPair | Self::Rekey => Operation::CreateObject,
@@ -63,7 +63,7 @@ impl KmipOperation {
     }
 }
 
-/// PyKMIP registers an object under one of these if its caller gave no name. If that name is taken, the object gets none.
+/// PyKMIP uses one of these names if its caller gave none. If the name is already taken, the object is registered without a name.
 const PYKMIP_DEFAULT_NAMES: [&str; 7] =
     ["Symmetric Key", "Public Key", "Private Key", "Split Key", "X.509 Certificate", "Secret Data", "Opaque Object"];
 
@@ -74,16 +74,16 @@ pub(crate) struct BatchContext<'a> {
     pub session: &'a Session,
     /// The request has version 1.`minor`.
     pub minor: u32,
-    /// The user name of the credential. It chooses among the caller's tenants.
+    /// The user name in the request's credential. It selects one of the caller's tenants.
     pub user: Option<&'a str>,
-    /// The object that an operation without a Unique Identifier is about.
+    /// The ID Placeholder: the object to use if an operation has no Unique Identifier.
     pub placeholder: Option<ObjectId>,
 }
 
 impl BatchContext<'_> {
     pub async fn run_batch_item(&mut self, item: &TtlvItem) -> PayloadResult {
         let operation = KmipOperation::from_batch_item(item);
-        // Also after a failure: the next operation must not hit an earlier object in place of the one that was meant.
+        // Clear the placeholder first. If this operation fails, the next operation must not act on an earlier object by mistake.
         let placeholder = self.placeholder;
         if operation.is_none_or(KmipOperation::sets_placeholder) {
             self.placeholder = None;
@@ -346,7 +346,7 @@ impl BatchContext<'_> {
     }
 }
 
-/// A malformed identifier becomes one that no object has, so that the call is authorized and recorded like any other.
+/// Maps a malformed identifier to an ID that no object has, so that the call is still authorized and audited like any other.
 fn parse_id_or(req: &TtlvItem, placeholder: Option<ObjectId>) -> Result<ObjectId> {
     match (req.find_field(Tag::UniqueIdentifier), placeholder) {
         (None, Some(id)) => Ok(id),

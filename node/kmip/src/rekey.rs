@@ -14,10 +14,10 @@ use claviger_core::object::{ObjectKind, ObjectRecord, ObjectState};
 use claviger_core::time::UnixMs;
 use claviger_server::call;
 
-/// What the client wants to differ from the old key.
+/// The attributes in which the new key should differ from the old key.
 pub struct RekeyRequest(Template);
 
-/// `old_id` may have been the batch's placeholder.
+/// `old_id` may come from the batch's ID Placeholder.
 pub async fn rekey(batch: &mut BatchContext<'_>, req: &TtlvItem, old_id: ObjectId) -> PayloadResult {
     let request = RekeyRequest::parse(req, batch.session.now())?;
 
@@ -89,7 +89,7 @@ impl ReplacementRequest for RekeyRequest {
             return Err(InvalidRequest::BadField("the algorithm and the length", why));
         }
 
-        // The old names always move, or a search by name would go on finding the old key.
+        // The old key's names always move to the new key. Otherwise a search by name would still find the old key.
         new.metadata.names.retain(|name| !old.metadata.names.contains(name));
         new.metadata.names.splice(..0, old.metadata.names.iter().cloned());
         LinkType::ReplacedObject.set(&mut new.metadata.attributes, old.path.id);

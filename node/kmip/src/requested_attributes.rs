@@ -1,4 +1,4 @@
-//! The attributes that a client gets only if it names them. Some clients fail on attributes that they do not know.
+//! The attributes that are returned only if a client asks for them by name. Some clients fail on attributes that they do not know.
 
 use crate::attributes::{Attribute, ORIGINAL_CREATION_DATE};
 use crate::managed_object;
@@ -8,7 +8,7 @@ use claviger_core::name::Digest;
 use claviger_core::object::{ObjectAttribute, ObjectMetadata, ObjectRecord};
 
 pub const DIGEST: &str = "Digest";
-/// Nothing else in a record tells a generated key from a registered one. A KMIP client cannot set this attribute.
+/// This attribute is the only mark that distinguishes a generated key from a registered key. A KMIP client cannot set it.
 const GENERATOR: &str = "Random Number Generator";
 
 pub fn mark_as_generated(metadata: &mut ObjectMetadata) {
@@ -21,14 +21,14 @@ pub fn mark_as_generated(metadata: &mut ObjectMetadata) {
     drop_mark_if_out_of_room(metadata);
 }
 
-/// The limits on attributes are promised to the client, so the mark must not count.
+/// Removes the "generated" mark if the metadata exceeds its limits, because clients must be able to use the full attribute limits.
 pub fn drop_mark_if_out_of_room(metadata: &mut ObjectMetadata) {
     if metadata.validate().is_err() {
         metadata.attributes.retain(|attribute| attribute.name != GENERATOR);
     }
 }
 
-/// Original Creation Date and Random Number Generator of a generated key, as far as KMIP 1.`minor` has them.
+/// Returns the Original Creation Date and Random Number Generator of a generated key, if KMIP 1.`minor` has these attributes.
 pub fn generation_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'static>> {
     let find = |name: &str| object.metadata.attributes.iter().find(|attribute| attribute.name == name);
     let Some(generator) = find(GENERATOR).and_then(|stored| TtlvItem::decode(&stored.value).ok()) else {

@@ -134,7 +134,7 @@ impl TtlvItem {
         out.resize(out.len().next_multiple_of(8), 0);
     }
 
-    /// Empty unless this is a structure.
+    /// Returns an empty slice if this item is not a structure.
     pub fn fields(&self) -> &[TtlvItem] {
         if let TtlvValue::Structure(items) = &self.value { items } else { &[] }
     }
@@ -200,7 +200,8 @@ impl TtlvItem {
         ResultReason::InvalidField.with_message(format!("{} must be {what}", self.tag))
     }
 
-    /// Refuses everything but a structure with fields from `known`. A skipped field could have been a condition or a restriction.
+    /// Accepts only a structure whose fields are all in `known`. Ignoring an unknown field is unsafe: it could be a condition or a
+    /// restriction.
     pub fn refuse_unknown_fields(&self, known: &[Tag]) -> Result<()> {
         let Some(unknown) = self.as_structure()?.fields().iter().find(|field| !known.contains(&field.tag)) else {
             return Ok(());

@@ -12,11 +12,11 @@ const BATCH_MS_MAX: u64 = 90_000;
 
 /// How a route reports the items that failed.
 pub struct BatchStyle {
-    /// The status if only items are at fault. `partial_failure_response_code` replaces it if some item succeeded.
+    /// The HTTP status if only individual items failed. `partial_failure_response_code` overrides it if at least one item succeeded.
     pub failure_status: u16,
     /// The fields of a failed item beside `error` and `reference`.
     pub failed_item: Value,
-    /// Whether a status of 400 comes with `errors` beside the items. Vault leaves that out.
+    /// Whether a 400 response has an `errors` field in addition to the items. Vault omits that field.
     pub repeats_error: bool,
 }
 
@@ -28,7 +28,7 @@ pub fn check_batch_time(session: &Session, began: UnixMs) -> Result<(), InvalidR
     Ok(())
 }
 
-/// False if the caller, the node or the whole key is at fault.
+/// Returns false if the error concerns the caller, the node or the whole key rather than one item.
 pub fn is_fault_of_item(error: &Error) -> bool {
     use InvalidRequest::{Disabled, NeedsUpgrade, NotFound, WrongPurpose};
 
@@ -64,7 +64,7 @@ pub fn batch_reply(
             Some(Value::Number(number)) if style.failure_status == 200 => number.to_string(),
             Some(_) => return Err(InvalidRequest::BadField("reference", "must be a string").into()),
         };
-        // A failed item also keeps known fields, as it was not read to its end.
+        // Check only successful items for unknown fields. A failed item was not read completely, so it still has known fields.
         succeeded.extend(result.is_ok().then_some(item));
 
         let mut one = result.unwrap_or_else(|error| {

@@ -25,7 +25,8 @@ enum CipherRoute {
     Rewrap,
 }
 
-/// A route that takes one item, or `batch_input`. When it encrypts, a stale read does not miss the version in `key_version`.
+/// Defines a route that takes one item or `batch_input`. Before it encrypts, the route waits for the version in `key_version`, so
+/// that a stale read does not miss that version.
 macro_rules! route {
     ($function:ident, $route:ident, $one:ident $call_one:ident, $many:ident $call_many:ident, $parse:expr, $show:expr) => {
         pub async fn $function(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
@@ -94,12 +95,12 @@ impl CipherRoute {
     }
 }
 
-/// 0 if `key_version` is absent or malformed. [`encrypted_to_json`] checks the field.
+/// Returns 0 if `key_version` is absent or malformed. [`encrypted_to_json`] checks the field.
 fn expected_version(fields: &RequestFields) -> u32 {
     fields.peek_number("key_version").unwrap_or(0)
 }
 
-/// The version that the service must encrypt with. 0 for the primary one.
+/// Returns the version that the service must encrypt with, or 0 for the primary version.
 fn chosen_version(format: KeyFormat, fields: &RequestFields) -> u32 {
     if format.is_headerless() { expected_version(fields) } else { 0 }
 }
@@ -141,13 +142,13 @@ pub async fn generate_data_key(
     })?))
 }
 
-/// True if this request to encrypt has a context in each of its items. A key that is created for it is then derived.
+/// Returns true if every item of this encrypt request has a context. If the request creates a key, that key is then a derived key.
 pub fn has_context_everywhere(mut fields: RequestFields) -> bool {
     let items = fields.take_batch_input().ok().flatten().unwrap_or_else(|| vec![fields]);
     items.iter().all(|item| !item.is_absent_or_empty("context"))
 }
 
-/// False if a new key of this format would refuse this request to encrypt.
+/// Returns false if a new key of this format would reject this encrypt request.
 pub fn new_key_would_serve(name: &KeyName, format: KeyFormat, is_convergent: bool, mut fields: RequestFields) -> bool {
     let items = match fields.take_batch_input() {
         Ok(Some(mut items)) => {
@@ -225,7 +226,7 @@ fn parse_rewrap_request(
     format: KeyFormat,
     fields: &mut RequestFields,
 ) -> Result<ReEncryptRequest, Error> {
-    // Unlike `encrypt` and `decrypt`, Vault's `rewrap` also accepts them in a batch.
+    // Unlike `encrypt` and `decrypt`, Vault's `rewrap` accepts loosely typed fields in a batch too.
     format.accept_loose_types(fields);
 
     let DecryptRequest { name, ciphertext, version, context, read } = parse_decrypt_request(name, format, fields)?;
@@ -233,14 +234,14 @@ fn parse_rewrap_request(
     Ok(ReEncryptRequest { name, ciphertext, version, context, destination: None, new_version, new_context: None, read })
 }
 
-/// `key_version` is compared with the result, so a rotation cannot come between the check and the encryption.
+/// Checks `key_version` against the result of the encryption, so a concurrent rotation cannot bypass the check.
 fn encrypted_to_json(
     EncryptOutput { ciphertext, version }: EncryptOutput,
     fields: &mut RequestFields,
 ) -> Result<Value, Error> {
     let asked = fields.take_number("key_version")?.unwrap_or(0);
     if asked > version {
-        // Not a malformed request: a cut-off node may have missed that version.
+        // Do not report a malformed request: a partitioned node may not know that version yet.
         let problem = "key_version must be the key's latest_version, or left out: the key has no newer version";
         return Err(claviger_core::error::InvalidRequest::FailedPrecondition(problem).into());
     }
@@ -255,7 +256,7 @@ fn encrypted_to_json(
 }
 
 fn decrypted_to_json(done: DecryptOutput, fields: &mut RequestFields) -> Result<Value, Error> {
-    // Clients send back the whole result of `encrypt`. The ciphertext names its version.
+    // Clients send back the whole result of `encrypt`. Ignore `key_version`, because the ciphertext contains its version.
     fields.take("key_version");
     Ok(json!({ "plaintext": BASE64.encode(done.plaintext.expose()) }))
 }

@@ -1,4 +1,5 @@
-//! The fields of a request's JSON body, or of its query. Numbers and booleans may be texts, as the `vault` and `bao` commands send them.
+//! The fields of a request's JSON body or query. Numbers and booleans may be strings, because the `vault` and `bao` commands send
+//! them so.
 
 use claviger_core::error::InvalidRequest::{self, BadField, BadRequest, FieldTooLong, TooManyInRequest};
 use data_encoding::{BASE64_MIME_PERMISSIVE, BASE64_NOPAD};
@@ -10,7 +11,7 @@ const VALUES_MAX: usize = 300_000;
 const WORD_BYTES_MAX: usize = 64;
 const BATCH_ITEMS_MAX: usize = 50_000;
 
-/// A request within both numbers needs so little memory that it is not counted.
+/// A request within both of these limits needs so little memory that its memory is not counted.
 const UNCOUNTED_CONTAINERS_MAX: usize = 1_024;
 const UNCOUNTED_VALUES_MAX: usize = 16_384;
 /// The memory for an item and for its result: two nodes of a B-tree, and an error's message.
@@ -51,7 +52,7 @@ impl RequestFields {
         self.0.values().all(Value::is_null)
     }
 
-    /// True if the field is absent, or is the base64 of nothing. Does not remove it.
+    /// Returns true if the field is absent, or is the base64 encoding of zero bytes. Does not remove the field.
     pub fn is_absent_or_empty(&self, name: &str) -> bool {
         self.0
             .get(name)
@@ -67,7 +68,7 @@ impl RequestFields {
         }
     }
 
-    /// None if the field is absent or malformed. Does not remove it.
+    /// Returns None if the field is absent or malformed. Does not remove the field.
     pub fn peek_number(&self, name: &str) -> Option<u32> {
         match self.0.get(name)? {
             Value::String(text) => text.parse().ok(),
@@ -75,7 +76,7 @@ impl RequestFields {
         }
     }
 
-    /// Reads these fields as Vault does: null is the empty string, and a number is its digits, which can be base64.
+    /// Converts these fields as Vault does: null becomes the empty string, and a number becomes its digits, which may be valid base64.
     pub fn convert_to_text(&mut self, names: &[&str]) {
         for (_, value) in self.0.iter_mut().filter(|(name, _)| names.contains(&name.as_str())) {
             if value.is_null() {
@@ -108,7 +109,7 @@ impl RequestFields {
         text.filter(|text| !text.is_empty()).map(|text| read(&text).ok_or(BadField(name, wanted))).transpose()
     }
 
-    /// A text or a number, as text. None if it is empty.
+    /// Returns a string or number field as a string, or None if the field is empty.
     pub fn take_word(&mut self, name: &'static str) -> FieldResult<Option<String>> {
         self.take_and_parse_scalar(name, "must be a short string", |text| {
             (text.len() <= WORD_BYTES_MAX).then(|| text.into())
@@ -125,7 +126,7 @@ impl RequestFields {
         self.take_and_parse_scalar(name, "must be true or false", parse_bool)
     }
 
-    /// The most items of a list. As in OpenBao, 0 or less means all.
+    /// Returns the maximum number of items to list. As in OpenBao, 0 or less means no limit.
     pub fn take_limit(&mut self) -> FieldResult<usize> {
         let limit = self.take_and_parse_scalar("limit", "must be a whole number", |text| text.parse::<isize>().ok())?;
         Ok(limit.filter(|limit| *limit > 0).map_or(usize::MAX, isize::unsigned_abs))
@@ -136,7 +137,7 @@ impl RequestFields {
         self.take_and_parse_scalar(name, "must be seconds, or a time such as 720h or 30d", parse_duration_ms)
     }
 
-    /// Refuses these unsupported fields, unless they are false, 0 or empty: clients also send them like that.
+    /// Rejects these unsupported fields unless they are false, 0 or empty. Clients send such values even if they do not use the feature.
     pub fn refuse_unsupported_if_set(&mut self, names: &[&'static str]) -> FieldResult<()> {
         let is_off = |text: &str| parse_bool(text).filter(|is_on| !is_on);
         for name in names {
@@ -145,7 +146,7 @@ impl RequestFields {
         Ok(())
     }
 
-    /// Lets a `key_version` beside a batch hold for each item that names none.
+    /// Applies a top-level `key_version` to each batch item that has no version of its own.
     pub fn move_version_into(&mut self, items: &mut [RequestFields]) -> FieldResult<()> {
         let Some(version) = self.take_number("key_version")? else { return Ok(()) };
 
@@ -160,7 +161,7 @@ impl RequestFields {
         const BAD: InvalidRequest = BadField("batch_input", "must be a list of 1 to 50,000 objects");
         let item = |item| match item {
             Value::Object(fields) => Ok(RequestFields(fields)),
-            // Go's decoder reads it as an item without fields.
+            // Go's decoder reads null as an item without fields.
             Value::Null => Ok(RequestFields::default()),
             _ => Err(BAD),
         };
@@ -183,7 +184,7 @@ pub fn ignored_fields_warning<'a>(what: &str, all: impl IntoIterator<Item = &'a 
     (!names.is_empty()).then(|| format!("{what} were ignored: {}", names.join(", ")))
 }
 
-/// Any other text may be a misplaced secret, and is not repeated.
+/// Text that does not look like a field name may be a misplaced secret, so responses must not repeat it.
 fn looks_like_field_name(name: &str) -> bool {
     let is_snake_case = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
     let letters = name.replace(['_', '-', ' '], "").to_ascii_lowercase();
@@ -207,8 +208,8 @@ fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Accepts line breaks, which the `base64` command writes, and missing padding. Not the alphabet for URLs: a password that was not
-/// encoded would pass, and come back changed.
+/// Accepts missing padding, and the line breaks that the `base64` command writes. Rejects the URL-safe alphabet: otherwise an
+/// unencoded password could be accepted, and would come back changed.
 pub fn decode_base64(name: &'static str, text: &str, bytes_max: usize) -> FieldResult<Vec<u8>> {
     let too_long = FieldTooLong(name, bytes_max);
     if text.len() > 2 * bytes_max {
@@ -216,13 +217,14 @@ pub fn decode_base64(name: &'static str, text: &str, bytes_max: usize) -> FieldR
     }
 
     let text: Vec<u8> = text.bytes().filter(|byte| !b"\r\n".contains(byte)).collect();
-    // Go ignores the unused bits before padding. Without padding they must be 0: `user12` and `user13` would be the same context.
+    // Go ignores the unused bits before padding. Without padding, require those bits to be 0: otherwise `user12` and `user13` would
+    // decode to the same context.
     let encoding = if text.contains(&b'=') { &BASE64_MIME_PERMISSIVE } else { &BASE64_NOPAD };
     let bytes = encoding.decode(&text).map_err(|_| BadField(name, "must be base64"))?;
     if bytes.len() <= bytes_max { Ok(bytes) } else { Err(too_long) }
 }
 
-/// The memory that parsing and answering `body` takes, in bytes, beside its texts. 0 for all but long batches.
+/// Estimates the bytes needed to parse and answer `body`, not counting its strings. Returns 0 except for long batches.
 pub fn estimate_working_bytes(body: &[u8]) -> usize {
     // Each value has at least one byte, and a comma.
     if body.len() <= 2 * UNCOUNTED_CONTAINERS_MAX {

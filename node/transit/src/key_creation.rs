@@ -25,11 +25,11 @@ struct NewKeyOptions {
     algorithm: Algorithm,
     derived: bool,
     rotation_period_ms: Option<u64>,
-    /// The tenant's state, on which the algorithm depends.
+    /// The state of the tenant's migration from Vault. The choice of algorithm depends on it.
     transit_move: TransitMove,
 }
 
-/// As in Vault, a key that exists is no error, and a new key cannot be deleted.
+/// As in Vault, it is not an error if the key already exists, and a new key cannot be deleted.
 pub async fn create_or_return_existing_key(
     session: &Session,
     name: KeyName,
@@ -87,7 +87,8 @@ fn parse_new_key_options(
     Ok(NewKeyOptions { algorithm, derived, rotation_period_ms, transit_move })
 }
 
-/// In a tenant that comes from Vault, Vault's types get Vault's format. Columns then keep their width, and the keys can go back.
+/// In a tenant migrated from Vault, Vault's key types use Vault's ciphertext format. Ciphertexts then still fit their database
+/// columns, and the keys can be moved back to Vault.
 fn choose_algorithm(
     transit_move: TransitMove,
     key_type: Option<&str>,
@@ -117,8 +118,8 @@ fn choose_algorithm(
     }
 }
 
-/// Many programs create their key each time they start. That must still succeed after an import, even with options that no new
-/// key can have here.
+/// Many programs create their key at every start. That request must still succeed after the key is imported, even if it has options
+/// that Claviger does not allow for new keys.
 async fn reply_with_imported_key(session: &Session, name: KeyName, refusal: InvalidRequest) -> RouteResult {
     if !session.service.has_imported_key(&session.caller()?, &name) {
         return Err(refusal.into());
@@ -128,8 +129,8 @@ async fn reply_with_imported_key(session: &Session, name: KeyName, refusal: Inva
     Ok(key_reply(session, &key).await?.with_warning(Some(KEY_EXISTS.into())))
 }
 
-/// As in Vault, `encrypt` creates a missing key if its caller may do that. The key is derived if the request has a context. Returns a
-/// warning if it did: a misspelt name would otherwise go unnoticed.
+/// As in Vault, `encrypt` creates a missing key if the caller is allowed to. The key is derived if the request has a context.
+/// Returns a warning if a key was created, because a misspelt name would otherwise go unnoticed.
 pub async fn create_missing_key_for_encryption(
     session: &Session,
     name: &KeyName,
@@ -157,7 +158,7 @@ pub async fn create_missing_key_for_encryption(
     } else {
         KeyFormat::Claviger { is_derived: derived }
     };
-    // A key keeps its name for ever, so a request that is refused must not leave one behind.
+    // A key name is taken forever, so do not create a key for a request that will be rejected.
     if format.check_convergence(&mut request).is_err() || !new_key_would_serve(name, format, is_convergent, request) {
         return Ok(None);
     }

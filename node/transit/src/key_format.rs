@@ -1,4 +1,5 @@
-//! Which ciphertexts a key reads and writes. The key decides, because a random nonce can begin like one of our headers.
+//! The ciphertext format that a key reads and writes. The format is determined by the key, not by the ciphertext, because a random
+//! nonce can look like the start of a Claviger header.
 
 use crate::fields::RequestFields;
 use claviger_core::algorithm::{Algorithm, Family, TransitMode};
@@ -17,7 +18,7 @@ pub enum KeyFormat {
     Claviger {
         is_derived: bool,
     },
-    /// The ciphertexts of an imported key, or of one that was created after the move.
+    /// Vault's ciphertexts. Imported keys use them, and so do keys created after the tenant migrated from Vault.
     Vault {
         is_derived: bool,
     },
@@ -64,7 +65,7 @@ impl KeyFormat {
         }
     }
 
-    /// Refuses to encrypt without a context if the key's label asks for one. An imported key checks that itself.
+    /// Rejects encryption without a context if the key's label requires a context. For an imported key, the key itself enforces this.
     pub fn require_context_if_derived(self, fields: &RequestFields) -> Result<(), InvalidRequest> {
         if self == (KeyFormat::Claviger { is_derived: true }) && fields.is_absent_or_empty("context") {
             return Err(BadField("context", "is missing or empty, and a derived key needs one"));
@@ -72,7 +73,8 @@ impl KeyFormat {
         Ok(())
     }
 
-    /// Vault reads `convergent_encryption` only when `encrypt` creates the key. Our own keys refuse it, as lookups would find nothing.
+    /// Vault reads `convergent_encryption` only when `encrypt` creates the key. Keys in Claviger's format reject the field: their
+    /// ciphertexts are not deterministic, so lookups by ciphertext would find nothing.
     pub fn check_convergence(self, fields: &mut RequestFields) -> Result<(), InvalidRequest> {
         if self.is_headerless() {
             fields.take_bool("convergent_encryption")?;
@@ -94,7 +96,7 @@ impl KeyFormat {
         Ok(())
     }
 
-    /// Checks the fields beside `batch_input`, and gives the items those that hold for all of them.
+    /// Checks the top-level fields of a batch request, and copies the shared fields into each item.
     pub fn apply_shared_fields(
         self,
         fields: &mut RequestFields,
@@ -102,16 +104,17 @@ impl KeyFormat {
     ) -> Result<(), InvalidRequest> {
         self.check_padding(fields)?;
 
-        // Vault ignores a context here, so stored ciphertexts do not depend on it. New ones would be unbound against the caller's will.
+        // Vault ignores a top-level context, so ciphertexts stored with Vault do not depend on it. For other keys, reject it:
+        // otherwise new ciphertexts would not be bound to the context that the caller intended.
         if !self.answers_like_vault() && self.parse_context(fields)? != EncryptionContext::empty() {
             return Err(BadField("context", "and associated_data must be set in each item of batch_input"));
         }
 
-        // Vault also ignores a version here, and both servers must give the same convergent ciphertexts.
+        // Vault also ignores a top-level version, and Claviger must produce the same convergent ciphertexts as Vault.
         if self.is_headerless() { Ok(()) } else { fields.move_version_into(items) }
     }
 
-    /// `context` and `associated_data` become pairs with those names, and their values in base64. Stored ciphertexts depend on this.
+    /// Maps `context` and `associated_data` to context pairs with the same names and base64 values. Stored ciphertexts depend on this.
     pub fn parse_context(self, fields: &mut RequestFields) -> Result<EncryptionContext, InvalidRequest> {
         self.check_padding(fields)?;
 

@@ -3,8 +3,8 @@
 use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme, TransitCipher, TransitMode};
 use claviger_core::error::InvalidRequest::{self, BadField};
 
-/// Vault's RSA keys do everything. These have only the scheme that Vault signs with by default, because clients of 0.3.0
-/// cannot sign with keys that have several.
+/// Vault's RSA keys support every scheme. The RSA algorithms here support only Vault's default signature scheme, because clients of
+/// version 0.3.0 cannot sign with keys that have several schemes.
 const TYPES: [(&str, Algorithm); 9] = [
     ("aes256-gcm96", Algorithm::Aes256Gcm),
     ("ed25519", Algorithm::EcSignEd25519),
@@ -17,7 +17,7 @@ const TYPES: [(&str, Algorithm); 9] = [
     ("rsa-4096", Algorithm::RsaSignPss4096Sha256),
 ];
 
-/// Takes Vault's names, and ours of the algorithms that Transit can use.
+/// Accepts Vault's key type names, and Claviger's names for the algorithms that Transit can use.
 pub fn parse_key_type(name: &str) -> Result<Algorithm, InvalidRequest> {
     let vaults = TYPES.iter().find(|(known, _)| *known == name).map(|(_, algorithm)| *algorithm);
     let ours = || Algorithm::ALL.iter().copied().find(|algorithm| algorithm.as_str().eq_ignore_ascii_case(name));
@@ -31,7 +31,7 @@ pub fn parse_key_type(name: &str) -> Result<Algorithm, InvalidRequest> {
     ))
 }
 
-/// The algorithm that has Vault's format, for a tenant that has moved from there. None if [`parse_key_type`] has the answer.
+/// Returns the Vault-format algorithm for a tenant that migrated from Vault. Returns None if [`parse_key_type`] should be used instead.
 pub fn find_vault_algorithm(name: &str, mode: TransitMode) -> Option<Algorithm> {
     let cipher = match name {
         "aes128-gcm96" => TransitCipher::Aes128Gcm,
@@ -46,7 +46,7 @@ pub fn find_vault_algorithm(name: &str, mode: TransitMode) -> Option<Algorithm> 
     Algorithm::ALL.iter().copied().find(|algorithm| algorithm.family() == Family::Transit(cipher, mode))
 }
 
-/// Vault's name, if it has one for such keys; else ours. Clients choose their parser for the public key by it.
+/// Returns Vault's name for the key type, or Claviger's name if Vault has none. Clients use the name to choose a public key parser.
 pub fn key_type_name(algorithm: Algorithm) -> &'static str {
     if let Family::Transit(cipher, _) = algorithm.family() {
         return match cipher {
@@ -64,7 +64,7 @@ pub fn key_type_name(algorithm: Algorithm) -> &'static str {
     TYPES.iter().find(|(_, known)| is_alike(*known)).map_or(algorithm.as_str(), |(name, _)| name)
 }
 
-/// The `name` of a version's public key: for ECDSA that of the curve.
+/// Returns the `name` field of a version's public key. For ECDSA, this is the curve name.
 pub fn public_key_name(algorithm: Algorithm) -> &'static str {
     match algorithm.family() {
         Family::Ecdsa(curve) => curve.name(),
@@ -72,7 +72,7 @@ pub fn public_key_name(algorithm: Algorithm) -> &'static str {
     }
 }
 
-/// `key_size`, which only HMAC keys have: the bytes of a generated version. An imported version can have another size.
+/// Returns `key_size`, the size of a generated version in bytes. Only HMAC keys have it. An imported version can have a different size.
 pub fn key_size_bytes(algorithm: Algorithm) -> Option<u32> {
     match algorithm.family() {
         Family::Hmac(HashAlgorithm::Sha256) | Family::TransitHmac => Some(32),

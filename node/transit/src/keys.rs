@@ -19,18 +19,18 @@ use serde_json::{Map, Value, json};
 
 const PAGE: usize = 256;
 
-/// Terraform's provider sends 0, which means no rotation, unless its configuration has a period.
+/// Adds a hint to set `auto_rotate_period`. Terraform's provider sends 0 (no rotation) unless its configuration sets a period.
 pub fn suggest_auto_rotate_period(failed: ServiceError) -> ServiceError {
     failed.suggest_rotation_setting(|longest| format!("for example, auto_rotate_period = {}", longest.as_secs()))
 }
 
-/// A sealed node has no records. The call that follows then fails, and is audited.
+/// Returns the default on a sealed node, which has no records to read. The next service call then fails and is audited.
 pub fn read_transit_move(session: &Session, name: &KeyName) -> TransitMove {
     session.service.read_local_transit_move(&name.tenant).unwrap_or_default()
 }
 
-/// No key can be exported through Transit. Programs that come from Vault had to ask for that before the import, so there the fields
-/// only stay unread, which gives a warning.
+/// Rejects export settings, because Transit cannot export keys. Programs migrated from Vault had to set these fields before the
+/// import, so in a migrated tenant the fields are ignored with a warning.
 pub fn check_export_settings(transit_move: TransitMove, fields: &mut RequestFields) -> Result<(), InvalidRequest> {
     for name in ["exportable", "allow_plaintext_backup"] {
         if transit_move == TransitMove::None || !fields.is_true(name) {
@@ -54,7 +54,7 @@ pub async fn get_undeleted_key(session: &Session, name: KeyName) -> Result<Optio
     }
 }
 
-/// Clients take a 404 without errors for "absent", and one with errors for a failure.
+/// Clients treat a 404 without `errors` as "not found", and a 404 with `errors` as a failure.
 fn not_found_reply() -> TransitReply {
     TransitReply::new(404, json!({ "errors": [] }))
 }
@@ -63,7 +63,7 @@ pub async fn read_key_metadata(session: &Session, name: KeyName, user_agent: &[u
     let Some((key, _)) = get_undeleted_key(session, name).await? else { return Ok(not_found_reply()) };
     let mut reply = key_reply(session, &key).await?;
 
-    // Vault's Transit has no field `algorithm`. jsign takes an answer with it for one of Vault's engine for Google Cloud KMS.
+    // Vault's Transit has no field `algorithm`. If jsign sees that field, it assumes Vault's Google Cloud KMS engine.
     if user_agent.starts_with(b"Jsign")
         && let Some(data) = reply.json["data"].as_object_mut()
     {
@@ -135,7 +135,7 @@ pub async fn update_changed_key_settings(session: &Session, name: KeyName, field
 
     let change = UpdateKeyRequest {
         next_rotation: None,
-        // All labels are replaced, so a change since they were read must not be lost.
+        // This replaces all labels, so check the revision to avoid overwriting a concurrent change.
         expected: labels.is_some().then_some(version.0),
         labels,
         min_decrypt: fields
@@ -192,7 +192,7 @@ fn is_undeleted_version(version: &KeyVersion) -> bool {
     !version.state.is_scheduled_for_destruction() && !version.state.is_destroyed()
 }
 
-/// The change is made, so the answer must not be an error: a client would make it again.
+/// The change is already committed, so the response must not be an error: the client would repeat the change.
 pub async fn changed_key_reply(session: &Session, key: &KeyRecord) -> TransitReply {
     key_reply(session, key).await.unwrap_or_else(|_| {
         let warning = "the key was changed, but its public keys cannot be read now: read the key again";
@@ -201,7 +201,7 @@ pub async fn changed_key_reply(session: &Session, key: &KeyRecord) -> TransitRep
 }
 
 pub async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
-    // Clients take the highest entry for the latest version, so a version that waits for a backup is left out.
+    // Clients treat the highest entry as the latest version, so omit a version that is still waiting for a backup.
     let listed = key.min_decrypt..=key.primary;
     let usable =
         key.versions.iter().filter(|version| is_undeleted_version(version) && listed.contains(&version.number));
@@ -241,7 +241,7 @@ fn describe_key(key: &KeyRecord, versions: Map<String, Value>) -> TransitReply {
     TransitReply::with_data(data)
 }
 
-/// These describe the key as the old server did, which had generated it.
+/// Adds the fields with which Vault described the key. From Vault's point of view the key was generated, not imported.
 fn add_fields_of_vault(key: &KeyRecord, data: &mut Value) {
     data["imported_key"] = false.into();
     data["soft_deleted"] = false.into();
@@ -250,7 +250,7 @@ fn add_fields_of_vault(key: &KeyRecord, data: &mut Value) {
         data["kdf"] = "hkdf_sha256".into();
     }
     if is_convergent(key.algorithm) {
-        // Vault's mark for a key whose versions each record their own scheme.
+        // Vault uses -1 to say that each version of the key records its own convergence scheme.
         data["convergent_encryption_version"] = (-1).into();
     }
 }

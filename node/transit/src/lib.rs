@@ -34,7 +34,7 @@ use reply::RouteResult;
 use signature_options::SignatureRoute;
 
 pub const BODY_BYTES_MAX: usize = 4 << 20;
-/// Keys and tenants are stored in the order of their hashes, so each list reads all of them. This bounds it to about 100,000.
+/// Keys and tenants are stored in hash order, so a listing must read all of them. This limit caps a listing at about 100,000 entries.
 const PAGES_MAX: usize = 400;
 
 pub struct TransitRequest<'a> {
@@ -44,11 +44,11 @@ pub struct TransitRequest<'a> {
     pub body: &'a [u8],
     /// The header `User-Agent`; empty if there is none.
     pub user_agent: &'a [u8],
-    /// The token that has authenticated this request, if that was one in a header.
+    /// The token that authenticated this request, if the token came from a header.
     pub token: Option<&'a [u8]>,
 }
 
-/// `session` must be that of this request alone: see [`Session::for_request`].
+/// `session` must be used for this request only: see [`Session::for_request`].
 pub async fn handle_request(session: &Session, request: &TransitRequest<'_>) -> TransitReply {
     let answered = async {
         session.caller()?;
@@ -73,7 +73,7 @@ pub async fn audit_refusal(session: &Session, method: &str, path: &str, refusal:
     refusal
 }
 
-/// The call of the service that a request was meant to cause, if any.
+/// Returns the service operation that a request asked for, if any.
 fn intended_operation(method: &str, path: &str) -> Option<Operation> {
     let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
 
@@ -165,7 +165,7 @@ async fn dispatch_by_method_and_path(
             key_creation::create_or_return_existing_key(session, parse_key_name(mount, key)?, fields).await
         }
         ("DELETE", [mount, "keys", key]) => {
-            // A field such as `version` may be meant to spare other versions, and this reply has no body for a warning.
+            // Reject extra fields: the caller may expect `version` to limit the deletion, and this reply has no body for a warning.
             if fields.take("name").is_some_and(|name| name != *key) || !fields.is_empty() || !query.is_empty() {
                 let message = "DELETE takes no fields, and destroys all versions: for one, use `claviger key destroy KEY --version N`";
                 return Err(TransitReply::error(400, message));

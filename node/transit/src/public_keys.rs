@@ -15,9 +15,9 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use serde_json::{Map, Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Versions in one answer. Each is a call of the service, and an RSA key is slow to open.
+/// Maximum versions per response. Each version needs a service call, and an RSA key is slow to open.
 const VERSIONS_MAX: usize = 16;
-/// The key itself is the end of its SubjectPublicKeyInfo (RFC 8410 §4).
+/// The raw key is in the last bytes of its SubjectPublicKeyInfo (RFC 8410 §4).
 const ED25519_KEY_BYTES: usize = 32;
 
 /// The parameter `format`.
@@ -51,7 +51,7 @@ pub async fn describe_versions(session: &Session, key: &KeyRecord) -> Result<Map
     Ok(versions)
 }
 
-/// `version`: a number, `latest`, or none for the newest usable ones.
+/// `version` is a number or `latest`. If it is None, the newest usable versions are exported.
 pub async fn export(session: &Session, name: KeyName, version: Option<&str>, query: &mut RequestFields) -> RouteResult {
     let (key, _) = get_undeleted_key(session, name).await?.ok_or(InvalidRequest::NotFound)?;
     if !has_public_keys(key.algorithm) {
@@ -68,11 +68,11 @@ pub async fn export(session: &Session, name: KeyName, version: Option<&str>, que
         }
     };
     if numbers.is_empty() {
-        // The reason why no version can be used.
+        // No version is usable. This call returns the reason as an error.
         key.version_for_decryption(key.primary)?;
     }
 
-    // Vault ends only the PEM of an RSA key with a line break here.
+    // In this response, Vault ends the PEM with a line break only for RSA keys.
     let is_trimmed = key.answers_like_vault() && !matches!(key.algorithm.family(), Family::Rsa(..));
     let mut keys = Map::new();
     for number in numbers {

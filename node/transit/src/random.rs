@@ -11,7 +11,7 @@ const BYTES_DEFAULT: u32 = 32;
 /// As in Vault.
 const BYTES_MAX: usize = 128 << 10;
 
-/// `path`: what follows `random`: a source, a number of bytes, or both.
+/// `path` is the part after `random`. It holds a source, a byte count, or both.
 pub async fn generate(session: &Session, path: &[&str], fields: &mut RequestFields) -> RouteResult {
     let (source, bytes_in_path) = match *path {
         [bytes] if bytes.starts_with(|c: char| c.is_ascii_digit()) => (None, Some(bytes)),
@@ -28,7 +28,7 @@ pub async fn generate(session: &Session, path: &[&str], fields: &mut RequestFiel
         Ok(json!({ "random_bytes": encoding.encode(bytes.expose()) }))
     })?;
 
-    // Vault reads the source only from the path. Without an HSM, it also answers `seal` from the platform.
+    // Vault reads the source only from the path. Without an HSM, Vault also serves the source `seal` from the platform's generator.
     let source_field = fields.take("source");
     let wants_other = source == Some("seal") || source_field.is_some_and(|one| one != "platform" && one != "all");
     let warning = wants_other.then(|| "the source was ignored: the bytes come from the node's generator".into());

@@ -78,7 +78,7 @@ impl<E: Into<ServiceError>> From<E> for TransitReply {
         let failed = failed.into();
         let status = http_status_for_error(&failed.error);
 
-        // Programs log in again when they see these words, which are all that Vault says.
+        // Vault returns only these words for this error, and programs log in again when they see them.
         let message = failed.message();
         let needs_prefix = status == 403 && !message.starts_with(DENIED);
         let reply = TransitReply::error(status, &if needs_prefix { format!("{DENIED}: {message}") } else { message });

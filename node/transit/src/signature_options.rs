@@ -1,7 +1,7 @@
-//! The hash and the padding that a request to sign or verify means.
+//! Determines the hash and the padding for a sign or verify request.
 //!
-//! Vault takes both from the request. Some of our keys have only one of each. They refuse a request that names others, or means
-//! others by leaving them out: its verifiers would reject what we sign.
+//! Vault takes both from the request. Some Claviger keys support only one hash and one padding. Such a key rejects a request that
+//! asks for others, explicitly or through Vault's defaults, because the caller's verifiers would reject the signature.
 
 use crate::fields::RequestFields;
 use claviger_core::algorithm::HashAlgorithm::{self, Sha256, Sha384, Sha512};
@@ -24,7 +24,7 @@ pub struct SigningKey {
     pub algorithm: Algorithm,
     /// True if the key must give the values that Vault gives for the same request.
     pub is_from_vault: bool,
-    /// True if its use needs neither a worker thread nor the HSM.
+    /// True if using the key needs neither a worker thread nor the HSM.
     pub is_fast: bool,
     /// `min_encryption_version`.
     pub min_version: u32,
@@ -37,13 +37,13 @@ pub struct SignatureOptions {
     hash_algorithm: Option<String>,
     /// The field `algorithm`, which also names a hash.
     algorithm: Option<String>,
-    /// None for the key's own.
+    /// None means the key's own padding.
     padding: Option<String>,
     salt_length: String,
     prehashed: bool,
-    /// ECDSA as in JWTs, and all signatures in the base64 of URLs.
+    /// If true, ECDSA signatures use the JWS format, and all signatures use URL-safe base64.
     pub is_jws: bool,
-    /// 0 for the primary one.
+    /// 0 means the primary version.
     pub version: u32,
 }
 
@@ -83,7 +83,7 @@ impl SignatureOptions {
         Ok(options)
     }
 
-    /// Names an option that the caller may rely on, but that has no effect with this key.
+    /// Returns a warning if the request sets an option that the caller may rely on, but that has no effect with this key.
     pub fn ignored_options_warning(&self, key: &SigningKey) -> Option<String> {
         if self.prehashed && key.algorithm.prehash_algorithm().is_none() {
             return Some("prehashed was ignored, as in Vault: this key takes the input as the message".into());
@@ -93,8 +93,8 @@ impl SignatureOptions {
         ignores_hash.then(|| "hash_algorithm was ignored, as in Vault: send algorithm instead".into())
     }
 
-    /// Returns what is signed, and at least one scheme. The first scheme signs, and `verify` tries all of them.
-    /// `mac_bytes` is the length of the HMAC that is verified, if any.
+    /// Returns the input to sign, and at least one scheme. Signing uses the first scheme, and `verify` tries all of them.
+    /// `mac_bytes` is the length of the HMAC to verify, if any.
     pub fn prepare(
         &self,
         key: &SigningKey,
@@ -104,7 +104,7 @@ impl SignatureOptions {
         let algorithm = key.algorithm;
         let is_mac = self.route == SignatureRoute::Hmac || mac_bytes.is_some();
 
-        // Clients send a hash for Ed25519 and a padding for ECDSA too. Vault ignores those, and so does this.
+        // Clients also send a hash for Ed25519 and a padding for ECDSA. Ignore these values, as Vault does.
         let Some(own_hash) = find_own_hash(algorithm, is_mac)? else {
             if self.prehashed && algorithm.family() != Family::Ed25519 {
                 return Err(BadField("prehashed", "is only for ECDSA and RSA keys: send the data"));
@@ -133,8 +133,8 @@ impl SignatureOptions {
         named.map_or(DEFAULT_HASH, String::as_str)
     }
 
-    /// Vault's path `hmac` ignores `hash_algorithm`, but Claviger 0.5.0 did not. `verify` accepts the HMACs of both, and tells them
-    /// apart by their length.
+    /// Vault's `hmac` route ignores `hash_algorithm`, but Claviger 0.5.0 used it. `verify` accepts HMACs made either way, and tells
+    /// them apart by their length.
     fn hash_name(&self, key: &SigningKey, mac_bytes: Option<usize>) -> &str {
         let of_vault = self.hash_in_path.as_ref().or(self.algorithm.as_ref()).map_or(DEFAULT_HASH, String::as_str);
         let fits_mac = mac_bytes.is_some() && parse_hash(of_vault).map(digest_bytes) == mac_bytes;
@@ -146,7 +146,7 @@ impl SignatureOptions {
         }
     }
 
-    /// With `auto`, Vault signs with the longest salt. Our own keys take the digest's length, which more verifiers accept.
+    /// With `auto`, Vault signs with the longest salt. Claviger's own keys use a salt as long as the digest, which more verifiers accept.
     fn choose_paddings(
         &self,
         key: &SigningKey,
@@ -158,7 +158,7 @@ impl SignatureOptions {
         let takes_all = key.algorithm.has_several_schemes();
         let salt = self.salt_length.to_ascii_lowercase();
 
-        // In Go, 0 is the number of `auto`, and -1 the number of `hash`.
+        // In Go, the salt length 0 means `auto`, and -1 means `hash`.
         let is_automatic = salt == "auto" || salt == "0";
         let is_digest_salt = salt == "hash" || salt == "-1" || salt == digest_bytes.to_string();
         // RFC 8017 §9.1.1.
@@ -186,7 +186,7 @@ impl SignatureOptions {
     }
 }
 
-/// The hash of the key's algorithm. None if the key signs the data itself.
+/// Returns the hash of the key's algorithm, or None if the key signs the data directly.
 fn find_own_hash(algorithm: Algorithm, is_mac: bool) -> Result<Option<HashAlgorithm>, InvalidRequest> {
     let problem = match (algorithm.family(), is_mac) {
         (Family::Hmac(hash), true) => return Ok(Some(hash)),
@@ -237,8 +237,9 @@ fn choose_hash(name: &str, algorithm: Algorithm, own: HashAlgorithm) -> Result<H
     })
 }
 
-/// Vault signs a digest of any length, whichever hash the request names. ECDSA reads it as a number, and ignores the bits beyond
-/// the length of the curve's order (FIPS 186-5 §6.4.1). On P-521 that length is more than our longest digest.
+/// Pads or truncates a digest, because Vault signs a digest of any length, whichever hash the request names. ECDSA reads the digest
+/// as a number, and ignores the bits beyond the length of the curve's order (FIPS 186-5 §6.4.1). The order of P-521 is longer than
+/// our longest digest, so a longer digest cannot be truncated for that curve.
 fn fit_ecdsa_digest(digest: &[u8], own: HashAlgorithm) -> Result<Vec<u8>, InvalidRequest> {
     let length = digest_bytes(own);
     if digest.is_empty() || (own == Sha512 && digest.len() > length) {

@@ -95,7 +95,7 @@ impl Signer<'_> {
         batch_reply(&BatchStyle { failure_status: 200, failed_item, repeats_error: true }, fields, items, results)
     }
 
-    /// As in Vault, a wrong `key_version` fails a batch of HMACs, but only each item of a batch of signatures.
+    /// As in Vault, a wrong `key_version` fails a whole batch of HMACs. In a batch of signatures, it fails each item separately.
     fn fails_every_item(&self, error: &Error) -> bool {
         let field = match error {
             Error::InvalidRequest(BadField(field, _) | InvalidRequest::FieldTooLong(field, _)) => Some(*field),
@@ -109,7 +109,8 @@ impl Signer<'_> {
         }
     }
 
-    /// Malformed items reach no key, and share one audit record. With one each, the limit on refused calls would stall the batch.
+    /// Malformed items never reach a key, and share one audit record. With one record per item, the rate limit on refused calls
+    /// would stall the batch.
     async fn answer_batch_item(&self, item: &mut RequestFields) -> Result<Value, ServiceError> {
         let malformed = self.key.get().and_then(|key| self.check_item_form(key, item.clone()).err());
 
@@ -178,14 +179,15 @@ impl Signer<'_> {
         let input = self.take_input(key, item)?;
 
         let Some(key) = key else {
-            // The service says why the key cannot be used. If it can by now, the options are not checked.
+            // Call the service to get the reason why the key is unusable. If the call succeeds, the key has just become usable and
+            // the options were not checked, so make the client retry.
             service.verify(ctx, self.to_request(SignInput::Data(input), SignatureScheme::default()), signed).await?;
             return Err(UnavailableReason::Contended.into());
         };
 
         let (input, schemes) = self.options.prepare(key, input, is_mac.then_some(signed.signature.len()))?;
         if self.options.is_jws && matches!(key.algorithm.family(), Family::Ecdsa(_)) {
-            // A signature in DER is not valid here (RFC 7518 §3.4), and neither is an empty one.
+            // A DER signature is not valid here (RFC 7518 §3.4). It is replaced with an empty signature, which also fails verification.
             signed.signature = jose::signature_from_jws(key.algorithm, &signed.signature).unwrap_or_default();
         }
 
@@ -198,7 +200,7 @@ impl Signer<'_> {
         Err(InvalidRequest::BadSignature.into())
     }
 
-    /// None if the key is absent or hidden: the service then refuses the call.
+    /// Returns None if the key is missing or hidden. The service then rejects the call.
     async fn look_up_key(&self, service: &Service, ctx: &RequestContext) -> Result<Option<&SigningKey>, Error> {
         ctx.set_audited_key(&self.name);
         if let Some(key) = self.key.get() {
@@ -248,7 +250,7 @@ impl Signer<'_> {
     }
 }
 
-/// Takes `signature` or `hmac`. True for the latter.
+/// Takes the field `signature` or `hmac`. The returned flag is true for `hmac`.
 pub fn parse_signature(
     options: &SignatureOptions,
     item: &mut RequestFields,

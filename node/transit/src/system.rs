@@ -1,5 +1,5 @@
-//! The routes that clients call before they use a key: health, seal status, mounts, and a token. At the port for
-//! certificates, that token is a fixed string that proves nothing; `tokens` has the real ones.
+//! The routes that clients call before they use a key: health, seal status, mounts and login. On the certificate port, a login
+//! returns a fixed dummy token that grants nothing. The module `tokens` handles real tokens.
 
 use crate::PAGES_MAX;
 use crate::fields::RequestFields;
@@ -16,9 +16,9 @@ use serde_json::{Map, Value, json};
 /// Terraform chooses its requests by Vault's version.
 const VERSION: &str = "1.14.0+claviger";
 const TOKEN: &str = "certificate";
-/// Vault's default. The token never ends, but OpenBao's agent reads a lease of 0 as ended, and logs in again without a pause.
+/// Vault's default lease. The token never expires, but OpenBao's agent treats a lease of 0 as expired and logs in again in a tight loop.
 const LEASE_SECONDS: u64 = 32 * 86_400;
-/// Strangers can read the status, so it hides the cluster's real name.
+/// A fixed name that hides the cluster's real name, because unauthenticated clients can read the status.
 const CLUSTER_NAME: &str = "claviger";
 
 /// The routes under `sys/` that report the state of this node.
@@ -58,7 +58,7 @@ fn describe_node(session: &Session) -> Value {
     })
 }
 
-/// No share can be offered through Transit, so the numbers of shares are 0.
+/// Shares cannot be submitted through Transit, so all share counts are 0.
 fn seal_status(session: &Session) -> TransitReply {
     let mut json = describe_node(session);
     for count in ["t", "n", "progress"] {
@@ -75,7 +75,8 @@ fn seal_status(session: &Session) -> TransitReply {
     TransitReply::new(200, json)
 }
 
-/// Go's client asks for `sealedcode=299`, and reads the body only then. An open node that cannot serve always answers 503.
+/// Go's client sends `sealedcode=299`, because it does not read the body of an error status. An open node that cannot serve always
+/// answers 503.
 fn health(session: &Session, query: &str) -> Result<TransitReply, InvalidRequest> {
     let mut parameters = RequestFields::from_query(query);
     let if_active = take_status(&mut parameters, "activecode")?;
@@ -141,7 +142,7 @@ fn reply_with_mounts(mounts: Map<String, Value>) -> TransitReply {
     reply
 }
 
-/// Changes nothing, as a tenant begins with its first key. Succeeds if the caller can use the mount.
+/// Succeeds if the caller can use the mount. Changes nothing, because a tenant is created together with its first key.
 pub async fn check_mount_is_usable(session: &Session, tenant: Segment, fields: &mut RequestFields) -> RouteResult {
     if fields.take_text("type")?.is_none_or(|kind| kind != "transit") {
         return Err(BadField("type", "must be transit: Claviger has no other secrets engine").into());
@@ -156,7 +157,7 @@ pub fn describe_caller_as_token(session: &Session) -> RouteResult {
     describe_token(session, TOKEN, "auth/cert/login", session.now(), None)
 }
 
-/// The token grants nothing, so a restriction on it is no reason to fail.
+/// The dummy token grants nothing, so requested restrictions can safely be ignored.
 pub fn create_dummy_token(fields: &mut RequestFields) -> TransitReply {
     let warning = refuse_restrictions_of_child(fields).is_err().then(|| {
         "the token's restrictions were ignored: on this port, the client certificate alone decides the rights".into()
@@ -167,9 +168,9 @@ pub fn create_dummy_token(fields: &mut RequestFields) -> TransitReply {
     reply.with_warning(warning)
 }
 
-/// For a login at any mount, and for a renewal.
+/// Answers a login at any mount, or a token renewal.
 pub fn reply_with_dummy_token(fields: &mut RequestFields) -> TransitReply {
-    // The caller would believe that it has the rights of that credential.
+    // Reject these logins: the caller would wrongly believe that it has the rights of the credential that it sent.
     if fields.take("role_id").is_some() || fields.take("jwt").is_some() {
         return BadRequest("this port identifies callers by their certificate: send role_id or jwt to the token port")
             .into();

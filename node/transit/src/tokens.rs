@@ -1,6 +1,6 @@
 //! The routes under `auth/` at the port for tokens: logins, and calls on the caller's own token.
 //!
-//! Nothing about a token is stored. So a renewal cannot extend one, and a revocation cannot end one.
+//! Tokens are not stored. A renewal therefore cannot extend a token, and a revocation cannot invalidate a token.
 
 use crate::fields::{RequestFields, parse_duration_ms};
 use crate::reply::{RouteResult, TransitReply};
@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 
 pub const LOGIN_BYTES_MAX: usize = 32 << 10;
-/// A mount that ends with `ttl-10m` shortens the life of its tokens. Unlike a field, a mount can be set in every client.
+/// A mount name that ends with `ttl-10m` shortens the lifetime of its tokens. The mount name is used because every client can set
+/// it, while not every client can send an extra field.
 const TTL_MOUNT_PREFIX: &str = "ttl-";
 const NO_CREDENTIAL: &str =
     "a login needs either jwt, or role_id and secret_id; for a client certificate, use the port in [transit] listen";
@@ -36,7 +37,7 @@ impl StrangerRoute {
     }
 }
 
-/// The stranger's connection, with the caller that the body of a login names.
+/// Authenticates the credential in a login body, and returns the stranger's connection with that caller.
 pub async fn authenticate_login(stranger: &Session, body: &[u8]) -> Result<ClientConnection, TransitReply> {
     let mut fields = RequestFields::parse(body)?;
     let jwt = fields.take_text("jwt")?;
@@ -54,7 +55,7 @@ pub async fn authenticate_login(stranger: &Session, body: &[u8]) -> Result<Clien
     Ok(stranger.authenticate(presented).await?)
 }
 
-/// `path`: what follows `auth`. `token`: that of the request's header; None for a login.
+/// `path` is the part after `auth`. `token` comes from the request header, and is None for a login.
 pub async fn handle(
     session: &Session,
     method: &str,
@@ -79,7 +80,7 @@ pub async fn handle(
         ("POST", ["token", "create"], _) => {
             refuse_restrictions_of_child(fields)?;
             let parent = session.connection.token_expires_at().map(|end| end.ms_since(session.now()));
-            // A login token lives a second at least.
+            // A login token must be valid for at least one second.
             if parent.is_some_and(|ms| ms < 1_000) {
                 return Err(TokenRefused::Expired.into());
             }
@@ -120,7 +121,7 @@ pub fn take_ttl_ms(fields: &mut RequestFields, name: &'static str) -> Result<Opt
     Ok(fields.take_duration_ms(name)?.filter(|ms| *ms > 0))
 }
 
-/// A child has all rights of its parent, so a caller must not believe that it has made a weaker token.
+/// Rejects restrictions on a child token. A child has all rights of its parent, and the caller must not believe that it is weaker.
 pub fn refuse_restrictions_of_child(fields: &mut RequestFields) -> Result<(), InvalidRequest> {
     if fields.take("policies").is_some_and(|policies| policies != json!([]) && policies != "") {
         return Err(BadField("policies", "is not supported: a token has all rights of its identity"));
@@ -129,7 +130,7 @@ pub fn refuse_restrictions_of_child(fields: &mut RequestFields) -> Result<(), In
         return Err(BadField("period", "is not supported: a renewal does not extend a token"));
     }
 
-    // There is no default policy, and no token lives longer through a renewal.
+    // These fields can be ignored: there is no default policy, and a renewal never extends a token.
     fields.take_bool("no_default_policy")?;
     fields.take_bool("renewable")?;
     if fields.take_word("type")?.is_some_and(|kind| !matches!(kind.as_str(), "service" | "batch")) {
@@ -145,7 +146,8 @@ async fn issue_login_token(session: &Session, limits_ms: &[Option<u64>]) -> Rout
     reply_with_token(session, &String::from_utf8_lossy(login.token.expose()), Some(login.expires))
 }
 
-/// The token was checked only in this node's own view, and without the identity's roles.
+/// Confirms the caller with the service. So far the token was checked only against this node's local state, and the identity's
+/// roles were not checked.
 async fn confirm_caller(session: &Session) -> Result<(), TransitReply> {
     call!(session, GetCaller, |service, ctx| service.get_caller(ctx).await)?;
     Ok(())
@@ -162,7 +164,7 @@ async fn look_up_own_token(session: &Session, token: &str) -> RouteResult {
     describe_token(session, token, path, created, end)
 }
 
-/// The path and time of a token's creation. A login token records only its end, so this assumes that it got the full lifetime.
+/// Estimates the path and time of a token's creation. A login token records only its expiry, so this assumes the full lifetime.
 fn estimate_origin(credential: &Credential, token: &str, end: Option<UnixMs>, now: UnixMs) -> (&'static str, UnixMs) {
     if matches!(OwnToken::parse(token), Some(OwnToken::AccessKey { .. })) {
         return ("auth/token/create", credential.created);
@@ -188,7 +190,8 @@ pub fn describe_token(session: &Session, token: &str, path: &str, created: UnixM
         "renewable": end.is_some(),
     });
 
-    // node-vault-client adds `ttl` to this time, or else to `creation_time`. It would then give up a token at half its lifetime.
+    // node-vault-client adds `ttl` to `last_renewal_time`, or to `creation_time` if that field is missing. Without the field, the
+    // client would discard a token after half its lifetime.
     if end.is_some() {
         data["last_renewal_time"] = (now.0 / 1_000).into();
         data["last_renewal"] = format_time(now).into();
@@ -220,7 +223,7 @@ fn credential_id(session: &Session) -> String {
     session.connection.credential().map(|credential| credential.id.to_string()).unwrap_or_default()
 }
 
-/// 0 only for a token that never ends, as Vault's clients read it.
+/// Returns 0 only for a token that never expires, because Vault's clients read 0 that way.
 fn seconds_left(session: &Session, end: Option<UnixMs>) -> u64 {
     end.map_or(0, |end| (end.ms_since(session.now()) / 1_000).max(1))
 }

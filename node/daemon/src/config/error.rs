@@ -46,7 +46,7 @@ impl fmt::Display for ConfigFileErrors {
 
 impl std::error::Error for ConfigFileErrors {}
 
-/// The candidate with the fewest edits from `word`, if it is close enough to be what was meant.
+/// Returns the candidate with the smallest edit distance from `word`, if it is close enough to suggest a typo.
 pub(super) fn closest_match<'c>(word: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
     let (distance, nearest) = candidates.map(|candidate| (edit_distance(word, candidate), candidate)).min()?;
     (distance <= 1 + word.len() / 3).then_some(nearest)

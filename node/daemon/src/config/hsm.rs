@@ -12,18 +12,19 @@ pub enum HsmSection {
     Program(ProgramSection),
 }
 
-/// `[hsm] program`: it prints the key of the node's slot.
+/// `[hsm] program`: an external program that prints the key for the node's slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProgramSection {
     /// A path, or a name that is looked up in `PATH`.
     pub program: String,
     pub arguments: Vec<String>,
-    /// Where it runs: the folder of the configuration.
+    /// The program's working directory, which is the folder of the configuration file.
     pub folder: PathBuf,
 }
 
 impl ProgramSection {
-    /// Advice if the setting looks like a line for a shell. It is no error: these can be real names and arguments.
+    /// Returns a hint if the setting looks like a shell command line. This is not an error, because the name and arguments may be
+    /// intended.
     pub fn shell_line_hint(&self) -> Option<&'static str> {
         let is_whole_line = self.program.contains([' ', '=', '~', '$']) && !Path::new(&self.program).exists();
         let is_syntax = |word: &str| word.starts_with(['<', '>', '|', '&', ';', '$', '~']);
@@ -39,7 +40,7 @@ pub struct Pkcs11Section {
     pub module: PathBuf,
     /// The label of the token.
     pub token: String,
-    /// The label of its key for slots. None if it only holds signing keys.
+    /// The label of the token's key that locks slots. None if the token holds only signing keys.
     pub key: Option<String>,
     /// File with the PIN of the token's user.
     pub pin_file: PathBuf,
@@ -47,7 +48,7 @@ pub struct Pkcs11Section {
     pub needed: bool,
 }
 
-/// The outer `None`: a setting is wrong. The inner one: there is no HSM.
+/// Returns `None` if a setting is invalid, and `Some(None)` if no HSM is configured.
 pub(super) fn read_hsm_section(r: &mut ConfigReader) -> Option<Option<HsmSection>> {
     if !r.declare_keys_and_check_if_any_set("hsm", &["module", "token", "key", "pin_file", "needed", "program"]) {
         return Some(None);
@@ -61,7 +62,7 @@ pub(super) fn read_hsm_section(r: &mut ConfigReader) -> Option<Option<HsmSection
     let token = r.read_string("hsm", "token");
     let needed = r.read_bool("hsm", "needed", false);
 
-    // Only a key can prove that the HSM is still there.
+    // `needed` requires a key, because the node can only check that the HSM is available by using a key.
     let has_key = r.is_set("hsm", "key") || needed == Some(true);
     let key = if has_key { r.read_string("hsm", "key").map(Some) } else { Some(None) };
 

@@ -32,31 +32,31 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Most nodes in a cluster.
+/// Maximum number of nodes in a cluster.
 const PEERS_MAX: usize = 64;
-/// Size of a snapshot chunk, in bytes. The largest one still fits into a frame between nodes.
+/// Allowed sizes of a snapshot chunk, in bytes. The largest chunk still fits into one frame between nodes.
 const CHUNK_BYTES: std::ops::RangeInclusive<u64> = 4 << 10..=2 << 20;
-/// Size of the Raft log that is kept, in bytes. The smallest one holds at least one batch.
+/// Allowed sizes of the retained Raft log, in bytes. The smallest size holds at least one batch.
 const KEEP_BYTES: std::ops::RangeInclusive<u64> = 4 << 20..=1 << 40;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DaemonConfig {
-    /// Where the settings were read. None for a development node.
+    /// The file that the settings came from. None for a development node.
     pub file: Option<PathBuf>,
     pub node: NodeSection,
     pub listen: ListenSection,
     pub protocols: Protocols,
     pub tls_clients: TlsFiles,
     pub tls_peers: TlsFiles,
-    /// What the ports for tokens show. None: the certificate of `tls_clients`.
+    /// The server certificate of the token ports. If None, they use the certificate of `tls_clients`.
     pub tls_tokens: Option<CertificateFiles>,
-    /// What the KMIP port shows. None: the certificate of `tls_clients`.
+    /// The server certificate of the KMIP port. If None, it uses the certificate of `tls_clients`.
     pub tls_kmip: Option<CertificateFiles>,
-    /// For each trust domain, a PEM file of authorities that count only for its workloads.
+    /// For each trust domain, a PEM file of CAs that are trusted only for that domain's workloads.
     pub tls_workloads: BTreeMap<String, PathBuf>,
     /// Addresses (`host:port`) of all nodes in the cluster, including this one.
     pub peers: BTreeMap<NodeId, String>,
-    /// These identities may initialize the cluster. Once it exists, its own role bindings apply.
+    /// These identities may initialize the cluster. After initialization, the cluster's own role bindings apply.
     pub administrators: Vec<Identity>,
     pub unseal: UnsealSection,
     /// Whether unsealed nodes unseal others without custodians: `[unseal] by_peers = "clone-risk"`.
@@ -83,7 +83,7 @@ pub struct NodeSection {
     pub location: Option<Segment>,
     /// Makes a new node a witness, which never gets the root key.
     pub is_witness: bool,
-    /// Holds the cluster's feature level, so that an upgrade can be undone.
+    /// Caps the cluster's feature level, so that an upgrade can be rolled back.
     pub feature_level_max: Option<u32>,
 }
 
@@ -99,7 +99,7 @@ pub struct ListenSection {
     pub drain_ms: u64,
 }
 
-/// The protocols beside our own. By default all are off.
+/// The protocols other than Claviger's own API. All are off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Protocols {
     pub kmip: Option<SocketAddr>,
@@ -130,7 +130,7 @@ pub struct TokenPorts {
     pub aws: Option<SocketAddr>,
 }
 
-/// `[tls.tokens]` or `[tls.kmip]`: PEM files, from any authority.
+/// `[tls.tokens]` or `[tls.kmip]`: PEM files. Any CA may have issued the certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFiles {
     pub cert: PathBuf,
@@ -159,7 +159,7 @@ pub enum UnsealSection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftSection {
     pub heartbeat_ms: u64,
-    /// A follower starts an election when it has heard nothing for a random time between these two.
+    /// A follower starts an election when it hears nothing for a random time between `election_min_ms` and `election_max_ms`.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     /// Entries between two snapshots.
@@ -178,17 +178,17 @@ pub struct RaftSection {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitsSection {
-    /// TLS handshakes in flight on one listener. A further one evicts the oldest.
+    /// Maximum concurrent TLS handshakes per listener. At the limit, a new handshake evicts the oldest.
     pub handshakes: usize,
     /// Connections on one listener.
     pub connections: usize,
-    /// HTTP/2 streams of a caller's connection, or frames in flight on a peer's.
+    /// Maximum HTTP/2 streams per caller connection, and maximum frames in flight per peer connection.
     pub streams_per_connection: u32,
-    /// After this time a gRPC caller is told to connect again, and shows its current certificate; 0 for never.
+    /// After this time a gRPC caller must reconnect, and so present its current certificate. 0 disables the limit.
     pub connection_age_seconds: u64,
-    /// Requests of callers in flight in the node.
+    /// Maximum caller requests in flight in the node.
     pub requests_in_flight: usize,
-    /// Threads that serve callers and peers; 0 for one on each processor.
+    /// Threads that serve callers and peers. 0 means one per CPU.
     pub threads: usize,
 }
 
@@ -231,7 +231,7 @@ impl Default for LimitsSection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -269,8 +269,8 @@ impl DaemonConfig {
         reader.reject_unknown_and_finish(config)
     }
 
-    /// A warning if this node listens for peers on another address than its own line under `[peers]` names. That is
-    /// right if something forwards between the two. Otherwise the node was moved, and the line is outdated.
+    /// Returns a warning if this node's peer listener address differs from its own entry in `[peers]`. The difference is fine if
+    /// traffic is forwarded between the two addresses. Otherwise the node has moved, and the entry is outdated.
     pub fn peer_address_mismatch_warning(&self) -> Option<String> {
         let advertised = self.peers.get(&self.node.id)?;
         let (host, port) = advertised.rsplit_once(':')?;
@@ -290,7 +290,7 @@ impl DaemonConfig {
     }
 }
 
-/// Reads on after a wrong setting, so that the reader collects all errors.
+/// Continues after an invalid setting, so that the reader collects all errors.
 fn read_all_sections(r: &mut ConfigReader, file: &Path) -> Option<DaemonConfig> {
     let node = read_node_section(r);
     let listen = read_listen_section(r);
@@ -462,7 +462,7 @@ fn read_kmip_certificate(r: &mut ConfigReader, protocols: Option<&Protocols>) ->
     read_optional_certificate(r, "tls.kmip", is_unused.then_some(problem))
 }
 
-/// The outer `None`: a setting is wrong. The inner one: the section is absent.
+/// Returns `None` if a setting is invalid, and `Some(None)` if the section is absent.
 fn read_optional_certificate(
     r: &mut ConfigReader,
     section: &'static str,
@@ -576,8 +576,8 @@ fn read_unseal_section(r: &mut ConfigReader) -> Option<UnsealSection> {
     }
 }
 
-/// The value `clone-risk` names the risk: a machine with a copy of a node's key and its address gets unsealed like that
-/// node.
+/// The value is called `clone-risk` as a warning: peers also unseal any machine that has a copy of a node's key and uses that
+/// node's address.
 fn read_unseal_by_peers(r: &mut ConfigReader) -> Option<bool> {
     Some(r.read_choice("unseal", "by_peers", Some("never"), &["never", "clone-risk"])? == "clone-risk")
 }

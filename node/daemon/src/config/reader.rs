@@ -17,7 +17,7 @@ const EXPECTED_LIST_VARIABLE: &str = r#"a list such as one,two or ["one", "two"]
 
 /// Prefix of all our environment variables.
 pub(super) const ENV_PREFIX: &str = "CLAVIGERD_";
-/// Its keys are trust domains, which have dots.
+/// The section whose keys are trust domains. These keys contain dots.
 pub(super) const SECTION_OF_DOMAINS: &str = "tls.workloads";
 const FILE_BYTES_MAX: usize = 1 << 20;
 
@@ -196,7 +196,7 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
-    /// Whether an optional section has any setting. `keys` are the ones that it can have.
+    /// Returns true if an optional section has any setting. `keys` lists the settings that the section allows.
     pub(super) fn declare_keys_and_check_if_any_set(&mut self, section: &'static str, keys: &[&'static str]) -> bool {
         self.known_keys.extend(keys.iter().map(|key| (section, (*key).to_owned())));
         let prefix = env_variable_name(section, "");
@@ -288,7 +288,7 @@ impl<'a> ConfigReader<'a> {
         found
     }
 
-    /// Refuses a setting that has no effect together with the others.
+    /// Rejects a setting that would have no effect, given the other settings.
     pub(super) fn require_absent(&mut self, section: &'static str, key: &'static str, message: &str) {
         self.known_keys.insert((section, key.to_owned()));
         if let Some((location, _)) = self.find_setting(section, key) {
@@ -296,7 +296,7 @@ impl<'a> ConfigReader<'a> {
         }
     }
 
-    /// Refuses a well-formed setting for its value.
+    /// Rejects a well-formed setting because its value is not allowed.
     pub(super) fn reject_value(&mut self, section: &'static str, key: &'static str, message: &str) {
         self.reject_free_form_value(section, key, message);
     }
@@ -421,8 +421,8 @@ impl<'a> ConfigReader<'a> {
     }
 }
 
-/// Keeps the variables that an operator has set. Drops empty ones, and those that Kubernetes makes from the name of
-/// each Service (NAME_SERVICE_HOST, NAME_SERVICE_PORT, NAME_PORT and more): a Service may be called `clavigerd`.
+/// Keeps only the variables that an operator has set. Drops empty variables, and those that Kubernetes generates for each Service
+/// (NAME_SERVICE_HOST, NAME_SERVICE_PORT, NAME_PORT and more), because a Service may be named `clavigerd`.
 fn without_empty_or_kubernetes_variables(mut variables: BTreeMap<String, String>) -> BTreeMap<String, String> {
     let services: Vec<_> =
         variables.keys().filter_map(|v| v.strip_suffix("_SERVICE_HOST")).map(str::to_owned).collect();
@@ -458,7 +458,7 @@ fn raw_as_str(raw: &RawValue) -> Option<&str> {
     }
 }
 
-/// Reads `one,two`, or a list as in the file. None for a mix of both, whose brackets or quotes would become part of an item.
+/// Parses `one,two`, or a TOML list. Returns None for a mix of the two forms, because brackets or quotes would end up in an item.
 fn parse_list_variable(text: &str) -> Option<Vec<String>> {
     let text = text.trim();
     if !text.starts_with(['[', '{', '(', '"', '\'']) {

@@ -1,4 +1,4 @@
-//! The limits of the audit log in `[audit]`. A running node follows changes to them, because a restart would seal it.
+//! The audit log limits in `[audit]`. A running node reloads them when they change, because a restart would seal the node.
 
 use super::DaemonConfig;
 use super::reader::ConfigReader;
@@ -29,7 +29,7 @@ pub(super) fn read_audit_retention(r: &mut ConfigReader<'_>) -> Option<AuditRete
     Some(AuditRetention { keep_days, keep_bytes, keep_days_min: keep_days_min? })
 }
 
-/// Calls `apply` whenever the file sets other limits than before.
+/// Calls `apply` whenever the limits in the file change.
 pub async fn follow_audit_retention(file: PathBuf, mut current: AuditRetention, apply: impl Fn(AuditRetention)) {
     let mut previous_text = None;
     let mut parsed_text = None;
@@ -42,7 +42,7 @@ pub async fn follow_audit_retention(file: PathBuf, mut current: AuditRetention, 
         let Ok(Some(text)) = read.await else { continue };
         let text = text.map_err(|e| format!("{} cannot be read: {e}", file.display()));
 
-        // Half of a file may set a lower limit than the whole, so the text must be the same twice.
+        // A half-written file may set a lower limit than the complete file, so wait until two reads return the same text.
         let is_stable = previous_text.replace(text.clone()).as_ref() == Some(&text);
         if !is_stable || parsed_text.as_ref() == Some(&text) {
             continue;

@@ -1,4 +1,4 @@
-//! Reads what the program has printed. Errors continue the words "the program", and never show its standard output.
+//! Parses the program's output. Each error text is written to follow the words "the program", and never includes standard output.
 
 use claviger_core::secret::{Secret32, SecretBytes};
 use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use zeroize::Zeroizing;
 
 const KEY_BYTES: usize = 32;
-/// 32 random bytes have fewer different values once in 10^15 draws.
+/// Minimum number of distinct byte values in a key. A random 32-byte key has fewer only once in 10^15 draws.
 const DISTINCT_BYTES_MIN: usize = 16;
 /// How much of the end of the standard error is logged.
 const MESSAGE_CHARS_MAX: usize = 400;
 
-/// 32 bytes as they are, in hexadecimal or in base64.
+/// Parses a 32-byte key that is raw, hex-encoded or base64-encoded.
 pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
     let text = printed.expose().trim_ascii();
     let decoded = match printed.size_bytes() {
@@ -27,7 +27,7 @@ pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
         )
     })?;
 
-    // Every backup holds the slot, so a key that can be guessed would give the root key away.
+    // Every backup contains the slot, so a guessable key would expose the root key.
     let is_text = key.expose().is_ascii();
     if is_text || key.expose().iter().collect::<BTreeSet<_>>().len() < DISTINCT_BYTES_MIN {
         return Err("printed 32 bytes that are text or a pattern; it must print a random key".into());
@@ -35,7 +35,7 @@ pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
     Ok(key)
 }
 
-/// The end of the standard error in one line. Leaves out words that could be a key or a token: `sh -x` prints those.
+/// Returns the end of standard error as one line. Omits words that could be a key or a token, because `sh -x` prints such values.
 pub fn summarize_stderr(stderr: &SecretBytes) -> String {
     let Ok(text) = std::str::from_utf8(stderr.expose()) else { return "(not text)".into() };
     // Shells and Python print raw bytes with a backslash before most of them.

@@ -10,24 +10,24 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// Longest output that is kept of each pipe.
+/// Maximum output that is kept from each pipe.
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
-/// How long the pipes are read after the program has ended. An agent that it has started may keep them open.
+/// How long to keep reading the pipes after the program exits. An agent started by the program may keep the pipes open.
 const DRAIN_WAIT: Duration = Duration::from_secs(1);
 
-/// Ends a program that still runs, and the processes that it has started.
+/// When dropped, kills the program if it is still running, together with the processes that it started.
 struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // The id is gone once the program was waited for, so it never names another process.
+        // `id()` returns None after the program has been reaped, so the ID never refers to another process.
         if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             let _ = kill_process_group(group, Signal::KILL); // ignored: it has just ended
         }
     }
 }
 
-/// An error continues the words "the program".
+/// Each error text is written to follow the words "the program".
 pub async fn run_and_read_stdout(settings: &ProgramSection, limit: Duration) -> Result<SecretBytes, String> {
     let mut command = Command::new(&settings.program);
     command.args(&settings.arguments).current_dir(&settings.folder).process_group(0);

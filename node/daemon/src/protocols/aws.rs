@@ -1,4 +1,4 @@
-//! The requests of one connection to the API of AWS KMS. A signature covers the body, so that is read first.
+//! Handles the requests of one connection to the AWS KMS API. The signature covers the body, so the body is read before authentication.
 
 use super::CallerStream;
 use super::bearer::check_feature_level;
@@ -25,8 +25,8 @@ pub async fn serve_connection(stream: CallerStream, session: Session, in_flight:
     connection.serve(stream, stop, |request| handle_request(request, &connection)).await;
 }
 
-/// The caller is known only after the body is read. So a request counts under the credential of its connection. A
-/// stranger's request counts only under the limits on strangers and connections.
+/// The caller is known only after the body is read, so a request counts against the credential of its connection. On an
+/// unauthenticated connection, only the limits on strangers and on connections apply.
 async fn handle_request(request: Request<Incoming>, connection: &HttpConnection) -> HttpResult {
     let mut random = [0; 16];
     MachineEntropy.fill(&mut random);
@@ -45,7 +45,7 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
     if let Some(admission) = admission
         && let Some(caller) = &caller
     {
-        // Without room the connection stays a stranger, and closes after this answer.
+        // If the connection limit is reached, the connection is not admitted, and closes after this response.
         admission.admit(caller);
     }
 

@@ -6,7 +6,7 @@ use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName};
 
 static VAULT_TOKEN: HeaderName = HeaderName::from_static("x-vault-token");
 
-/// The token in `X-Vault-Token` or `Authorization: Bearer`. Other schemes are left to the proxies that they are for.
+/// Returns the token in `X-Vault-Token` or `Authorization: Bearer`. Ignores other schemes, because they are meant for proxies.
 pub fn find_token(headers: &HeaderMap) -> Result<&[u8], TokenRefused> {
     let bearers = headers.get_all(AUTHORIZATION).into_iter().filter_map(|value| {
         let (scheme, token) = value.as_bytes().split_at_checked("Bearer ".len())?;
@@ -18,10 +18,10 @@ pub fn find_token(headers: &HeaderMap) -> Result<&[u8], TokenRefused> {
     if tokens.all(|other| other == first) { Ok(first) } else { Err(TokenRefused::Conflicting) }
 }
 
-/// The stranger's connection, with the caller that the result of [`find_token`] names.
+/// Authenticates the result of [`find_token`], and returns the stranger's connection with the token's caller.
 ///
 /// # Errors
-/// A node that could not check any token says so, whatever is wrong with this one: its clients then try again.
+/// If the node cannot check tokens at all, it reports that error even if this token is also invalid, so that clients retry.
 pub async fn authenticate(stranger: &Session, token: Result<&[u8], TokenRefused>) -> Result<ClientConnection, Error> {
     let presented = PresentedCredential::Token(token.unwrap_or_default());
     match (stranger.authenticate(presented).await, token) {

@@ -23,14 +23,15 @@ use std::time::Duration;
 use tonic::{Code, Status};
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Also ends idle connections. Longer than the 90 s for which Go's clients keep one, so that they close it first.
+/// Timeout for a request head, which also closes idle connections. Go clients keep an idle connection for 90 s. This timeout is
+/// longer, so that the client closes first.
 const HEAD_WAIT: Duration = Duration::from_secs(120);
 
 pub type HttpResult = hyper::http::Result<Response<Full<Bytes>>>;
 
 /// What the requests of one connection share.
 pub struct HttpConnection {
-    /// At a port for tokens: that of a stranger, also after a good token.
+    /// On a token port, this session stays unauthenticated, even after a valid token.
     pub session: Session,
     pub in_flight: InFlightLimit,
     /// None at a port for certificates.
@@ -45,7 +46,7 @@ pub enum BodyError {
 }
 
 impl HttpConnection {
-    /// Answers requests until the client leaves, must leave, or `stop`.
+    /// Answers requests until the client disconnects, the client is told to leave, or `stop` fires.
     pub async fn serve<F>(&self, mut stream: CallerStream, stop: StopSignal, answer: impl Fn(Request<Incoming>) -> F)
     where
         F: Future<Output = HttpResult>,
@@ -82,8 +83,9 @@ impl HttpConnection {
         }
     }
 
-    /// The head of a response. A stranger gets one answer for each connection, so that it does not send its next request just when its
-    /// time ends. For the same reason, so does every caller of a node that drains.
+    /// Builds the head of a response. An unauthenticated connection is closed after one response, so that the client does not send
+    /// its next request just as the connection times out. For the same reason, a draining node closes every connection after one
+    /// response.
     pub fn begin_response(&self, status: u16, must_close: bool) -> Builder {
         let response = Response::builder().status(status).header(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         let is_stranger = self.admission.as_ref().is_some_and(|admission| admission.caller().is_none());
@@ -95,8 +97,8 @@ impl HttpConnection {
         }
     }
 
-    /// The body of a response to `holder`. A long one counts towards the limits on long messages until it is
-    /// sent: None if they have no room.
+    /// Builds the body of a response to `holder`. A long body counts against the limits on long messages until it is sent. Returns
+    /// None if the body would exceed those limits.
     pub fn count_response_body(&self, holder: Holder, body: String) -> Option<Full<Bytes>> {
         if body.len() <= SHORT_BYTES {
             return Some(body.into());
@@ -109,7 +111,7 @@ impl HttpConnection {
     }
 }
 
-/// Reads a request's body. A long one counts in `counted`.
+/// Reads a request's body. A long body is charged to `counted`.
 pub async fn read_body(
     body: tonic::body::Body,
     bytes_max: usize,

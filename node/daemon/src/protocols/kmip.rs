@@ -43,8 +43,9 @@ async fn answer_requests(
             }
         };
 
-        // A client tries its next server when it loses the connection, but not when it gets an error. A majority is often back
-        // within seconds, and Ceph would keep using the closed connection.
+        // Close the connection if the node is not open: a client fails over when it loses the connection, but not when it gets an
+        // error. Do not close it for a lost quorum, which often returns within seconds, because Ceph would keep using the closed
+        // connection.
         if session.current_seal_state() != NodeSealState::Open {
             return Ok(());
         }
@@ -73,7 +74,7 @@ async fn read_request(from: &mut (impl AsyncRead + Unpin), first: u8) -> Result<
     timeout(MESSAGE_WAIT, read).await.map_err(|_| cut_off())?
 }
 
-/// In one write: libkmip reads the body from one TLS record.
+/// Sends the response in one write, because libkmip reads the body from a single TLS record.
 async fn write_response(stream: &mut CallerStream, response: &[u8]) -> io::Result<()> {
     timeout(MESSAGE_WAIT, stream.write_all(response)).await??;
     timeout(MESSAGE_WAIT, stream.flush()).await?

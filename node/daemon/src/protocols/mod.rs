@@ -1,5 +1,5 @@
-//! The listeners for KMIP, for Transit, and for callers with tokens. Each has limits of its own, of the same size as
-//! those of the callers' listener.
+//! The listeners for KMIP, for Transit, and for callers with tokens. Each has its own limits, with the same values as the main
+//! caller listener.
 
 pub mod aws;
 mod bearer;
@@ -26,8 +26,8 @@ const TOO_MANY_CONNECTIONS: &str = "this node has too many connections, in total
 
 pub type CallerStream = AcceptedConnection<ClientConnection>;
 
-/// Runs `serve_connection` for each connection until `stop`; then lets requests in flight finish. At a port for tokens,
-/// its session is that of a stranger.
+/// Runs `serve_connection` for each connection until `stop`, then lets requests in flight finish. On a token port,
+/// `serve_connection` gets an unauthenticated session.
 pub async fn accept_and_serve_connections<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     config: ListenerConfig<ClientConnection>,

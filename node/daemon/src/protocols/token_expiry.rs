@@ -1,4 +1,4 @@
-//! Ends a gRPC stream when the token expires with which it was opened.
+//! Ends a gRPC stream when the token that opened it expires.
 
 use crate::clock::MachineClock;
 use crate::listen::{Request, Response};
@@ -19,7 +19,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tower::Service;
 
-/// It must wrap the routes directly: their frames hold whole messages, so the stream ends between two of them.
+/// This must wrap the routes directly. Frames from the routes hold whole messages, so the stream never ends in the middle of a message.
 #[derive(Clone)]
 pub struct EndStreamsAtExpiry(pub Routes);
 

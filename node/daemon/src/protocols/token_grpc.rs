@@ -25,8 +25,8 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Layer, Service};
 
-/// Calls in flight on one connection that have no good token so far: health checks, and those that wait for the cluster
-/// or for the record of their refusal. They take no permits from callers.
+/// Maximum unauthenticated calls in flight per connection. These are health checks, and calls that wait for the cluster or for the
+/// audit record of their refusal. They do not use the permits of authenticated callers.
 const UNPROVEN_CALLS_MAX: usize = 64;
 /// A health request holds the name of a service.
 const HEALTH_REQUEST_BYTES_MAX: usize = 1 << 10;
@@ -66,14 +66,14 @@ struct GrpcConnection {
     stranger: Session,
     admission: Arc<Admission<ClientConnection>>,
     unproven: Arc<Semaphore>,
-    /// Without the limits of callers, for health checks.
+    /// The routes without the caller limits. Health checks use these.
     routes: Routes,
 }
 
 type Calls = InFlightService<EndStreamsAtExpiry>;
 type CallResult = Result<Response, Infallible>;
 
-/// Replaces the stranger in a request's extensions with the caller of its token.
+/// Replaces the unauthenticated connection in a request's extensions with the caller that the token identifies.
 #[derive(Clone)]
 struct Authenticating {
     connection: Arc<GrpcConnection>,
@@ -120,7 +120,7 @@ impl Authenticating {
         Either::Left(self.calls.call(request))
     }
 
-    /// Checks the token again, in a session of this request: that keeps what the audit record of a refusal needs.
+    /// Checks the token again, this time in a per-request session. That session keeps the data needed to audit a refusal.
     async fn wait_for_check_or_refuse(mut self, request: Request) -> CallResult {
         let connection = self.connection.clone();
         let Ok(permit) = connection.unproven.try_acquire() else { return Ok(too_many_requests_response()) };
@@ -136,7 +136,7 @@ impl Authenticating {
             Err(error) => error,
         };
 
-        // HTTP/2 keeps what arrives for a body until that is dropped.
+        // HTTP/2 buffers incoming body data until the body is dropped.
         drop(body);
 
         let is_refused = matches!(error, Error::Unauthenticated(_));
@@ -152,7 +152,7 @@ impl Authenticating {
 }
 
 impl GrpcConnection {
-    /// Ignores any token: a sealed node cannot check it, and must still say that it does not serve.
+    /// Ignores any token. A sealed node cannot check tokens, but must still be able to report that it is not serving.
     async fn answer_health(self: Arc<Self>, request: Request) -> CallResult {
         let Ok(permit) = self.unproven.clone().try_acquire_owned() else { return Ok(too_many_requests_response()) };
         if let Err(error) = check_feature_level(&self.stranger).await {
@@ -162,7 +162,7 @@ impl GrpcConnection {
         let request = request.map(|body| Body::new(Limited::new(body, HEALTH_REQUEST_BYTES_MAX)));
         let response = self.routes.clone().call(request).await?;
 
-        // A watch counts until it ends.
+        // A health watch holds its permit until the watch ends.
         let hold_permit = move |frame| {
             let _held = &permit;
             frame

@@ -39,7 +39,7 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
                 };
                 return respond(connection, session.connection.to_holder(), reply, false);
             }
-            // Its header may hold the token that has just expired.
+            // Ignore the header of a login: it may still hold the token that has just expired.
             Some(StrangerRoute::Login) => Box::pin(authenticate_login(connection, &session, &mut body)).await,
             None => {
                 let found = find_token(&head.headers);
@@ -113,7 +113,7 @@ async fn read_body_and_dispatch(
     }
 }
 
-/// A batch of many short items needs far more memory than its body has. False if the node has no room for that now.
+/// Reserves memory for a batch, because many short items need far more memory than the body's size. Returns false if there is no room.
 fn reserve_working_memory(counted: &ByteReservation, body: &[u8]) -> bool {
     let working_bytes = claviger_transit::estimate_working_bytes(body);
     working_bytes == 0 || counted.grow_to_and_check_fit(body.len() + working_bytes)

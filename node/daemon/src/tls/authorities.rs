@@ -1,4 +1,5 @@
-//! A file of CA certificates, and how the CAs of two files are related. Only keys and signatures count: two CAs can have the same name.
+//! Reads files of CA certificates, and checks how the CAs of two files are related. The checks use only keys and signatures,
+//! because two CAs can have the same name.
 
 use super::files::{KeyFileError, file_error, read_certificate_chain};
 use claviger_core::time::UnixMs;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 pub(super) struct Authorities {
     pub file: PathBuf,
     pub roots: Arc<RootCertStore>,
-    /// Of the CA that expires first.
+    /// The validity period of the CA that expires first.
     pub validity: ValidityPeriod,
     certificates: Vec<CertificateDer<'static>>,
 }
@@ -45,7 +46,8 @@ impl Authorities {
         Ok(Arc::new(Authorities { file: file.to_owned(), roots: Arc::new(roots), validity, certificates }))
     }
 
-    /// rustls takes any certificate as a root. A pod's own certificate in place of the bundle would lock out all pods of the domain.
+    /// Reads a mesh's CA bundle. rustls accepts any certificate as a root, so a pod's own certificate in place of the bundle would
+    /// go unnoticed and lock out all pods of the domain.
     pub fn read_for_mesh(file: &Path) -> Result<Arc<Authorities>, KeyFileError> {
         let mesh = Authorities::read(file)?;
         if mesh.parsed().all(|one| one.is_authority()) {
@@ -57,8 +59,8 @@ impl Authorities {
         ))
     }
 
-    /// Refuses a mesh's file if one of its CAs is in `trusted` too, or was signed by one there. The mesh could then issue any name, and
-    /// its line in the configuration would only seem to limit it.
+    /// Rejects a mesh's file if one of its CAs is also in `trusted`, or was signed by a CA in `trusted`. Such a mesh could issue
+    /// certificates for any name, although the configuration appears to limit it to one trust domain.
     pub fn check_not_trusted_for_more(&self, trusted: &Authorities, section: &str) -> Result<(), KeyFileError> {
         let is_trusted = |mesh: CertificateFields<'_>| {
             trusted.parsed().any(|own| own.raw_public_key() == mesh.raw_public_key() || has_signed(&own, &mesh))
@@ -102,7 +104,7 @@ impl AuthorityKeys {
         !self.0.is_empty() && CertificateFields::from_der(der).is_some_and(|one| self.0.contains(one.raw_public_key()))
     }
 
-    /// The certificates that are certainly for other keys. No path that is built from them leads through one of these CAs.
+    /// Returns the certificates that definitely have none of these keys. A path built from the result cannot pass through these CAs.
     pub fn exclude_from<'a>(&self, chain: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
         let is_for_other_key = |der: &[u8]| {
             self.0.is_empty()

@@ -1,5 +1,5 @@
-//! Verifies the certificates of callers. The authorities in `[tls.clients] ca` may issue any name. Those in `[tls.workloads]` count only
-//! for the workloads of their own trust domain, so that a mesh can never name an administrator, a custodian or a node.
+//! Verifies caller certificates. The CAs in `[tls.clients] ca` may issue any name. A CA in `[tls.workloads]` is trusted only for
+//! workloads of its own trust domain, so that a mesh can never issue a certificate for an administrator, a custodian or a node.
 
 use super::authorities::{Authorities, AuthorityKeys};
 use super::contents::Meshes;
@@ -28,7 +28,7 @@ pub(super) struct CallerVerifier {
     /// By trust domain.
     workloads: BTreeMap<String, Arc<dyn ClientCertVerifier>>,
     mesh_keys: AuthorityKeys,
-    /// All authorities. Clients in Go and Java send no certificate unless its authority is among them.
+    /// The subjects of all CAs. Go and Java clients send no certificate unless its CA is in this list.
     subjects: Vec<DistinguishedName>,
     warned: LoggedOnce,
 }
@@ -63,22 +63,23 @@ impl CallerVerifier {
         }))
     }
 
-    /// The verifier of the workload's trust domain, if the certificate's only URI names a workload. The service reads the name with the
-    /// same function.
+    /// Returns the verifier for the workload's trust domain, if the certificate's only URI names a workload. The service parses the
+    /// URI with the same function.
     fn workload_verifier(&self, der: &[u8]) -> Option<&Arc<dyn ClientCertVerifier>> {
         let uris = parse_leaf_certificate(der)?.uris;
         let [uri] = uris.as_slice() else { return None };
         self.workloads.get(uri.parse::<WorkloadId>().ok()?.trust_domain())
     }
 
-    /// A CA of `[tls.clients]` may have signed a mesh's key in a certificate that only the caller has.
+    /// Rejects a chain that uses a mesh's key. A CA in `[tls.clients]` may have signed that key in a certificate that only the
+    /// caller has, so checking the configured files is not enough.
     fn verify_for_any_name(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // A chain may go on above our CA, up to a company's root that a mesh has too.
+        // Check only the part below our CA. The chain may continue above it, up to a company root that a mesh also uses.
         let mut below_own_ca = intermediates.iter().take_while(|der| !self.own_keys.contains(der));
         if self.mesh_keys.contains(leaf) || below_own_ca.any(|der| self.mesh_keys.contains(der)) {
             return Err(ChainFault::MeshKey.into());
@@ -97,7 +98,7 @@ impl CallerVerifier {
     }
 }
 
-/// For a chain that `verifier` has accepted: rustls ignores the key usage. The rules are X509-SVID §5.2 and RFC 5280 §6.1.4 (n).
+/// Checks key usage in a chain that `verifier` has accepted, because rustls ignores it. See X509-SVID §5.2 and RFC 5280 §6.1.4 (n).
 fn check_key_usage(
     verifier: &dyn ClientCertVerifier,
     leaf: &CertificateDer<'_>,
@@ -111,7 +112,7 @@ fn check_key_usage(
 
     let signers = intermediates.iter().filter(|der| usage_of(der).is_none_or(|usage| usage.signs_certificates));
     let signers: Vec<_> = signers.cloned().collect();
-    // A certificate that the path does not need is no fault.
+    // An intermediate with the wrong key usage is harmless if the path does not need it.
     if signers.len() < intermediates.len() && verifier.verify_client_cert(leaf, &signers, now).is_err() {
         return Err(ChainFault::IntermediateMayNotSign);
     }
@@ -140,7 +141,7 @@ impl ClientCertVerifier for CallerVerifier {
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 self.verify_for_any_name(end_entity, intermediates, now)
             }
-            // Our own CA may have the same name as the mesh's, which makes a bad signature of it.
+            // If our own CA has the same name as the mesh's CA, the mesh's verifier reports a bad signature instead of an unknown issuer.
             Err(error) => self.verify_for_any_name(end_entity, intermediates, now).map_err(|_| error),
         }
     }

@@ -59,7 +59,7 @@ pub struct TlsConfigs {
     pub identity: PeerCertificate,
     /// The trust domain of our peers.
     pub domain: Segment,
-    /// When each certificate expires, by its setting in the configuration. For authorities: when the first one expires.
+    /// The validity period of each certificate, by setting name. For a CA file, this is the period of the CA that expires first.
     pub expiries: Vec<(&'static str, ValidityPeriod)>,
     callers_verifier: Arc<dyn ClientCertVerifier>,
     peers_verifier: Arc<dyn ClientCertVerifier>,
@@ -70,16 +70,16 @@ impl TlsConfigs {
     /// Reads and checks all files of a configuration.
     ///
     /// # Errors
-    /// The first file that cannot be used: missing, readable by others, expired, key and certificate do not match, or
-    /// not of this node.
+    /// Fails on the first unusable file: it is missing, readable by others or expired, the key does not match the certificate, or
+    /// the certificate is not for this node.
     pub fn load(config: &DaemonConfig, now: UnixMs) -> Result<TlsConfigs, KeyFileError> {
         TlsConfigs::build(config, ContentsReader { config, now, old: None, refused: &mut Vec::new() }.read()?)
     }
 
-    /// Reads all files again. A file that keeps the content that it has here is added to `refused`.
+    /// Reloads all files. If a file is unusable and its previous content stays in use, its error is added to `refused`.
     ///
     /// # Errors
-    /// No file may take effect: see [`ContentsReader::read`].
+    /// Fails if the whole reload must be rejected: see [`ContentsReader::read`].
     pub(super) fn load_again(
         &self,
         config: &DaemonConfig,
@@ -153,7 +153,7 @@ impl TlsConfigs {
     }
 }
 
-/// The seed of the node's identity key, for signatures outside TLS. It is the key of the certificate for peers.
+/// Reads the seed of the node's identity key, for signatures outside TLS. The identity key is the key of the peer certificate.
 ///
 /// # Errors
 /// The file is not an Ed25519 key in PKCS #8.

@@ -1,10 +1,10 @@
 //! What the TLS files hold.
 //!
-//! The files of `[tls.clients]` and `[tls.peers]` are one set. If one of them cannot be used, a reload changes nothing: the files may
-//! come from another cluster, whose CAs would then decide who is an administrator here.
+//! The files of `[tls.clients]` and `[tls.peers]` are reloaded as one set. If one of them is unusable, the reload changes nothing.
+//! The files may come from another cluster, and that cluster's CAs must not decide who is an administrator here.
 //!
-//! Any other file that cannot be used keeps its old content alone: an empty bundle of one mesh must not keep a removed CA of another one
-//! trusted.
+//! If any other file is unusable, only that file keeps its old content. Otherwise an empty bundle for one mesh would block the
+//! removal of another mesh's CA.
 
 use super::authorities::{Authorities, AuthorityKeys};
 use super::files::{KeyFileError, file_error};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// By trust domain.
 pub(super) type Meshes = BTreeMap<String, Arc<Authorities>>;
 
-/// Each part is checked, by itself and against the others.
+/// Each part has been validated, both alone and against the other parts.
 pub(super) struct TlsContents {
     pub clients: Arc<NodeCertificateAndKey>,
     pub tokens: Option<Arc<NodeCertificateAndKey>>,
@@ -35,13 +35,14 @@ pub(super) struct ContentsReader<'a> {
     pub now: UnixMs,
     /// None at the start of the node.
     pub old: Option<&'a TlsContents>,
-    /// Gets the files that keep their old content.
+    /// Collects the errors of unusable files whose old content stays in use.
     pub refused: &'a mut Vec<KeyFileError>,
 }
 
 impl ContentsReader<'_> {
     /// # Errors
-    /// A file of the set cannot be used. Or another file cannot, and has no old content that fits.
+    /// Fails if a file of `[tls.clients]` or `[tls.peers]` is unusable. Also fails if another file is unusable and has no suitable
+    /// old content.
     pub fn read(mut self) -> Result<TlsContents, KeyFileError> {
         let config = self.config;
         let now = self.now;
@@ -113,7 +114,8 @@ impl ContentsReader<'_> {
     }
 }
 
-/// Refuses a new file that would trust a mesh for all names. If the old one would too, the fault is in the mesh's file.
+/// Rejects a new CA file that would trust a mesh for all names. If the old CA file has the same conflict, the mesh's file is at
+/// fault instead.
 fn read_own_ca(
     file: &Path,
     old: Option<&Arc<Authorities>>,

@@ -1,4 +1,4 @@
-//! Logs certificates that expire soon: those that connect once an hour, and the node's own once a day.
+//! Logs certificates that expire soon. Certificates of connecting clients are logged once per hour, and the node's own once per day.
 
 use claviger_core::time::{DAY_MS, UnixMs};
 use claviger_host::expiry;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const LOG_EVERY: Duration = Duration::from_secs(3_600);
-/// The maximum number of owners that one listener logs in that time.
+/// Maximum number of certificate owners that one listener logs per hour.
 const OWNERS_MAX: usize = 1_024;
 
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub struct ExpiryWarnings {
 }
 
 impl ExpiryWarnings {
-    /// True if this proven certificate is due for renewal.
+    /// Returns true if this verified certificate is due for renewal.
     pub fn warn_if_due_for_renewal(&self, cert_info: &LeafCertificate, now: UnixMs) -> bool {
         let start_ms = cert_info.valid_from.0;
         let end_ms = cert_info.expires_at.0;

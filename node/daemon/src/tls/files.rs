@@ -101,7 +101,7 @@ fn read_checking_size_and_permissions(file: &Path, private: bool) -> Result<Zero
     };
 
     let open = fs::File::open(file).map_err(refused)?;
-    // Checks the open file, so that another one cannot take its place between the check and the reading.
+    // Check the open file rather than the path, so that the file cannot be swapped between the check and the read.
     let metadata = open.metadata().map_err(refused)?;
     if !metadata.is_file() {
         return Err(file_error(file, "is not a file"));

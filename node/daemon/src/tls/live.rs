@@ -30,7 +30,7 @@ pub struct LiveTls {
     clock: Arc<dyn Clock>,
     reload_failures: AtomicU64,
     reload_failed: AtomicBool,
-    /// From before the first reading, so that a change during the start of the node is noticed.
+    /// File stamps taken before the first read, so that a change during node startup is noticed.
     first_stamps: Vec<Option<FileStamp>>,
 }
 
@@ -58,13 +58,13 @@ impl LiveTls {
         self.current.load_full()
     }
 
-    /// How often the TLS configs were replaced. Read it before [`LiveTls::configs`], so that those are at least as
-    /// new.
+    /// Returns how often the TLS configs were replaced. Call this before [`LiveTls::configs`], so that the configs are at least as
+    /// new as the generation.
     pub fn reload_generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
-    /// Seconds until each certificate expires, by its setting in the configuration; negative afterwards.
+    /// Returns the seconds until each certificate expires, by setting name. The value is negative for an expired certificate.
     pub fn seconds_until_expiry(&self) -> Vec<(&'static str, i64)> {
         let now = self.clock.now();
         let left =
@@ -72,7 +72,7 @@ impl LiveTls {
         self.current.load().expiries.iter().map(|(section, period)| (*section, left(period.expires_at))).collect()
     }
 
-    /// Reads the files again. Returns those that cannot be used, and keep their old content.
+    /// Reloads the files. Returns the errors of unusable files. Their old content stays in use.
     pub fn reload(&self) -> Vec<KeyFileError> {
         let mut refused = Vec::new();
         match self.configs().load_again(&self.config, self.clock.now(), &mut refused) {
@@ -96,8 +96,8 @@ impl LiveTls {
         (self.reload_failures.load(Relaxed), !self.reload_failed.load(Relaxed))
     }
 
-    /// Reloads the files when one of them has changed, or on `hangup`, and tells `reloaded` whether that has failed. Also logs
-    /// certificates that expire. Never ends.
+    /// Reloads the files when one of them changes, or on `hangup`, and tells `reloaded` whether the reload failed. Also logs
+    /// certificates that expire soon. Never returns.
     pub async fn reload_on_file_change_or_sighup(
         self: Arc<Self>,
         mut hangup: tokio::signal::unix::Signal,
@@ -129,7 +129,7 @@ impl LiveTls {
     }
 }
 
-/// One of the fields differs after a file has changed.
+/// File metadata that detects changes: at least one field differs after the file has changed.
 #[derive(Clone, PartialEq, Eq)]
 struct FileStamp {
     inode: u64,

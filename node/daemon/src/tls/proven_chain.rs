@@ -1,5 +1,5 @@
-//! The certificates of an open connection. They are verified again after each reload, so that the connections of a removed
-//! authority end.
+//! The certificate chain of an open connection. The chain is verified again after each reload, so that removing a CA closes the
+//! connections that depend on it.
 
 use super::{ListenerKind, LiveTls};
 use rustls::CommonState;
@@ -16,13 +16,13 @@ pub struct ProvenChain {
 }
 
 impl ProvenChain {
-    /// `generation` is that of [`LiveTls`] before the handshake began.
+    /// `generation` is the reload generation of [`LiveTls`], read before the handshake began.
     pub fn new(connection: &CommonState, tls: Arc<LiveTls>, port: ListenerKind, generation: u64) -> ProvenChain {
         let chain = connection.peer_certificates().unwrap_or_default().to_vec();
         ProvenChain { chain, tls, port, accepted_by: AtomicU64::new(generation) }
     }
 
-    /// True if the node still trusts the chain. Without a reload, this compares two numbers.
+    /// Returns true if the node still trusts the chain. If there was no reload, this only compares two generation numbers.
     pub fn is_still_trusted(&self) -> bool {
         let generation = self.tls.reload_generation();
         if self.accepted_by.load(Relaxed) == generation {

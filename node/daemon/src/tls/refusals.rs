@@ -1,5 +1,5 @@
-//! Logs certificates that this node has refused, once for each issuer and each expired owner: an operator can find the
-//! missing authority or the expired caller, and a stranger cannot fill the log.
+//! Logs rejected certificates, once per issuer and once per owner of an expired certificate. An operator can then find the missing
+//! CA or the expired caller, but an unauthenticated client cannot fill the log.
 
 use claviger_host::x509::CertificateFields;
 use parking_lot::Mutex;
@@ -60,7 +60,7 @@ impl LoggedOnce {
     }
 }
 
-/// Passes certificates to another verifier, and logs what that one refuses.
+/// Wraps another verifier, and logs the certificates that it rejects.
 #[derive(Debug)]
 pub(super) struct RefusalLoggingVerifier {
     verifier: Arc<dyn ClientCertVerifier>,
@@ -93,8 +93,8 @@ impl RefusalLoggingVerifier {
         }
     }
 
-    /// Issuer and URIs of a refused certificate, unless it was logged for this cause. Certificates of an unknown issuer count as
-    /// one, since a stranger can make any number of them.
+    /// Returns the issuer and URIs of a rejected certificate, unless it was already logged for this cause. All certificates from
+    /// one unknown issuer are logged only once, because anyone can create any number of them.
     fn issuer_and_uri_if_first_refusal(&self, der: &[u8], error: &Error) -> Option<(String, String)> {
         let fields = CertificateFields::from_der(der)?;
         let issuer = fields.issuer();

@@ -21,10 +21,10 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::sync::Arc;
 
-/// Number and key of the node that a proven certificate names.
+/// Returns the node number and the key from a verified certificate.
 ///
 /// # Errors
-/// Why it is not the certificate of a node in `domain`.
+/// Fails with the reason if the certificate does not belong to a node in `domain`.
 pub fn parse_peer_certificate(der: &[u8], domain: &Segment) -> Result<PeerCertificate, &'static str> {
     let cert_info = parse_leaf_certificate(der).ok_or("the certificate cannot be read")?;
     let (certificate_domain, claimed_id) = parse_node_identity(&cert_info)?;
@@ -57,7 +57,7 @@ pub(super) struct PeerVerifier {
 }
 
 impl PeerVerifier {
-    /// Trusts `roots` for nodes of `domain`, but not through a CA with one of `mesh_keys`.
+    /// Trusts `roots` for nodes of `domain`, unless the chain passes through a CA whose key is in `mesh_keys`.
     pub(super) fn new(
         roots: Arc<RootCertStore>,
         mesh_keys: AuthorityKeys,
