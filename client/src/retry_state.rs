@@ -185,7 +185,7 @@ impl RetryState {
         }
 
         let (why, message) =
-            self.best_cause.take().unwrap_or((Why::Deadline, "the deadline had passed already".into()));
+            self.best_cause.take().unwrap_or((Why::Deadline, "the deadline had already passed".into()));
         RetryStep::GiveUp(Error::Unavailable { why, message, tried: std::mem::take(&mut self.tried) })
     }
 }

@@ -119,7 +119,8 @@ impl Client {
         let send = |channel: Channel, _: tonic::Request<()>| {
             let pieces = pieces.lock().ok().and_then(|mut pieces| pieces.take());
             async move {
-                let pieces = pieces.ok_or_else(|| Status::aborted("the pieces have been sent"))?;
+                let pieces =
+                    pieces.ok_or_else(|| Status::aborted("the snapshot was already sent and cannot be sent again"))?;
                 upload_snapshot(channel, pieces).await
             }
         };

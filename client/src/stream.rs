@@ -267,7 +267,9 @@ where
 {
     let (frames, waiting) = mpsc::channel(PIECES_WAITING_MAX);
     let stream = new_request_with_token_of(&request, ReceiverStream::new(waiting));
-    frames.try_send(request.into_inner()).map_err(|_| Status::internal("there is room for the first"))?;
+    frames
+        .try_send(request.into_inner())
+        .map_err(|_| Status::internal("cannot queue the first frame of the stream"))?;
 
     let answers = call(stream).await?;
     Ok(answers.map(|answers| StreamHalves { frames, answers }))

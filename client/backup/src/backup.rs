@@ -151,7 +151,7 @@ pub async fn fetch_and_verify(
         return Err(damaged.with_hint("`claviger-backup list` shows older backups"));
     };
     let hint = match backups.iter().rfind(|other| other.name < *name) {
-        Some(before) => format!("fetch the backup before it, which may lack the newest keys: {}", before.name),
+        Some(before) => format!("fetch the previous backup, which may lack the newest keys: {}", before.name),
         None => "there is no older backup here; `claviger-backup list` shows all".to_owned(),
     };
     Err(damaged.with_hint(hint))
@@ -338,7 +338,7 @@ async fn verify_uploaded_backup(
         Ok(()) => "it was deleted there; if it happens again, do not trust that storage",
         Err(_) => {
             destination.mark_unchecked(name).await.ok();
-            "delete it there, because it is not a valid backup"
+            "delete the stored copy, because it is not a valid backup"
         }
     };
     let cause = format!("the stored copy differs from the upload: {reason}");

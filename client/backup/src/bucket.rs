@@ -178,7 +178,7 @@ fn validate_settings(settings: &BTreeMap<String, String>) -> Result<(), BackupFa
     let token_file = settings.get(TOKEN_FILE).filter(|_| !settings.contains_key("AWS_ACCESS_KEY_ID"));
     let token = token_file.and_then(|file| std::fs::read(file).ok());
     if token.is_some_and(|token| token.iter().any(u8::is_ascii_control)) {
-        return Err(BackupFailure::new(TOKEN_FILE, "the token in this file has a line end")
+        return Err(BackupFailure::new(TOKEN_FILE, "the token in this file has a line break")
             .with_hint("write it with `printf %s`"));
     }
     Ok(())

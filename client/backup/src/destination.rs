@@ -110,7 +110,7 @@ impl Destination {
         // A remounted disk may have another device ID. Recognize it by the peers file that earlier backups wrote.
         if device_id(&self.given, path)? != *device && !path.join(PEERS).exists() {
             return Err(BackupFailure::new(&self.given, "is now on another disk, which has no backups")
-                .with_hint("mount the disk that has them; or start the program again, to use this one"));
+                .with_hint("mount the disk that has the backups, or restart the program to use the current disk"));
         }
         Ok(())
     }

@@ -128,11 +128,11 @@ const HINTS: &[(&[&str], &str)] = &[
     ),
     (
         &["CaUsedAsEndEntity"],
-        "the endpoint presents a CA certificate: give it one with CA:FALSE, and name its issuer in SSL_CERT_FILE",
+        "the endpoint presents a CA certificate: give it a certificate with CA:FALSE, and put the issuer in SSL_CERT_FILE",
     ),
     (
         &["invalid peer certificate"],
-        "check that the endpoint's certificate has the host name that you use, its dates, and this host's clock",
+        "check the endpoint's certificate (its host name and its dates), and this host's clock",
     ),
     (&["InvalidContentType"], "the endpoint does not speak TLS at this port: check its port, and https:// or http://"),
     (
@@ -143,7 +143,7 @@ const HINTS: &[(&[&str], &str)] = &[
             "Signature expired",
             "not yet current",
         ],
-        "the clocks of this host and of the service differ: set the wrong one, for example with NTP",
+        "the clocks of this host and of the service differ: correct the clock that is wrong, for example with NTP",
     ),
     (
         &["incorrectly configured region", "AuthorizationHeaderMalformed", "IllegalLocationConstraint"],
@@ -151,7 +151,7 @@ const HINTS: &[(&[&str], &str)] = &[
     ),
     (
         &["StorageFull", "Quota", "507 Insufficient", "No space left"],
-        "make room there, or delete old backups: --keep and --keep-daily do it by themselves",
+        "make room there; --keep and --keep-daily delete old backups automatically",
     ),
     (
         &["Expired", "InvalidAccessKey", "SignatureDoesNotMatch", "AuthenticationFailed", "401 Unauth"],

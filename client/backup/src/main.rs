@@ -122,7 +122,7 @@ fn open_destination(location: &BackupLocation) -> Result<Destination, BackupFail
 async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
     if args.changes_only && args.copies_per_hour == Some(0) {
         return Err(BackupFailure::new("--changes-only", "makes no backup with --copies-per-hour 0")
-            .with_hint("remove one of the two"));
+            .with_hint("remove one of the two options"));
     }
 
     let destination = open_destination(&args.backup.place)?;
@@ -203,7 +203,7 @@ async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
     print_line(&format!("{}: {name}, checked", out.display()));
     if let Some(peers) = destination.get_peers().await {
         print_line(&format!(
-            "The nodes listened here; a restore needs it in the new node's configuration:\n{}",
+            "The nodes listened here; a restore needs these addresses in the new node's configuration:\n{}",
             peers.trim_end()
         ));
     }
@@ -227,7 +227,7 @@ async fn latest_backup_unless_went_back(destination: &Destination, given: &str) 
                 "is the last backup, but {newest} has newer data: the cluster went back in time, or a clock was wrong"
             );
             Err(BackupFailure::new(destination.display_path(last), reason)
-                .with_hint("name the one that you want in place of `latest`"))
+                .with_hint("name the backup that you want in place of `latest`"))
         }
         _ => Ok(newest.clone()),
     }

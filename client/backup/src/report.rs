@@ -120,7 +120,8 @@ async fn warn_if_earlier_backups_are_gone(args: &BackupArgs, client: &Client, de
     };
 
     print_failure(
-        &BackupFailure::new(to, warning).with_hint("check that the disk is mounted, or who has deleted the backups"),
+        &BackupFailure::new(to, warning)
+            .with_hint("check that the disk is mounted, or find out who deleted the backups"),
     );
     matches!(earlier, EarlierBackups::Gone(_))
 }

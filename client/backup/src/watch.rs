@@ -179,7 +179,7 @@ impl<'a> ChangeWatcher<'a> {
         let wait = self.budget.wait_for_copy(now);
         if !wait.is_zero() {
             let reason = format!(
-                "warning: the copies of this hour are used up, so new keys and rotations wait {} s for a backup",
+                "warning: the hourly limit of copies is reached, so new keys and rotations wait {} s for a backup",
                 wait.as_secs() + 1
             );
             let hint = "set a higher --copies-per-hour, or run `claviger-backup once`";

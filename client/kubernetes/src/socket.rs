@@ -11,7 +11,7 @@ use tokio::net::UnixListener;
 /// Creates the socket with mode 0600, and missing folders with 0700. Replaces a socket only if nothing listens on it.
 pub fn bind_private_socket(path: &Path) -> io::Result<UnixListener> {
     if path.as_os_str().as_encoded_bytes().starts_with(b"unix:") {
-        return Err(io::Error::other("name the file without unix://"));
+        return Err(io::Error::other("give the socket's path without unix://"));
     }
 
     umask(Mode::from_raw_mode(0o077));

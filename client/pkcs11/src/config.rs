@@ -99,9 +99,10 @@ pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> st
     let file: SettingsFile = toml::from_str(text).map_err(|error| describe_toml_error(text, &error))?;
     let resolve = |given: String| match environment {
         // Later errors would quote the path.
-        _ if is_secret(&given) => {
-            Err("a setting holds a key, certificate or token itself; put it into a file, and name the file".into())
-        }
+        _ if is_secret(&given) => Err(
+            "a setting holds a key, certificate or token itself; put it into a file, and set the file's path instead"
+                .into(),
+        ),
         Environment::Trusted => home::resolve_against_home_or_base(folder, &given)
             .ok_or_else(|| format!("{given}: HOME is not set; write the full path")),
         Environment::Untrusted => Ok(folder.join(given)),

@@ -178,7 +178,7 @@ fn check_hash(key: &KeyVersion, hash: &Hash) -> Result<()> {
 fn refuse_scheme(key: &KeyVersion, code: CK_RV, wanted: &str) -> Error {
     let remedy = match key.kind {
         KeyKind::Rsa { bits, scheme: Some(_) } => {
-            format!("use the padding and hash in that name, or an rsa_sign_{bits} key")
+            format!("use the padding and hash in the algorithm's name, or an rsa_sign_{bits} key")
         }
         _ => "use a mechanism from the key's CKA_ALLOWED_MECHANISMS".into(),
     };
