@@ -10,7 +10,7 @@ use std::fmt;
 macro_rules! algorithms {
     ($($code:literal $variant:ident $word:literal $family:expr;)+) => {
         labeled_enum! {
-            /// The names are those of Google Cloud KMS, where it has one.
+            /// The names match Google Cloud KMS, for the algorithms that Google Cloud KMS has.
             Algorithm { $($variant = $code $word),+ }
         }
 
@@ -80,7 +80,7 @@ pub enum Family {
     Ed25519,
     Ecdsa(Curve),
     MlDsa(MlDsaSet),
-    /// With the length of the modulus, in bits. Of an algorithm with several schemes, this names the default.
+    /// The number is the modulus length in bits. If the algorithm has several schemes, this variant names the default scheme.
     Rsa(RsaScheme, usize, HashAlgorithm),
     MlKem768,
     MlKem1024,
@@ -106,7 +106,7 @@ pub enum TransitMode {
     Plain,
     /// Each context has a key of its own.
     Derived,
-    /// Derived, and equal plaintexts give equal ciphertexts.
+    /// Like `Derived`, but equal plaintexts also give equal ciphertexts.
     Convergent,
 }
 
@@ -159,7 +159,7 @@ pub enum RsaScheme {
     Pss,
     Pkcs1,
     Oaep,
-    /// Unwraps imported keys. It must never decrypt for a caller, who would learn those keys.
+    /// Unwraps imported keys. It must never decrypt for a caller, because the caller could then read the imported keys.
     KeyWrap,
 }
 
@@ -209,7 +209,7 @@ impl Algorithm {
         self.purposes().contains(&Purpose::Unwrap)
     }
 
-    /// True if outputs stay readable after a rotation, because each one names its version: in its header, or in Transit's prefix.
+    /// True if outputs stay readable after a rotation, because each output names its key version in its header or Transit prefix.
     pub fn names_version_in_outputs(self) -> bool {
         self == Algorithm::Aes256Gcm || self.is_transit()
     }
@@ -228,7 +228,7 @@ impl Algorithm {
         }
     }
 
-    /// The hash whose digest a caller may send in place of the data to sign. None if the algorithm needs the data.
+    /// Returns the hash whose digest a caller may send instead of the data to sign, or None if the algorithm needs the data itself.
     pub fn prehash_algorithm(self) -> Option<HashAlgorithm> {
         match self.family() {
             Ecdsa(Curve::P256 | Curve::Secp256k1) => Some(Sha256),
@@ -240,8 +240,8 @@ impl Algorithm {
         }
     }
 
-    /// True if one operation costs several times what the call around it does. A few thousand of them would delay Raft's
-    /// heartbeats, so they run on other threads.
+    /// True if one operation costs several times as much as the rest of the call. Such operations run on separate threads, because
+    /// a few thousand of them would delay Raft's heartbeats.
     pub fn is_slow(self) -> bool {
         !matches!(self.family(), Aes | Hmac(_) | Ed25519 | Ecdsa(Curve::P256) | X25519 | Transit(..) | TransitHmac)
     }
@@ -278,7 +278,7 @@ impl FromIterator<Algorithm> for AlgorithmSet {
     }
 }
 
-/// In lower case, as the command line takes the names.
+/// Prints the names in lower case, which is how the command line accepts them.
 impl fmt::Display for AlgorithmSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = Vec::from_iter(self.iter().map(|algorithm| algorithm.as_str().to_lowercase()));

@@ -18,8 +18,8 @@ const DOMAIN: &[u8] = b"claviger/v1/approval\0";
 /// Longest request body that can wait for approval, in bytes.
 pub const APPROVAL_BYTES_MAX: usize = 64 << 10;
 
-/// Calls that need approval in a new cluster unless its init request says otherwise. A joining node and an HSM with a new slot
-/// receive the root key, and a denied certificate was denied for a reason.
+/// Calls that need approval in a new cluster, unless its init request says otherwise. Adding a node or an HSM slot gives out the
+/// root key. Allowing a denied certificate undoes a deliberate decision.
 const DEFAULT_OPERATIONS: [Operation; 3] =
     [Operation::CreateJoinTicket, Operation::AddSlot, Operation::AllowCertificate];
 
@@ -31,8 +31,8 @@ pub struct ApprovalPolicy {
 }
 
 impl ApprovalPolicy {
-    /// Returns None if `approvals` is 0, if a call is not approvable, or if only one of `SetRole` and
-    /// `DeleteRole` needs approval: one administrator could then become the only one.
+    /// Returns None if `approvals` is 0, if a call is not approvable, or if only one of `SetRole` and `DeleteRole` needs approval.
+    /// In the last case, an administrator could remove all other administrators without approval.
     pub fn new(approvals: u8, mut operations: Vec<Operation>) -> Option<ApprovalPolicy> {
         operations.sort_unstable();
         operations.dedup();
@@ -48,8 +48,9 @@ impl ApprovalPolicy {
         ApprovalPolicy::new(threshold.min(others), DEFAULT_OPERATIONS.into())
     }
 
-    /// This policy, and approvals for new credentials and issuers. With one of those, an administrator could use keys without the
-    /// help of a certificate authority. An empty policy stays empty: its founders chose that no call waits.
+    /// Extends this policy so that new credentials and issuers also need approval. With a credential or an issuer, an administrator
+    /// could use keys without a certificate from the CA. An empty policy stays empty, because the founders chose that no call needs
+    /// approval.
     pub fn with_credential_operations(mut self) -> ApprovalPolicy {
         if self.operations.is_empty() {
             return self;
@@ -149,7 +150,7 @@ pub struct PendingApproval {
     pub generation: u64,
     /// SHA-256 of the custodians record. Once the custodians change, approvals no longer count.
     pub custodians: Digest,
-    /// Drawn when the request is filed, so that the same call can be requested again.
+    /// A random value, generated when the request is filed, so that the same call can be requested again.
     pub nonce: [u8; 16],
     pub requester: SpiffeId,
     pub operation: Operation,
@@ -210,11 +211,11 @@ impl Canonical for PendingApproval {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Approval {
     pub custodian: Identity,
-    /// By the custodian's own key, over [`PendingApproval::signed_bytes`].
+    /// Made with the custodian's own key, over [`PendingApproval::signed_bytes`].
     pub signature: Signature,
     /// When the approval arrived.
     pub time: UnixMs,
-    /// The certificate key that sent it. If that certificate is denied, the approval no longer counts.
+    /// The key of the certificate that sent the approval. If that certificate is denied, the approval no longer counts.
     pub key: KeyHash,
 }
 
@@ -252,13 +253,13 @@ pub struct ApprovalRecord {
     pub approvals: Vec<Approval>,
     /// When the call was executed. After that its approvals no longer count; they are kept for later verification.
     pub executed_at: Option<UnixMs>,
-    /// As in [`ChangeRequest::effect`](crate::decide::ChangeRequest::effect). Stored at the end, and only if there is one.
+    /// See [`ChangeRequest::effect`](crate::decide::ChangeRequest::effect). It is encoded last, and only if it is set.
     pub effect: Option<Digest>,
 }
 
 impl ApprovalRecord {
-    /// Adds an approval. A custodian's earlier approval is replaced only if it came with another certificate, which may have been
-    /// denied since.
+    /// Adds an approval. It replaces the same custodian's earlier approval only if the two were sent with different certificates,
+    /// because the earlier certificate may have been denied since.
     pub fn with_approval(mut self, approval: Approval) -> ApprovalRecord {
         match self.approvals.binary_search_by(|one| one.custodian.cmp(&approval.custodian)) {
             Ok(index) if self.approvals[index].key == approval.key => {}

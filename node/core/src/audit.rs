@@ -31,7 +31,7 @@ const FORMAT: u16 = 1;
 const FORMAT_TWO_KEYS: u16 = 2;
 /// Format of a record with [`CallDetails`], or of a workload's call.
 const FORMAT_WITH_DETAILS: u16 = 3;
-/// The same fields, for a call that a cut-off node has answered.
+/// Format of a record for a call that a cut-off node answered. It has the same fields as the previous format.
 const FORMAT_CUT_OFF: u16 = 4;
 const INTENT_DOMAIN: &[u8] = b"claviger/v1/intent\0";
 
@@ -52,8 +52,8 @@ pub struct AuditRecord {
     pub operation: Option<Operation>,
     /// HMAC of a key's name or of a [`crate::decide::subject`], never the name itself. None while sealed, and for calls without a resource.
     pub resource: Option<ResourceTag>,
-    /// The second key of the call, under which a ciphertext of the first was re-encrypted. For a change of roles, the right that
-    /// was granted or revoked ([`crate::decide::subject`]).
+    /// For a re-encryption, the key of the new ciphertext. For a change of roles, the right that was granted or revoked
+    /// ([`crate::decide::subject`]).
     pub destination: Option<ResourceTag>,
     pub outcome: OutcomeCode,
     /// The revision that the response reflects; 0 for none.
@@ -233,7 +233,7 @@ pub enum OutcomeCode {
     Broken,
     /// The node was unsealed.
     Opened(OpenedBy),
-    /// A peer asked for the root key and received it. The record's `key_hash` is the one that the member list has for that peer.
+    /// A peer asked for the root key and received it. The record's `key_hash` identifies that peer's key in the member list.
     RootGiven,
     /// The oldest records were removed from the audit log, as the node's configuration says. The record's `count` says how many.
     Removed,
@@ -251,7 +251,7 @@ impl OutcomeCode {
         }
     }
 
-    /// True if the caller was refused: not for unavailability or an internal error.
+    /// True if the caller was refused. Unavailability and internal errors do not count as refusals.
     pub fn is_refusal(self) -> bool {
         matches!(self, OutcomeCode::Refused(_) | OutcomeCode::Denied | OutcomeCode::Unauthenticated)
     }

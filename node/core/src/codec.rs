@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-/// Why bytes cannot be read. Contains none of them, so that input is never echoed.
+/// Why bytes cannot be decoded. The error never contains the bytes, so input is never echoed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
     Short,
@@ -12,9 +12,10 @@ pub enum Malformed {
     Trailing,
     /// A length or a count is over its limit.
     Oversize,
-    /// A format number or a tag is unknown, so a newer release may have written it. A sentence that says which one.
+    /// A format number or a tag is unknown, so a newer release may have written it. The text is a sentence that says what is
+    /// unknown.
     Unknown(&'static str),
-    /// No release writes such a value, so it is damaged. A sentence that says what is wrong.
+    /// The value is damaged: no release writes such a value. The text is a sentence that says what is wrong.
     Invalid(&'static str),
 }
 
@@ -45,7 +46,7 @@ pub trait Canonical: Sized {
         w.into_bytes()
     }
 
-    /// Fails if the value is not all of `bytes`.
+    /// Fails if any bytes are left after the value.
     fn from_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         let value = Self::read(&mut r)?;
@@ -56,7 +57,7 @@ pub trait Canonical: Sized {
 
 pub struct Writer(Vec<u8>);
 
-/// With room for most keys and small records. A buffer that grows from nothing is copied and wiped five times on the way there.
+/// Preallocates enough for most keys and small records. An empty buffer would be copied and wiped five times to reach that size.
 impl Default for Writer {
     fn default() -> Self {
         Writer::with_capacity(128)

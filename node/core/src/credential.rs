@@ -22,11 +22,11 @@ use std::ops::RangeInclusive;
 use std::{fmt, str::FromStr};
 
 pub const CREDENTIALS_MAX: usize = 4_096;
-/// A JWT that is not cached costs a read for each of these slots.
+/// Maximum number of credentials for one subject. Checking a JWT that is not cached costs one read for each slot.
 pub const SUBJECT_SLOTS: u8 = 32;
 pub const ACCESS_KEY_LIFETIME_MS_DEFAULT: u64 = 90 * DAY_MS;
 pub const LIFETIME_MS_MAX: u64 = 36_525 * DAY_MS;
-/// The limit is Vault's default, for programs that log in once and never again.
+/// The upper limit is Vault's default. It is meant for programs that log in only once.
 pub const LOGIN_LIFETIME_MS: RangeInclusive<u64> = 1_000..=32 * DAY_MS;
 const CLAIMS_MAX: usize = 8;
 /// Longest name or value of a claim.
@@ -34,17 +34,17 @@ const CLAIM_BYTES_MAX: usize = 512;
 
 const FORMAT: u16 = 1;
 const FORMAT_WITH_NESTED_CLAIMS: u16 = 2;
-/// Only for access keys, which have no claims.
+/// Used only for access keys, which have no claims.
 const FORMAT_WITH_LOGIN_LIFETIME: u16 = 3;
 const ID_PREFIX: &str = "CLAV";
 const KEY_HASH_DOMAIN: &[u8] = b"claviger/v1/credential\0";
 
-/// Displayed as `CLAV` and 16 characters of base32, which AWS's tools take for an access key id.
+/// Displayed as `CLAV` and 16 characters of base32, which AWS tools accept as an access key id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CredentialId(pub [u8; 10]);
 
 impl CredentialId {
-    /// Stands for the credential wherever the hash of a certificate's key does: in audit records, denials and limits.
+    /// Identifies the credential in audit records, denials and limits, in the same way as a key hash identifies a certificate.
     pub fn key_hash(&self) -> KeyHash {
         KeyHash(sha256(&[KEY_HASH_DOMAIN, &self.0]).0)
     }
@@ -82,7 +82,7 @@ impl Canonical for CredentialId {
     }
 }
 
-/// The JWTs that stand for a credential.
+/// Describes the JWTs that authenticate as a credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     pub issuer: Segment,
@@ -127,7 +127,7 @@ impl Subject {
     }
 }
 
-/// Custodians read these texts before they approve them, so a text has no characters that hide or move others.
+/// Refuses characters that hide or reorder other characters, because custodians read these texts before they approve them.
 fn check_claim_text(field: &'static str, text: &str) -> Result<(), InvalidRequest> {
     if text.len() > CLAIM_BYTES_MAX {
         return Err(InvalidRequest::FieldTooLong(field, CLAIM_BYTES_MAX));
@@ -169,7 +169,7 @@ pub struct Credential {
     pub id: CredentialId,
     /// The grants of this identity apply.
     pub identity: SpiffeId,
-    /// The tenant of names without an account in the API of AWS KMS.
+    /// In the AWS KMS API, the tenant to use for names that contain no account.
     pub tenant: Option<Segment>,
     /// None for an access key.
     pub subject: Option<Subject>,
@@ -184,7 +184,7 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// The default and the limit for the life of a login token.
+    /// Returns the maximum lifetime of a login token, which is also the default lifetime.
     pub fn login_ms_max(&self) -> u64 {
         self.login_lifetime_ms.unwrap_or(LOGIN_MS_MAX)
     }
@@ -253,7 +253,8 @@ impl Canonical for CredentialRecord {
     }
 }
 
-/// The day on which a credential was last used, since 1970. It has a record of its own, so that writing it ends no stream.
+/// The day on which a credential was last used, in days since 1970. It is a separate record, so that updating it does not end
+/// streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CredentialUse(pub u32);
 

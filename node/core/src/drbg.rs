@@ -6,8 +6,8 @@ use rand_core::{Rng, SeedableRng, TryCryptoRng, TryRng};
 use std::convert::Infallible;
 use zeroize::optimization_barrier;
 
-/// `N` random bytes for one use. Neither Copy nor Clone, so that a second use does not compile. They may become a key, so they
-/// stay on the heap.
+/// `N` random bytes for one use. The type is neither Copy nor Clone, so a second use does not compile. The bytes stay on the heap,
+/// because they may become a key.
 ///
 /// ```compile_fail
 /// use claviger_core::drbg::Fresh;

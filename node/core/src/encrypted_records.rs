@@ -10,7 +10,7 @@ use crate::record::{Record, RecordKey, RecordView, Version};
 use crate::secret::SecretBytes;
 use crate::txn::Put;
 
-/// Is told of each record that a list leaves out because it cannot be read.
+/// An observer that is notified of each unreadable record that a list skips.
 pub trait UnreadableRecordObserver {
     fn on_unreadable_record(&self, key: &RecordKey, version: Version);
 }

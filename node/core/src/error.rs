@@ -1,4 +1,4 @@
-//! Errors, by who must act next: the caller changes the request, the caller retries, or an operator looks.
+//! Errors, grouped by who must act next: the caller changes the request, the caller retries, or an operator investigates.
 
 mod authentication;
 mod confirmation;
@@ -20,7 +20,7 @@ use std::fmt;
 /// The error type of the whole service. One table in the server maps it to a gRPC status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The caller has no certificate that the cluster accepts, with exactly one identity.
+    /// The caller did not present a certificate that the cluster accepts and that contains exactly one identity.
     Unauthenticated(Unauthenticated),
     /// The caller is known, but not allowed to do this. Gives no details, so that absent and forbidden things look the same.
     Denied,

@@ -1,6 +1,6 @@
-//! The feature level of a cluster: which replicated formats its nodes may write. A release reads the formats of every level up to
-//! its own. It writes those of a level only once all members read them, and the cluster has agreed on that level in its state.
-//! `docs/formats.md` lists the levels.
+//! A cluster's feature level says which replicated formats its nodes may write. A release reads the formats of every level up to
+//! its own. It writes the formats of a level only after all members can read them and the cluster has stored that level in its
+//! state. `docs/formats.md` lists the levels.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::record::{RecordKey, RecordView, Table};
@@ -11,7 +11,7 @@ use std::fmt;
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// The level of the first release. Nodes that report no level read this one, and states without a record have it.
+    /// The level of the first release. It is assumed for a node that reports no level, and for a state without a level record.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// From this level on, a mandate can name members that stay besides the survivor.
     pub const MANDATE_WITH_OTHERS: FeatureLevel = FeatureLevel(3);
@@ -57,9 +57,9 @@ impl FeatureLevel {
     pub const APPOINTMENTS: FeatureLevel = FeatureLevel(9);
     /// The algorithms of keys that come from Vault's Transit engine.
     pub const TRANSIT_KEYS: FeatureLevel = FeatureLevel(9);
-    /// An attached object may be exportable under wrap, and two attachments never commit side by side.
+    /// An attached object may be exportable in wrapped form, and two concurrent attachments cannot both commit.
     pub const WRAPPABLE_HSM_KEYS: FeatureLevel = FeatureLevel(9);
-    /// AES keys in an HSM, and versions that await its backup.
+    /// AES keys in an HSM, and versions that wait for a backup of the HSM.
     pub const HSM_ENCRYPTION_KEYS: FeatureLevel = FeatureLevel(9);
     /// Keys that are exempt from rotation, the dates of rules, and the time until which new objects need no backup.
     pub const KEY_POLICY_EXCEPTIONS: FeatureLevel = FeatureLevel(10);
@@ -88,7 +88,7 @@ impl FeatureLevel {
         stored.and_then(|record| FeatureLevel::from_bytes(&record.value).ok()).unwrap_or(FeatureLevel::FIRST)
     }
 
-    /// The level that a node reports in a message: 0 if its release does not know levels.
+    /// Converts the level that a node reports in a message. A node reports 0 if its release predates feature levels.
     pub fn from_reported(level: u32) -> FeatureLevel {
         FeatureLevel(level).max(FeatureLevel::FIRST)
     }

@@ -19,7 +19,7 @@ use crate::spiffe::{Grantee, SpiffeId};
 use crate::time::UnixMs;
 use crate::txn::{SignedBatch, TxnBatch, TxnKey};
 
-/// Keys of one kind (barrier terms, epochs, audit keys) that a keyring keeps, at most.
+/// Maximum number of keys of one kind (barrier terms, epochs, audit keys) in a keyring.
 pub const KEYS_MAX: usize = 1_024;
 
 /// Barrier terms that are reserved for the removal of nodes and slots while records are being resealed.
@@ -160,7 +160,7 @@ impl Keyring {
         self.terms.len() < KEYS_MAX
     }
 
-    /// True if there is room for an optional rotation, which must leave some terms for the necessary ones.
+    /// True if there is room for an optional rotation. Some terms must stay free for the mandatory rotations.
     pub fn has_room_for_optional_term(&self) -> bool {
         self.terms.len() < KEYS_MAX - TERMS_RESERVED
     }
@@ -189,7 +189,7 @@ impl Keyring {
         value
     }
 
-    /// Opens what [`Keyring::seal`] made with the same root key and lineage. None otherwise.
+    /// Decrypts the output of [`Keyring::seal`]. Returns None if the data, root key or lineage differs.
     pub fn open(root: &RootKey, lineage: &Lineage, value: &[u8]) -> Option<Self> {
         let mut r = Reader::new(value);
         if r.u16() != Ok(FORMAT) || r.u32() != Ok(root.number()) {
@@ -282,8 +282,8 @@ impl Keyring {
         self.derive_record_key(Table::CredentialUse, &ctx)
     }
 
-    /// The ids of a subject's credentials follow from the subject, so that a JWT needs no search. Below feature level 8 there is
-    /// only slot 0.
+    /// Credential ids are derived from the subject, so that a JWT's credential is found without a search. Below feature level 8
+    /// there is only slot 0.
     pub fn credential_id_of_subject(&self, issuer: &Segment, value: &str, slot: u8) -> CredentialId {
         let ctx = record_tag_context_without_tenant(Table::Credential)
             .len_prefixed(issuer.as_str().as_bytes())
@@ -385,7 +385,7 @@ impl Keyring {
         (key.number, labeled_hmac(&key.key, label::AUDIT_TAG, &KdfContext::new().len_prefixed(text)))
     }
 
-    /// Recognizes a secret without letting outsiders test guesses: the audit tag of its SHA-256.
+    /// Returns the audit tag of the secret's SHA-256. It identifies the secret, but outsiders cannot use it to test guesses.
     pub fn keyed_fingerprint_of_secret(&self, secret: &crate::secret::SecretBytes) -> [u8; 32] {
         self.audit_tag(&crate::crypto::sha256_of_secret(&[secret.expose()]).0).1
     }
@@ -491,7 +491,7 @@ fn record_tag_context_for_tenant(table: Table, tenant: &Segment) -> KdfContext {
     KdfContext::new().u8(table as u8).len_prefixed(tenant.as_str().as_bytes())
 }
 
-/// A context without a tenant: an empty string, which no segment can be.
+/// Uses an empty string for the tenant. No real tenant has an empty name.
 fn record_tag_context_without_tenant(table: Table) -> KdfContext {
     KdfContext::new().u8(table as u8).len_prefixed(b"")
 }

@@ -51,7 +51,8 @@ macro_rules! mutants {
 }
 
 mutants! {
-    /// A node lets Raft match a later generation's entries with those that it has committed, and ignores every sign of that.
+    /// A node lets Raft match entries of a later generation against its own committed entries, and ignores every sign of the
+    /// mix-up.
     GenerationsMatched "generations-matched";
     /// A log entry counts as stored before the disk has confirmed it.
     AckBeforeSync "acknowledge-before-sync";
@@ -111,7 +112,7 @@ mutants! {
     RetiredIntentsIgnored "retired-intents-ignored";
     /// Cached rights that were current once always count as current.
     RightsSeenOnce "rights-seen-once";
-    /// A response is sent however old the state is that it was made from.
+    /// A response is sent even if the state that it was made from is too old.
     AnswerGrownOld "answer-grown-old";
     /// The opener of a stream accepts its last chunk as the end, even if it is not flagged as last.
     StreamEndNotFlagged "stream-end-not-flagged";
@@ -131,7 +132,7 @@ mutants! {
     PageAfterAnswer "page-after-answer";
     /// A batch's signature is not verified.
     SignatureNotVerified "signature-not-verified";
-    /// All messages have the same nonce. The simulator's randomness does that.
+    /// All messages have the same nonce. The simulator's random source plants this bug.
     NonceRepeated "nonce-repeated";
     /// A record of a sealed table is stored in clear.
     RecordInClear "record-in-clear";
@@ -173,9 +174,9 @@ mutants! {
     CutLeaderStays "cut-leader-stays";
     /// Elections get no more time on slow disks.
     NoElectionBackoff "no-election-backoff";
-    /// Another protocol is refused by the node's own records, without a linearizable second attempt.
+    /// A call through another protocol is refused based on the node's local records, without a linearizable retry.
     LocalRefusalFinal "local-refusal-final";
-    /// Another protocol is answered from the node's own records, however old they are.
+    /// A call through another protocol is answered from the node's local records, however old they are.
     LocalAnswerNeverExpires "local-answer-never-expires";
     /// The index of an audit summary places every record in the first block.
     SummaryIndexWrong "summary-index-wrong";
@@ -240,7 +241,7 @@ mod chosen {
         CHOSEN.with_borrow_mut(|chosen| chosen.prng = None);
     }
 
-    /// Runs `req` without the planted bug: the bug is meant for the code around a library, not for the library's own answers.
+    /// Runs `req` without the planted bug. The bug should affect the code around a library, not the library's own results.
     pub fn unplanted<T>(req: impl FnOnce() -> T) -> T {
         let mutant = CHOSEN.with_borrow_mut(|chosen| chosen.mutant.take());
         let answer = req();
@@ -257,7 +258,7 @@ mod chosen {
         })
     }
 
-    /// True if the branch must be taken: in half of all runs never, otherwise once in eight times.
+    /// True if the branch must be taken. In half of all runs it is never taken. In the other runs it is taken one time in eight.
     pub fn buggify(name: &'static str) -> bool {
         CHOSEN.with_borrow_mut(|chosen| {
             let Some(prng) = &mut chosen.prng else { return false };

@@ -10,7 +10,7 @@ pub const ALIAS_BYTES_MAX: usize = 250;
 /// Longest identity URI, in bytes (SPIFFE-ID §2.3 allows 2048; ours are short).
 pub const IDENTITY_BYTES_MAX: usize = 255;
 
-/// The text is not a valid name. Holds the valid form, which follows "it must be", and no input.
+/// The text is not a valid name. The value describes the valid form and completes the phrase "it must be". It never contains input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadName(pub &'static str);
 
@@ -293,8 +293,8 @@ bytes_name!(/** An Ed25519 public key (RFC 8032 §5.1.5). */ VerifyingKey, 32);
 bytes_name!(/** An Ed25519 signature (RFC 8032 §5.1.6). */ Signature, 64);
 bytes_name!(/** A SHA-256 digest. */ Digest, 32);
 
-/// The start of a witness's disk id. The member list signs the id and never changes it, so the mark holds for good. Programs of 0.5.0
-/// can still read such a list, which custodians and backups depend on.
+/// The prefix of a witness's disk id. The mark is permanent, because the id is in the signed member list and never changes.
+/// Programs of release 0.5.0 can still read such a list, and custodians and backups depend on that.
 const WITNESS_MARK: &[u8; 8] = b"witness\0";
 
 impl DiskId {

@@ -96,7 +96,7 @@ pub struct ObjectSpec {
     pub algorithm: u32,
     /// 0 for none.
     pub length_bits: u32,
-    /// 0 allows every use: MongoDB's drivers send that.
+    /// 0 allows every use, because MongoDB's drivers send 0.
     pub usage: u32,
     /// The client has encrypted the material under another key, so a node cannot use it.
     pub wrapped: bool,
@@ -117,10 +117,10 @@ pub struct ObjectAttribute {
     pub value: Vec<u8>,
 }
 
-/// What clients can change of an object.
+/// The parts of an object that clients can change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectMetadata {
-    /// Each belongs to one object of the tenant.
+    /// Each name is unique among the tenant's objects.
     pub names: Vec<String>,
     pub attributes: Vec<ObjectAttribute>,
 }

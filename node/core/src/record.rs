@@ -62,7 +62,7 @@ pub enum Table {
     PendingApproval = 135,
     /// Destroyed objects whose material is still kept, by tenant and id.
     RestorableObject = 136,
-    /// Names that no other record holds any more, but audit records may, by their text.
+    /// Names that no other record holds any more but that audit records may still refer to, by their text.
     FormerName = 137,
     /// Access keys and subjects, by id.
     Credential = 138,
@@ -146,7 +146,7 @@ pub struct RecordKey {
     pub tag: [u8; 32],
 }
 
-/// In one piece: a derived implementation hashes five, with their lengths.
+/// Hashes the key as one byte string. A derived implementation would hash five pieces, including lengths.
 impl Hash for RecordKey {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hasher.write(&self.to_array());
@@ -161,7 +161,8 @@ impl RecordKey {
         RecordKey::from_number(table, 0)
     }
 
-    /// An empty record that each destruction of key material writes. Its version tells sealed nodes, too, to clean their disks.
+    /// An empty record that is rewritten whenever key material is destroyed. Its version tells all nodes, even sealed ones, to
+    /// clean their disks.
     pub fn last_destruction_marker() -> Self {
         RecordKey::singleton(Table::Material)
     }
@@ -217,8 +218,8 @@ pub struct Collection {
 impl Collection {
     pub const BYTES: usize = 17;
 
-    /// Has no records. Its version is the last revision that added key material. A record with that revision would make
-    /// concurrent creations conflict.
+    /// A collection without records. Its version is the last revision that added key material. Storing that revision in a record
+    /// would make concurrent key creations conflict.
     pub const NEW_MATERIAL: Collection = Collection { table: Table::WrappingKeys, tenant: TenantTag([1; 16]) };
 
     /// Every key of the collection starts with these bytes.
@@ -242,13 +243,13 @@ impl Canonical for Collection {
 /// The number of the transaction that wrote a record; 0 if there is neither record nor tombstone.
 pub type Version = u64;
 
-/// All revisions of this generation are higher than this. No earlier generation can have reached them, not even in
-/// transactions that were lost when this one began. So a client that has seen a lost revision does not wait for it.
+/// All revisions of this generation are higher than the returned value. No earlier generation can have reached them, not even in
+/// transactions that were lost when this generation began. So a client that has seen a lost revision does not wait for it.
 pub fn generation_base_revision(generation: u64) -> Version {
     generation.saturating_sub(1).min(GENERATIONS_APART) * REVISIONS_PER_GENERATION
 }
 
-/// Transactions that one generation can have, at most.
+/// Maximum number of transactions in one generation.
 const REVISIONS_PER_GENERATION: u64 = 1 << 40;
 /// Generations that get a range of revisions of their own: more than operators will ever begin.
 const GENERATIONS_APART: u64 = 1 << 21;

@@ -69,8 +69,8 @@ impl SecretBytes {
 }
 
 impl Zeroize for SecretBytes {
-    /// Wipes the whole buffer, including the part behind the end, because a library may have moved the bytes within it. Wipes it
-    /// at once: `Vec`'s own `zeroize` goes byte by byte, which took longer for 64 KiB than encrypting them.
+    /// Wipes the whole buffer, including its spare capacity, because a library may have moved the bytes within it. Wipes it in
+    /// bulk: `Vec`'s own `zeroize` goes byte by byte, which for 64 KiB took longer than the encryption.
     fn zeroize(&mut self) {
         let room = self.0.capacity();
         self.0.fill(0);

@@ -1,4 +1,5 @@
-//! FIDO2 security keys, the second factor of administrators: their record, and the statement with which one confirms a call.
+//! FIDO2 security keys, which are the administrators' second factor. Defines their record, and the statement that is signed to
+//! confirm a call.
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod samples;
@@ -22,10 +23,10 @@ pub const CONFIRMATION_MS_MAX: u64 = 5 * 60 * 1_000;
 
 const FORMAT: u16 = 1;
 
-/// The one record of its table. Without it there are no security keys, and none is required.
+/// The only record of its table. If it is absent, no security keys are registered or required.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecurityKeys {
-    /// Since when dangerous calls need a security key; none while they do not.
+    /// The time since which dangerous calls need a security key. None if they do not need one.
     pub required: Option<UnixMs>,
     /// Oldest first. Each public key appears once.
     pub keys: Vec<SecurityKey>,
@@ -90,7 +91,8 @@ pub struct Confirmation {
 }
 
 impl Confirmation {
-    /// The text that the caller must have signed. Clients write it themselves: they sign nothing that a node dictates.
+    /// Returns the text that the caller must have signed. Clients build this text themselves, and never sign a text that a node
+    /// supplies.
     pub fn statement_to_sign(
         &self,
         lineage: &Lineage,

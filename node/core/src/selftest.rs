@@ -19,7 +19,7 @@ use crate::secret::Secret32;
 /// Tests every algorithm that a node uses. Takes some tens of milliseconds the first time, then about one.
 ///
 /// # Errors
-/// Which algorithm gives a wrong answer. This machine must then hold no keys.
+/// The error names the algorithm that gave a wrong answer. After such an error, this machine must not hold keys.
 pub fn self_test_all_algorithms() -> Result<(), InternalError> {
     unplanted(|| {
         test_algorithm_table(&AWS_LC)?;

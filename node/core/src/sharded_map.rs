@@ -1,7 +1,8 @@
 //! A hash map for millions of entries.
 //!
-//! One large table would stop the node for longer than an election takes each time that it grows; shards grow one by one. Up to half of a
-//! table is empty, so an entry should be a pointer. The map cannot be iterated, so its random order cannot make two runs of the simulator differ.
+//! Each time a single large table grew, it would pause the node for longer than an election takes. Shards grow one at a time. Up to
+//! half of a table is empty, so an entry should be a pointer. The map cannot be iterated, so its random order cannot make two runs
+//! of the simulator differ.
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;

@@ -17,7 +17,7 @@ use crate::txn::BATCH_BYTES_MAX;
 
 /// Default size of a chunk, in bytes of keys and values.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Longest chunk, in bytes: one pair that is as long as a batch, and what surrounds it. Fits a frame between nodes.
+/// Longest chunk, in bytes: one pair of the maximum batch size, plus framing. It fits into one frame between nodes.
 pub const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX + 4_096;
 pub const CHUNKS_MAX: u64 = 1 << 20;
 /// Keys and values of one snapshot together, in bytes.
@@ -29,7 +29,7 @@ pub const MAGIC: &[u8; 4] = b"CLVS";
 
 const FORMAT: u16 = 1;
 const KEY_BYTES_MAX: usize = 128;
-/// Pairs of one chunk, at most. Each has at least its two lengths and its table, 9 bytes.
+/// Maximum number of pairs in one chunk. Each pair takes at least 9 bytes, for its two lengths and its table.
 const PAIRS_MAX: usize = CHUNK_BYTES_MAX / 9;
 const CHUNK: u8 = 1;
 const END: u8 = 2;
@@ -274,7 +274,7 @@ impl SnapshotProgress {
     /// Reads and counts the next part. `digest` is the sender's hash after this part.
     ///
     /// # Errors
-    /// If the part does not follow. Nothing is counted then.
+    /// If the part is not the valid next part. In that case nothing is counted.
     pub fn verify_and_count_part(&mut self, part: &[u8], digest: &Digest) -> Result<SnapshotPart, SnapshotPartError> {
         if part.len() > CHUNK_BYTES_MAX {
             return Err(SnapshotPartError::TooLong);

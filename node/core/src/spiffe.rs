@@ -79,7 +79,7 @@ impl fmt::Display for WorkloadId {
     }
 }
 
-/// The start of a workload's ID and `/*`. It covers all workloads below that start, at any depth, but not the start itself.
+/// A prefix of workload IDs, followed by `/*`. It covers all workloads below the prefix, at any depth, but not the prefix itself.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WorkloadPattern(Arc<str>);
 
@@ -118,7 +118,7 @@ pub enum SpiffeId {
 }
 
 impl SpiffeId {
-    /// Stands for all keys and credentials with this ID, where a limit counts them together. It is never stored.
+    /// Returns a hash for limits that count all keys and credentials with this ID together. It is never stored.
     pub fn limit_hash(&self) -> KeyHash {
         KeyHash(sha256(&[&self.to_bytes()]).0)
     }

@@ -37,7 +37,8 @@ impl fmt::Display for UnixMs {
         let minute = ms / 60_000 % 60;
         let second = ms / 1_000 % 60;
 
-        // An export of the audit log prints two times per record, and padded numbers took a quarter of its formatting.
+        // Format by hand: an audit log export prints two times per record, and padded numbers took a quarter of its formatting
+        // time.
         let mut text = *b"0000-00-00T00:00:00.000Z";
         let fields = [
             (year, 0..4),

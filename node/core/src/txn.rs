@@ -8,9 +8,9 @@ use crate::time::UnixMs;
 
 pub const BATCH_TXNS_MAX: usize = 1_024;
 pub const PRECONDITIONS_MAX: usize = 1_024;
-/// Puts in one transaction, at most. The same limit applies to deletes.
+/// Maximum number of puts in one transaction. The same limit applies to deletes.
 pub const WRITES_MAX: usize = 512;
-/// After this many more transactions, a transaction is refused as too old, and its outcome is deleted.
+/// Once this many later transactions have been applied, a transaction is refused as too old, and its stored outcome is deleted.
 pub const OUTCOME_RETENTION_TXNS: u64 = 65_536;
 /// Longest batch on the wire and in the log, in bytes.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
@@ -106,8 +106,8 @@ pub struct Checkpoint {
     pub revision: u64,
     /// SHA-256 of the LtHash over the lineage records: equal in every region at equal `revision`.
     pub shared: Digest,
-    /// SHA-256 over the LtHash of everything else, `txn_count` and cluster time: equal, like `shared`, in all replicas at equal
-    /// log index.
+    /// SHA-256 over the LtHash of everything else, `txn_count` and cluster time. Like `shared`, it is equal in all replicas at the
+    /// same log index.
     pub local: Digest,
 }
 
@@ -187,8 +187,8 @@ impl Txn {
         written.len() == count && written.into_iter().all(relied)
     }
 
-    /// Only new material of a key or an object is written to its table on condition that the wrapping keys are unchanged.
-    /// This rule is part of the state machine from feature level 9 on, and must never change.
+    /// True if the transaction adds material of a key or an object. Only such transactions write to the material table with a
+    /// precondition on the wrapping keys. This rule is part of the state machine from feature level 9 on, and must never change.
     pub fn adds_key_material(&self) -> bool {
         let is_about_wrapping_keys = |precondition: &Precondition| matches!(precondition, Precondition::Exact(key, _) if key.table == Table::WrappingKeys);
         self.effect == Effect::Records
@@ -313,7 +313,7 @@ pub enum Conflict {
     Decided,
     /// Breaks a rule that every correct author keeps.
     Unlawful,
-    /// Names a new member list while Raft's membership has not followed the previous one.
+    /// The transaction names a new member list, but Raft's membership has not yet caught up with the previous list.
     Moving,
 }
 

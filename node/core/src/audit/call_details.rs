@@ -8,12 +8,12 @@ use crate::time::UnixMs;
 use core::net::IpAddr;
 use std::sync::Arc;
 
-/// Names of context pairs that a node may record: how many, and their bytes together.
+/// Limits on the context names that a node may record: the number of names, and their total length in bytes.
 pub const AUDITED_NAMES_MAX: usize = 8;
 pub const AUDITED_NAMES_BYTES_MAX: usize = 128;
-/// Names and values of the recorded pairs together.
+/// Maximum total length of the names and values of the recorded pairs.
 const CONTEXT_BYTES_MAX: usize = 256;
-/// Ends a value that was cut.
+/// Appended to a value that was truncated.
 const CUT_MARK: &str = "…";
 const REQUEST_ID_BYTES_MAX: usize = 64;
 /// The tags in front of an IP address.
@@ -22,21 +22,21 @@ const ADDRESS_V6: u8 = 6;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallDetails {
-    /// The other end of the connection: behind a proxy, the proxy.
+    /// The remote address of the connection. Behind a proxy, this is the proxy's address.
     pub address: Option<IpAddr>,
     /// When the caller's certificate expires.
     pub certificate_end: Option<UnixMs>,
-    /// The key version that was used, and that of the new ciphertext of a `ReEncrypt`. 0 for none.
+    /// The key version that was used, followed by the key version of the new ciphertext for a `ReEncrypt`. 0 means none.
     pub key_versions: [u32; 2],
     /// The tenants of `resource` and of `destination`.
     pub tenants: [Option<TenantTag>; 2],
     pub request_id: Option<AuditedRequestId>,
     pub context: Option<AuditedContext>,
-    /// The node answered from its own records, without a leader. The record's format stores this.
+    /// True if the node answered from its own records, without a leader. This flag is encoded in the record's format number.
     pub is_cut_off: bool,
 }
 
-/// One bit for each field that is set, and then those fields. Most records have four of the eight.
+/// The encoding is a bitmap of the fields that are set, followed by those fields. Most records set four of the eight fields.
 impl Canonical for CallDetails {
     fn write(&self, w: &mut Writer) {
         let CallDetails { address, certificate_end, key_versions, tenants, request_id, context, is_cut_off: _ } = self;
@@ -133,8 +133,8 @@ impl From<RequestId> for AuditedRequestId {
 pub struct AuditedContext(Arc<[(String, String)]>);
 
 impl AuditedContext {
-    /// The pairs of `context` that have one of these names. None if there are none. If they are too long together, each value gets an
-    /// equal part of the room, so that a long value cannot hide another.
+    /// Returns the pairs of `context` that have one of these names, or None if there are none. If the pairs exceed the size limit,
+    /// each value gets an equal share of the space, so that a long value cannot push out another value.
     pub fn select(context: &EncryptionContext, names: &[String]) -> Option<Self> {
         if names.is_empty() {
             return None;

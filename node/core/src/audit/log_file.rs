@@ -150,7 +150,7 @@ impl AuditLogWriter {
         AuditLogWriter { position }
     }
 
-    /// Continues a file that was read to its end. A torn file must be cut to its whole frames first.
+    /// Continues a file that was read to its end. If the last frame is incomplete, the caller must truncate the file first.
     pub fn resume(position: AuditLogPosition) -> Self {
         AuditLogWriter { position }
     }

@@ -115,7 +115,7 @@ struct AuditFrame<'a> {
 }
 
 impl AuditLogReader {
-    /// `key` must have signed the heads. If there is a `lineage`, the audit log must be of that cluster.
+    /// The heads must be signed with `key`. If `lineage` is set, the audit log must belong to that cluster.
     pub fn new(key: VerifyingKey, lineage: Option<Lineage>) -> Self {
         AuditLogReader {
             key,
@@ -139,7 +139,7 @@ impl AuditLogReader {
         AuditLogReader { position: Some(position), first: position.next, file, ..AuditLogReader::new(key, None) }
     }
 
-    /// The position in the log, and the bytes of whole frames in this file. None before the first frame.
+    /// Returns the position in the log and the total size of the complete frames in this file, or None before the first frame.
     pub fn resume_point(&self) -> Option<(AuditLogPosition, u64)> {
         self.position.filter(|_| self.file.begun).map(|position| (position, self.file.whole_bytes))
     }
@@ -228,8 +228,7 @@ impl AuditLogReader {
         sector < frame && !rest.is_empty() && rest.iter().all(|byte| *byte == 0)
     }
 
-    /// Splits the next frame into its fields, if it is complete. Zeroes up to the end of the file are what a crash may
-    /// leave.
+    /// Splits the next frame into its fields, if the frame is complete. After a crash, the rest of the file may be zeroes.
     fn parse_frame<'b>(&mut self, bytes: &'b [u8]) -> Result<Option<AuditFrame<'b>>, AuditLogError> {
         if self.file.zeroes || bytes.starts_with(&[0; FRAME_HEADER_BYTES]) {
             self.file.zeroes = true;

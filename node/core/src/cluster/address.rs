@@ -12,7 +12,7 @@ pub const ADDRESS_BYTES_MAX: usize = 261;
 const FORMAT: u16 = 1;
 const DOMAIN: &[u8] = b"claviger/v1/address\0";
 
-/// A node's signed statement of its address. If a node made two, the one with the higher `incarnation` counts.
+/// A node's signed statement of its address. Of two statements by the same node, the one with the higher `incarnation` wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddressAnnouncement {
     pub node: NodeId,
@@ -30,7 +30,7 @@ impl AddressAnnouncement {
         AddressAnnouncement { node: member.node, incarnation, address: address.to_owned(), signature }
     }
 
-    /// True if this member signed the announcement, on the disk that its entry names.
+    /// True if this member signed the announcement while it ran on the disk that the member list records for it.
     pub fn is_signed_by(&self, member: &Member) -> bool {
         let bytes = signed_bytes(member, self.incarnation, &self.address);
         self.node == member.node && crypto::verify(&member.key, &bytes, &self.signature)

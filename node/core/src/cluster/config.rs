@@ -43,7 +43,7 @@ pub struct ClusterConfig {
     pub keyring: Digest,
     /// The custodians' mandate, which allows a new generation. None unless this config begins a generation.
     pub mandate: Option<Box<SignedMandate>>,
-    /// The custodians' consent to other custodians or shares. None in a config that keeps both.
+    /// The custodians' consent to a change of custodians or shares. None if the config changes neither.
     pub resharing: Option<Box<SignedResharing>>,
 }
 
@@ -112,10 +112,10 @@ impl Canonical for ClusterConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedConfig {
     pub config: ClusterConfig,
-    /// By the transaction key of the config before, or of the genesis.
+    /// Made with the transaction key of the previous config. The first config uses the transaction key of the genesis.
     pub signature: Signature,
-    /// By the survivor's identity key, over the same bytes. Only a config that begins a generation has it. Without it,
-    /// the transaction key and the mandate, which is not secret, would be enough to begin a generation.
+    /// Made with the survivor's identity key, over the same bytes. Only a config that begins a generation has this signature. The
+    /// mandate is not secret, so without this signature the transaction key alone would be enough to begin a generation.
     pub survivor: Option<Signature>,
 }
 

@@ -30,7 +30,7 @@ pub struct ConfigChain {
 }
 
 impl ConfigChain {
-    /// The chain that an init batch begins. Checks every rule of init except the batch's own signature.
+    /// Builds the chain from an init batch. Checks every rule of init except the batch's own signature.
     pub fn from_init_batch(batch: &TxnBatch, txn: &Txn) -> Option<ConfigChain> {
         let chain = ConfigChain::from_init_txn(txn)?;
         let head = &chain.head.as_ref()?.config;
@@ -115,8 +115,8 @@ impl ConfigChain {
         self.head.as_ref().map_or(0, |head| head.config.number + 1)
     }
 
-    /// Of two chains of one cluster, the higher rank wins: the later generation or, in the same generation, the longer
-    /// chain. A rehearsal ranks below the cluster that it copies.
+    /// Decides between two chains of the same cluster: the higher rank wins. A later generation ranks higher. Within a generation,
+    /// the longer chain ranks higher. A rehearsal ranks below the cluster that it copies.
     pub fn precedence_rank(&self) -> (u64, u64) {
         (if self.rehearsal { 0 } else { self.generation() }, self.config_count())
     }
@@ -160,7 +160,7 @@ impl ConfigChain {
         txn.puts.iter().any(|put| CHAIN_TABLES.contains(&put.key.table))
     }
 
-    /// The chain after a transaction, with the config that the transaction puts, if any. None if it breaks a rule.
+    /// Returns the chain after the transaction, including any config that it writes. Returns None if the transaction breaks a rule.
     pub fn with_txn(&self, txn: &Txn) -> Option<ConfigChain> {
         if txn.puts.iter().any(|put| put.key.table == Table::Genesis) {
             return None;
@@ -342,8 +342,8 @@ fn find_put_value<'a>(txn: &'a Txn, key: &RecordKey) -> Option<&'a [u8]> {
 const BROKEN: &str = "the config chain is broken";
 /// Tables that only a new config may change.
 const CHAIN_TABLES: [Table; 3] = [Table::ClusterConfig, Table::Genesis, Table::MemberList];
-/// A mandate may name a config that is this far back. A survivor's log may hold configs that it had not applied when
-/// the mandate was requested, but fewer than this, because each one takes a majority.
+/// How many configs back the config in a mandate may be. A survivor's log may hold configs that it had not yet applied when the
+/// mandate was requested. There are fewer of those than this limit, because each config needs a majority.
 pub const RECENT_CONFIGS_MAX: usize = 64;
 /// The generation of a new cluster. Recover, restore and promotion increment it.
 const FIRST_GENERATION: u64 = 1;

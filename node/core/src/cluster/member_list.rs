@@ -5,11 +5,11 @@ use crate::name::{Digest, DiskId, Identity, NodeId, Segment, Signature, Verifyin
 use crate::time::UnixMs;
 use std::collections::BTreeSet;
 
-/// Nodes in a member list, at most, including retired ones.
+/// Maximum number of nodes in a member list, including retired nodes.
 pub const MEMBERS_MAX: usize = 1_024;
-/// Voters and learners of a cluster together, at most.
+/// Maximum number of voters plus learners in a cluster.
 pub const ACTIVE_MEMBERS_MAX: usize = 64;
-/// Holders of shares, at most. GF(2^8) allows 255 shares, which is far more than a cluster needs.
+/// Maximum number of share holders. GF(2^8) allows 255 shares, which is far more than a cluster needs.
 pub const HOLDERS_MAX: usize = 64;
 /// Longest age recipient, in bytes (an X25519 recipient has 62).
 pub const RECIPIENT_BYTES_MAX: usize = 256;
@@ -22,9 +22,9 @@ const GENESIS_DOMAIN: &[u8] = b"claviger/v1/genesis\0";
 /// The intended role of a node in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberRole {
-    /// Votes and stores.
+    /// Stores the data and votes.
     Voter,
-    /// Stores.
+    /// Stores the data, but does not vote.
     Learner,
     /// A former member. Its number is not used again.
     Retired,
@@ -101,7 +101,7 @@ impl MemberList {
         self.member(node).is_some_and(|member| member.disk.is_witness())
     }
 
-    /// True if a node votes that can be opened.
+    /// True if at least one voter can be unsealed, which a witness cannot.
     pub fn has_voter_besides_witnesses(&self) -> bool {
         self.voters().into_iter().any(|voter| !self.is_witness(voter))
     }
@@ -117,7 +117,7 @@ impl MemberList {
     }
 
     /// True if `next` may follow this list: all members stay and keep their keys and disks, no retired member returns, no key or
-    /// disk occurs twice, and at least one node votes that is no witness. A witness stays one, because its disk does.
+    /// disk occurs twice, and at least one voter is not a witness. A witness stays a witness, because its disk id carries the mark.
     pub fn is_valid_successor(&self, next: &MemberList) -> bool {
         let stays = |old: &Member| {
             next.member(old.node).is_some_and(|new| {
@@ -141,15 +141,15 @@ impl MemberList {
             && are_distinct(|member| &member.disk.0)
     }
 
-    /// Prepares this list to follow `old`. If no node gains or loses a vote, Raft may still be replacing the voters before those
-    /// of `old`. So a node can join although a new voter has not caught up, and perhaps never will.
+    /// Prepares this list to follow `old`. If no node gains or loses a vote, the list keeps the previous voters of `old`, because
+    /// Raft may still be replacing them. This lets a node join while a new voter has not caught up, and perhaps never will.
     pub fn carry_over_previous_voters(self, old: &MemberList) -> MemberList {
         let previous_voters =
             if self.can_keep_previous_voters_of(old) { old.previous_voters.clone() } else { self.previous_voters };
         MemberList { previous_voters, ..self }
     }
 
-    /// True if the voters are unchanged, and all voters before them are still members.
+    /// True if the voters are the same as in `old`, and all previous voters of `old` are still members.
     fn can_keep_previous_voters_of(&self, old: &MemberList) -> bool {
         !old.previous_voters.is_empty()
             && self.voters() == old.voters()
@@ -165,8 +165,9 @@ impl MemberList {
             && self.voters_and_learners() == left
     }
 
-    /// The next member list, with `survivor`, an old or a new member, as the only voter. Members in `stay` become learners, and
-    /// all others are retired. [`MemberList::is_valid_successor`] decides whether it may follow.
+    /// Returns the next member list, in which `survivor` is the only voter. The survivor may be an existing or a new member.
+    /// Members in `stay` become learners, and all others are retired. [`MemberList::is_valid_successor`] decides whether the result
+    /// is allowed.
     pub fn reduce_to_survivor(&self, survivor: &Member, stay: &BTreeSet<NodeId>) -> MemberList {
         let stays = |member: &Member| member.role != MemberRole::Retired && stay.contains(&member.node);
         let role = |member: &Member| if stays(member) { MemberRole::Learner } else { MemberRole::Retired };
@@ -207,7 +208,7 @@ impl Canonical for MemberList {
         let before: Vec<NodeId> = if has_previous_voters { r.list(MEMBERS_MAX)? } else { Vec::new() };
         let member_list = MemberList { epoch, members, previous_voters: before.iter().copied().collect() };
 
-        // The first epoch has no previous voters. Every later one has some, and only those use the second format.
+        // The first epoch has no previous voters. Every later epoch has some, and only later epochs use the second format.
         let matches_epoch = (epoch > 1) == has_previous_voters && has_previous_voters != before.is_empty();
         if matches_epoch && member_list.is_sorted() && before.is_sorted_by(|a, b| a < b) {
             Ok(member_list)
@@ -224,9 +225,9 @@ pub struct CustodianKeys {
     pub identity: Identity,
     /// The age recipient (`age1...`) that their share is encrypted to.
     pub recipient: String,
-    /// Their own Ed25519 key, which signs for them.
+    /// The custodian's personal Ed25519 public key, which verifies their signatures.
     pub signing: VerifyingKey,
-    /// Made with that key, over the custodian's duties: see [`crate::custody::duties`].
+    /// A signature of the custodian's duties, made with the `signing` key: see [`crate::custody::duties`].
     pub duties: Signature,
 }
 
@@ -316,7 +317,7 @@ pub struct Genesis {
     pub cluster: Segment,
     /// The first region's name.
     pub region: Segment,
-    /// Gives every cluster another lineage.
+    /// Makes the lineage of every cluster unique.
     pub nonce: [u8; 32],
     /// Time of init, by the clock of the node that ran it.
     pub initialized_at: UnixMs,

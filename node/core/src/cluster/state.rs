@@ -51,7 +51,7 @@ impl Canonical for StateSummary {
     }
 }
 
-/// A pair of the table that the state machine keeps besides the records.
+/// A key-value pair from the state machine's own table, which is separate from the records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MachineEntry {
     /// A collection's version.
@@ -209,12 +209,12 @@ impl StateHashes {
         self.shared_or_local_hash_for(&element).add(&element.to_bytes());
     }
 
-    /// Adds a record of a table that a later release has introduced. Such tables are never regional.
+    /// Adds a record of a table that only a later release knows. Such tables are never regional.
     pub fn add_unknown_record(&mut self, key: &[u8], version: Version, digest: &Digest) {
         self.shared.add(&[&[1], key, &version.to_be_bytes(), &digest.0].concat());
     }
 
-    /// Adds a tombstone, a collection's version or an outcome without decoding it, because it may name such a table.
+    /// Adds a tombstone, a collection's version or an outcome without decoding it, because it may name a table of a later release.
     pub fn add_unknown_entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
         let element_kind = match key.first() {
             Some(&TOMBSTONE) => 2,

@@ -1,5 +1,5 @@
-//! Join tickets: each allows one node to join, with one node number. The text says what the joining node must know about the
-//! cluster, so that it joins that one and no other. The record in the ledger says that the ticket exists and is not used yet.
+//! Join tickets. Each ticket allows one node to join, with one node number. The ticket's text identifies the cluster, so that the
+//! node cannot join the wrong cluster. The ticket's record in the ledger says that the ticket exists and is still unused.
 
 use crate::cluster::address::ADDRESS_BYTES_MAX;
 use crate::cluster::member_list::ACTIVE_MEMBERS_MAX;
@@ -14,7 +14,7 @@ pub const TICKET_MS_MAX: u64 = 7 * 24 * 3_600_000;
 pub const TICKET_BYTES_MAX: usize = 64 << 10;
 
 const FORMAT: u16 = 1;
-/// The same fields, in the ticket and the record of a witness.
+/// Format of a witness's ticket and of its record. The fields are the same as for other nodes.
 const FORMAT_WITNESS: u16 = 2;
 const PREFIX: &str = "claviger-join-1:";
 const SECRET_DOMAIN: &[u8] = b"claviger/v1/ticket\0";
@@ -64,7 +64,7 @@ pub struct JoinTicket {
 }
 
 impl JoinTicket {
-    /// The ledger finds the ticket by this.
+    /// The ledger looks up the ticket by this digest.
     pub fn digest_of_secret(&self) -> Digest {
         digest_of_ticket_secret(&self.secret)
     }
@@ -138,7 +138,7 @@ fn format_for(is_for_witness: bool) -> u16 {
     if is_for_witness { FORMAT_WITNESS } else { FORMAT }
 }
 
-/// True for the format of a witness.
+/// Reads the format number. Returns true if it is the witness format.
 fn read_format(r: &mut Reader<'_>, unknown: &'static str) -> Result<bool, Malformed> {
     match r.u16()? {
         FORMAT => Ok(false),

@@ -27,7 +27,7 @@ pub struct WatermarkPosition {
     pub index: u64,
 }
 
-/// A durable watermark. The last one in the file counts. Each has the next number.
+/// A durable watermark. Watermarks are numbered consecutively, and the last one in the file is the current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DurableWatermark {
     pub disk: DiskId,

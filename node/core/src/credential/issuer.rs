@@ -15,7 +15,7 @@ const ISSUER_KEYS_MAX_AT_LEVEL_7: usize = 16;
 /// All issuers share one record, which also needs room for its encryption.
 const ISSUERS_BYTES_MAX: usize = RECORD_BYTES_MAX - 1_024;
 pub const AUDIENCES_MAX: usize = 8;
-/// A pod's default token is valid for a year, but the kubelet replaces it after 24 hours at the latest.
+/// A pod's default token is valid for a year, but the kubelet replaces the token after 24 hours at the latest.
 pub const JWT_AGE_MS_DEFAULT: u64 = 25 * 3_600_000;
 const KEY_ID_BYTES_MAX: usize = 256;
 /// The modulus of an RSA key of 8,192 bits.
@@ -82,20 +82,20 @@ impl Canonical for IssuerKey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issuer {
     pub name: Segment,
-    /// The claim `iss` of its JWTs. Empty: any or none.
+    /// The `iss` claim of the issuer's JWTs. If empty, a JWT may have any `iss` or none.
     pub iss: String,
     pub audiences: Vec<String>,
     pub subject_claim: String,
     /// A JWT is refused this long after its `iat`.
     pub age_ms_max: u64,
-    /// May replace the keys. None: they are pinned.
+    /// The identity that may replace the keys. If None, the keys are pinned.
     pub refresher: Option<SpiffeId>,
     /// Sorted by id.
     pub keys: Vec<IssuerKey>,
 }
 
 impl Issuer {
-    /// How many keys of one issuer all members can read.
+    /// Returns the maximum number of keys per issuer that all members can read at this level.
     pub fn keys_max(level: FeatureLevel) -> usize {
         if level >= FeatureLevel::NESTED_CLAIMS { ISSUER_KEYS_MAX } else { ISSUER_KEYS_MAX_AT_LEVEL_7 }
     }
@@ -164,7 +164,7 @@ impl Canonical for Issuer {
 pub struct Issuers(pub Vec<Issuer>);
 
 impl Issuers {
-    /// Not number 0: a scan of the table begins after that.
+    /// The record does not use number 0, because a scan of the table starts after number 0.
     pub fn record_key() -> RecordKey {
         RecordKey::from_number(Table::Issuers, 1)
     }
@@ -179,8 +179,8 @@ impl Issuers {
         issuers.find_map(|issuer| Some((issuer, issuer.find_key(key_id)?)))
     }
 
-    /// True if a JWT of `issuer` with this `kid` would name a key of another issuer. Two Kubernetes clusters often have the same
-    /// `iss`, so only the pair must be unique.
+    /// True if a JWT of `issuer` with this `kid` would match a key of another issuer. Two Kubernetes clusters often have the same
+    /// `iss`, so only the combination of `iss` and `kid` must be unique.
     pub fn is_key_id_taken(&self, issuer: &Issuer, key_id: &str) -> bool {
         let shares_iss = |other: &Issuer| other.iss == issuer.iss || other.iss.is_empty() || issuer.iss.is_empty();
         self.0.iter().any(|other| other.name != issuer.name && shares_iss(other) && other.find_key(key_id).is_some())

@@ -18,7 +18,7 @@ fn rsa_parameters(algorithm: &str) -> Option<&'static RsaParameters> {
     })
 }
 
-/// None unless `algorithm` is that of the key's curve.
+/// Returns None if `algorithm` does not match the key's curve.
 fn parse_curve_key(key: &IssuerKey, algorithm: &str) -> Option<ParsedPublicKey> {
     let verifier: &'static dyn VerificationAlgorithm = match (key.key_type, algorithm, key.public.len()) {
         (IssuerKeyType::P256, "ES256", 65) => &lc::ECDSA_P256_SHA256_FIXED,

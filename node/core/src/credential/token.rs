@@ -8,11 +8,11 @@ use crate::secret::{Secret, SecretBytes};
 use data_encoding::BASE32_NOPAD;
 
 pub const TOKEN_BYTES_MAX: usize = 8 << 10;
-/// The longest life of a login token, unless its access key has a login lifetime.
+/// Maximum lifetime of a login token, unless its access key sets its own login lifetime.
 pub const LOGIN_MS_MAX: u64 = 3_600_000;
 
 const TOKEN_PREFIX: &str = "claviger_";
-/// A secret or a MAC has 200 bits, which are 40 characters of base32: as many as AWS's secret keys have.
+/// A secret or a MAC has 200 bits. That is 40 characters of base32, the length of an AWS secret key.
 const SECRET_BYTES: usize = 25;
 const SECRET_CHARS: usize = 40;
 const LOGIN_DOMAIN: &[u8] = b"claviger/v1/login-token\0";
@@ -64,7 +64,7 @@ impl CredentialSecret {
         Secret::copy_from(r.raw(SECRET_CHARS)?).map(CredentialSecret).ok_or(Malformed::Short)
     }
 
-    /// For the holder of the credential.
+    /// Returns the secret, to be sent to the holder of the credential.
     pub fn to_secret_bytes(&self) -> SecretBytes {
         SecretBytes::from_vec(self.0.expose().to_vec())
     }

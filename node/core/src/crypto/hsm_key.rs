@@ -36,11 +36,11 @@ pub struct HsmKey {
     pub export: HsmExport,
 }
 
-/// How a key may leave its HSM. The numbers are the formats of a reference.
+/// How a key may leave its HSM. Each number is also the format number of the stored reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HsmExport {
     Never = 1,
-    /// Only encrypted with another key of the device. Some devices can back up no other keys.
+    /// The key may leave only wrapped under another key of the device. Some devices can back up only such keys.
     UnderWrap = 2,
 }
 
@@ -73,7 +73,8 @@ impl HsmKey {
     }
 }
 
-/// The `CKA_LABEL` of a generated key. It does not reveal the key's name, and a destroyed version still knows it.
+/// Returns the `CKA_LABEL` of a generated key. The label does not reveal the key's name, and can still be computed for a destroyed
+/// version.
 pub fn hsm_label(material: &MaterialId) -> String {
     format!("claviger-{material}")
 }
@@ -92,7 +93,7 @@ pub enum HsmKeyType {
     Ed25519,
     /// With the length of the modulus, in bits.
     Rsa(usize),
-    /// The secret of an AES key. It encrypts nothing itself, but derives the keys that do.
+    /// The secret of an AES key. It is used only to derive the keys that encrypt.
     Hmac,
 }
 
@@ -181,7 +182,7 @@ fn curve_identifier(curve: Curve) -> ObjectIdentifier {
     })
 }
 
-/// A bare point can look like an octet string, so the length decides.
+/// Strips the octet string header, if there is one. A bare point can look like an octet string, so the length tells them apart.
 fn unwrap_point(attribute: &[u8], point_bytes: usize) -> Option<&[u8]> {
     if attribute.len() == point_bytes {
         return Some(attribute);
@@ -255,8 +256,8 @@ impl HsmSignRequest {
         HsmSignRequest::new(key, algorithm, (&data, SignatureScheme::default()))
     }
 
-    /// Checks the output of `C_Sign`. None if another key has signed, or the device is faulty. A faulty RSA signature would reveal the
-    /// private key.
+    /// Checks the output of `C_Sign`. Returns None if a different key made the signature, or if the device is faulty. The check
+    /// matters because a faulty RSA signature would reveal the private key.
     pub fn verify_output(&self, output: &[u8]) -> Option<VerifiedSignature> {
         let signature = match self.mechanism {
             HsmMechanism::Ecdsa => low_s::normalize(self.algorithm, jose::signature_from_jws(self.algorithm, output)?)?,

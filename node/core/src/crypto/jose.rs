@@ -68,8 +68,8 @@ fn ecdsa_scalar_length(algorithm: Algorithm) -> Option<usize> {
     }
 }
 
-/// Converts a signature to the form used in JWTs (RFC 7518 §3.4). Only ECDSA signatures change; None if one of them is
-/// not in DER.
+/// Converts a signature to the form used in JWTs (RFC 7518 §3.4). Only ECDSA signatures change. Returns None if an ECDSA signature
+/// is not in DER.
 pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
     let Some(width) = ecdsa_scalar_length(algorithm) else { return Some(signature.to_vec()) };
 

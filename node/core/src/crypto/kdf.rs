@@ -41,7 +41,7 @@ pub mod label {
     pub const MATERIAL: Label = Label("claviger/v1/material");
     /// Derives a message's key and commitment from key material.
     pub const MESSAGE: Label = Label("claviger/v1/message");
-    /// The same for a stream whose key depends on the context.
+    /// Like `MESSAGE`, for a stream whose key depends on the context.
     pub const BOUND_MESSAGE: Label = Label("claviger/v1/bound-message");
     /// Starts the associated data of a message.
     pub const AAD: Label = Label("claviger/v1/aad");
@@ -101,8 +101,8 @@ pub const SALT_BYTES: usize = 32;
 /// What SU adds to a plaintext, in bytes: the salt in front and the tag behind.
 pub const SU_BYTES: usize = SALT_BYTES + TAG_BYTES;
 
-/// A derivation context: the number of its fields in one byte, then the fields. Integers are big-endian, ids and hashes as they
-/// are, everything else is `LP`.
+/// A derivation context: one byte with the number of fields, followed by the fields. Integers are big-endian. Ids and hashes are
+/// written unchanged. Everything else is encoded as `LP`.
 #[derive(Clone)]
 pub struct KdfContext(Vec<u8>);
 
@@ -158,7 +158,7 @@ pub(crate) fn derive_into(key: &Secret32, label: Label, ctx: &[u8], out: &mut [u
     hkdf_expand(key, &[label.0.as_bytes(), &[0], ctx, &bits], out);
 }
 
-/// As [`derive_into`], for a key that only `hmac` can use. Calls it once for each 32 bytes of `out` (RFC 5869 §2.3).
+/// Like [`derive_into`], for a key that is accessible only through `hmac`. Calls `hmac` once per 32 bytes of `out` (RFC 5869 §2.3).
 pub(crate) fn derive_with_hmac<E>(
     hmac: &impl Fn(&[u8]) -> Result<Secret32, E>,
     label: Label,
@@ -208,7 +208,7 @@ pub(crate) fn seal_and_append_to(
     out.extend_from_slice(&tag);
 }
 
-/// Opens what [`seal_with_single_use_key`] made with the same key, label and context. None otherwise.
+/// Decrypts the output of [`seal_with_single_use_key`]. Returns None if the data, key, label or context differs.
 pub fn open_with_single_use_key(key: &Secret32, label: Label, ctx: &KdfContext, sealed: &[u8]) -> Option<SecretBytes> {
     let (salt, body) = sealed.split_first_chunk::<SALT_BYTES>()?;
     let (key, aad, _) = derive_single_use_key(key, label, ctx, *salt);
@@ -222,7 +222,7 @@ fn implementation_for(label: Label) -> &'static Algorithms {
     }
 }
 
-/// The key for one salt, and its AAD: ctx salt.
+/// Returns the key for one salt, and its AAD, which is the context followed by the salt.
 fn derive_single_use_key(
     key: &Secret32,
     label: Label,

@@ -115,7 +115,7 @@ pub fn seal_to_public_key(
     Some(SealedBox { encapsulation, sealed })
 }
 
-/// Opens a box that was sealed to this key with the same label and context. None otherwise.
+/// Opens a sealed box. Returns None unless it was sealed to this key with the same label and context.
 pub fn open_sealed_box(key: &KemSecret, label: Label, ctx: &KdfContext, sealed: &SealedBox) -> Option<SecretBytes> {
     let mut encapsulation = Ciphertext::default();
     encapsulation.copy_from_slice(sealed.encapsulation.as_slice());

@@ -55,8 +55,8 @@ fn decode_by_family(algorithm: Algorithm, bytes: &[u8]) -> Result<SecretBytes, &
     }
 }
 
-/// Only the seed is stored. Another tool may have used the public or expanded key in the same file, so both must match
-/// the seed.
+/// Checks that the public or expanded key in the file matches the seed. Only the seed is stored here, but another tool may have
+/// used the other parts of the same file.
 fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<bool> {
     let info = PrivateKeyInfoRef::from_der(der).ok()?;
     let expanded =
@@ -141,7 +141,7 @@ pub(super) fn check_exponent_and_count_modulus_bits(public: &[u8]) -> Result<usi
     Ok(modulus.len() * 8 - modulus.first().map_or(0, |byte| byte.leading_zeros() as usize))
 }
 
-/// For the algorithms whose public keys aws-lc-rs does not encode.
+/// Encodes the public keys that aws-lc-rs cannot encode.
 pub(super) fn encode_subject_public_key_info(algorithm: Algorithm, raw: &[u8]) -> Option<Vec<u8>> {
     let subject_public_key = BitStringRef::from_bytes(raw).ok()?;
     to_der(&SubjectPublicKeyInfoRef { algorithm: SeedForm::for_algorithm(algorithm)?.identifier, subject_public_key })

@@ -15,10 +15,10 @@ use zeroize::Zeroizing;
 /// The modulus length of our own wrapping keys, which have 4096 bits.
 const MODULUS_BYTES: usize = 512;
 const RECIPIENT_BITS_MIN: usize = 3_072;
-/// AES-KWP pads to 8 bytes, and adds 8.
+/// AES-KWP pads to a multiple of 8 bytes, and adds 8 more bytes.
 const KWP_EXTRA_BYTES_MAX: usize = 15;
 
-/// A public key that is strong enough to wrap keys for.
+/// A recipient's public key that is strong enough for key wrapping.
 pub struct WrapRecipient(PublicEncryptingKey);
 
 impl WrapRecipient {

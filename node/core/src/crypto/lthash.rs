@@ -15,19 +15,19 @@ use shake_x4::{MESSAGES, RATE_BYTES};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Each has 16 bits.
+/// Each lane has 16 bits.
 pub const LANES: usize = 1_024;
 pub const LTHASH_BYTES: usize = 2 * LANES;
 
-/// Elements that wait to be expanded, at most.
+/// Maximum number of elements that wait to be expanded.
 const PENDING_MAX: usize = 256;
 
 /// The sum of all elements that were added and not removed.
 #[derive(Clone)]
 pub struct LtHash {
     lanes: Box<[u16; LANES]>,
-    /// SHAKE's inputs that are not in `lanes` yet, and how often each counts, modulo 2^16. They are expanded several at a time, and an
-    /// element that is added and removed meanwhile costs nothing.
+    /// SHAKE inputs that are not in `lanes` yet, each with its count modulo 2^16. They are expanded several at a time. An element
+    /// that is added and removed again before the expansion costs nothing.
     pending: BTreeMap<Vec<u8>, u16>,
 }
 
@@ -56,7 +56,8 @@ impl LtHash {
         sha256(&[&self.to_bytes()])
     }
 
-    /// Does the work that `add` and `remove` have put off. The value stays the same; copies and digests need not repeat the work.
+    /// Does the work that `add` and `remove` have deferred, so that copies and digests need not repeat it. The hash value does not
+    /// change.
     pub fn flush(&mut self) {
         let pending = std::mem::take(&mut self.pending).into_iter().filter(|(_, count)| *count != 0);
         let (short, long): (Vec<_>, Vec<_>) = pending.partition(|(input, _)| input.len() < RATE_BYTES);

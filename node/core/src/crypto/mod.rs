@@ -63,7 +63,7 @@ pub type AeadSeal = fn(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], in_out: &mu
 /// `sealed` is the ciphertext followed by its tag.
 pub type AeadOpen = fn(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], sealed: &[u8]) -> Option<SecretBytes>;
 
-/// For callers' data, records, transactions and all hashes, because it is faster.
+/// Used for callers' data, records, transactions and all hashes, because it is the faster implementation.
 const DEFAULT: &Algorithms = &AWS_LC;
 /// Encrypts slots, the keyring, and shares and root keys in transit. Makes and verifies the signatures of configs, custodians and nodes.
 const CUSTODY: &Algorithms = &RUST_CRYPTO;
@@ -73,7 +73,7 @@ pub fn sha256(parts: &[&[u8]]) -> Digest {
     Digest((DEFAULT.sha256)(parts))
 }
 
-/// As [`sha256`], if a part is secret: the hash keeps its last block on the stack.
+/// Like [`sha256`], for input that contains a secret. The hash function leaves its last block on the stack, which must be wiped.
 pub fn sha256_of_secret(parts: &[&[u8]]) -> Digest {
     with_wiped_stack(StackUse::Small, || sha256(parts))
 }
@@ -83,7 +83,7 @@ pub fn hmac_sha256(key: &Secret32, parts: &[&[u8]]) -> [u8; 32] {
     (DEFAULT.hmac_sha256)(key.expose(), parts)
 }
 
-/// As [`hmac_sha256`], for protocols whose keys are texts, and whose results are keys again.
+/// Like [`hmac_sha256`], for protocols that use text as the key and use the result as another key.
 pub(crate) fn hmac_sha256_with_any_key(key: &[u8], parts: &[&[u8]]) -> Secret32 {
     with_wiped_stack(StackUse::Small, || Secret32::filled_by(|mac| *mac = aws_lc::hmac_sha256(key, parts)))
 }
@@ -98,5 +98,5 @@ pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.ct_eq(b).into()
 }
 
-/// Longest plaintext of one message, in bytes. Longer ones are for streams.
+/// Longest plaintext of one message, in bytes. Longer plaintexts must use a stream.
 pub const PLAINTEXT_BYTES_MAX: usize = 65_536;

@@ -108,9 +108,9 @@ pub fn generate_rsa(algorithm: Algorithm) -> Result<SecretBytes, InternalError> 
 }
 
 impl PrivateKey {
-    /// None if `secret` is not a stored secret of that algorithm, and for AES.
+    /// Returns None for AES, or if `secret` is not a valid stored secret for `algorithm`.
     pub fn parse(algorithm: Algorithm, secret: &SecretBytes) -> Option<PrivateKey> {
-        // The optimizer gives all algorithms one frame, which is as large as ML-KEM needs.
+        // The optimizer uses one stack frame for all algorithms, so every algorithm uses as much stack as ML-KEM.
         with_wiped_stack(StackUse::Large, || PrivateKey::parse_unwiped(algorithm, secret))
     }
 
@@ -145,7 +145,7 @@ impl PrivateKey {
         &self.public
     }
 
-    /// None for all other algorithms.
+    /// Returns None if this is not a Transit key.
     pub fn as_transit_key(&self) -> Option<&TransitKey> {
         if let ParsedPrivateKey::Transit(key) = &*self.parsed { Some(key) } else { None }
     }
@@ -407,7 +407,7 @@ impl Curve {
         }
     }
 
-    /// None unless `scalar` has the curve's length, and is between 0 and the curve's order.
+    /// Returns None unless `scalar` has the curve's length and lies between 0 and the curve's order.
     pub(super) fn parse_scalar(self, scalar: &[u8]) -> Option<sig::EcdsaKeyPair> {
         let length = u8::try_from(scalar.len()).ok().filter(|_| scalar.len() == self.scalar_bytes())?;
         // An ECPrivateKey of version 1, without its optional fields (RFC 5915 §3). aws-lc-rs reads no bare scalar for secp256k1.

@@ -1,5 +1,5 @@
-//! AES and HMAC without a format of ours, for managed objects. CBC does not authenticate, and a caller can repeat a
-//! nonce, so the store's regular keys never use this module.
+//! Raw AES and HMAC for managed objects, without Claviger's ciphertext format. Regular keys never use this module, because CBC does
+//! not authenticate and a caller can repeat a nonce.
 
 use super::{NONCE_BYTES, TAG_BYTES};
 use crate::algorithm::HashAlgorithm;
@@ -38,7 +38,7 @@ impl CipherMode {
 
 pub struct CipherInput {
     pub mode: CipherMode,
-    /// For an encryption it may be empty, and is then drawn at random.
+    /// May be empty for an encryption. A random IV is then generated.
     pub iv: Vec<u8>,
     pub associated_data: Vec<u8>,
     pub data: SecretBytes,
@@ -50,7 +50,7 @@ pub struct RawCiphertext {
 }
 
 pub struct MacInput {
-    /// None for the hash that the object's algorithm names.
+    /// If None, the hash is the one that the object's algorithm names.
     pub hash: Option<HashAlgorithm>,
     pub data: Vec<u8>,
     /// A MAC to verify.
@@ -116,7 +116,7 @@ pub fn encrypt(
 }
 
 fn encrypt_with_cipher(cipher: RawCipher, input: &CipherInput) -> Result<Vec<u8>, InvalidRequest> {
-    // With room for the padding: a buffer that grows leaves a copy of the plaintext behind.
+    // Reserve room for the padding: a buffer that grows leaves a copy of the plaintext behind.
     let mut data = Vec::with_capacity(input.data.size_bytes() + BLOCK_BYTES);
     data.extend_from_slice(input.data.expose());
 

@@ -21,7 +21,7 @@ pub enum SignaturePadding {
     PssMaxSalt,
 }
 
-/// The hash of RSA-OAEP and of its MGF1. A caller names it: trying both would tell which one failed.
+/// The hash of RSA-OAEP and of its MGF1. The caller must name the hash, because trying both would reveal which one failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OaepHash {
     KeyDefault,
@@ -30,7 +30,7 @@ pub enum OaepHash {
 }
 
 impl SignatureScheme {
-    /// What a key does if its caller names nothing. Both fields are None for algorithms that sign the data itself.
+    /// Returns the scheme that is used if the caller chooses none. Both fields are None for algorithms that sign the data itself.
     pub fn default_for(algorithm: Algorithm) -> SignatureScheme {
         let padding = match algorithm.family() {
             Family::Rsa(RsaScheme::Pss, ..) => Some(SignaturePadding::Pss),
@@ -40,8 +40,8 @@ impl SignatureScheme {
         SignatureScheme { hash: algorithm.prehash_algorithm(), padding }
     }
 
-    /// Fills in the key's defaults, and refuses a choice that the key does not have. Every ECDSA key takes each hash: its callers
-    /// could fit any digest to it themselves.
+    /// Fills in the key's defaults, and refuses a choice that the key does not support. Every ECDSA key accepts every hash, because
+    /// callers could resize any digest to fit the key anyway.
     pub fn complete_for(self, algorithm: Algorithm) -> Result<SignatureScheme, InvalidRequest> {
         let default = SignatureScheme::default_for(algorithm);
         let chosen = SignatureScheme { hash: self.hash.or(default.hash), padding: self.padding.or(default.padding) };

@@ -13,9 +13,10 @@ use data_encoding::BASE64;
 use std::ops::RangeInclusive;
 use zeroize::Zeroizing;
 
-/// More than for our own format: Vault has no such limit, so longer ciphertexts are stored, and `rewrap` encrypts them again.
+/// This limit is higher than for our own format. Vault has no such limit, so users have stored longer ciphertexts, and `rewrap`
+/// must be able to encrypt them again.
 pub const PLAINTEXT_BYTES_MAX: usize = 1 << 20;
-/// The HMAC key that follows the cipher's key in a stored secret, and the key that makes convergent nonces.
+/// Length of the HMAC key, which follows the cipher key in a stored secret. The key for convergent nonces has the same length.
 pub const HMAC_KEY_BYTES: usize = 32;
 /// The lengths that Vault allows for a key of the type `hmac`.
 const HMAC_ONLY_KEY_BYTES: RangeInclusive<usize> = 32..=512;
@@ -51,7 +52,7 @@ struct DerivedKey {
 }
 
 impl TransitKey {
-    /// None unless `secret` is a stored secret of this family. The caller wipes the stack.
+    /// Returns None if `secret` is not a valid stored secret of this family. The caller must wipe the stack.
     pub(super) fn parse(family: Family, secret: &[u8]) -> Option<TransitKey> {
         let (cipher, hmac_key) = match family {
             Family::TransitHmac if HMAC_ONLY_KEY_BYTES.contains(&secret.len()) => (None, secret),

@@ -204,8 +204,8 @@ impl Ceremony {
         Ok(self.progress())
     }
 
-    /// Makes all checks that are possible before the share is decrypted: whether this ceremony still needs share `index` from
-    /// `bearer`.
+    /// Makes the checks that are possible before the share is decrypted. They tell whether this ceremony still needs share `index`
+    /// from `bearer`.
     ///
     /// # Errors
     /// As for [`Ceremony::offer_share`].

@@ -1,5 +1,5 @@
-//! Custodians' signatures on a decision. Each custodian signs with their share, which stays with them, and with their
-//! own key: a node that received a share to unseal the cluster cannot consent for its holder.
+//! Custodians' signatures on a decision. Each custodian signs twice: with their share, which they do not send, and with their own
+//! key. So a node that received a share to unseal the cluster cannot consent on behalf of the share's holder.
 
 use crate::cluster::member_list::{Custodians, ShareHolder};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
@@ -66,7 +66,7 @@ impl Canonical for ConsentArrival {
     }
 }
 
-/// The custodians that have signed, in the order of arrival, and those that have not, in the order of their indices.
+/// The custodians who have signed, in order of arrival, and the custodians who have not, in order of share index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsentTally<'a> {
     pub signed: Vec<(&'a Identity, UnixMs)>,
@@ -87,7 +87,7 @@ impl<'a> ConsentTally<'a> {
     }
 }
 
-/// The bytes that the holder of share `index` signs with it to agree to `subject`: see `Share::sign_challenge`.
+/// Returns the bytes that a custodian signs with share `index` to agree to `subject`: see `Share::sign_challenge`.
 fn consent_challenge_bytes(subject: &Digest, index: u8, holder: &Identity) -> Vec<u8> {
     let mut w = Writer::default();
     w.raw(&subject.0).u8(index);

@@ -8,7 +8,8 @@ use crate::name::Identity;
 #[cfg(test)]
 use crate::name::Signature;
 
-/// The text that custodians sign. Signatures on it exist, so a new text needs a new format of the custodian's keys.
+/// The text that custodians sign. Existing signatures cover this exact text, so changing it needs a new format for custodians'
+/// keys.
 pub const DUTIES: &str = "I keep my share until I hand it on in a ceremony. I give it to nobody and show it to nobody, whoever asks. When \
                           I have lost it, or somebody else may have it, I say so on the same day. I come, or answer, when the cluster \
                           has to be opened.";

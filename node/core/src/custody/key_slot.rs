@@ -1,5 +1,5 @@
-//! Key slots: each holds the root key R, locked. A slot has its own KEM pair. Its secret half is locked by a slot KEK L, and R is
-//! sealed to its public half. So a new R can be put into every slot without a ceremony.
+//! Key slots. Each slot holds the root key R in locked form, and has its own KEM key pair. The private key (the secret half) is
+//! locked by a slot KEK L, and R is sealed to the public key. So a new R can be put into every slot without a ceremony.
 
 mod halves;
 
@@ -42,7 +42,7 @@ impl RootKey {
         self.number
     }
 
-    /// Derive keys from it, or seal it for a verified peer, and nothing else.
+    /// Use the secret only to derive keys, or to seal it for a verified peer.
     pub fn secret(&self) -> &Secret32 {
         &self.key
     }
@@ -145,7 +145,7 @@ pub struct KeySlot {
     locked_seed: Vec<u8>,
     /// Number r of the root key inside.
     pub root: u32,
-    /// True if a half of R is inside. The slots of the other kind then hold the other half.
+    /// True if the slot holds only one half of R. The slots of the other kind (custodians or HSM) hold the other half.
     pub holds_half: bool,
     /// R or its half, sealed to `public`.
     sealed: SealedBox,
@@ -204,8 +204,8 @@ impl KeySlot {
         new.into_key_slot(locked, root, lineage, drbg)
     }
 
-    /// Returns a copy of the slot that opens in seal epoch `current_epoch`. None if nothing changes: only an HSM's slot
-    /// that holds all of R has a seal epoch to update.
+    /// Returns a copy of the slot that opens in seal epoch `current_epoch`, or None if nothing would change. Only an HSM slot that
+    /// holds all of R has a seal epoch to update.
     pub fn rearmed_for_seal_epoch(&self, current_epoch: u64) -> Option<Self> {
         match self.kind {
             SlotKind::Hsm { node, seal_epoch } if seal_epoch != current_epoch && !self.holds_half => {
@@ -215,7 +215,8 @@ impl KeySlot {
         }
     }
 
-    /// The same slot with a new R, sealed to the public half that the keyring has. None if that is not the slot's public half.
+    /// Returns the slot with a new R, sealed to the public key from the keyring. Returns None if the slot has a different public
+    /// key.
     pub fn resealed_with_new_root(
         &self,
         public: &KemPublic,
@@ -243,12 +244,12 @@ impl KeySlot {
         Some(KeySlot { holds_half: true, ..self.resealed_with_new_root(public, &held.0, lineage, drbg)? })
     }
 
-    /// R, if the slot KEK is right and `commitment` (C_R of the cluster config) matches.
+    /// Returns R if the slot KEK is correct and `commitment` (C_R of the cluster config) matches.
     pub fn unlock_root_key(&self, slot_kek: &SlotKek, lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
         self.unlock_root_key_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage, commitment)
     }
 
-    /// The half of R inside, if the slot KEK is right. None if the slot holds all of R.
+    /// Returns the slot's half of R if the slot KEK is correct. Returns None if the slot holds all of R.
     pub fn unlock_root_key_half(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<RootKeyHalf> {
         self.unlock_half_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage)
     }
@@ -269,13 +270,13 @@ impl KeySlot {
         Secret32::copy_from(seed).is_some_and(|seed| KemSecret::from_seed(seed).public_key() == self.public)
     }
 
-    /// R, if `seed` is the secret half and `commitment` (C_R of the cluster config) matches.
+    /// Returns R if `seed` is the slot's private key and `commitment` (C_R of the cluster config) matches.
     pub fn unlock_root_key_with_seed(&self, seed: &[u8], lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
         let root = self.decrypt_unverified_root_or_half(seed, lineage)?;
         constant_time_eq(&root.commitment(lineage).0, &commitment.0).then_some(root)
     }
 
-    /// The half of R inside, if `seed` is the secret half. None if the slot holds all of R.
+    /// Returns the slot's half of R if `seed` is the slot's private key. Returns None if the slot holds all of R.
     pub fn unlock_half_with_seed(&self, seed: &[u8], lineage: &Lineage) -> Option<RootKeyHalf> {
         self.decrypt_unverified_root_or_half(seed, lineage).filter(|_| self.holds_half).map(RootKeyHalf)
     }

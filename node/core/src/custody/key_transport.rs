@@ -30,7 +30,7 @@ pub fn seal_share_to_ceremony_key(
     Some(sealed.to_bytes())
 }
 
-/// Opens what [`seal_share_to_ceremony_key`] made for this key, bearer and number. None otherwise.
+/// Decrypts the output of [`seal_share_to_ceremony_key`]. Returns None unless it was made for this key, bearer and share index.
 pub fn open_share(key: &CeremonyKey, secret: &KemSecret, bearer: &Identity, index: u8, sealed: &[u8]) -> Option<Share> {
     let sealed = SealedBox::from_bytes(sealed).ok()?;
     let ctx = share_transit_kdf_context(key, bearer, index);
@@ -83,8 +83,9 @@ impl OneTimeKey {
     }
 }
 
-/// Proves that a node has or had a root key, and reveals nothing about that key: KDF(R, "claviger/v1/root-holder", lineage r).
-/// The next root key goes only to nodes that had the one before. A stolen sealed node can prove its identity, but not this.
+/// Proves that a node has or had a root key, without revealing anything about the key: KDF(R, "claviger/v1/root-holder", lineage
+/// r). The next root key is sent only to nodes that had the previous root key. A stolen sealed node can prove its identity, but
+/// cannot make this proof.
 pub struct RootKeyProver {
     number: u32,
     key: Secret32,
@@ -130,7 +131,8 @@ pub fn seal_root_to_one_time_key(root: &RootKey, key: &OneTimeKey, drbg: &mut Dr
     Some(w.into_bytes())
 }
 
-/// Opens what [`seal_root_to_one_time_key`] made. None otherwise. The caller must compare the root key with its commitment.
+/// Decrypts the output of [`seal_root_to_one_time_key`], or returns None. The caller must check the root key against its
+/// commitment.
 pub fn open_root(sealed: &[u8], key: &OneTimeKey, secret: &KemSecret) -> Option<RootKey> {
     let (number, rest) = sealed.split_first_chunk::<4>()?;
     let number = u32::from_be_bytes(*number);

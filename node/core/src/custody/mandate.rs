@@ -22,8 +22,8 @@ use std::collections::BTreeSet;
 pub const MANDATE_MS: u64 = 3_600_000;
 
 const FORMAT: u16 = 1;
-/// Format of a mandate that names members that stay. Written from feature level 3 on: a node that cannot read it would
-/// not learn that it is retired.
+/// Format of a mandate that names members that stay. It is written only from feature level 3 on, because a node that cannot read
+/// the mandate would not learn that it is retired.
 const FORMAT_WITH_OTHERS: u16 = 2;
 const SOURCE_SURVIVOR: u8 = 1;
 const SOURCE_RESTORED: u8 = 2;
@@ -138,7 +138,7 @@ impl Canonical for Mandate {
     }
 }
 
-/// A mandate with the signatures of as many custodians as open the cluster.
+/// A mandate that is signed by at least the threshold number of custodians.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedMandate {
     pub mandate: Mandate,

@@ -1,6 +1,6 @@
-//! Resharing: new shares replace the current ones, for the same custodians (refresh), or for other custodians or with another
-//! threshold (rekey). The old shares open the cluster until the new ones replace them, all at once and with a new root key. That
-//! happens when every new holder has proven their share, and as many old holders have consented as open the cluster.
+//! Resharing replaces the current shares with new ones. A refresh keeps the custodians; a rekey changes the custodians or the
+//! threshold. The old shares open the cluster until all new shares take effect at once, together with a new root key. That happens
+//! when every new holder has proven their share and a threshold of old holders has consented.
 //!
 //! Until then the new shares open nothing: their slot holds a root key that was thrown away. So an administrator who starts a
 //! resharing alone, and deals the shares to friends, gains nothing.
@@ -70,7 +70,7 @@ impl Canonical for Resharing {
     }
 }
 
-/// A resharing with the signatures of as many old custodians as open the cluster. It allows a config to name other custodians.
+/// A resharing that is signed by a threshold of the old custodians. It allows a config to name different custodians.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedResharing {
     pub resharing: Resharing,
@@ -96,7 +96,7 @@ impl SignedResharing {
             && self.has_enough_consents()
     }
 
-    /// True if as many old custodians have signed as open the cluster.
+    /// True if a threshold of the old custodians has signed.
     pub fn has_enough_consents(&self) -> bool {
         let required = usize::from(self.custodians.threshold);
         consent::has_enough_valid_consents(&self.resharing.digest(), &self.custodians, &self.consents, required)
@@ -149,12 +149,12 @@ impl PendingResharing {
             && consent::has_enough_valid_consents(&self.resharing().digest(), next, &self.proven, required)
     }
 
-    /// The new holders, by whether they have proven their shares.
+    /// Splits the new holders into those who have proven their shares and those who have not.
     pub fn new_holders_proof_tally(&self) -> ConsentTally<'_> {
         ConsentTally::new(&self.resharing().next, &self.proven_at)
     }
 
-    /// The old holders, by whether they have consented.
+    /// Splits the old holders into those who have consented and those who have not.
     pub fn old_holders_consent_tally(&self) -> ConsentTally<'_> {
         ConsentTally::new(&self.signed.custodians, &self.agreed_at)
     }

@@ -26,13 +26,13 @@ pub const THRESHOLD_MIN: u8 = 2;
 const PAYLOAD_FORMAT: u16 = 1;
 /// A share has one y for each byte of the secret.
 const Y_BYTES: usize = 32;
-/// A payload without its region's name: format, lineage, the name's length, epoch, k, n, i, y.
+/// Length of a payload without the region name. The fields are: format, lineage, length of the name, epoch, k, n, i, y.
 const PAYLOAD_FIXED_BYTES: usize = 2 + 32 + 4 + 4 + 3 + Y_BYTES;
 
 /// Why shares were not dealt, accepted or combined. Contains the share's index, so that its bearer can be named.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShareError {
-    /// Not 2 <= k <= n <= 64.
+    /// The threshold k and the share count n do not satisfy 2 <= k <= n <= 64.
     Bounds,
     TooFew {
         have: usize,
@@ -222,7 +222,8 @@ fn proof_signed_bytes(challenge: &[u8]) -> Vec<u8> {
 ///
 /// For each byte of the secret, in order, the coefficients a_1 to a_(k-1) are the low bytes of the next k-1 u32 of `drbg`.
 pub fn deal(secret: &Secret32, context: &ShareContext, drbg: &mut Drbg) -> Vec<Share> {
-    // The library leaves the last byte's polynomial behind in freed memory. So the last byte is an extra zero.
+    // The library leaves the polynomial of the last byte in freed memory. Append a zero byte, so that this polynomial reveals
+    // nothing.
     let padded = SecretBytes::from_vec([secret.expose().as_slice(), &[0]].concat());
     let mut k = usize::from(context.threshold);
     let n = usize::from(context.count);

@@ -95,7 +95,7 @@ impl Transcript {
     }
 
     /// True if the transcript is valid: the chain had these custodians in that seal epoch, the host is in the member list and has
-    /// signed, and as many custodians as open the cluster have proven their shares to this ceremony.
+    /// signed, and a threshold of custodians has proven their shares to this ceremony.
     pub fn is_valid(&self, chain: &ConfigChain, configs: &[SignedConfig]) -> bool {
         let key = &self.ceremony.key;
         let custodians = sha256(&[&self.custodians.to_bytes()]);
@@ -221,8 +221,8 @@ pub enum CustodianAction {
     },
 }
 
-/// An action, with its custodians and its time: when the last share arrived, the resharing started, or the mandate was
-/// requested.
+/// An action, with its custodians and its time. Depending on the action, the time is when the last share arrived, when the
+/// resharing started, or when the mandate was requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvenAction {
     /// By the clock of the node that was involved.
@@ -296,8 +296,8 @@ impl TranscriptFile {
         self.resharings().map(|signed| signed.resharing.next.epoch).max().unwrap_or(FIRST_EPOCH)
     }
 
-    /// The custodians of this share epoch in cluster `lineage`, with the digest and the proof key of each share, as the config
-    /// chain names them. None if the file does not contain them, or proves nothing.
+    /// Returns the custodians that the config chain names for this share epoch in cluster `lineage`, with the digest and proof key
+    /// of each share. Returns None if the file does not contain them, or if its config chain is invalid.
     pub fn verified_custodians_of_epoch(&self, lineage: &Lineage, epoch: u32) -> Option<&Custodians> {
         self.verify_chain(lineage)?;
 

@@ -1,6 +1,7 @@
 //! Creates, changes, deletes and lists aliases. An alias of a destroyed key counts as absent.
 //!
-//! No key has the name of an alias. Otherwise a program with `orders*=manage` could capture the callers of `alias/orders`.
+//! A key and an alias never have the same name. Otherwise a program with `orders*=manage` could create a key that receives the
+//! calls meant for `alias/orders`.
 
 use super::annotations::{read_annotations, write_annotations};
 use super::draft::TxnDraft;
@@ -35,10 +36,10 @@ fn has_had_aliases(txn_ctx: &TxnContext<'_>, tenant: TenantTag) -> bool {
     txn_ctx.view.collection_version(&Collection { table: Table::Alias, tenant }) > 0
 }
 
-/// Makes the creation of a key depend on the absence of an alias with its name.
+/// Adds a precondition to the creation of a key: no alias has the key's name.
 ///
-/// Nodes below feature level 8 cannot read a precondition on an alias. So there is none until the tenant has had an alias: every
-/// new key depends on the tenant's policy, and the first alias rewrites that record.
+/// Nodes below feature level 8 cannot read a precondition on an alias, so it is added only once the tenant has had an alias. This
+/// is safe: every new key has a precondition on the tenant's policy, and creating the first alias rewrites that record.
 pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -54,7 +55,7 @@ pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     let record_key = txn_ctx.keyring.alias_record_key(&name);
     let is_released = release_name(txn_ctx, draft, &name, drbg)?;
 
-    // The new key gets the callers of a former alias with its name.
+    // If an alias once had this name, its callers will now reach the new key.
     let was_alias =
         is_released || draft.require_unchanged(&txn_ctx.keyring.former_name_record_key(&name.to_string())) > 0;
     if was_alias && !permit.may_redirect_here() {
@@ -74,7 +75,8 @@ pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     Ok(())
 }
 
-/// Refuses a name that an alias has. True if only the alias of a destroyed key had it; the caller then replaces or deletes that record.
+/// Fails if an alias has this name. Returns true if the name belongs to the alias of a destroyed key. The caller must then replace
+/// or delete that alias record.
 fn release_name(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -160,8 +162,8 @@ pub fn create_alias(
         // See `reserve_name_for_key`.
         draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(&name.tenant), &policy.to_bytes(), drbg);
     } else if policy.keys_max > 0 {
-        // The audit log needs the names of deleted aliases for ever, and a tenant with a quota must not grow without bound.
-        // Half of the limit is kept for grants.
+        // The audit log needs the names of deleted aliases forever, but a tenant with a quota must not grow without bound. Half of
+        // the limit on names is reserved for grants.
         let is_new = txn_ctx.view.version(&txn_ctx.keyring.former_name_record_key(&name.to_string())) == 0;
         if is_new && policy.granted_names >= GRANTED_NAMES_MAX / 2 {
             let limit = "this tenant has too many alias names (the limit is 32,768, including deleted ones); reuse the \
@@ -194,7 +196,8 @@ fn read_existing_alias(txn_ctx: &TxnContext<'_>, name: &AliasName) -> Result<Res
 }
 
 /// # Errors
-/// As for [`create_alias`]; `BadField` for the name of a key, and for a key that is for other operations than the old one.
+/// As for [`create_alias`]. Also `BadField` if the name belongs to a key, or if the new key supports different operations than the
+/// old key.
 pub fn update_alias(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<UpdateAlias>,
@@ -225,7 +228,7 @@ pub fn update_alias(
     Ok(draft.finish_into_decision(metadata, &alias.to_bytes(), alias, drbg))
 }
 
-/// The outcome is the alias as it was.
+/// The outcome is the deleted alias.
 pub fn delete_alias(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DeleteAlias>,
@@ -245,7 +248,7 @@ pub fn delete_alias(
 
 /// Which aliases of a tenant to list.
 pub enum AliasQuery {
-    /// All of them fit on one page.
+    /// The aliases of one key. They all fit on one page.
     OfKey(ShortKeyName),
     /// Reads `limit` records after the end of the previous page.
     Page { after: Option<[u8; 32]>, limit: usize },
@@ -285,7 +288,7 @@ pub fn list_aliases(
 
     let mut is_listed = BTreeMap::new();
     list.aliases.retain(|alias| {
-        // The alias of a key whose record cannot be read stays in the list.
+        // Keep an alias in the list even if its key's record cannot be read.
         let decide = || {
             visible.iter().any(|keys| keys.matches(&alias.key))
                 && !matches!(read_undestroyed_key(txn_ctx, &alias.target()), Ok(None))

@@ -1,6 +1,6 @@
-//! Calls that need custodians' approval. The first call is stored as a pending approval; when enough custodians have
-//! approved, the caller repeats the call, and it is carried out. The last approval does not carry it out: the call is
-//! decided on the state at the time of the repetition, with the rights that its caller has then.
+//! Calls that need custodians' approval. The first call is stored as a pending approval. After enough custodians have approved, the
+//! caller repeats the call, and only then is it executed. The last approval does not execute the call. So the call is decided with
+//! the state and the caller's rights at the time it is repeated.
 
 mod rules;
 
@@ -33,14 +33,15 @@ use crate::txn::{Precondition, Txn, WRITES_MAX};
 
 /// How long a call waits for approvals, in milliseconds of cluster time.
 pub const APPROVAL_MS: u64 = 24 * 60 * 60 * 1_000;
-/// How long an approved call is kept after it was carried out, in milliseconds of cluster time; and how many, at most.
+/// How long an approved call is kept after its execution, in milliseconds of cluster time, and how many such calls are kept.
 const DONE_MS: u64 = 90 * APPROVAL_MS;
 const DONE_MAX: usize = 256;
-/// Calls that wait at the same time.
+/// Maximum number of calls that wait for approval at the same time.
 const WAITING_MAX: usize = 512;
 /// Enough for 128 new service accounts, each with a grant and a credential.
 const WAITING_OF_ADMINISTRATOR_MAX: usize = 256;
-/// For each requester who is no cluster administrator, and for all of them together. One team can have any number of requesters.
+/// Limits for requesters who are not cluster administrators: one per requester, and one for all of them together. The second limit
+/// is needed because one team can have any number of requesters.
 const WAITING_OF_OTHER_MAX: usize = 16;
 const WAITING_OF_ALL_OTHERS_MAX: usize = 192;
 
@@ -57,7 +58,7 @@ pub const TOO_MANY_REQUESTS: InvalidRequest = InvalidRequest::TooMany(
      can remove some with `claviger approval withdraw`",
 );
 
-/// The answer to a call that must wait for custodians, from a protocol that cannot repeat it.
+/// The error for a call that needs approval but came through a protocol that cannot repeat the call.
 pub const APPROVAL_NEEDS_REQUEST_ID: InvalidRequest = InvalidRequest::BadField(
     "this change",
     "needs the approval of custodians: use `claviger`, or set request_id and repeat the call after they approve",
@@ -72,8 +73,8 @@ pub struct ChangeRequest<'a> {
     pub idempotency_key: Option<&'a IdempotencyKey>,
     /// The signature of a security key, if one came with the call.
     pub confirmation: Option<&'a Confirmation>,
-    /// A digest of what the call changes, if its body also repeats things that others may change while it waits. A repetition with
-    /// the same effect counts as the same call.
+    /// A digest of what the call changes. It is set if the request body also contains values that others may change while the call
+    /// waits. A repeated call with the same effect counts as the same call.
     pub effect: Option<Digest>,
 }
 
@@ -85,9 +86,8 @@ pub enum ApprovalVerdict<T> {
     NeedsApproval(Txn, InvalidRequest),
 }
 
-/// Checks whether a change needs approvals. If it has them, the transaction that carries it out also marks them as
-/// used. A call counts as the same if its caller, operation and body are the same, or its caller and
-/// effect; its request id may differ.
+/// Checks whether a change needs approvals. If the change has enough approvals, its transaction also marks them as used. Two calls
+/// count as the same if they have the same caller, operation and body, or the same caller and effect. Their request ids may differ.
 ///
 /// A security key, where one is required, must confirm the call when it is stored and when it is carried out, but not while it waits.
 ///
@@ -104,11 +104,11 @@ pub fn enforce_approvals_and_confirmation<T>(
     // has one.
     let for_holders = request.operation == Operation::ConsentToResharing && request.idempotency_key.is_some();
     if request.operation.safeguard() == Safeguard::Unguarded && !sets_policy && !for_holders {
-        // Dealing new shares must not wait for a lost security key. But the shares that it discards may be the last that can open
-        // the cluster.
+        // A lost security key must not block the dealing of new shares. The exception is a call that discards the shares of an
+        // earlier resharing, because they may be the last shares that can open the cluster.
         let discards_shares =
             request.operation == Operation::BeginResharing && pending_or_agreed_resharing(txn_ctx)?.is_some();
-        // `RemoveGrants` never waits, but with `administer` it also removes that person's security keys.
+        // `RemoveGrants` never waits for approval. But removing `administer` also removes that person's security keys.
         if discards_shares || decision.txn.puts.iter().any(|put| put.key == SecurityKeys::record_key()) {
             check_security_key_confirmation(txn_ctx, request)?;
         }
@@ -199,8 +199,8 @@ fn find_pending_by_id(
     }
 }
 
-/// True if it can still be approved: it was not carried out and has not expired, and generation and custodians are the
-/// same.
+/// True if the call can still be approved: it has not been executed, it has not expired, and neither the generation nor the
+/// custodians have changed.
 fn is_still_pending(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
@@ -231,7 +231,7 @@ fn count_approvals_and_add_preconditions(
     Ok(count)
 }
 
-/// True if the approval is of a current custodian, and the certificate that it came with is not denied.
+/// True if the approval comes from a current custodian, and the certificate that sent it is not denied.
 fn is_valid_approval(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
@@ -296,7 +296,7 @@ fn create_pending_approval(
     Ok(NewApproval { txn, number })
 }
 
-/// No request is dropped to make room, because its requester has already passed its number to the custodians.
+/// Never drops a waiting request to make room, because its requester has already given the request number to the custodians.
 fn check_room_for_request(txn_ctx: &TxnContext<'_>, holders: &Custodians, requester: &SpiffeId) -> Result<(), Error> {
     let mut waiting = 0;
     let mut of_requester = 0;
@@ -328,8 +328,8 @@ pub struct ApproveRequestRequest {
     pub signature: Signature,
 }
 
-/// Adds a custodian's approval. Two of the same custodian count as one. The outcome is the pending approval, and how
-/// many approvals it needs.
+/// Adds a custodian's approval. Two approvals by the same custodian count as one. The outcome is the pending approval, and the
+/// number of approvals that it needs.
 ///
 /// # Errors
 /// `NotFound` if no such call is waiting; `OwnRequest`; `BadRequest` if the signature is not the custodian's, or is
@@ -373,7 +373,7 @@ pub fn add_custodian_approval(
 /// Withdraws a pending approval. This never needs approvals itself.
 ///
 /// # Errors
-/// `NotFound` if no such call is waiting, or if a tenant's administrator names another caller's.
+/// `NotFound` if no such call is waiting, or if a tenant administrator tries to withdraw another caller's request.
 pub fn withdraw_pending_approval(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<WithdrawRequest>,
@@ -424,7 +424,7 @@ pub fn set_approval_policy(
 
     let lists = |policy: &ApprovalPolicy| policy.operations().contains(&Operation::CreateJoinTicket);
     if lists(policy) && !read_approval_policy(txn_ctx)?.as_ref().is_some_and(lists) {
-        // Join tickets that one administrator created alone are no longer valid.
+        // Invalidate the join tickets that an administrator created without approval.
         draft.add_precondition(Precondition::Members(TICKETS, txn_ctx.view.collection_version(&TICKETS)));
         for (ticket, _) in txn_ctx.view.scan_collection(&TICKETS, None, usize::MAX) {
             draft.delete(ticket);
@@ -439,8 +439,8 @@ pub fn set_approval_policy(
 pub struct ApprovalListPage {
     /// None: no call needs approvals.
     pub policy: Option<ApprovalPolicy>,
-    /// Each with the number of approvals that it needs; none if it cannot be carried out any more. A waiting call has
-    /// only its valid approvals.
+    /// Each call with the number of approvals that it needs, or None if it can no longer be executed. For a waiting call, only the
+    /// valid approvals are listed.
     pub entries: Vec<(ApprovalRecord, Option<usize>)>,
     /// Where the next page begins, if there may be one.
     pub next: Option<[u8; 32]>,
@@ -487,8 +487,8 @@ fn drop_invalid_approvals(
     Ok(())
 }
 
-/// Deletes pending approvals that have expired, and calls that were carried out `DONE_MS` ago or are not among the
-/// newest `DONE_MAX`. None if there is nothing to delete.
+/// Deletes expired pending approvals. Also deletes executed calls that are older than `DONE_MS` or are not among the newest
+/// `DONE_MAX`. Returns None if there is nothing to delete.
 pub fn delete_expired_and_old_approvals(
     txn_ctx: &TxnContext<'_>,
     drbg: &mut Drbg,

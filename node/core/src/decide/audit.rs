@@ -10,12 +10,12 @@ use crate::record::{Collection, RecordKey, Table, TenantTag};
 use crate::txn::{Put, Txn};
 use std::collections::BTreeSet;
 
-/// Audit records that one head removes, at most.
+/// Maximum number of audit records that are deleted when one head is stored.
 pub const CLOSED_MAX: usize = 256;
 
-/// Stores the newest head of a node's audit log, if one is given, and deletes the audit records in `closed`: they travelled in
-/// transactions, and the node's audit log now has them with their outcome. Background work of that node, without a
-/// permit.
+/// Stores the newest head of a node's audit log, if one is given, and deletes the audit records in `closed`. Those records were
+/// written by transactions, and the node's audit log now has them with their outcome. The node does this in the background, without
+/// a permit.
 ///
 /// # Panics
 /// If `closed` has more than [`CLOSED_MAX`] entries.
@@ -36,8 +36,8 @@ pub fn store_head_and_delete_closed_records(
     build_background_txn(txn_ctx, Vec::new(), head.map(put).into_iter().collect(), deletes.into_iter().collect(), drbg)
 }
 
-/// Up to `limit` audit records that travelled in transactions, after the tag `after`, in canonical bytes. A node adds
-/// its own and those of retired nodes to its audit log. One unreadable record does not hide the others.
+/// Returns up to `limit` audit records that transactions wrote, after the tag `after`, in canonical bytes. A node copies its own
+/// records and the records of retired nodes to its audit log. One unreadable record does not hide the others.
 pub fn read_audit_records_in_ledger(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,

@@ -33,7 +33,7 @@ impl BackupPoint {
         RecordKey::from_number(Table::Proven, 1)
     }
 
-    /// Refuses a state that this generation cannot have had. `revision` is the revision of `view`.
+    /// Fails if this generation cannot have had the backup's state. `revision` is the revision of `view`.
     pub fn check_against_history(&self, view: &dyn RecordView, revision: Revision) -> Result<(), Error> {
         // A backup of an earlier generation may hold changes that a recovery has discarded.
         if newest_config(view)?.is_none_or(|(newest, _)| newest.config.generation != self.generation) {
@@ -68,7 +68,7 @@ impl Canonical for BackupPoint {
     }
 }
 
-/// What a backup program has found in its destination. The audit log keeps it, so that `doctor` can tell a person.
+/// A problem that a backup program found in its destination. It is written to the audit log, so that `doctor` can report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupProblem {
     /// A backup holds changes that the cluster's history lacks, for example because old disks came back.
@@ -91,7 +91,7 @@ fn read_share_epoch(view: &dyn RecordView) -> Result<ShareEpoch, InternalError> 
         .unwrap_or_default())
 }
 
-/// Needs no key, so a sealed node can read it too.
+/// Reading this needs no key, so it also works on a sealed node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupCoverage {
     pub confirmed: Option<BackupPoint>,
@@ -105,7 +105,7 @@ pub struct BackupCoverage {
 impl BackupCoverage {
     pub fn from_view(view: &dyn RecordView) -> Result<BackupCoverage, InternalError> {
         let material_revision = match view.collection_version(&Collection::NEW_MATERIAL) {
-            // All material is older than feature level 9, and no newer than the last change of its collection.
+            // All key material was added before feature level 9. Use the last change of its collection as an upper bound.
             0 => {
                 let last_change = view.collection_version(&RecordKey::singleton(Table::Material).collection());
                 last_change.min(view.version(&FeatureLevel::record_key()))
@@ -133,7 +133,7 @@ impl BackupCoverage {
         self.confirmed.is_none_or(|backup| backup.revision < self.slots_revision)
     }
 
-    /// The revision up to which the current shares can restore the state. 0 if they open no confirmed backup.
+    /// Returns the newest revision that can be restored with the current shares, or 0 if they open no confirmed backup.
     pub fn restorable_revision(&self) -> Revision {
         self.confirmed
             .filter(|backup| backup.share_epoch == self.share_epoch)
@@ -141,7 +141,8 @@ impl BackupCoverage {
     }
 }
 
-/// Records a backup that has passed [`BackupPoint::check_against_history`]. None if one of the same or a later state is recorded.
+/// Records a backup that has passed [`BackupPoint::check_against_history`]. Returns None if a backup of the same or a later state
+/// is already recorded.
 pub fn record_confirmed_backup(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<ConfirmSnapshot>,

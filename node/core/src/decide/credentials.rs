@@ -28,9 +28,9 @@ pub struct NewCredential {
     pub identity: SpiffeId,
     pub tenant: Option<Segment>,
     pub subject: Option<Subject>,
-    /// None: for ever.
+    /// If None, the credential never expires.
     pub lifetime_ms: Option<u64>,
-    /// None: an hour.
+    /// If None, a login lasts one hour.
     pub login_lifetime_ms: Option<u64>,
 }
 
@@ -50,7 +50,8 @@ pub fn read_credential(
     encrypted_records.read_and_decrypt(view, &encrypted_records.keyring.credential_record_key(id))
 }
 
-/// The node draws the secret, because custodians and auditors can read a request that waits. The stored outcome is only the id.
+/// The node generates the secret, because custodians and auditors can read a request that waits for approval. The stored outcome
+/// contains only the credential's id.
 ///
 /// # Errors
 /// `AlreadyExists` for a subject that has a credential with these claims; `FailedPrecondition` for an unknown issuer, or an identity that needs a
@@ -104,7 +105,7 @@ pub fn create_credential(
     }
 
     let created = txn_ctx.display_time();
-    // Nodes check the expiry by their clocks, and cluster time follows a leap of all clocks only after a day.
+    // Nodes check the expiry against their own clocks. If all clocks jump, cluster time follows only after a day.
     let lifetime_start = if txn_ctx.clock_confirmed { txn_ctx.clock } else { created };
     let credential = Credential {
         id,
@@ -123,7 +124,7 @@ pub fn create_credential(
     Ok(draft.finish_into_decision(metadata, &id.0, id, drbg))
 }
 
-/// Custodians do not see this setting. It gives no new right: the access key itself lasts at least as long as its logins.
+/// Custodians do not see this setting when they approve. That is safe, because a login never outlives its access key.
 fn check_login_lifetime(txn_ctx: &TxnContext<'_>, new: &NewCredential) -> Result<(), InvalidRequest> {
     let Some(lifetime_ms) = new.login_lifetime_ms else { return Ok(()) };
     if new.subject.is_some() {
@@ -135,7 +136,7 @@ fn check_login_lifetime(txn_ctx: &TxnContext<'_>, new: &NewCredential) -> Result
     txn_ctx.require_feature_level(FeatureLevel::LOGIN_LIFETIMES)
 }
 
-/// The id for a further credential of this subject. The precondition on all credentials covers these reads.
+/// Returns a free id for another credential of this subject. The precondition on all credentials covers these reads.
 fn find_free_slot(txn_ctx: &TxnContext<'_>, subject: &Subject) -> Result<CredentialId, Error> {
     let mut free = None;
     for slot in 0..SUBJECT_SLOTS {
@@ -154,7 +155,7 @@ fn find_free_slot(txn_ctx: &TxnContext<'_>, subject: &Subject) -> Result<Credent
     ))?)
 }
 
-/// Only a courtesy, so it needs no precondition: `authorize` refuses such tokens whenever they come.
+/// This check only gives an early error, so it needs no precondition: `authorize` always refuses the tokens of such identities.
 fn check_may_hold_credential(txn_ctx: &TxnContext<'_>, id: &SpiffeId) -> Result<(), Error> {
     let Some(identity) = id.as_identity() else { return Ok(()) };
     if identity.kind != IdentityKind::Service {
@@ -216,7 +217,7 @@ fn read_credential_use(txn_ctx: &TxnContext<'_>, id: &CredentialId) -> Result<Op
     Ok(txn_ctx.encrypted_records().read_and_decrypt(txn_ctx.view, &record_key)?.map(|(day, _)| day))
 }
 
-/// None if the records already contain all of these uses. Leaves out credentials that were deleted.
+/// Skips deleted credentials. Returns None if the records already contain all of these uses.
 pub fn store_credential_uses(
     txn_ctx: &TxnContext<'_>,
     uses: &CredentialUses,

@@ -37,8 +37,8 @@ pub(crate) fn build_background_txn(
     }
 }
 
-/// A transaction with sealed records, or with a new keyring, is accepted only while the keyring that it was made with
-/// is current. It may wait for long before it is signed, and the next keyring may no longer have its barrier term.
+/// A transaction with sealed records, or with a new keyring, is accepted only while the keyring that it was made with is current.
+/// The transaction may wait a long time before it is signed, and a newer keyring may no longer have its barrier term.
 fn keyring_precondition(txn_ctx: &TxnContext<'_>, puts: &[Put]) -> Option<Precondition> {
     let uses_keyring = puts.iter().any(|put| put.key.table.is_sealed() || put.key.table == Table::Keyring);
     uses_keyring.then(|| Precondition::Exact(RecordKey::singleton(Table::Keyring), txn_ctx.keyring_version))

@@ -1,4 +1,4 @@
-//! Raises the feature level of the cluster, once all members read the next one.
+//! Raises the cluster's feature level once all members support the next level.
 
 use super::TxnContext;
 use super::approvals::{POLICY_KEY, read_approval_policy};
@@ -14,7 +14,7 @@ use crate::txn::{Precondition, Put, Txn};
 /// Raises the level to `to`, which every member in the member list of `member_list_epoch` supports. None if the cluster
 /// has that level already, or if the member list has changed: a new member may not support it.
 ///
-/// With the level of credentials, an approval policy also begins to cover those.
+/// When the cluster reaches the level that adds credentials, the approval policy is extended to cover them.
 pub fn raise_feature_level(
     txn_ctx: &TxnContext<'_>,
     to: FeatureLevel,

@@ -18,11 +18,11 @@ use crate::policy::{
 use crate::record::{Collection, Table, TenantTag};
 use crate::spiffe::Grantee;
 
-/// Entries of one grantee that a tenant's administrators may fill, so that room is left for other tenants.
+/// Maximum number of a grantee's grants that one tenant's administrators may add. The rest is left for other tenants.
 const GRANTS_OF_TENANT_MAX: usize = GRANTS_MAX / 4;
 /// Longest grant in an answer, in bytes: the names of a tenant and a key, and their encoding.
 pub(super) const GRANT_BYTES_MAX: usize = 228;
-/// Records that are read for one page, at most. Most of them may be of other tenants.
+/// Maximum number of records that are read for one page. Most of them may belong to other tenants.
 const RECORDS_READ_MAX: usize = 2_048;
 const RECORDS_AT_ONCE: usize = 128;
 
@@ -41,7 +41,7 @@ pub struct GrantChange {
     pub grants: Vec<KeyGrant>,
 }
 
-/// The outcome is the grantee's grants in the tenant after the change. They may be none.
+/// The outcome is the grantee's grants in the tenant after the change. The list may be empty.
 ///
 /// # Errors
 /// `Denied` if a tenant administrator names `administer`; `BadRequest`, `RolesExclude`, `TooMany`, `FailedPrecondition`.
@@ -148,9 +148,9 @@ fn write_and_finish<A: Action<On = Segment>>(
     Ok(draft.finish_into_decision(metadata, &outcome.to_bytes(), outcome, drbg))
 }
 
-/// A KMIP client that names no tenant works in the only one where it has rights to objects. So a team must not be able to give such a
-/// right to the clients of another: as their second it would stop them, and as their first it would receive their keys. A pattern could
-/// do that to all future clients at once.
+/// Stops one team from giving object rights to another team's KMIP clients. A KMIP client that names no tenant works in the only
+/// tenant where it has rights to objects. If the client already has such a tenant, a second one would break the client. If it has
+/// none yet, the granting tenant would receive the client's keys. A grant to a pattern could do this to all future clients at once.
 fn check_team_may_give_objects(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -176,7 +176,7 @@ fn check_team_may_give_objects(
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GrantList {
-    /// Each has at least one grant, and only grants of the tenant that was asked for.
+    /// Each record has at least one grant, and contains only grants of the requested tenant.
     pub records: Vec<GrantRecord>,
     /// Where the next page begins, if there may be one.
     pub next: Option<[u8; 32]>,
@@ -234,7 +234,7 @@ fn keep_tenant(mut record: GrantRecord, tenant: Option<&Segment>) -> GrantRecord
     record
 }
 
-/// One record for the grantee and for each pattern above it, also if it has no grants.
+/// Returns one record for the grantee and one for each pattern that covers it, including records without grants.
 pub fn read_grants_with_patterns_above(
     txn_ctx: &TxnContext<'_>,
     grantee: &Grantee,
@@ -252,7 +252,7 @@ pub(super) fn has_administer(grants: &[KeyGrant]) -> bool {
     grants.iter().any(|grant| grant.allows(GrantUse::Administer))
 }
 
-/// The rights of both lists, with one entry for each resource.
+/// Merges two lists of grants into one list with one entry per resource.
 pub(super) fn add_up(grants: &[KeyGrant], more: &[KeyGrant]) -> Vec<KeyGrant> {
     let mut sum = grants.to_vec();
     for grant in more {
@@ -283,7 +283,8 @@ pub(super) fn check_each_resource_once(grants: &[KeyGrant]) -> Result<(), Invali
     }
 }
 
-/// Checks and writes a grantee's record, or deletes it if it is empty. Keeps the names of the resources that it loses.
+/// Checks and writes a grantee's record, or deletes the record if it is empty. Stores the names of removed resources as former
+/// names.
 pub(super) fn write_grant_record(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -313,8 +314,8 @@ pub(super) fn write_grant_record(
     Ok(())
 }
 
-/// The resources that `grants` have and `others` lack, as text. Leaves out existing keys: keys are never deleted, so their records keep
-/// their names.
+/// Returns the resources that are in `grants` but not in `others`, as text. Skips existing keys: keys are never deleted, so their
+/// own records preserve their names.
 fn resources_to_name(txn_ctx: &TxnContext<'_>, grants: &[KeyGrant], others: &[KeyGrant]) -> Vec<String> {
     let is_existing_key = |grant: &KeyGrant| match &grant.keys {
         KeySelector::Key(key) => {

@@ -36,21 +36,21 @@ pub const HSM_OBJECT_IN_USE: InvalidRequest = InvalidRequest::BadField(
     "names an object that a key version already uses; `claviger key list` shows the keys in the HSM",
 );
 
-/// An object that this node and most voters have just used.
+/// An HSM object that this node and a majority of voters have just used successfully.
 pub struct TestedHsmKey {
-    /// The version that stands for the object, or will do so.
+    /// The material id of the key version that refers to the object, or will refer to it.
     pub material: MaterialId,
     pub key: HsmKey,
 }
 
 pub struct AttachKeyRequest {
-    /// The number that the object had before a recovery lost its version. None for the next number.
+    /// The version number that the object had before a recovery lost the version. If None, the next number is used.
     pub version: Option<u32>,
     pub algorithm: Algorithm,
     /// Only for a new key.
     pub labels: Labels,
     pub export: HsmExport,
-    /// A ciphertext of version `version`. The version gets its IDs, and the node tests the object against it.
+    /// A ciphertext of version `version`. The version takes its IDs from this ciphertext, and the node tests the object against it.
     pub sample: Option<CiphertextSample>,
 }
 
@@ -65,7 +65,7 @@ pub(super) fn check_new_hsm_key(algorithm: Algorithm, options: &KeyOptions) -> R
     if has_schedule { Err(NO_SCHEDULE) } else { Ok(()) }
 }
 
-/// Adds the tested object as a version. Only a key's first version becomes primary at once: later ones wait for a rotation, so
+/// Adds the tested object as a version. Only a key's first version becomes primary at once. Later versions wait for a rotation, so
 /// that the HSM can be backed up before they are used.
 pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
@@ -130,8 +130,9 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     Ok(())
 }
 
-/// Only its own number opens a lost version's ciphertexts, so a wrong object must not use that number up. Nothing is lost: the
-/// dropped version has never encrypted here, and its object can be attached again.
+/// Frees a version number that an unconfirmed attachment holds. A lost version's ciphertexts decrypt only under their original
+/// number, so a wrongly attached object must not block that number. Dropping the version loses nothing: it has never encrypted
+/// here, and its object can be attached again.
 fn drop_unconfirmed_attachment(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -153,8 +154,9 @@ fn is_unconfirmed_attachment(version: &KeyVersion) -> bool {
         && matches!(version.state, VersionState::Enabled | VersionState::Disabled)
 }
 
-/// A wrong first object gives a key a wrong ID. That must not use up the key's name, as long as the key has never encrypted. An
-/// enabled version may be one that was brought back, and decrypts.
+/// Drops all versions of a key that has the wrong ID because the wrong object was attached first. This frees the key's name, and is
+/// allowed only if the key has never encrypted. Fails if a version is enabled, because it may be a recovered version that is used
+/// for decryption.
 fn drop_versions_of_wrong_key(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -179,8 +181,8 @@ fn drop_versions_of_wrong_key(
     Ok(())
 }
 
-/// Ciphertexts name their key and material. Both IDs follow from the objects, so that attaching these objects opens the
-/// ciphertexts again after a restore has lost the key.
+/// Ciphertexts contain a key ID and a material ID. Both IDs are derived from the HSM objects. So if a restore loses the key,
+/// attaching the same objects makes the ciphertexts decrypt again.
 fn derive_key_id(first_object: &HsmKey) -> KeyId {
     let digest = sha256(&[b"claviger/v1/hsm-key-id\0", &first_object.public_key]);
     KeyId(*digest.0.first_chunk().expect("half of a digest"))
@@ -192,7 +194,7 @@ fn derive_material_id(object: &HsmKey) -> MaterialId {
     MaterialId(object.id[..].try_into().unwrap_or_else(from_check_value))
 }
 
-/// Lets a version encrypt, on an administrator's word that its object is in a backup of the HSM.
+/// Allows a version to encrypt, after an administrator confirms that its object is in a backup of the HSM.
 pub fn confirm_hsm_backup(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ConfirmHsmBackup>,
@@ -239,7 +241,7 @@ pub(super) fn promote_next_hsm_version(txn_ctx: &TxnContext<'_>, key: &mut KeyRe
     Ok(())
 }
 
-/// The reference that a version holds, whatever the key's state. The version must not be destroyed.
+/// Returns the HSM reference of a version, regardless of the key's state. The version must not be destroyed.
 pub fn read_hsm_key(txn_ctx: &TxnContext<'_>, key: &KeyRecord, number: u32) -> Result<HsmKey, InternalError> {
     read_key_version_material(txn_ctx, key, number)?.hsm_key()
 }
@@ -288,7 +290,8 @@ pub fn attach_key(
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
-/// Changes with every attachment. While it is the same, a search for the versions that use an object is still complete.
+/// Returns a value that changes with every attachment. While it is unchanged, an earlier search for the versions that use an object
+/// is still complete.
 pub fn read_attachment_mark(view: &dyn RecordView) -> Version {
     view.version(&ClusterKeyPolicy::record_key())
 }
@@ -304,7 +307,7 @@ fn check_can_attach_version(key: &KeyRecord, req: &AttachKeyRequest) -> Result<(
         return Err(InvalidRequest::BadField("labels", "differ from the labels of the existing key"));
     }
 
-    // A recovery may have lost several versions, and their data is needed before any rotation.
+    // Allow several lost versions to be attached after a recovery, because their data is needed before any rotation.
     let would_replace =
         |next: &KeyVersion| req.sample.is_none() && req.version.is_none_or(|number| number > next.number);
     if next_hsm_version(key.require_enabled()?).is_ok_and(would_replace) {

@@ -21,10 +21,11 @@ pub fn read_issuers(encrypted_records: &EncryptedRecords<'_>, view: &dyn RecordV
     Ok(found.map(|(issuers, _)| issuers).unwrap_or_default())
 }
 
-/// An `issuer` without keys keeps those that are stored: its refresher may replace them while the call waits for approvals.
+/// If `issuer` has no keys, the stored keys are kept, because the refresher may replace them while the call waits for approvals.
 ///
 /// # Errors
-/// `FailedPrecondition` if keys would stay that no one vouches for any more, or if subjects would get another meaning.
+/// `FailedPrecondition` if the stored keys would be kept although `iss` or their refresher changes, or if the subject claim changes
+/// while the issuer has subjects.
 pub fn set_issuer(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetIssuer>,
@@ -122,7 +123,7 @@ fn store_issuer(
 }
 
 /// # Errors
-/// `NotFound`; `FailedPrecondition` while the issuer has subjects, which a later issuer of the same name would inherit.
+/// `NotFound`; `FailedPrecondition` while the issuer has subjects, because a later issuer with the same name would inherit them.
 pub fn delete_issuer(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DeleteIssuer>,

@@ -9,10 +9,10 @@ use crate::policy::{KeySelector, ListKeys, Permit};
 use crate::record::{Collection, Record, RecordKey, Table, Version};
 use std::collections::BTreeSet;
 
-/// Records that are read for one page, at most. Names are encrypted, so the keys of a prefix are found only by reading all.
+/// Maximum number of records that are read for one page. Names are encrypted, so a search by prefix must read all records.
 const RECORDS_READ_MAX: usize = 4_096;
 const RECORDS_AT_ONCE: usize = 256;
-/// Bytes of the records that are read for one page, at most.
+/// Maximum total size of the records that are read for one page, in bytes.
 const BYTES_READ_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

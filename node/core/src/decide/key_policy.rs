@@ -16,12 +16,12 @@ use crate::record::{RecordKey, RecordView, Table};
 use crate::time::{DAY_MS, UnixMs};
 
 const FORMAT: u16 = 1;
-/// Adds the rules. Written only if there is one.
+/// Adds the rules. This format is written only if a rule is set.
 const FORMAT_WITH_RULES: u16 = 2;
-/// Adds the dates of the rules, the end of the override for objects, and `serve_cut_off`. Written only if there is one.
+/// Adds the dates of the rules, the end of the override for objects, and `serve_cut_off`. Written only if one of them is set.
 const FORMAT_WITH_DATES: u16 = 3;
 
-/// An administrator can override the rule alone, so the override must end by itself.
+/// Maximum duration of the override. It must expire, because one administrator can set it without approval.
 const NO_BACKUP_MS_MAX: u64 = 7 * DAY_MS;
 
 /// The range of `serve_cut_off`. A node needs a few seconds to notice that it is cut off.
@@ -34,7 +34,7 @@ pub struct ClusterKeyPolicy {
     pub rotate_after_backup: bool,
     pub rules: KeyRules,
     pub rule_dates: RuleDates,
-    /// Until then, `rotate_after_backup` refuses no new object.
+    /// Until this time, `rotate_after_backup` does not refuse new objects.
     pub objects_need_no_backup_until: Option<UnixMs>,
     /// How long an open learner keeps using keys after it has lost the leader. 0 if it stops at once.
     pub serve_cut_off_ms: u64,
@@ -49,9 +49,9 @@ pub struct UpdateKeyPolicyRequest {
     /// 0 ends the override.
     pub objects_need_no_backup_ms: Option<u64>,
     pub exemption: Option<ExemptionChange>,
-    /// A tenant can only opt out with 0, or follow the cluster again with the cluster's value.
+    /// A tenant has only two choices: 0 opts out, and the cluster's value makes the tenant follow the cluster again.
     pub serve_cut_off_ms: Option<u64>,
-    /// Only for a tenant. False finishes its move from Vault.
+    /// Only for a tenant. Setting it to false finishes the tenant's migration from Vault.
     pub is_shared_with_old_server: Option<bool>,
 }
 
@@ -136,7 +136,7 @@ pub(super) fn rely_on_key_rules(
     read_key_rules(txn_ctx, tenant)
 }
 
-/// The outcome is the cluster's policy. For a tenant, it has the tenant's own rules in place of the cluster's.
+/// The outcome is the cluster's policy. If a tenant was updated, the outcome shows the tenant's own rules instead of the cluster's.
 pub fn update_key_policy(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<UpdateKeyPolicy>,
@@ -265,7 +265,7 @@ fn apply_request(txn_ctx: &TxnContext<'_>, before: ClusterKeyPolicy, req: &Updat
     after
 }
 
-/// An exemption also ends the key's schedule, which the rule may have set.
+/// An exemption also removes the key's rotation schedule, which the rule may have set.
 fn change_exemption(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

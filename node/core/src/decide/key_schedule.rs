@@ -1,5 +1,5 @@
-//! Rotates and destroys what is due. Each transaction relies on the version of the key's record, so it happens once, however many
-//! nodes decide it.
+//! Rotates keys and destroys versions when they are due. Each transaction has a precondition on the version of the key's record, so
+//! the change happens only once, even if several nodes propose it.
 
 use super::draft::TxnDraft;
 use super::key_policy::{read_key_rules, rely_on_key_rules};
@@ -15,8 +15,8 @@ use crate::policy::Operation;
 use crate::record::{RecordKey, Table};
 use crate::time::UnixMs;
 
-/// Bounds of the true time, if the clocks of most voters are right. Cluster time is no such bound: it lags, and it stays ahead
-/// after most clocks were wrong.
+/// Lower and upper bounds on the true time, assuming that a majority of voters have correct clocks. Cluster time cannot serve as a
+/// bound: it normally lags, and it stays ahead after a majority of clocks ran ahead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoterClocks {
     /// Most clocks have reached this time.
@@ -28,7 +28,7 @@ pub struct VoterClocks {
 }
 
 impl VoterClocks {
-    /// From the clocks of the voters that have answered. None if they are no majority.
+    /// Computes the bounds from the clocks of the voters that answered. Returns None if those voters are not a majority.
     pub fn from_clocks(mut clocks: Vec<UnixMs>, voters: usize) -> Option<VoterClocks> {
         clocks.sort_unstable();
         Some(VoterClocks {
@@ -67,7 +67,7 @@ pub fn rotate_key_if_due(
     rotate_by_schedule(txn_ctx, key, now, metadata, drbg)
 }
 
-/// Begins a new period now. None unless the key's next rotation is more than a period away.
+/// Starts a new rotation period now, if the key's next rotation is more than one period away. Otherwise returns None.
 pub fn reschedule_rotation_if_too_far_ahead(
     txn_ctx: &TxnContext<'_>,
     name: &KeyName,
@@ -86,7 +86,7 @@ pub fn reschedule_rotation_if_too_far_ahead(
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
 }
 
-/// None if the key's schedule keeps the rule `max_rotation_period`, or if only a person may rotate the key.
+/// Returns None if the key's schedule already satisfies `max_rotation_period`, or if the key may only be rotated manually.
 pub fn find_schedule_required_by_rule(
     txn_ctx: &TxnContext<'_>,
     key: &KeyRecord,

@@ -27,18 +27,18 @@ const NOT_KEY_OF_SAMPLE: InvalidRequest = InvalidRequest::FailedPrecondition(
     "this key has not made the sample ciphertext, so nothing was changed; check the key's file, and the context of a large sample",
 );
 
-/// Identifies a key version as its ciphertexts do. A version that is imported under the same id decrypts them.
+/// Identifies a key version in the same way as its ciphertexts do. A version that is imported with the same id can decrypt them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionId {
     pub key: KeyId,
     pub number: u32,
     pub material: MaterialId,
-    /// Ties the id to the exported secret. Exports of 0.2.0 have none.
+    /// Binds the id to the exported secret. Exports from release 0.2.0 have no check value.
     pub check: Option<[u8; 8]>,
 }
 
 impl VersionId {
-    /// An id that only sets the version's number. It depends on nothing else, so a repeated import is the same call, and
+    /// Returns an id that only sets the version's number. The id is deterministic, so a repeated import counts as the same call and
     /// keeps its approvals.
     pub fn from_number(name: &KeyName, number: u32) -> VersionId {
         let key = digest_of_name(name);
@@ -63,13 +63,13 @@ fn digest_of_name(name: &KeyName) -> [u8; 32] {
     sha256(&[b"claviger/v1/imported-key\0", name.to_string().as_bytes()]).0
 }
 
-/// AES ciphertexts name their key and material. Both IDs follow from the import, so that the same import opens the ciphertexts
-/// again after a recovery has lost the version.
+/// AES ciphertexts contain a key ID and a material ID. Both IDs are derived from the import. So if a recovery loses the version,
+/// repeating the import makes the ciphertexts decrypt again.
 fn derive_key_id(name: &KeyName) -> KeyId {
     KeyId(*digest_of_name(name).first_chunk().expect("a digest is longer than an id"))
 }
 
-/// The ID tells a guesser of the secret no more than each ciphertext's commitment does.
+/// The ID does not help an attacker to guess the secret any more than the commitment in each ciphertext does.
 fn derive_material_id(key: KeyId, secret: &SecretBytes) -> MaterialId {
     let digest = sha256_of_secret(&[b"claviger/v1/imported-material\0", &key.0, secret.expose()]);
     MaterialId(*digest.0.first_chunk().expect("a digest is longer than an id"))
@@ -164,7 +164,7 @@ pub fn import_key(
             }
 
             key.require_enabled()?;
-            // A version of the old server comes with its number.
+            // An import from the old server carries its version number, so it does not count as a rotation.
             if version_id.is_none() {
                 check_may_rotate(txn_ctx, &mut draft, &key)?;
             }
@@ -199,7 +199,7 @@ pub fn import_key(
         return Err(InvalidRequest::BadField("version_id", problem).into());
     }
 
-    // The id alone says where material is stored, so this import would overwrite that of another key.
+    // The id alone determines where material is stored, so this import could overwrite another key's material.
     let is_taken = txn_ctx.view.record(&txn_ctx.keyring.material_record_key(&key.id, number, &material)).is_some();
     if is_taken {
         return Err(InvalidRequest::BadField("version_id", "names a version that this cluster has already").into());
@@ -213,7 +213,7 @@ pub fn import_key(
     Ok(written.map_outcome(|key| ImportOutcome { key, existing: None }))
 }
 
-/// The number of the version that holds `secret`. With an id, only the version that it names counts.
+/// Returns the number of the version that holds `secret`. If an id is given, only the version with that id is considered.
 fn find_imported_secret(
     txn_ctx: &TxnContext<'_>,
     key: &KeyRecord,
@@ -225,7 +225,8 @@ fn find_imported_secret(
         // The ciphertexts of an exported version name its material id.
         let is_named =
             id.is_none_or(|id| id.number == version.number && (id.check.is_none() || id.material == version.material));
-        // A version that was generated here comes back under its number if custodians have taken the key to another server.
+        // A version that was generated here can be imported under its own number, if custodians had moved the key to another
+        // server.
         let may_match = version.origin == Origin::Imported || id.is_some();
         if !is_named || !may_match || version.state.is_destroyed() {
             continue;
@@ -269,8 +270,8 @@ fn check_can_import_version(
     Ok(())
 }
 
-/// Records an export, and uses up its approvals. The wrapped key is made afterwards: stored as the answer, it would outlive the
-/// destruction of the version.
+/// Records an export, and uses up its approvals. The wrapped key is created afterwards. If it were stored as the answer, it would
+/// outlive the destruction of the version.
 pub fn check_and_record_key_export(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ExportKeyVersion>,

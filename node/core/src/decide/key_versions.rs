@@ -28,7 +28,7 @@ pub enum VersionChange {
 }
 
 impl VersionChange {
-    /// The state of a version afterwards.
+    /// Returns the state of a version after this change.
     pub fn next_version_state(self, state: VersionState, wait_ms: u64) -> Result<VersionState, InvalidRequest> {
         use VersionState::{DestroyScheduled, Destroyed, Disabled, Enabled};
 
@@ -51,7 +51,7 @@ impl VersionChange {
     }
 }
 
-/// Changes version `number`. Without one, changes all versions whose state allows it; at least one must.
+/// Changes version `number`. If no number is given, changes all versions whose state allows it, and fails if there is none.
 pub fn change_version_states<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<A>,

@@ -51,7 +51,7 @@ pub struct KeyOptions {
     pub exportable: bool,
     /// The key is generated in an HSM, and never leaves it.
     pub in_hsm: bool,
-    /// Set by the Transit API: the tenant's state, for which it has chosen the algorithm.
+    /// Set by the Transit API: the tenant's migration state that the API assumed when it chose the algorithm.
     pub transit_move: Option<TransitMove>,
 }
 
@@ -65,11 +65,11 @@ pub struct UpdateKeyRequest {
     pub labels: Option<Labels>,
     /// The lowest version that still decrypts.
     pub min_decrypt: Option<u32>,
-    /// 0 ends the rotation by schedule.
+    /// 0 turns off scheduled rotation.
     pub rotation_period_ms: Option<u64>,
     pub next_rotation: Option<UnixMs>,
     pub protected: Option<bool>,
-    /// Refuses unless the key's record has this version.
+    /// If set, the update is refused unless the key's record has this version.
     pub expected: Option<Version>,
 }
 
@@ -121,8 +121,8 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     Ok(key)
 }
 
-/// True if the key policy gives this key a schedule. It does not if a rotation could break the key's users: if they must first learn
-/// the new version, or if another system may hold the same material.
+/// True if the key policy may give this key a rotation schedule. False if a rotation could break the key's users: either they must
+/// first learn the new version, or another system may hold the same material.
 pub(super) fn can_rotate_by_rule(key: &KeyRecord) -> bool {
     key.algorithm == Algorithm::Aes256Gcm && !key.is_imported() && !key.policy.exportable && !key.is_in_hsm()
 }
@@ -225,8 +225,8 @@ fn choose_key_policy(
     })
 }
 
-/// `is_harmless`: rotation cannot break callers, because the key's ciphertexts name their version, as those of AES do,
-/// or because its verifiers learn each version one period ahead.
+/// `is_harmless` is true if rotation cannot break callers. That is the case if the key's ciphertexts name their version, as AES
+/// ciphertexts do, or if its verifiers learn each version one period ahead.
 fn build_rotation_schedule(
     is_harmless: bool,
     since: UnixMs,
@@ -248,7 +248,7 @@ fn set_next_rotation(key: &mut KeyRecord, next: Option<UnixMs>, now: UnixMs) -> 
     Ok(())
 }
 
-/// Gives an asymmetric signing key, or a key in an HSM, a next version, unless it has an enabled one.
+/// Adds a next version to an asymmetric signing key or to a key in an HSM, unless the key already has an enabled next version.
 ///
 /// # Errors
 /// `NotFound`, `Disabled`, `WrongPurpose`, `TooMany`, `NeedsUpgrade`.
@@ -330,7 +330,7 @@ pub fn update_key(
         .into());
     }
 
-    // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
+    // Count the period from the last rotation. Otherwise a script that sets the period every day would postpone rotation forever.
     if let Some(period_ms) = req.rotation_period_ms {
         if period_ms > 0 && key.is_in_hsm() {
             return Err(NO_SCHEDULE.into());
@@ -381,7 +381,7 @@ pub fn update_key(
 
     // Administrators can end a schedule that the rule would not have set, because that schedule may break the key's users.
     let may_end_schedule = key.policy.rotation.is_none() && permit.is_held_by_administrator_of_scope() && !is_for_rule;
-    // A period that is only repeated counts too, if the nodes would soon replace it.
+    // Setting the same period again also counts as setting a schedule, if the nodes would soon replace that period.
     let sets_schedule =
         key.policy.rotation != before.policy.rotation || (is_for_rule && req.rotation_period_ms.is_some());
     if sets_schedule && !may_end_schedule {
@@ -489,7 +489,8 @@ pub(super) fn generate_new_primary_version(
     add_version_with_material(txn_ctx, draft, key, version, secret, drbg)
 }
 
-/// Stores a version with its material. The highest version is the primary one. A full key forgets its oldest destroyed version.
+/// Stores a version with its material. The highest version is the primary one. If the key has the maximum number of versions, its
+/// oldest destroyed version is dropped.
 pub(super) fn add_version_with_material(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -499,7 +500,7 @@ pub(super) fn add_version_with_material(
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     if key.versions.len() >= VERSIONS_MAX {
-        // The primary version may stay the primary one, and must then be in the record.
+        // Do not drop the primary version: it may remain primary, and must then be in the record.
         let destroyed = key
             .versions
             .iter()

@@ -1,7 +1,8 @@
 //! The leases of learners under the rule `serve_cut_off`.
 //!
-//! A learner uses keys without a leader only while it holds a lease, and it stores the lease before it relies on it. So every node can
-//! tell from its own records which learners may still answer, also after the rule was shortened or the learner was removed.
+//! A learner uses keys without a leader only while it holds a lease, and it stores the lease before it relies on it. So every node
+//! can tell from its own records which learners may still answer, even after the rule's duration was shortened or the learner was
+//! removed.
 
 use super::draft::build_background_txn;
 use super::{ClusterKeyPolicy, TxnContext};
@@ -19,9 +20,9 @@ const FORMAT: u16 = 1;
 const MINUTE_MS: u64 = 60_000;
 
 pub const LEASE_RENEWAL_MS: u64 = 5 * MINUTE_MS;
-/// The holder relies on a lease for this much longer than the rule's time, because it may be cut off just before a renewal.
+/// The holder relies on a lease for the rule's duration plus this margin, because it may be cut off just before a renewal.
 pub const LEASE_HOLDER_SLACK_MS: u64 = LEASE_RENEWAL_MS + MINUTE_MS;
-/// The other nodes count a lease for longer still, because cluster time may lag by two minutes when the lease is taken.
+/// The other nodes add an even larger margin, because cluster time may lag by two minutes when the lease is taken.
 const LEASE_SLACK_MS: u64 = LEASE_HOLDER_SLACK_MS + 2 * super::AHEAD_MS_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub struct Lease {
     pub node: NodeId,
     /// The holder had applied this revision when it took the lease.
     pub revision: Revision,
-    /// The rule's time when the holder took the lease.
+    /// The rule's duration at the time when the holder took the lease.
     pub serve_cut_off_ms: u64,
     /// In cluster time.
     pub expires: UnixMs,
@@ -95,7 +96,7 @@ pub fn take_lease(
     replace_lease(txn_ctx, node, Some(Lease { node, revision, serve_cut_off_ms, expires }), drbg)
 }
 
-/// The holder must have stopped relying on its lease after the view was taken, or before.
+/// The holder must have stopped relying on its lease. It may have stopped before or after the view was taken.
 pub fn end_lease(txn_ctx: &TxnContext<'_>, node: NodeId, drbg: &mut Drbg) -> Result<Txn, InternalError> {
     replace_lease(txn_ctx, node, None, drbg)
 }
@@ -110,7 +111,7 @@ fn replace_lease(
     leases.retain(|lease| lease.node != node);
     leases.extend(new);
 
-    // A lease must not appear after a change that ends the rule, or that removes its holder.
+    // Do not grant a lease after a change that turns off the rule or removes the holder.
     let relied_on = [ClusterKeyPolicy::record_key(), RecordKey::singleton(Table::MemberList)];
     let preconditions = relied_on.map(|key| Precondition::Exact(key, txn_ctx.view.version(&key))).to_vec();
 

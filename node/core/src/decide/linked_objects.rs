@@ -75,12 +75,12 @@ pub fn generate_key_pair_objects(
     write_object_and_finish(txn_ctx, draft, private, txn_metadata, drbg)
 }
 
-/// The protocol's part in the replacement of a key.
+/// The protocol-specific part of replacing a key.
 pub trait ReplacementRequest {
     /// The replacement that the attributes of `old` name, if any.
     fn find_replacement(&self, old: &ObjectRecord) -> Option<ObjectId>;
 
-    /// The key that the attributes of `new` name as the one it has replaced, if any.
+    /// Returns the key that `new` has replaced, if the attributes of `new` name one.
     fn find_replaced(&self, new: &ObjectRecord) -> Option<ObjectId>;
 
     /// True if `existing` has everything that this request asks for.
@@ -90,7 +90,7 @@ pub trait ReplacementRequest {
 }
 
 pub struct Replacement {
-    /// It has all names of the old key.
+    /// The new key. It gets all names of the old key.
     pub new: NewObject,
     pub old_attributes: Vec<ObjectAttribute>,
 }
@@ -98,7 +98,8 @@ pub struct Replacement {
 /// Generates a symmetric key that takes over the names of `old_id`. The old key keeps its state and its material. This is a
 /// rotation, so no rule about new keys applies.
 ///
-/// KMIP has no request IDs. So if the old key already has a replacement that is not destroyed, this returns that one.
+/// KMIP has no request IDs. So if the old key already has a replacement that is not destroyed, this returns the existing
+/// replacement.
 pub fn replace_symmetric_key_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateObject>,
@@ -152,7 +153,7 @@ pub fn replace_symmetric_key_object(
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
-/// A client can set links too, so both keys must name each other.
+/// A client can also set links, so a replacement counts only if both keys name each other.
 fn find_live_replacement(
     txn_ctx: &TxnContext<'_>,
     old: &ObjectRecord,

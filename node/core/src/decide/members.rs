@@ -44,8 +44,7 @@ pub struct MemberRoleRequest {
     /// No duplicates.
     pub nodes: Vec<NodeId>,
     pub role: MemberRole,
-    /// Voters that become learners in the same step. The number of voters stays the same if there are as many of them
-    /// as `nodes`.
+    /// Voters that become learners in the same step. If this list is as long as `nodes`, the number of voters stays the same.
     pub in_place_of: Vec<NodeId>,
 }
 
@@ -55,9 +54,9 @@ impl MemberRoleRequest {
     }
 }
 
-/// Expired tickets that are deleted when another one is created, at most.
+/// Maximum number of expired tickets that are deleted when a new ticket is created.
 const CLEARED_AT_ONCE_MAX: usize = 16;
-/// Tickets that exist at the same time, at most: the transaction that begins a generation deletes all of them.
+/// Maximum number of tickets. The limit exists because the transaction that begins a generation must delete all tickets.
 const TICKETS_MAX: usize = 256;
 
 /// Creates a join ticket. The outcome is its secret and expiry; both are kept sealed in case the request is repeated.
@@ -112,8 +111,8 @@ pub fn create_join_ticket(
     Ok(draft.finish_into_decision(metadata, &answer, issued, drbg))
 }
 
-/// Expired tickets to delete. Refuses if there is no room for another ticket: the transaction that begins a generation
-/// deletes all of them.
+/// Returns the expired tickets to delete. Fails if there is no room for another ticket. Tickets are limited because the transaction
+/// that begins a generation must delete all of them.
 fn find_expired_tickets_and_check_room(txn_ctx: &TxnContext<'_>) -> Result<Vec<RecordKey>, Error> {
     let all = Collection { table: Table::Ticket, tenant: TenantTag::default() };
     let mut expired = Vec::new();
@@ -225,9 +224,9 @@ pub fn redeem_join_ticket(
     Ok(JoinDecision::Propose(Box::new(txn), record))
 }
 
-/// Makes nodes voters or learners, all in one step. The outcome is the new epoch of the member list. `checked_epoch` is
-/// the epoch of the member list for which the caller checked that enough voters are reachable; that check says nothing
-/// about another list.
+/// Makes nodes voters or learners, all in one step. The outcome is the new epoch of the member list. The caller has checked that
+/// enough voters are reachable, and `checked_epoch` is the epoch of the member list that it checked. That check is not valid for
+/// any other list.
 ///
 /// # Errors
 /// `NotFound`, `BadRequest`, `FailedPrecondition`; `MembersChanging` if the member list has changed since
@@ -284,9 +283,9 @@ pub fn set_member_role(
     Ok(draft.finish_with_number_outcome(metadata, after.epoch, drbg))
 }
 
-/// Retires a learner for ever: its key, disk and number are never accepted again, and the slots of its HSM are deleted.
-/// This also rotates the root key, the transaction key and the audit key: the node may have the old root key, and this
-/// very log entry reaches it. The outcome is the new epoch of the member list.
+/// Retires a learner permanently. Its key, disk and number are never accepted again, and its HSM slots are deleted. This also
+/// rotates the root key, the transaction key and the audit key, because the node may have the old root key and still receives this
+/// log entry. The outcome is the new epoch of the member list.
 ///
 /// # Errors
 /// `NotFound`; `FailedPrecondition` for a voter: make it a learner first; `LastHsm` if too few HSMs would be left; as for
@@ -313,7 +312,7 @@ pub fn retire_learner_and_rotate_root(
     let after = after.carry_over_previous_voters(&before);
     let update_config = |config: &mut ClusterConfig| config.member_list = sha256(&[&after.to_bytes()]);
 
-    // Otherwise its HSM could unlock the new root key.
+    // Delete the node's HSM slots. Otherwise its HSM could unlock the new root key.
     let all = read_slots(txn_ctx.view)?;
     let theirs = |slot: &KeySlot| matches!(slot.kind, SlotKind::Hsm { node: of, .. } if of == node);
     let (gone, left): (Vec<KeySlot>, Vec<KeySlot>) = all.iter().cloned().partition(theirs);
@@ -460,7 +459,7 @@ impl MemberListUpdate {
         MemberListUpdate::with_extra_signature(txn_ctx, |_| {}, member_list, |signed_config| signed_config)
     }
 
-    /// Like `new`; `change` sets further fields of the cluster config, and `sign` adds a signature to the transaction key's.
+    /// Like `new`, but `change` sets more fields of the cluster config, and `sign` adds a second signature to the config.
     fn with_extra_signature(
         txn_ctx: &TxnContext<'_>,
         change: impl FnOnce(&mut ClusterConfig),

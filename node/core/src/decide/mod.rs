@@ -176,11 +176,12 @@ pub struct TxnContext<'a> {
     pub clock: UnixMs,
     /// True if the clocks of most voters agree with `clock`. It is then used even if cluster time is ahead of it.
     pub clock_confirmed: bool,
-    /// For a decision that has failed with [`NEEDS_RSA_KEY`]. An RSA key takes too long to be generated here.
+    /// Set when a decision is repeated after it failed with [`NEEDS_RSA_KEY`]. Generating an RSA key here would take too long.
     pub rsa_key: Option<&'a SecretBytes>,
-    /// For a decision that has failed with [`NEEDS_HSM_KEY`].
+    /// Set when a decision is repeated after it failed with [`NEEDS_HSM_KEY`].
     pub hsm_key: Option<&'a TestedHsmKey>,
-    /// The revision that the second region is known to have: 0 until it was asked, and the maximum if there is no such region.
+    /// The revision that the second region is known to have. It is 0 until that region was asked, and the maximum value if there is
+    /// no second region.
     pub second_region_revision: Revision,
     pub unreadable_records: &'a dyn UnreadableRecordObserver,
 }
@@ -188,7 +189,7 @@ pub struct TxnContext<'a> {
 /// A shown date is at most this far ahead of cluster time, in milliseconds: two ticks.
 pub const AHEAD_MS_MAX: u64 = 120_000;
 
-/// A page of a list ends once its records have this many bytes. With names written out, it can take twice as much; a
+/// A page of a list ends once its records have this many bytes. The response can be twice as large, because it spells out names. A
 /// gRPC message holds 4 MiB.
 const LIST_PAGE_BYTES_MAX: usize = 1 << 20;
 
@@ -197,10 +198,11 @@ impl<'a> TxnContext<'a> {
         EncryptedRecords { keyring: self.keyring, lineage: self.lineage }
     }
 
-    /// The value of a sealed record, for a list. None if the record cannot be read: it is reported, and must not hide the others.
+    /// Decrypts a sealed record for a list. Reports an unreadable record and returns None, so that it does not hide the other
+    /// records.
     ///
     /// # Errors
-    /// If the record does not open, and the keyring has just been replaced. The record may be intact then.
+    /// If the record does not decrypt and the keyring has just been replaced. In that case the record may be intact.
     fn decrypt_or_skip<T: Canonical>(&self, key: &RecordKey, record: &Record) -> Result<Option<T>, InternalError> {
         self.skip_if_unreadable(key, record, self.encrypted_records().decrypt_and_parse(key, record))
     }
@@ -224,7 +226,7 @@ impl<'a> TxnContext<'a> {
         crate::decide::custody::verify_share::check_shares_verified(self.view)
     }
 
-    /// Refuses unless all members read the formats of that level. A level never falls, so this needs no precondition.
+    /// Fails unless all members can read the formats of `level`. This needs no precondition, because the level never decreases.
     pub fn require_feature_level(&self, level: FeatureLevel) -> Result<(), InvalidRequest> {
         let has = level == FeatureLevel::FIRST || FeatureLevel::from_view(self.view) >= level;
         if has { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade) }
@@ -271,12 +273,12 @@ pub struct TxnMetadata {
 /// A transaction to propose, and the answer for the caller if it is accepted.
 #[must_use]
 pub struct Decision<T> {
-    /// Its version, once accepted, is the version of every record that it wrote.
+    /// Once the transaction is accepted, its version becomes the version of every record that it wrote.
     pub txn: Txn,
     pub outcome: T,
     /// True if the call asks for the state that the cluster already has. Such a call needs no approval.
     pub changes_nothing: bool,
-    /// Custodians must approve such a change, whatever the approval policy lists.
+    /// If true, custodians must approve the change, regardless of the approval policy.
     pub loosens_key_policy: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Lists all names in the records, page by page: candidates for the tags in audit records. Keeps the names that would otherwise
-//! vanish from the records.
+//! Lists all names in the records, page by page, so that the tags in audit records can be matched to names. Also preserves names
+//! that would otherwise disappear from the records.
 
 use super::TxnContext;
 use super::draft::TxnDraft;
@@ -17,7 +17,7 @@ use crate::policy::{DeniedRecord, GrantRecord, GrantUse, KeyGrant, RoleBinding, 
 use crate::record::{Record, RecordKey, Table};
 use crate::spiffe::Grantee;
 
-/// Records that one call reads, at most.
+/// Maximum number of records that one call reads.
 const RECORDS_PER_PAGE: usize = 256;
 /// Tables whose records contain names, in table order.
 const TABLES: [Table; 9] = [
@@ -34,7 +34,7 @@ const TABLES: [Table; 9] = [
 const FORMAT: u16 = 1;
 /// The full name of an alias is the longest. Below feature level 8, no name has more than 255 bytes.
 const FORMER_NAME_BYTES_MAX: usize = 384;
-/// Names that the administrators of one tenant can add to the state for ever.
+/// Maximum number of names that the administrators of one tenant can permanently add to the state.
 pub(super) const GRANTED_NAMES_MAX: u32 = 65_536;
 
 pub enum AuditableName {
@@ -94,8 +94,8 @@ pub(super) fn keep_former_name(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_
     }
 }
 
-/// Stores and counts the names that a tenant's administrator uses for the first time. That happens with the grant and not with its
-/// removal, because a removal must never be refused, and must never drop a name that the audit log needs.
+/// Stores and counts the names that a tenant's administrator uses for the first time. This is done when a grant is added, not when
+/// it is removed. A removal must never be refused, and must never drop a name that the audit log needs.
 pub(super) fn charge_granted_names(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -151,7 +151,8 @@ pub fn list_auditable_names(
     Ok(AuditableNameList { names, next })
 }
 
-/// Sorts before all records of a table: no tag is all zeroes. Of the material table, skips all but the records of objects.
+/// Returns a key that sorts before all records of a table, because no tag is all zeroes. In the material table, the key skips all
+/// records except those of objects.
 fn table_start_key(table: Table) -> RecordKey {
     if table == Table::Material { RecordKey::from_hash(table, [0xff; 32]) } else { RecordKey::singleton(table) }
 }

@@ -1,5 +1,6 @@
-//! Operations on managed objects. Each has a record, a record of its material, and one for each of its names. The record of a destroyed
-//! object moves out of its tenant's collection: searches no longer pass over it, and the audit log can still name it.
+//! Operations on managed objects. Each object has a main record, a record for its material, and one record per name. When an object
+//! is destroyed, its record moves out of the tenant's collection. Searches then no longer read it, but the audit log can still name
+//! it.
 
 use super::draft::TxnDraft;
 use super::key_policy::rely_on_key_rules;
@@ -206,7 +207,7 @@ pub fn revoke_object(
     advance_object_state(txn_ctx, &permit, state, txn_metadata, drbg)
 }
 
-/// The same state again is no error: KMIP has no request ids, so a client repeats a call whose answer was lost.
+/// Setting the current state again is not an error. KMIP has no request ids, so a client repeats a call whose answer was lost.
 fn advance_object_state<A: Action<On = ObjectPath>>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
@@ -225,8 +226,8 @@ fn advance_object_state<A: Action<On = ObjectPath>>(
     write_object_and_finish(txn_ctx, TxnDraft::from_permit(txn_ctx, permit), object, txn_metadata, drbg)
 }
 
-/// Destroys the object for its clients at once, as KMIP requires, and frees its names. The material is kept for the
-/// tenant's waiting period, which begins at `from`; at a lower feature level it is deleted at once.
+/// Destroys the object and frees its names. Clients see the destruction at once, as KMIP requires. The material is kept for the
+/// tenant's waiting period, which begins at `from`. If the feature level is too low for that, the material is deleted at once.
 pub fn destroy_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DestroyObject>,

@@ -1,4 +1,4 @@
-//! The records of rotations that wait for a copy of their new version.
+//! The records of rotations that wait until their new version is backed up or replicated.
 //!
 //! They are separate from the keys' records, so that nodes find them without reading all keys, and 0.4.0 can still open each key
 //! in a snapshot.
@@ -15,7 +15,7 @@ use crate::time::UnixMs;
 
 const FORMAT: u16 = 1;
 const PENDING_ROTATIONS: Collection = Collection { table: Table::Ticket, tenant: TenantTag([1; 16]) };
-/// How long after a rotation has finished its requester's next call counts as a repetition, in cluster time.
+/// For this long after a rotation has finished, in cluster time, another call by its requester counts as a retry.
 const REPEAT_WITHIN_MS: u64 = 15 * 60_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct PendingRotation {
     pub key: KeyName,
     /// The version that becomes primary.
     pub version: u32,
-    /// The last caller who asked, and has not been told of a success. None for the schedule.
+    /// The last caller who requested the rotation and has not yet received a success response. None for a scheduled rotation.
     pub requester: Option<SpiffeId>,
     /// Set once a node has made the version primary by itself.
     pub finished_at: Option<UnixMs>,
@@ -40,7 +40,7 @@ impl PendingRotation {
             txn_ctx.encrypted_records().read_and_decrypt(txn_ctx.view, &PendingRotation::record_key(txn_ctx, name))?;
         let Some((pending, written)) = found else { return Ok(None) };
 
-        // The requester may have seen a success that a recovery has lost. Its next call is then no repetition.
+        // The requester may have seen a success that a recovery has since lost. In that case its next call is not a retry.
         let is_from_before_recovery = written <= generation_base_revision(current_generation(txn_ctx)?);
         Ok(Some(if is_from_before_recovery { PendingRotation { requester: None, ..pending } } else { pending }))
     }
@@ -50,7 +50,8 @@ impl PendingRotation {
         key.prepared_next_version().is_some_and(|next| next.number == self.version)
     }
 
-    /// False while the key or one of the two versions is disabled: finishing must not undo an administrator's decision.
+    /// False while the key, its primary version or the new version is disabled: finishing must not undo an administrator's
+    /// decision.
     pub(super) fn is_waiting(&self, key: &KeyRecord) -> bool {
         self.is_unfinished(key) && key.version_for_encryption().and(key.version_for_decryption(self.version)).is_ok()
     }

@@ -21,7 +21,7 @@ const FORMAT: u16 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestRecord {
     pub operation: Operation,
-    /// Of the encoded request. The same id with another hash is refused.
+    /// Hash of the encoded request. A request with the same id and a different hash is refused.
     pub hash: Digest,
     /// In cluster time.
     pub expires: UnixMs,
@@ -89,7 +89,7 @@ pub struct ExpiredRequests {
     pub next: Option<[u8; 32]>,
 }
 
-/// The expired requests among the next `scan` after `after`. A record that cannot be read stays.
+/// Scans the next `scan` records after `after`, and returns the expired requests. An unreadable record is not returned.
 pub fn find_expired_requests(txn_ctx: &TxnContext<'_>, after: Option<[u8; 32]>, scan: usize) -> ExpiredRequests {
     let all = Collection { table: Table::Request, tenant: TenantTag::default() };
     let found = txn_ctx.view.scan_collection(&all, after, scan);
@@ -105,7 +105,7 @@ pub fn find_expired_requests(txn_ctx: &TxnContext<'_>, after: Option<[u8; 32]>, 
     ExpiredRequests { records, next }
 }
 
-/// Deletes those of the `expired` requests that are still there: at most [`crate::txn::WRITES_MAX`]. Background work of a node, without a
+/// Deletes the `expired` requests that still exist, up to [`crate::txn::WRITES_MAX`]. A node does this in the background, without a
 /// permit.
 pub fn delete_expired_request_records(
     txn_ctx: &TxnContext<'_>,

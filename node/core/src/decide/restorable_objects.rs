@@ -11,11 +11,11 @@ use crate::policy::{ListRestorableObjects, Operation, Permit, RestoreObject};
 use crate::record::{Collection, RecordKey, Table};
 use crate::txn::Txn;
 
-/// Objects of one page, at most.
+/// Maximum number of objects on one page.
 const PAGE_OBJECTS_MAX: usize = 256;
 
-/// Brings an object back as it was before its destruction, but without the names that other objects have now. The quota does not
-/// prevent that.
+/// Restores an object to its state before destruction, except for names that other objects have taken since. The quota never blocks
+/// a restore.
 pub fn restore_destroyed_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RestoreObject>,
@@ -95,7 +95,7 @@ pub fn delete_object_material_if_due(
     draft.delete(txn_ctx.keyring.restorable_object_record_key(path));
     delete_object_material(txn_ctx, &mut draft, path, drbg);
 
-    // A damaged record of the tenant must not keep the material alive.
+    // Ignore errors: a damaged tenant record must not prevent the deletion of the material.
     let _ =
         adjust_object_counts(txn_ctx, &mut draft, &path.tenant, ObjectCountChange { live: 0, restorable: -1 }, drbg);
     Ok(Some(draft.finish_into_decision(metadata, &[], (), drbg).txn))

@@ -25,9 +25,9 @@ use crate::spiffe::Grantee;
 use crate::time::UnixMs;
 use crate::txn::Precondition;
 
-/// Denied certificates, at most.
+/// Maximum number of denied certificates.
 pub const DENIED_MAX: usize = 4_096;
-/// Certificates that one administrator can deny, at most.
+/// Maximum number of certificates that one administrator can deny.
 const DENIED_BY_ONE_MAX: usize = DENIED_MAX / 4;
 /// Role bindings that one read returns in the search for another administrator.
 const ROLE_BINDINGS_AT_ONCE: usize = 64;
@@ -74,7 +74,8 @@ impl CallerRoles {
         CallerRoles { grantee, kinds, grants }
     }
 
-    /// What `GetRole` and `ListRoles` show: they have no fields for `reencrypt` and `administer`. None if nothing else is left.
+    /// Returns the rights that `GetRole` and `ListRoles` show. Those calls have no fields for `reencrypt` and `administer`. Returns
+    /// None if the grantee has no other rights.
     pub fn without_rights_unknown_to_roles(&self) -> Option<CallerRoles> {
         let known = |grant: &KeyGrant| grant.with_uses(grant.uses.difference(UseSet::UNKNOWN_TO_ROLES));
         let grants = self.grants.iter().filter_map(known).collect();
@@ -87,8 +88,8 @@ impl CallerRoles {
     }
 }
 
-/// Identifies a change of rights by the grantee, its cluster roles, and the rights that it gains and loses. The grants that stay do not
-/// count: any team can change those while the call waits for approvals.
+/// Identifies a change of rights by the grantee, its cluster roles, and the rights that it gains and loses. Unchanged grants are
+/// left out, because any team can change them while the call waits for approvals.
 pub fn digest_rights_change(before: Option<&CallerRoles>, after: &CallerRoles) -> Digest {
     let mut texts = subject::changed_right_texts(before, Some(after));
     texts.extend(after.roles_except_key_user().iter().map(|kind| kind.as_str().to_owned()));
@@ -107,8 +108,8 @@ pub(crate) fn has_role(view: &dyn RecordView, identity: &Identity, kind: RoleKin
     Ok(role_binding.is_some_and(|(role_binding, _)| role_binding.roles.contains(kind)))
 }
 
-/// Replaces the roles and grants of a grantee. It keeps `reencrypt` and `administer`, which the request cannot name, unless it becomes an
-/// administrator. The outcome is all that it has then.
+/// Replaces the roles and grants of a grantee. The request cannot name `reencrypt` and `administer`, so the grantee keeps those
+/// rights unless it becomes an administrator. The outcome is all of the grantee's rights after the change.
 ///
 /// # Errors
 /// `Denied`, `BadRequest`, `RolesExclude`, `TooManyInRequest`, `LastAdministrator`, `TooFewCustodians`.
@@ -136,7 +137,7 @@ pub fn set_role(
     Ok(draft.finish_into_decision(metadata, &[], after, drbg))
 }
 
-/// The holder of a share may ask to make an identity an administrator, and for nothing else. The identity keeps its other roles.
+/// A share holder may request only one change: to make an identity an administrator. The identity keeps its other roles.
 /// `enforce_approvals_and_confirmation` makes the call wait for a threshold of signatures.
 fn role_of_appointee(
     txn_ctx: &TxnContext<'_>,
@@ -170,11 +171,12 @@ fn rights_unknown_to_roles(grants: &[KeyGrant]) -> Vec<KeyGrant> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleDeletion {
     Everything,
-    /// All that `GetRole` shows. A program that has read the role and takes its last right knows of nothing else.
+    /// Only the rights that `GetRole` shows. A program that reads a role and removes its last right does not know about other
+    /// rights.
     RightsKnownToRoles,
 }
 
-/// Deletes the roles and grants of a grantee. The outcome is what it keeps.
+/// Deletes the roles and grants of a grantee. The outcome is the rights that the grantee keeps.
 ///
 /// # Errors
 /// `NotFound`, `LastAdministrator`, `TooFewCustodians`.
@@ -202,7 +204,7 @@ pub fn delete_role(
     Ok(draft.finish_into_decision(metadata, &[], after, drbg))
 }
 
-/// Gives a grantee the roles and grants of `after`, and does all that follows from the rights that it loses.
+/// Gives a grantee the roles and grants of `after`, and handles the consequences of the rights that it loses.
 pub(super) fn write_roles_and_grants<A: Action>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -247,7 +249,7 @@ pub(super) fn read_roles_and_attach_grants(
     Ok(CallerRoles::new(grantee.clone(), read_cluster_roles(view, grantee)?.0, grants))
 }
 
-/// With the version of their record, or 0.
+/// Also returns the version of the roles' record, or 0 if there is no record.
 fn read_cluster_roles(view: &dyn RecordView, grantee: &Grantee) -> Result<(RoleSet, Version), InternalError> {
     let Some(identity) = grantee.as_identity() else { return Ok((RoleSet::default(), 0)) };
     let role_binding = encrypted_records::read_clear::<RoleBinding>(view, &RoleBinding::record_key(identity))?;
@@ -326,7 +328,7 @@ pub fn read_roles_and_grants(
 pub enum RoleCursor {
     /// After this role binding.
     ClusterRoles([u8; 32]),
-    /// After this key user; none: before the first.
+    /// After this key user. None means before the first key user.
     Users(Option<[u8; 32]>),
 }
 
@@ -442,8 +444,8 @@ fn check_and_clean_up_lost_roles<A: Action>(
 ) -> Result<(), Error> {
     let loses = |kind| before.contains(kind) && !after.contains(kind);
 
-    // An administrator who removes another's role remains one, because the permit has that precondition. So another
-    // administrator must exist only if the caller removes their own role.
+    // An administrator who removes another administrator's role is still an administrator afterwards: the permit's precondition
+    // ensures that. So the search for another administrator is needed only if the caller removes their own role.
     if loses(RoleKind::Administrator) && permit.caller().id() == identity {
         draft.add_precondition(other_administrator_precondition(txn_ctx, identity)?);
     }
@@ -494,8 +496,8 @@ fn other_administrator_precondition(txn_ctx: &TxnContext<'_>, identity: &Identit
     }
 }
 
-/// Refuses unless the other holders with the custodian role number more than the threshold: with exactly the threshold,
-/// the next loss would be final. Adds their role bindings as preconditions.
+/// Fails unless more than the threshold of other holders have the custodian role. With exactly the threshold, losing one more share
+/// would lock the cluster permanently. Adds the holders' role bindings as preconditions.
 fn check_enough_custodians_remain(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

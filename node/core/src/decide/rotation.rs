@@ -1,8 +1,8 @@
 //! Rotates keys.
 //!
-//! Under the rule `rotate_after_backup`, a rotation takes two transactions. The first prepares a version, which decrypts but does not
-//! encrypt. The second makes that version primary, once a backup and the second region hold it. Neither a restore nor a takeover can
-//! then lose a version to which data was re-encrypted.
+//! Under the rule `rotate_after_backup`, a rotation takes two transactions. The first prepares a version, which decrypts but does
+//! not encrypt. The second makes that version primary, once a backup and the second region hold it. This way, neither a restore nor
+//! a takeover can lose a version that data was re-encrypted to.
 
 use super::backups::BackupCoverage;
 use super::draft::{TxnDraft, build_background_txn};
@@ -35,8 +35,8 @@ pub const WAITS_FOR_SECOND_REGION: Error = Error::InvalidRequest(InvalidRequest:
      its nodes with `claviger doctor`, and then repeat the call, which adds no further version",
 ));
 
-/// Makes a new version, or the key's next version, the primary one. Older versions still decrypt. A key in an HSM needs a next
-/// version, and gets no new one.
+/// Makes a new version, or the key's prepared next version, primary. Older versions still decrypt. A key in an HSM must already
+/// have a next version, because a rotation does not create one.
 ///
 /// # Errors
 /// `NotFound`, `Disabled`, `TooMany`; `FailedPrecondition` if a program would restart a key that was stopped; the three constants above.
@@ -59,7 +59,7 @@ pub fn rotate_key(
     rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
 }
 
-/// A later attempt of a call that had to wait. `old_primary` was the primary version when the call began.
+/// Retries a rotation that had to wait. `old_primary` was the primary version when the call began.
 pub fn continue_rotation(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RotateKey>,
@@ -74,7 +74,7 @@ pub fn continue_rotation(
     rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
 }
 
-/// Adds the version for which the caller then waits, unless the key has one already.
+/// Adds the version that the caller will wait for, unless the key already has such a version.
 pub fn prepare_rotation(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RotateKey>,
@@ -90,7 +90,8 @@ pub fn prepare_rotation(
     rotation.prepare(Some(permit.caller().id()), txn_ctx.display_time(), metadata, drbg)
 }
 
-/// Rotates without waiting for a copy. Skips a version that already waits, because it may have leaked too.
+/// Rotates without waiting for a backup or the second region. Skips a version that is already waiting, because it may have leaked
+/// too.
 pub fn force_rotation(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ForceRotateKey>,
@@ -230,8 +231,8 @@ impl<'d, 'a> Rotation<'d, 'a> {
         self.pending.as_ref().is_some_and(|pending| pending.is_unfinished(&self.key))
     }
 
-    /// True for a signing key that publishes each version one rotation ahead. An import may have taken the place of its next
-    /// version, but a schedule must still not sign with a version that was never published.
+    /// True for a signing key that publishes each version one rotation ahead. Even if an import has replaced the next version, a
+    /// scheduled rotation must not make an unpublished version sign.
     fn keeps_next_version(&self) -> bool {
         let has_schedule = !self.key.algorithm.names_version_in_outputs() && self.key.policy.rotation.is_some();
         !self.is_pending() && (self.key.prepared_next_version().is_some() || has_schedule)
@@ -272,7 +273,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
         self.finish(metadata, drbg)
     }
 
-    /// Returns its number.
+    /// Returns the number of the new version.
     fn add_next_version(&mut self, now: UnixMs, drbg: &mut Drbg) -> Result<u32, Error> {
         let primary = self.key.primary;
         generate_new_primary_version(self.txn_ctx, &mut self.draft, &mut self.key, now, drbg)?;

@@ -20,7 +20,7 @@ use crate::security_key::{
     SecurityKeys, SshPublicKey,
 };
 
-/// The answer to a call that needs a security key, from a protocol that cannot carry its signature.
+/// The error for a call that needs a security key but came through a protocol that cannot carry the signature.
 pub const SECURITY_KEY_NEEDS_REQUEST_ID: InvalidRequest =
     InvalidRequest::BadField("this change", "needs your security key and a request_id: use `claviger`");
 
@@ -42,7 +42,7 @@ pub fn add_security_key(
     append_security_key_and_finish(txn_ctx, &permit, record, holder, public, metadata, drbg)
 }
 
-/// As [`add_security_key`], in place of all keys that `holder` has. Custodians must approve this.
+/// Like [`add_security_key`], but the new key replaces all keys of `holder`. Custodians must approve this.
 pub fn replace_security_keys(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ReplaceSecurityKeys>,
@@ -181,14 +181,14 @@ pub(super) fn needs_custodians_in_place_of_key(
 ) -> Result<bool, InternalError> {
     Ok(match operation {
         Operation::ReplaceSecurityKeys => true,
-        // While keys are required, the only possible change ends that.
+        // While security keys are required, the only possible change is to stop requiring them.
         Operation::SetSecurityKeyPolicy => read_security_keys(view)?.required.is_some(),
         _ => false,
     })
 }
 
-/// Checks the confirmation of a dangerous call, if it needs one. Programs with the right to manage keys need none: an
-/// administrator has confirmed that right.
+/// Checks the security key confirmation of a dangerous call, if the call needs one. Programs with the right to manage keys need no
+/// confirmation, because an administrator confirmed the grant of that right.
 pub(super) fn check_security_key_confirmation(
     txn_ctx: &TxnContext<'_>,
     request: &ChangeRequest<'_>,
@@ -196,7 +196,7 @@ pub(super) fn check_security_key_confirmation(
     let record = read_security_keys(txn_ctx.view)?;
     let ChangeRequest { requester, operation, idempotency_key, confirmation, .. } = *request;
 
-    // The call that begins to require keys proves that its caller has one that works.
+    // The call that turns on the requirement must be confirmed too. This proves that its caller has a working security key.
     let required = record.required.is_some() || operation == Operation::SetSecurityKeyPolicy;
     // Custodians agree to new shares with their old ones. A lost security key must not delay that.
     let by_custodians =
@@ -209,7 +209,8 @@ pub(super) fn check_security_key_confirmation(
     if record.keys_of_holder(requester).next().is_none() {
         return Err(ConfirmationRefused::NoKey.into());
     }
-    // Without a request id, one signature could make the same change several times. The request for new shares has no such field.
+    // Without a request id, one signature could be replayed to repeat the change. The resharing request is exempt: it has no id
+    // field.
     if idempotency_key.is_none() && operation != Operation::BeginResharing {
         return Err(SECURITY_KEY_NEEDS_REQUEST_ID.into());
     }

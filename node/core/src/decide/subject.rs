@@ -30,7 +30,7 @@ const OBJECT_USES: &[&str] = &["create", "use", "create,use", "export", "destroy
 
 /// The detail of a `SetIssuerKeys` that changes the keys.
 pub const REPLACED_KEYS: &str = "replaced keys";
-/// Why a token with a good secret or signature was refused.
+/// The reasons for refusing a token whose secret or signature is valid.
 const TOKEN_REFUSALS: [(TokenRefused, &str); 7] = [
     (TokenRefused::Expired, "token expired"),
     (TokenRefused::CredentialExpired, "credential expired"),
@@ -151,7 +151,7 @@ fn days_setting_text(field: &str, ms: u64) -> String {
     setting_text(&format!("{field}_days"), ms.is_multiple_of(DAY_MS).then_some(ms / DAY_MS))
 }
 
-/// A search must try each text, so only small whole numbers are named.
+/// Only small whole numbers appear in the text, because a search must try every possible text.
 fn setting_text(field: &str, number: Option<u64>) -> String {
     number
         .filter(|number| *number <= NUMBER_MAX)
@@ -193,9 +193,9 @@ pub fn for_alias_change(old: Option<&KeyName>, new: Option<&KeyName>) -> Vec<Str
     old.map(|key| format!("from {key}")).into_iter().chain(new.map(|key| format!("to {key}"))).collect()
 }
 
-/// The tenant that a text of this module, the name of a key or the path of an object belongs to.
+/// Returns the tenant that `text` belongs to. `text` is a text of this module, a key name or an object path.
 pub fn tenant_named_in(text: &str) -> Option<Segment> {
-    // A right ends with its resource. Names have no spaces.
+    // The text of a right ends with its resource, and names contain no spaces.
     let (tenant, _) = text.rsplit(' ').next()?.strip_prefix("tenants/")?.split_once('/')?;
     tenant.parse().ok()
 }

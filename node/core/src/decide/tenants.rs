@@ -13,7 +13,7 @@ use crate::policy::{Permit, SetObjectQuota, UpdateTenant};
 use crate::record::{Collection, Table};
 use crate::txn::Precondition;
 
-/// Live and restorable objects together may be this many times the quota of objects.
+/// The number of live plus restorable objects may reach the object quota times this factor.
 const STORED_OBJECTS_PER_QUOTA: u32 = 10;
 
 /// None keeps a setting, and 0 removes it.
@@ -121,7 +121,7 @@ pub(super) struct ObjectCountChange {
     pub restorable: i32,
 }
 
-/// Adds to the tenant's numbers of live and of restorable objects, as far as they are counted. Returns the policy from before.
+/// Adds to the tenant's counts of live and restorable objects, if those counts are kept. Returns the policy as it was before.
 pub(super) fn adjust_object_counts(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -164,7 +164,7 @@ pub fn update_tenant_policy(
     policy.rotation_period_ms = req.rotation_period_ms.unwrap_or(policy.rotation_period_ms);
     policy.destroy_wait_ms = req.destroy_wait_ms.unwrap_or(policy.destroy_wait_ms);
 
-    // Unchanged defaults pass: the rule may be newer than they are.
+    // Do not check unchanged defaults: they may have been set before the rule.
     let rules = rely_on_key_rules(txn_ctx, &mut draft, permit.scope())?;
     if ![0, before.rotation_period_ms].contains(&policy.rotation_period_ms) {
         rules.check_rotation_period(policy.rotation_period_ms)?;

@@ -1,7 +1,7 @@
-//! Keeps a tenant readable for the Vault server that it shares its keys with.
+//! Keeps a tenant's data readable for the Vault server with which the tenant shares its keys.
 //!
-//! The old server never learns of a key or a version that is made here. It would later make its own under the same name, and
-//! neither server could read the other's data.
+//! The old server never learns of a key or a version that is created here. It could later create its own key or version under the
+//! same name, and then neither server could read the other's data.
 
 use super::TxnContext;
 use super::draft::TxnDraft;
@@ -22,7 +22,7 @@ const NO_NEW_VERSION: InvalidRequest = InvalidRequest::FailedPrecondition(
      --tenant TENANT --shared-with-old-server=false`",
 );
 
-/// `assumed` is the state for which the Transit API has chosen the algorithm. None for the other APIs.
+/// `assumed` is the migration state that the Transit API assumed when it chose the algorithm. It is None for the other APIs.
 ///
 /// The caller's transaction must rely on the tenant's policy.
 pub(super) fn check_may_create_key(
@@ -38,12 +38,12 @@ pub(super) fn check_may_create_key(
         TransitMove::Shared => Err(NO_NEW_KEY.into()),
         TransitMove::Finished if has_vault_format => Ok(()),
         TransitMove::None if !algorithm.is_transit() => Ok(()),
-        // The node has chosen from older records, and the client's retry finds newer ones.
+        // The node chose the algorithm from stale records. The client's retry will see newer records.
         TransitMove::Finished | TransitMove::None => Err(UnavailableReason::Contended.into()),
     }
 }
 
-/// Signing keys that were generated here count too: a rollback takes them to the old server.
+/// Includes signing keys that were generated here, because a rollback copies them to the old server.
 fn may_exist_in_vault(key: &KeyRecord) -> bool {
     key.algorithm.exists_in_vault() && !key.is_in_hsm()
 }
@@ -53,7 +53,7 @@ pub(super) fn is_shared_key(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> Result
     Ok(may_exist_in_vault(key) && read_tenant_policy(txn_ctx, &key.name.tenant)?.transit_move == TransitMove::Shared)
 }
 
-/// The transaction then applies only if the tenant has not become shared meanwhile.
+/// Adds a precondition, so that the transaction applies only if the tenant has not become shared in the meantime.
 pub(super) fn check_may_rotate(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

@@ -1,7 +1,7 @@
 //! Chooses the numbers of key versions.
 //!
 //! A recovery can lose versions whose numbers are already in ciphertexts, signatures and key sets. The cluster cannot know those
-//! numbers, so each generation continues its keys in a range of its own.
+//! numbers, so each generation takes new version numbers from its own range.
 
 use super::custody::seal::config_record_key;
 use super::keys::VERSION_LIMIT_MESSAGE;
@@ -17,7 +17,8 @@ use crate::record::{RecordView, generation_base_revision};
 const NUMBERS_PER_GENERATION: u64 = 100_000;
 /// A key can be rotated this often in one generation before it reaches the range of the next one.
 const GAP_MIN: u64 = 10_000;
-/// Restoring one backup twice begins the same generation twice. The mandate's nonce then picks one of these starts.
+/// Number of possible starting points in a range. Restoring one backup twice begins the same generation twice, so the mandate's
+/// nonce picks the starting point.
 const STARTS: u64 = 900;
 const NUMBERS_PER_START: u64 = 100;
 

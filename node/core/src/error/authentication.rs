@@ -18,7 +18,7 @@ pub enum Unauthenticated {
     Token(TokenRefused),
 }
 
-/// Why a token is refused. Only the holder of a good secret or signature gets a reason after `Invalid`.
+/// Why a token is refused. The reasons listed after `Invalid` are returned only if the token's secret or signature is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenRefused {
     Missing,

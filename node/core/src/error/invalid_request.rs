@@ -8,11 +8,12 @@ use crate::time::UnixMs;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Why the caller must change the request. A whole sentence says what is wrong and what to do, and never repeats input.
+/// Why the caller must change the request. Each message is a whole sentence that says what is wrong and what to do. It never
+/// repeats input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvalidRequest {
     AlreadyExists,
-    /// Returned only to callers that may know it.
+    /// Returned only to callers that are allowed to know whether the resource exists.
     NotFound,
     Disabled,
     /// The version is below the lowest one that still decrypts.
@@ -23,28 +24,28 @@ pub enum InvalidRequest {
     Stale,
     /// No administrator who can grant roles would remain.
     LastAdministrator,
-    /// Too few custodians who may offer their shares would remain: one more than open the cluster is needed.
+    /// Too few custodians would remain who may offer their shares. At least the threshold plus one are needed.
     TooFewCustodians,
     /// Administrators would lock themselves out.
     OwnCertificate,
     /// The request id was used for another request.
     RequestReused,
-    /// Over a limit of the cluster or of the node. A whole sentence.
+    /// A limit of the cluster or the node is exceeded. The text is a whole sentence.
     TooMany(&'static str),
-    /// Over a limit of one request, so that a retry cannot succeed. A whole sentence.
+    /// A per-request limit is exceeded, so a retry cannot succeed. The text is a whole sentence.
     TooManyInRequest(&'static str),
-    /// Over a limit in bytes. A whole sentence.
+    /// A size limit in bytes is exceeded. The text is a whole sentence.
     TooLong(&'static str),
     BadName(BadName),
     /// An invalid name in this field of the request.
     BadNameIn(&'static str, BadName),
     /// A field is unreadable, missing, or contradicts another. A whole sentence.
     BadRequest(&'static str),
-    /// The cluster never had the requested revision. Holds its newest one.
+    /// The cluster never had the requested revision. The value is the cluster's newest revision.
     RevisionNeverReached(u64),
-    /// Something else must be changed first; a whole sentence.
+    /// Something else must be changed first. The text is a whole sentence.
     FailedPrecondition(&'static str),
-    /// Another node prevents the change. The text says why, with that node as its subject.
+    /// Another node prevents the change. The text gives the reason, and completes a sentence whose subject is that node.
     BlockedByNode(NodeId, &'static str),
     /// A node in recovery mode has no address for these members, so it cannot ask whether they still run.
     MissingPeerAddresses(BTreeSet<NodeId>),
@@ -56,7 +57,7 @@ pub enum InvalidRequest {
     UnknownField(Box<str>, u32),
     /// Administrators must not use keys: the roles exclude each other.
     RolesExclude,
-    /// The ciphertext is damaged, or of another context. Never says which.
+    /// The ciphertext is damaged, or was encrypted with a different context. The error never says which.
     Undecryptable,
     /// The ciphertext names this key, but a version that the cluster has not had since its recovery.
     VersionLost(u32),
@@ -68,15 +69,15 @@ pub enum InvalidRequest {
     /// No ceremony with this id is running.
     NoCeremony,
     Share(ShareRefused),
-    /// This many more custodians must approve the call. They find it by the request id.
+    /// The call needs this many more approvals. Custodians find the call by its request id.
     Unapproved(usize, RequestId),
     /// Requesters cannot approve their own calls.
     OwnRequest,
     /// This many custodians have not verified their shares yet, so no key may depend on the shares.
     SharesUnproven(usize),
-    /// Custodians need an HSM to open the cluster, and too few nodes would have one that can.
+    /// Opening the cluster needs custodians and an HSM, and too few nodes with a usable HSM would remain.
     LastHsm,
-    /// A field of the request, and what is wrong with it, as the rest of a sentence.
+    /// A field of the request, and what is wrong with it. The second text completes a sentence that starts with the field's name.
     BadField(&'static str, &'static str),
     /// A field of the request, and how many bytes it may have.
     FieldTooLong(&'static str, usize),

@@ -11,7 +11,7 @@ labeled_enum! {
         WrongCeremony = 2 "wrong_ceremony",
         /// The bearer holds no share of this cluster.
         NotACustodian = 3 "not_a_custodian",
-        /// No share has that number, or the encrypted share has another one.
+        /// No share has that number, or the encrypted share has a different number.
         WrongIndex = 4 "wrong_index",
         /// Another custodian holds the share with that number.
         NotTheHolder = 5 "not_the_holder",

@@ -11,7 +11,7 @@ pub enum UnavailableReason {
     NotInitialized,
     /// No majority of nodes can be reached.
     NoQuorum,
-    /// The node uses keys without a leader, and its own records refuse the call. Newer records may allow it.
+    /// The node is serving without a leader, and its local records refuse the call. Newer records may allow the call.
     CutOff,
     /// The node uses keys without a leader, and lacks the requested revision.
     CutOffAndBehind,
@@ -19,11 +19,11 @@ pub enum UnavailableReason {
     Witness,
     /// As `NoQuorum`, on a node whose certificate for peers has expired.
     PeerCertificateExpired,
-    /// Only in health checks: callers refuse the node before they send a call.
+    /// Returned only by health checks, because callers reject the node's certificate before they send a call.
     ServerCertificateExpired,
     /// Only in health checks: the node has restarted, and another voter has not reached it yet.
     NotReachedByPeers,
-    /// As `NoQuorum`, for a step that needs this node. With the cause.
+    /// Like `NoQuorum`, for a step that needs this particular node. The text is the cause.
     NodeUnreachable(NodeId, &'static str),
     /// The deadline passed; nothing was changed.
     Deadline,
@@ -39,7 +39,7 @@ pub enum UnavailableReason {
     MembersChanging,
     /// The node received its state from another node, and too few nodes have confirmed that state yet. It cannot be unsealed.
     Unproven,
-    /// The node would have to retire itself, and could not tell which nodes have learned of it.
+    /// The node would have to retire itself, and would then be unable to tell which nodes know of the retirement.
     CannotRetireSelf,
     /// This node is unsealed and did not accept the next root key. Nothing was changed.
     RootKeyNotAccepted(NodeId),
@@ -49,7 +49,7 @@ pub enum UnavailableReason {
     HsmCannotSign,
     /// The node's HSM unlocks none of the slots.
     NoSlot,
-    /// Custodians need an HSM to open the cluster, and the node has none that can.
+    /// Opening the cluster needs custodians and an HSM, and this node has no usable HSM.
     WithoutHsm,
     /// The node's audit log lacks records that the cluster knows, so the node cannot be unsealed.
     AuditLogLost,

@@ -1,8 +1,8 @@
 //! The barrier: encrypts the values of records.
 //!
-//! A sealed value is format, term, the version that the value replaces, then SU (see `kdf`) under the term's key over the padded
-//! plaintext. It is bound to cluster, record key and replaced version. A record's own version cannot be bound, because it is
-//! known only when the record is applied.
+//! A sealed value consists of the format, the term, the version that the value replaces, and the padded plaintext, encrypted with
+//! SU (see `kdf`) under the term's key. The value is bound to the cluster, the record key and the replaced version. It cannot be
+//! bound to the record's own version, which is known only when the record is applied.
 
 use crate::codec::{Malformed, Reader, Writer};
 use crate::crypto::kdf::{self, KdfContext, SALT_BYTES, SU_BYTES, label};
@@ -59,7 +59,7 @@ impl Keyring {
     /// Seals `plaintext` for a put at `key` that replaces version `replaces` (0 if there is neither record nor tombstone).
     ///
     /// # Panics
-    /// If `plaintext` is longer than [`RECORD_PLAINTEXT_BYTES_MAX`]. Callers limit it before.
+    /// If `plaintext` is longer than [`RECORD_PLAINTEXT_BYTES_MAX`]. Callers must check the length first.
     pub fn seal_record(
         &self,
         lineage: &Lineage,

@@ -12,7 +12,8 @@ pub struct AliasRecord {
     pub name: AliasName,
     pub key: ShortKeyName,
     pub created: UnixMs,
-    /// Advances with every update, also to the same key. SPIRE deletes the keys of aliases that it takes for abandoned.
+    /// Advances with every update, even if the target key stays the same. SPIRE deletes the keys of aliases that it considers
+    /// abandoned.
     pub updated: UnixMs,
 }
 

@@ -1,5 +1,5 @@
-//! A key's description, tags, aliases and AWS policy. They decide nothing, and have their own record, so that using a key never
-//! reads them. The limits are those of AWS KMS.
+//! A key's description, tags, aliases and AWS policy. No decision depends on them. They are stored in a separate record, so that
+//! using a key never reads them. The limits are the same as in AWS KMS.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::error::InvalidRequest::{self, BadField};
@@ -27,7 +27,7 @@ pub struct KeyAnnotations {
     pub aws_policy: String,
 }
 
-/// Leaves all other tags as they are.
+/// Tags that the change does not mention stay as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AnnotationChange {
     pub description: Option<String>,

@@ -8,7 +8,7 @@ const ACCOUNT_DOMAIN: &[u8] = b"claviger/v1/aws-account\0";
 /// `CLAW`, and the number of the format.
 const BLOB_PREFIX: &[u8] = b"CLAW\x01";
 
-/// The twelve digits that stand for a tenant in ARNs. A name of twelve digits stands for itself.
+/// Returns the twelve-digit account number of a tenant in ARNs. A tenant name of twelve digits is used unchanged.
 pub fn account_of(tenant: &Segment) -> String {
     let name = tenant.as_str();
     if name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -1,12 +1,12 @@
-//! Ciphertexts: what a caller gets for a plaintext, 128 bytes longer than it. It names its key, version and material in clear,
+//! The ciphertext format. A ciphertext is 128 bytes longer than its plaintext. It names its key, version and material in clear,
 //! commits to its message key, and is bound to the caller's context.
 //!
 //! `CLAV`, format, suite 1, flags u16 0 | key id 16, version u32, material id 8 | salt 32 | nonce 12 | commitment 32
 //! | ciphertext, tag 16. Longer plaintexts are streams, suite 2.
 //!
-//! The material decides the format. Format 1 is bound to the tenant's tag, and so to one cluster. Format 2 is for material that can be
-//! exported or was imported: it has no tenant tag, and hashes the associated data, so that a holder of the material cannot make a
-//! ciphertext that opens under two contexts. Other keys stay with format 1, which older command lines recognize.
+//! The key material determines the format. Format 1 is bound to the tenant's tag, and therefore to one cluster. Format 2 is for
+//! exportable or imported material, and has no tenant tag. It also hashes the associated data, so that a holder of the material
+//! cannot make a ciphertext that opens under two contexts. All other keys use format 1, which older command-line clients recognize.
 
 mod context;
 mod derivation;
@@ -143,8 +143,8 @@ impl<'a> Ciphertext<'a> {
     }
 }
 
-/// The key of all messages of one material and salt. One node may keep and share it for up to 2^16 messages or one second. No
-/// Debug, no Clone.
+/// The key for all messages with the same material and salt. One node may reuse it for up to 2^16 messages or one second. It
+/// implements neither Debug nor Clone.
 pub struct MessageKey {
     key: AeadKey,
     commitment: [u8; 32],
@@ -165,8 +165,8 @@ impl MessageKey {
         MessageKey::new(&derived.expect("a new message has no commitment yet"))
     }
 
-    /// Derives the key for a ciphertext with this header. Fails if the header is of another material, or commits to another key.
-    /// The material must be in software.
+    /// Derives the key for a ciphertext with this header. Fails if the header names different material, or commits to a different
+    /// key. The material must be in software.
     pub fn for_decryption(material: &Material, header: &CiphertextHeader) -> Result<Self, Undecryptable> {
         let derived = KeyDerivation::for_message(material.context(), header)?.run_in_software(material)?;
         Ok(MessageKey::new(&derived))

@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 pub use crate::keys::material::Algorithm;
 
 pub const VERSIONS_MAX: usize = 4_096;
-/// From this many versions on, users are warned about the limit. With one rotation a day, more than a year is left then.
+/// Users are warned about the version limit once a key has this many versions. At one rotation per day, that leaves more than a
+/// year.
 pub const VERSIONS_MANY: usize = VERSIONS_MAX / 8 * 7;
 pub const LABELS_MAX: usize = 32;
 /// The label that holds Transit's `min_encryption_version`.
@@ -125,8 +126,8 @@ impl KeyRecord {
         self.versions.get(at)
     }
 
-    /// The version that has made a ciphertext with this number and material. A version that a recovery has lost gets a new number
-    /// when it is imported again, but keeps its material ID.
+    /// Finds the version that made a ciphertext with this version number and material ID. If a recovery lost a version, importing
+    /// it again gives it a new number but keeps its material ID.
     pub fn find_version_of_ciphertext(&self, number: u32, material: MaterialId) -> Option<&KeyVersion> {
         let is_imported_again =
             |version: &&KeyVersion| version.origin == Origin::Imported && version.material == material;
@@ -146,7 +147,7 @@ impl KeyRecord {
         self.versions.last().filter(|newest| newest.number > self.primary)
     }
 
-    /// The version with this number, if it may sign: it verifies, and has been the primary one or is below that.
+    /// Returns this version if it may sign: it must be able to verify, and must not be newer than the primary version.
     pub fn version_for_signing(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
         let version = self.version_for_decryption(number)?;
         if number > self.primary {
@@ -157,8 +158,8 @@ impl KeyRecord {
         Ok(version)
     }
 
-    /// The version with this number, or the primary one for 0, if Transit's rules let it encrypt and make HMACs. Lookups of convergent
-    /// ciphertexts and of HMACs need older versions.
+    /// Returns this version if Transit's rules let it encrypt and make HMACs. Number 0 means the primary version. Older versions
+    /// are allowed because callers need them to look up convergent ciphertexts and HMACs.
     pub fn version_for_transit_output(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
         if number == 0 || number == self.primary {
             return self.version_for_encryption();

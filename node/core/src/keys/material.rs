@@ -1,5 +1,5 @@
-//! Key material, and the bucket keys that it is sealed under. When a bucket's key is replaced, everything that was sealed under
-//! the old key becomes unreadable, in every copy, once the epoch key is gone too.
+//! Key material, and the bucket keys that it is sealed under. After a bucket's key is replaced and the epoch key is deleted too,
+//! every copy of the material that was sealed under the old bucket key is unreadable.
 
 use crate::algorithm::{Family, Purpose};
 use crate::codec::{Canonical, Malformed, Reader, Writer, labeled_enum};
@@ -129,7 +129,7 @@ impl Material {
         Material { context, secret }
     }
 
-    /// Fails for a key in an HSM, so that its reference is never taken for a private key.
+    /// Fails for a key in an HSM, so that its reference is never mistaken for a private key.
     pub fn secret(&self) -> Result<&SecretBytes, InternalError> {
         let secret = Some(&self.secret).filter(|_| !self.context.origin.is_in_hsm());
         secret.ok_or(InternalError("the secret of a key in an HSM was requested"))
@@ -144,7 +144,7 @@ impl Material {
         &self.context
     }
 
-    /// A copy that opens the ciphertexts from a time when this material had another version number.
+    /// Returns a copy with another version number, to decrypt ciphertexts that were made when the material had that number.
     #[must_use]
     pub fn with_version(&self, version: u32) -> Material {
         Material::new(MaterialContext { version, ..self.context }, SecretBytes::from_vec(self.secret.expose().to_vec()))
@@ -183,7 +183,7 @@ impl WrappingKeys {
         out
     }
 
-    /// Opens what [`WrappingKeys::seal`] made. None otherwise.
+    /// Decrypts the output of [`WrappingKeys::seal`]. Returns None for any other input.
     pub fn open(bytes: &[u8], keyring: &Keyring, lineage: &Lineage) -> Option<Self> {
         let (epoch, wrapped) = parse_wrapped_bucket_keys(bytes).ok()?;
         let wrapping = keyring.key_of_wrapping_epoch(epoch)?;
@@ -216,7 +216,7 @@ impl WrappingKeys {
         out
     }
 
-    /// Opens what [`WrappingKeys::seal_material`] made, if it is bound to exactly `context`. None otherwise.
+    /// Decrypts the output of [`WrappingKeys::seal_material`]. Returns None unless it is bound to exactly `context`.
     pub fn open_material(&self, context: &MaterialContext, bytes: &[u8]) -> Option<Material> {
         let (format, sealed) = bytes.split_first_chunk::<2>()?;
         if *format != FORMAT.to_be_bytes() {
@@ -232,7 +232,8 @@ impl WrappingKeys {
         Some(Material::new(*context, opened))
     }
 
-    /// The plaintext of an object's material record: SU(`G[b]`; SHA-256(path spec)). No key's context has the length of a digest.
+    /// Returns the plaintext of an object's material record: SU(`G[b]`; SHA-256(path spec)). This context cannot collide with a
+    /// key's context, which never has the length of a digest.
     pub fn seal_object_material(
         &self,
         object: &ObjectRecord,

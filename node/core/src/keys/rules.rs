@@ -85,7 +85,7 @@ pub struct KeyRulesChange {
     pub destroy_wait_min_ms: Option<u64>,
 }
 
-/// The properties of a key that only a new key can change.
+/// The properties of a key that are fixed when it is created.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyProperties {
     pub algorithm: Algorithm,
@@ -95,7 +95,7 @@ pub struct KeyProperties {
     pub is_in_hsm: bool,
 }
 
-/// The same for a KMIP object.
+/// The fixed properties of a KMIP object.
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectProperties {
     pub kind: ObjectKind,
@@ -141,7 +141,7 @@ impl KeyRules {
         self.combine(other) != self
     }
 
-    /// The period itself if it is allowed, and otherwise the longest allowed one. 0 stands for no rotation.
+    /// Returns the period if it is allowed, and otherwise the longest allowed period. 0 means no rotation.
     pub fn limit_rotation_period(self, period_ms: u64) -> u64 {
         if self.check_rotation_period(period_ms).is_ok() { period_ms } else { self.rotation_period_max_ms }
     }
@@ -172,7 +172,8 @@ impl KeyRules {
         Ok(())
     }
 
-    /// For the new rules of a tenant. A value that is looser than the cluster's would have no effect. Unchanged values pass: the cluster's rule may be newer than they are.
+    /// Checks a tenant's new rules. A value that is looser than the cluster's is refused, because it would have no effect.
+    /// Unchanged values pass, because they may have been set before the cluster's rule.
     pub fn check_not_looser_than_cluster(self, before: KeyRules, cluster: KeyRules) -> Result<(), BrokenRule> {
         if ![0, before.rotation_period_max_ms].contains(&self.rotation_period_max_ms) {
             cluster.check_rotation_period(self.rotation_period_max_ms)?;
@@ -193,7 +194,7 @@ impl KeyRules {
     }
 
     pub fn find_rules_broken_by_key(self, key: KeyProperties) -> impl Iterator<Item = BrokenRule> {
-        // A wrapping key protects no data. It exists only for imports, so it is allowed wherever they are.
+        // A wrapping key protects no data. It exists only for imports, so it is allowed wherever imports are allowed.
         let is_wrapping_key = key.algorithm.is_wrapping_key();
         let unlisted = self.algorithms.filter(|allowed| !is_wrapping_key && !allowed.contains(key.algorithm));
 

@@ -7,8 +7,8 @@ use crate::record::{RecordKey, RecordView, Version};
 use crate::spiffe::SpiffeId;
 use std::sync::Arc;
 
-/// Identity of a caller, and its certificate key or credential. Exists only after authentication. Cheap to clone, since one
-/// connection makes many calls. It holds nothing of a single token, because the cache of rights compares callers.
+/// A caller's identity, with its certificate key or credential. It exists only after authentication. It is cheap to clone, since
+/// one connection makes many calls. It must not hold token-specific data, because the cache of rights compares callers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller(Arc<VerifiedCaller>);
 
@@ -42,8 +42,8 @@ impl Caller {
         }
     }
 
-    /// The holder of a verified token. `record` is the credential's, and `issuers` that of the issuers if it is a subject. The
-    /// caller has rights only while both keep these versions.
+    /// Creates the caller for a verified token. `record` is the credential's record. For a JWT subject, `issuers` is the record of
+    /// the issuers. The caller has rights only while both records keep these versions.
     pub fn from_credential(
         credential: &Credential,
         record: (RecordKey, Version),
@@ -74,7 +74,7 @@ impl Caller {
         self.0.credential_records.iter().all(|(key, version)| view.version(key) == *version)
     }
 
-    /// True if the caller's credential is deleted in `view`. A credential's record never changes in another way.
+    /// True if the caller's credential is deleted in `view`. Deletion is the only way in which a credential's record changes.
     pub fn is_credential_deleted(&self, view: &dyn RecordView) -> bool {
         self.0.credential_records.first().is_some_and(|(key, version)| view.version(key) != *version)
     }

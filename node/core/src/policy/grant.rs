@@ -7,7 +7,7 @@ use crate::name::{BadName, KeyName, Segment, ShortKeyName};
 use crate::spiffe::Grantee;
 use std::fmt;
 
-/// Grants of one grantee, at most.
+/// Maximum number of grants per grantee.
 pub const GRANTS_MAX: usize = 256;
 
 const FORMAT: u16 = 1;
@@ -96,7 +96,7 @@ impl UseSet {
     pub fn iter(self) -> impl Iterator<Item = GrantUse> {
         GrantUse::ALL.iter().copied().filter(move |usage| self.contains(*usage))
     }
-    /// The level from which on every member reads it.
+    /// Returns the lowest feature level at which every member can read this set.
     pub fn required_feature_level(self) -> FeatureLevel {
         self.iter().map(GrantUse::feature_level).max().unwrap_or(FeatureLevel::FIRST)
     }
@@ -226,7 +226,7 @@ impl KeyGrant {
     }
 }
 
-/// The tenant, and its keys; none for its objects.
+/// Returns the tenant and the selected keys. The keys are None if the resource is the tenant's objects.
 fn parse_resource(resource: &str) -> Result<(Segment, Option<KeySelector>), BadName> {
     let (tenant, rest) = resource.strip_prefix("tenants/").and_then(|rest| rest.split_once('/')).ok_or(BAD_RESOURCE)?;
     if rest == "objects/*" {
@@ -252,7 +252,7 @@ pub struct GrantRecord {
 }
 
 impl GrantRecord {
-    /// The level from which on every member reads it.
+    /// Returns the lowest feature level at which every member can read this record.
     pub fn required_feature_level(&self) -> FeatureLevel {
         let of_grantee = if self.grantee.as_identity().is_some() { FeatureLevel::FIRST } else { FeatureLevel::TEAMS };
         self.grants.iter().map(KeyGrant::required_feature_level).fold(of_grantee, FeatureLevel::max)

@@ -35,7 +35,8 @@ pub enum AllowedCallers {
     ClusterRolesAndKeyUsers(&'static [RoleKind]),
     /// Callers with one of these roles, and the administrators of the tenant.
     ClusterRolesAndTenantAdministrators(&'static [RoleKind]),
-    /// Callers with one of these roles, and the administrators of any tenant. The call limits the latter to their own requests.
+    /// Callers with one of these roles, and the administrators of any tenant. Tenant administrators can act only on their own
+    /// requests.
     ClusterRolesAndRequesters(&'static [RoleKind]),
     /// Key users whose grants allow this use of the key. Never administrators of the cluster or of that tenant, whatever
     /// else they have.
@@ -137,8 +138,8 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(CreateJoinTicket, AllowedStates::Open, ADMINISTRATOR),
     new_rule(SetMemberRole, AllowedStates::Open, ADMINISTRATOR),
     new_rule(RetireMember, AllowedStates::Open, ADMINISTRATOR),
-    // A snapshot holds only ciphertext, and can be saved while the cluster is sealed. Auditors may: a backup program
-    // should not need a role that can seal.
+    // A snapshot holds only ciphertext, and can be saved while the cluster is sealed. Auditors may save one, so that a backup
+    // program does not need a role that can seal the cluster.
     new_rule(
         SaveSnapshot,
         AllowedStates::Initialized,
@@ -181,7 +182,8 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(ListKeys, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
     new_rule(Encrypt, AllowedStates::Open, AllowedCallers::Users(GrantUse::Encrypt)),
     new_rule(Decrypt, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
-    // For the key that encrypted. Unless `reencrypt` covers the call, it also needs permits to `Decrypt` and to `Encrypt`.
+    // This rule applies to the source key. Unless `reencrypt` covers the call, the caller also needs permits to `Decrypt` and
+    // `Encrypt`.
     new_rule(ReEncrypt, AllowedStates::Open, AllowedCallers::ReEncrypters),
     new_rule(BatchEncrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
     new_rule(BatchDecrypt, AllowedStates::Open, AllowedCallers::KeyUsers),

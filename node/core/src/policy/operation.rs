@@ -65,14 +65,15 @@ mod sealed {
 /// What a call may need besides the caller's rights. `decide::approvals` adds the cases that depend on the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Safeguard {
-    /// Nothing. Calls that stop something (seal, deny, disable) never wait. Custodians consent to resharing and recovery with
-    /// their shares instead.
+    /// No safeguard. Calls that stop something (seal, deny, disable) never wait. For resharing and recovery, custodians consent
+    /// with their shares instead.
     Unguarded,
     /// A security key if the cluster requires one, or custodians in its place. No approval policy can list the call.
     SecurityKey,
     /// A security key if the cluster requires one, and approvals if the policy lists the call.
     Approvable,
-    /// As `Approvable`, but custodians must approve the call under every policy: it gives out a key, or can make shares useless.
+    /// Like `Approvable`, but custodians must approve under every policy, because the call gives out a key or can make shares
+    /// useless.
     AlwaysApproved,
 }
 
@@ -91,7 +92,7 @@ pub enum AuditCategory {
     /// Changes who may act as an identity.
     CredentialChange,
     SecurityKeyChange,
-    /// Includes looking up a key. That does not count as a use, because a thief would do it first.
+    /// Includes looking up a key. A lookup does not count as a use, because a thief would look a key up before using it.
     Other,
 }
 
@@ -341,8 +342,8 @@ const _: () = {
 };
 
 impl Operation {
-    /// The operation that an audit record names while the cluster is at `level`. An older release does not start on an audit log
-    /// with numbers that it does not know, and going back to it must be possible until the level has risen.
+    /// Returns the operation that an audit record names while the cluster is at `level`. An older release refuses to start if its
+    /// audit log has unknown operation numbers, and a downgrade must stay possible until the level is raised.
     pub fn operation_to_audit_at_level(self, level: FeatureLevel) -> Operation {
         if self.feature_level() > level.max(FeatureLevel::FIRST) {
             self.older_audit_name().operation_to_audit_at_level(level)

@@ -80,7 +80,8 @@ impl<A: Action> Permit<A> {
         self.rights.has_role(kind)
     }
 
-    /// True if the caller has the permit only as a tenant's administrator, and so only for its own waiting calls.
+    /// True if the caller has the permit only as a tenant administrator. The permit then covers only the caller's own waiting
+    /// calls.
     pub fn is_limited_to_own_requests(&self) -> bool {
         match AccessRule::for_operation(A::OPERATION).map(|rule| rule.callers) {
             Some(AllowedCallers::ClusterRolesAndRequesters(kinds)) => !kinds.iter().any(|kind| self.has_role(*kind)),
@@ -106,7 +107,8 @@ impl<A: Action<On = Segment>> Permit<A> {
 }
 
 impl<A: Action> Permit<A> {
-    /// True if the caller could read or forge the data of other callers by sending them to this key, but not to every key.
+    /// True if the caller may decrypt or sign with this key, but not with every key of the tenant. By redirecting other callers to
+    /// this key, it could then read or forge their data.
     pub fn gains_by_redirecting_to(&self, key: &KeyName) -> bool {
         let gains =
             |usage| self.rights.can_use_key(key, usage) && !self.rights.has_grant_for_all_keys(&key.tenant, usage);
@@ -163,7 +165,7 @@ pub enum DenialReason {
 }
 
 impl From<DenialReason> for Error {
-    /// Every caller may see the seal status, so those reasons are given. The others are only `Denied`.
+    /// Every caller may see the seal status, so reasons about the seal status are returned. All other reasons become `Denied`.
     fn from(reason: DenialReason) -> Self {
         match reason {
             DenialReason::Certificate | DenialReason::NeedsCertificate | DenialReason::Role => Error::Denied,

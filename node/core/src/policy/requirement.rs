@@ -19,7 +19,7 @@ pub fn describe_required_right(operation: Operation) -> String {
             "the role `administrator`; the right `administer` to the tenant is enough for all rights except `administer`"
                 .to_owned()
         }
-        // Every caller may sign for new shares; it is denied only if it finishes without some proofs.
+        // Every caller may sign for new shares. This call is denied only if it would finish the resharing without some proofs.
         (Operation::ConsentToResharing, _) => describe_roles(&[RoleKind::Administrator]),
         // The custodian's role allows only an appointment.
         (Operation::SetRole, _) => describe_roles(&[RoleKind::Administrator]),

@@ -21,11 +21,11 @@ pub struct Rights(Arc<RightsInner>);
 #[derive(Debug)]
 struct RightsInner {
     caller: Caller,
-    /// Why the caller may do nothing at all.
+    /// If set, the reason why the caller may do nothing at all.
     barred: Option<DenialReason>,
     founder: bool,
     roles: RoleSet,
-    /// The caller's own, and those of each pattern that covers it. Rights add up.
+    /// The caller's own grants, and the grants of each pattern that covers the caller. Rights add up.
     records: Vec<GrantRecord>,
     preconditions: Vec<Precondition>,
 }
@@ -34,7 +34,7 @@ impl Rights {
     /// `encrypted_records` is none on a sealed node, which cannot read grants.
     ///
     /// # Errors
-    /// Any record that cannot be read: rights are never taken from only some of the records.
+    /// If any record cannot be read. Rights are never computed from only some of the records.
     pub fn read(
         view: &dyn RecordView,
         encrypted_records: Option<&EncryptedRecords<'_>>,
@@ -82,7 +82,7 @@ impl Rights {
         } else if is_watched && !caller.is_authentication_current(view) {
             Some(DenialReason::IssuersChanged)
         } else if caller.has_token() && (!roles.is_empty() || administers_tenant()) {
-            // The roles are not just ignored: an administrator with grants could then use keys.
+            // Refuse the token instead of just ignoring the roles. Otherwise an administrator with grants could use keys.
             Some(DenialReason::NeedsCertificate)
         } else {
             None
@@ -138,7 +138,7 @@ impl Rights {
         self.grants().map(|grant| grant.tenant.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// One for each record that the rights were read from, also for missing records.
+    /// Returns one precondition for each record that the rights were read from, including records that do not exist.
     pub fn preconditions(&self) -> &[Precondition] {
         &self.0.preconditions
     }
@@ -151,7 +151,7 @@ impl Rights {
         })
     }
 
-    /// Why the caller may do nothing at all, if so.
+    /// Returns the reason if the caller may do nothing at all.
     pub fn barred_reason(&self) -> Option<DenialReason> {
         self.0.barred
     }

@@ -35,7 +35,7 @@ pub fn with_wiped_stack<T>(stack_use: StackUse, work: impl FnOnce() -> T) -> T {
     output
 }
 
-/// Inlined, `work` would keep its values in the caller's frame, which is not wiped.
+/// This must not be inlined: `work` would then keep its values in the caller's frame, which is not wiped.
 #[inline(never)]
 fn run_in_own_frame<T>(work: impl FnOnce() -> T) -> T {
     work()

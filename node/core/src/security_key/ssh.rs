@@ -140,7 +140,7 @@ struct SshSignature<'a> {
     /// Ed25519's signature, or ECDSA's r and s.
     value: [u8; 64],
     flags: u8,
-    /// Not compared with earlier ones: that would cost a write, and some keys always send 0.
+    /// The counter is not compared with earlier values: storing it would cost a write, and some security keys always send 0.
     counter: u32,
 }
 

@@ -38,8 +38,8 @@ enum KnownAnswerCase {
     RawAes(u32, CipherMode),
 }
 
-/// The first algorithm of each family, so a new family fails the test until it has an answer. RSA keys of all lengths share their
-/// code. The parent module tests AES-256-GCM.
+/// Tests the first algorithm of each family, so a new family fails the test until it has a known answer. One RSA length is enough,
+/// because all lengths use the same code. The parent module tests AES-256-GCM.
 fn all_cases() -> Vec<KnownAnswerCase> {
     let family = |algorithm: &Algorithm| match algorithm.family() {
         Family::Rsa(scheme, _, hash) => Family::Rsa(scheme, 0, hash),
@@ -121,7 +121,7 @@ impl KnownAnswer {
         Some(good && sha256(&[key.public_key()]).0[..] == self.parameter)
     }
 
-    /// Returns a new signature, if both it and the known one verify, and the known one does not fit another message.
+    /// Returns a new signature if it verifies, the known signature verifies, and the known signature fails for a different message.
     fn verify_known_and_make_new_signature(&self, key: &PrivateKey) -> Option<Vec<u8>> {
         let message = SignInput::Data(self.input.clone());
         let scheme = SignatureScheme::default();

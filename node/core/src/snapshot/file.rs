@@ -25,7 +25,7 @@ use std::fmt;
 const SIGN_DOMAIN: &[u8] = b"claviger/v1/snapshot\0";
 /// Prefix of the keys that hold the position in Raft's log.
 const LOG_POSITION_PREFIX: &[u8] = b"p/";
-/// Cluster configs in the chain, at most: they are kept in memory until the whole file is read.
+/// Maximum number of cluster configs in the chain. They are kept in memory until the whole file is read.
 const CONFIGS_MAX: usize = 1 << 16;
 const LENGTH_BYTES: usize = 4;
 /// Bytes of the hash after each part.
@@ -164,7 +164,7 @@ pub struct VerifiedSnapshotFile {
 }
 
 impl VerifiedSnapshotFile {
-    /// The epoch of the shares that open the snapshot; 0 if a key file does.
+    /// Returns the epoch of the shares that open the snapshot, or 0 if a key file opens it.
     pub fn share_epoch(&self) -> u32 {
         self.custodians.as_ref().map_or(0, |custodians| custodians.epoch)
     }

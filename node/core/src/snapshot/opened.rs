@@ -73,7 +73,7 @@ pub struct OpenedSnapshot {
     keyring: Keyring,
     wrapping_keys: WrappingKeys,
     lineage: Lineage,
-    /// An imported key may have the id of another one.
+    /// A list per id, because an imported key may have the same id as another key.
     keys: BTreeMap<KeyId, Vec<KeyRecord>>,
 }
 

@@ -1,5 +1,5 @@
-//! SHAKE128 (FIPS 202) of four short messages at once, laid out so that the compiler gives each its part of a vector register.
-//! The state hash needs 13 permutations for each element, and no library in safe Rust runs them side by side.
+//! Computes SHAKE128 (FIPS 202) of four short messages at once. The layout lets the compiler put each message in one lane of a
+//! vector register. The state hash needs 13 permutations per element, and no library in safe Rust runs them in parallel.
 
 use multiversion::multiversion;
 
@@ -56,7 +56,7 @@ pub fn shake128<const BYTES: usize>(messages: [&[u8]; MESSAGES], outputs: &mut [
     }
 }
 
-/// Keccak-f\[1600\]. The program holds a version for each of these instruction sets, and takes the best that the processor has.
+/// Keccak-f\[1600\]. It is compiled once for each of these instruction sets, and the best version that the CPU supports is used.
 #[multiversion(targets("x86_64+avx512f+avx512vl", "x86_64+avx2"))]
 fn permute(states: &mut States) {
     let mut between = [[0; MESSAGES]; 25];
@@ -66,7 +66,7 @@ fn permute(states: &mut States) {
     }
 }
 
-/// Repeats a statement for 0 to 4. The compiler must see straight code, or it does not vectorize the loop around it.
+/// Repeats a statement for the values 0 to 4. The compiler vectorizes the enclosing loop only if the code is unrolled.
 macro_rules! five_times {
     ($index:ident, $body:expr) => {
         five_times!($index, $body, 0 1 2 3 4)

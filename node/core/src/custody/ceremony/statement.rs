@@ -107,16 +107,16 @@ impl Canonical for CeremonyKey {
     }
 }
 
-/// A custodian's signature, with their own key, that they take part in a ceremony. The host of a ceremony holds the share for a
-/// moment and could sign with it, but it cannot make this signature.
+/// A custodian's signature that proves their participation in a ceremony. It is made with the custodian's own key. The ceremony's
+/// host briefly holds the share and could sign with the share, but the host cannot make this signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PresenceProof {
     /// Ed25519 over the ceremony's challenge and `no_forwarding`.
     pub signature: Signature,
-    /// True if the share must not go to another ceremony. Otherwise the host may forward it, if shares have arrived at
-    /// different hosts.
+    /// True if the share must not be forwarded to another ceremony. If false, the host may forward the share when custodians have
+    /// sent their shares to different hosts.
     pub no_forwarding: bool,
-    /// The ceremony to which the custodian offered the share, if its host forwarded the share to another one.
+    /// Set if the share was forwarded: the ceremony to which the custodian first offered the share.
     pub original_ceremony: Option<Box<CeremonyKey>>,
 }
 
@@ -136,7 +136,7 @@ impl PresenceProof {
         }
     }
 
-    /// True if the holder signed for the ceremony of `key`, or for one from which the share may be forwarded to it.
+    /// True if the holder signed for the ceremony of `key`, or for another ceremony that may forward the share to that ceremony.
     pub fn is_signed_by(&self, key: &CeremonyKey, holder: &ShareHolder) -> bool {
         let original = self.original_ceremony.as_deref();
         if original.is_some_and(|original| self.no_forwarding || !key.accepts_shares_from(original)) {
@@ -153,7 +153,7 @@ impl PresenceProof {
         !self.no_forwarding && to.accepts_shares_from(self.original_ceremony.as_deref().unwrap_or(from))
     }
 
-    /// This proof, for a ceremony that receives the share from the ceremony of `key`.
+    /// Returns the proof to send along when the share is forwarded from the ceremony of `key`.
     pub fn forwarded_from(&self, key: &CeremonyKey) -> PresenceProof {
         let original = self.original_ceremony.clone().unwrap_or_else(|| Box::new(key.clone()));
         PresenceProof { original_ceremony: Some(original), ..self.clone() }

@@ -1,6 +1,6 @@
-//! Halves of the root key R, for clusters that need both custodians and an HSM to open. Custodians' slots hold one
-//! half, HSM slots the other, and no slot holds R. Each half is sealed to the public keys of its slots, so a new root
-//! key needs no ceremony. Nesting one lock inside the other would need one.
+//! Halves of the root key R, for clusters that need both custodians and an HSM to open. Custodians' slots hold one half, HSM slots
+//! hold the other half, and no slot holds R. Each half is sealed to the public keys of its slots, so a new root key needs no
+//! ceremony. If one lock were nested inside the other, every new root key would need a ceremony.
 
 use super::{RootKey, SlotKind};
 use crate::crypto::constant_time_eq;
@@ -12,7 +12,7 @@ use crate::secret::Secret32;
 pub struct RootKeyHalf(pub(super) RootKey);
 
 impl RootKeyHalf {
-    /// R, if `other` is the other half and `commitment` (C_R of the cluster config) matches.
+    /// Returns R if `other` is the other half and `commitment` (C_R of the cluster config) matches.
     pub fn combine(&self, other: &RootKeyHalf, lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
         let root = RootKey::new(self.0.number(), xor_secrets(self.0.secret(), other.0.secret()));
         let same = self.0.number() == other.0.number();

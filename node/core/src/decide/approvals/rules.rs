@@ -17,8 +17,9 @@ use crate::record::{RecordKey, Table};
 use crate::spiffe::SpiffeId;
 use crate::txn::Txn;
 
-/// True if the policy lists the operation, or one that it could get around. A cluster administrator could use `AddGrants` in place of
-/// `SetRole`. A tenant administrator cannot call `SetRole`, and the custodians have approved that right of theirs.
+/// True if the policy lists the operation, or if the operation could bypass a listed one. For example, a cluster administrator
+/// could use `AddGrants` instead of `SetRole`. This does not apply to tenant administrators: they cannot call `SetRole`, and the
+/// custodians have already approved their right to add grants.
 pub(super) fn policy_covers_call(
     txn_ctx: &TxnContext<'_>,
     policy: &ApprovalPolicy,
@@ -39,8 +40,8 @@ pub(super) fn is_cluster_administrator(txn_ctx: &TxnContext<'_>, caller: &Spiffe
     caller.as_identity().map_or(Ok(false), |identity| has_role(txn_ctx.view, identity, RoleKind::Administrator))
 }
 
-/// True if custodians appoint an administrator. That takes as many signatures as shares open the cluster, since those custodians could
-/// read every key anyway. The requester may be one of them.
+/// True if the call is one in which custodians appoint an administrator. It needs the share threshold of signatures, because that
+/// many custodians could read every key anyway. The requester may be one of the signers.
 pub(super) fn is_appointment(
     txn_ctx: &TxnContext<'_>,
     requester: &SpiffeId,
@@ -63,8 +64,8 @@ pub(super) fn loosens_policy(policy: &ApprovalPolicy, txn: &Txn) -> bool {
     ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next))
 }
 
-/// True if a call needs approvals whatever the policy says, because the custodians' shares could become useless. If too
-/// few custodians are left one day, only another slot can unseal the cluster; and if an HSM is required in addition to
+/// True if a call needs approvals regardless of the policy, because it could make the custodians' shares useless. There are two
+/// such risks. If too few custodians remain one day, only another slot can unseal the cluster. If an HSM is required in addition to
 /// the shares, that HSM can be lost. Also true if custodians approve in place of a security key.
 pub(super) fn always_requires_approval(txn_ctx: &TxnContext<'_>, operation: Operation) -> Result<bool, InternalError> {
     let waits = match operation {
@@ -74,7 +75,7 @@ pub(super) fn always_requires_approval(txn_ctx: &TxnContext<'_>, operation: Oper
             let slots = read_slots(txn_ctx.view)?;
             requires_custodians_and_hsm(&slots) || slots.len() <= SLOTS_FREELY_REMOVED
         }
-        // Retiring a node removes the slots of its HSM too. That must not wait: the node may be stolen.
+        // Retiring a node also removes its HSM slots, but must not wait for approvals: the node may be stolen.
         other => needs_custodians_in_place_of_key(txn_ctx.view, other)?,
     };
     Ok(waits && has_custodians(txn_ctx))
@@ -87,9 +88,8 @@ pub(super) fn has_custodians(txn_ctx: &TxnContext<'_>) -> bool {
 /// With this many slots or fewer, removing one needs approvals: fewer than two would be left.
 const SLOTS_FREELY_REMOVED: usize = 2;
 
-/// How many approvals a call needs. Never more than the threshold: custodians may have agreed to new shares with a
-/// lower one since the policy was set. A call that always needs approvals needs as many as the threshold, or all other
-/// custodians if there are fewer.
+/// Returns how many approvals a call needs. The result never exceeds the share threshold, which a resharing may have lowered since
+/// the policy was set. A call that always needs approvals needs the threshold, or all other custodians if they are fewer.
 pub(super) fn required_approvals(
     txn_ctx: &TxnContext<'_>,
     requester: &SpiffeId,
@@ -112,7 +112,7 @@ pub(super) fn required_approvals(
 
     let threshold = usize::from(holders.threshold);
     let others = holders.holders.len().saturating_sub(1);
-    // Whether a change loosens the key policy can differ from one moment to the next, so each one that waits needs the threshold.
+    // Whether a change loosens the key policy can vary over time, so every waiting key policy change needs the threshold.
     let needs_threshold = operation == Operation::UpdateKeyPolicy || always_requires_approval(txn_ctx, operation)?;
     let always = if needs_threshold { threshold.min(others) } else { 0 };
     Ok(by_policy.min(threshold).min(others).max(always))

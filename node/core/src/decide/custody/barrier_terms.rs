@@ -1,10 +1,10 @@
 //! Reseals records under the newest barrier term, then deletes the keys of the older terms. After that, a keyring that
 //! was stolen earlier cannot decrypt newer records.
 //!
-//! Every transaction with sealed records has a precondition on its keyring (`draft.rs`). So once there is a new
-//! keyring, no record under an older term is accepted, however long the transaction has waited. If one pass over all
-//! records then finds none of an older term, there is none. A record that no term decrypts is skipped: it must not keep
-//! all others under a key that a removed node knows.
+//! Every transaction with sealed records has a precondition on its keyring (`draft.rs`). So once there is a new keyring, no record
+//! under an older term is accepted, however long the transaction has waited. One full pass that finds no record under an older term
+//! therefore proves that none exists. A record that no term decrypts is skipped. Otherwise that one record would keep all others
+//! under a key that a removed node knows.
 
 use super::root_key::KeyringUpdate;
 use super::seal::newest_config;
@@ -31,8 +31,8 @@ pub struct ResealStep {
     pub unreadable: Vec<(RecordKey, Record)>,
 }
 
-/// Reseals those of the next records after `after` that have an older barrier term. Their plaintext and their version
-/// stay the same.
+/// Scans the next records after `after`, and reseals those that use an older barrier term. Their plaintext and version do not
+/// change.
 pub fn reseal_next_records(txn_ctx: &TxnContext<'_>, after: Option<&RecordKey>, drbg: &mut Drbg) -> ResealStep {
     let found = txn_ctx.view.scan_all(after, SCANNED_RECORDS_MAX);
     let mut puts = Vec::new();
@@ -61,8 +61,8 @@ pub fn reseal_next_records(txn_ctx: &TxnContext<'_>, after: Option<&RecordKey>, 
     ResealStep { txn, next, unreadable }
 }
 
-/// Lifetime of a barrier term, in milliseconds of cluster time; then the next one begins. The number of records needs
-/// no limit: each is sealed under a key of its own.
+/// Lifetime of a barrier term, in milliseconds of cluster time. A term needs no limit on the number of records, because each record
+/// is sealed under its own key.
 pub const TERM_MS: u64 = 90 * 24 * 60 * 60 * 1_000;
 
 /// Begins a new barrier term; existing records are resealed in the background. The root key stays the same. The outcome
@@ -92,7 +92,7 @@ pub fn rotate_barrier(
 const RESEAL_IN_PROGRESS: &str = "the cluster is still re-encrypting its records after the last rotation; try again \
      when the metric claviger_barrier_terms is 1";
 
-/// As [`rotate_barrier`], if the newest term is at least `TERM_MS` old; else none.
+/// Like [`rotate_barrier`], but returns None if the newest term is younger than `TERM_MS`.
 pub fn rotate_barrier_if_due(txn_ctx: &TxnContext<'_>, root: &RootKey, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
     if txn_ctx.now.ms_since(txn_ctx.keyring.term_started_at()) < TERM_MS {
         return Ok(None);
@@ -112,9 +112,9 @@ fn keyring_with_new_term(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Ke
     Ok(txn_ctx.keyring.with_new_barrier_term(txn_ctx.now, drbg))
 }
 
-/// Deletes every barrier term but the newest from the keyring, which `root` locks. Before this, the caller must have
-/// checked all records, beginning when the newest cluster config was number `since`, and found none that an older term decrypts.
-/// None if there is a newer cluster config.
+/// Deletes all barrier terms except the newest from the keyring, which `root` locks. The caller must first have scanned all records
+/// and found none that an older term decrypts. `since` is the number of the newest cluster config when that scan began. Returns
+/// None if a newer cluster config exists.
 ///
 /// # Errors
 /// `Contended` if the root key was rotated meanwhile.

@@ -264,8 +264,8 @@ pub(crate) struct DealtSharing {
 }
 
 impl SharingPlan<'_> {
-    /// Generates an unsealing key, locks a slot with it, and splits it into shares. Then combines shares once to check
-    /// that they unlock the slot: otherwise the fault would show only when the cluster must be unsealed.
+    /// Generates an unsealing key, locks a slot with it, and splits the key into shares. Then combines the shares once to check
+    /// that they unlock the slot. Without this check, a fault would appear only at the next unseal.
     pub fn create_slot_and_deal_shares(
         &self,
         root: &RootKey,

@@ -36,9 +36,9 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReshareRequest {
-    /// 0 for the same threshold as now.
+    /// 0 keeps the current threshold.
     pub threshold: u8,
-    /// In order of index. Empty for the same holders as now.
+    /// In order of index. An empty list keeps the current holders.
     pub custodians: Vec<CustodianKeys>,
     /// True to allow fewer spare shares than `SPARES_MIN`.
     pub allow_few_spares: bool,
@@ -94,8 +94,8 @@ pub fn begin_resharing(
     let DealtSharing { slot, custodians: next, shares } =
         sharing.create_slot_and_deal_shares(&placeholder_root, txn_ctx.lineage, drbg)?;
 
-    // Counted from the displayed date, not from cluster time, which advances only once a minute: transcripts show it as
-    // the time of dealing.
+    // Count from the display time, because transcripts derive the time of dealing from this value. Cluster time advances only once
+    // a minute.
     let expires = txn_ctx.display_time().max(txn_ctx.now).plus_ms(RESHARING_MS);
     let opener = permit.caller().identity()?.clone();
     let lineage = txn_ctx.lineage;
@@ -118,8 +118,8 @@ pub fn begin_resharing(
     Ok(draft.finish_into_decision(metadata, &[], BegunResharing { pending, shares }, drbg))
 }
 
-/// Refuses to replace a resharing of another administrator, which custodians may have signed, unless that person has
-/// lost the role. Only one resharing can be in progress: two could end with different holders.
+/// Refuses to replace another administrator's resharing, which custodians may already have signed. Replacing it is allowed if that
+/// administrator has lost the role. Only one resharing can be in progress, because two could end with different holders.
 fn check_no_resharing_by_another_admin(txn_ctx: &TxnContext<'_>, caller: &Identity) -> Result<(), Error> {
     let Some(found) = pending_resharing(txn_ctx)? else { return Ok(()) };
     let opener = &found.resharing().opener;
@@ -156,7 +156,7 @@ fn holder_keys_if_all_still_custodians(
 pub struct AgreeRequest {
     /// Digest of the resharing.
     pub resharing: Digest,
-    /// Signed with the new share: the custodian has it.
+    /// Signed with the new share, to prove that the custodian has it.
     pub proven: Option<Consent>,
     /// Signed with the old share: the custodian agrees to the resharing.
     pub consent: Option<Consent>,
@@ -230,13 +230,13 @@ pub fn pending_or_agreed_resharing(txn_ctx: &TxnContext<'_>) -> Result<Option<Pe
 
     let generation = newest_config(txn_ctx.view)?.map(|(newest, _)| newest.config.generation);
     let Resharing { expires, generation: resharing_generation, .. } = found.resharing();
-    // `expires` is 0 if one of the new holders has lost the role since the shares were dealt.
+    // `expires` is 0 if a new holder has lost the custodian role since the shares were dealt.
     let counts = *expires > UnixMs(0) && (txn_ctx.now < *expires || found.signed.has_enough_consents());
     let counts = counts && generation == Some(*resharing_generation);
     Ok(counts.then_some(found))
 }
 
-/// Replaces the old shares by the new ones, and rotates the root key. None until all new shares are verified and enough
+/// Replaces the old shares with the new ones, and rotates the root key. Returns None until all new shares are verified and enough
 /// old holders agree.
 ///
 /// # Errors
@@ -339,7 +339,7 @@ pub(crate) fn read_custodians(view: &dyn RecordView) -> Result<Custodians, Error
     found.map(|(custodians, _)| custodians).ok_or(no_custodians.into())
 }
 
-/// The changed role bindings of old and new holders. None: delete the record.
+/// Returns the changed role bindings of old and new holders. None means that the record must be deleted.
 fn changed_role_bindings(
     txn_ctx: &TxnContext<'_>,
     before: &Custodians,

@@ -22,8 +22,8 @@ use std::collections::BTreeSet;
 /// The next root key.
 pub struct NextRootKey {
     pub root: RootKey,
-    /// Nodes to which it was sent, or may have been. If one of them is no longer a member, the rotation fails: a node
-    /// that left must not have the new key.
+    /// Nodes that have or may have received the key. The rotation fails if one of them is no longer a member, because a node that
+    /// left must not have the new key.
     pub holders: BTreeSet<NodeId>,
 }
 
@@ -34,9 +34,9 @@ pub fn read_slots(view: &dyn RecordView) -> Result<Vec<KeySlot>, InternalError> 
     read.map_err(undecodable_record_error)
 }
 
-/// Replaces the root key by `next`, and seals that to every slot. A holder of the old root key could read the keyring,
-/// so the transaction key, the audit key and the barrier term change too. Keys and ciphertexts stay as they are. The
-/// outcome is the number of the new root key.
+/// Replaces the root key with `next`, and seals the new key to every slot. The transaction key, the audit key and the barrier term
+/// change too, because a holder of the old root key could read the keyring. Users' keys and ciphertexts do not change. The outcome
+/// is the number of the new root key.
 ///
 /// # Errors
 /// `Contended` if another rotation came first, or if a node that has `next` was retired; `TooMany`; an internal error

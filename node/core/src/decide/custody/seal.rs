@@ -49,7 +49,7 @@ pub(crate) fn config_record_key(number: u64) -> RecordKey {
     RecordKey::from_number(Table::ClusterConfig, number)
 }
 
-/// Numbers have no gaps and configs are never deleted, so doubling and then halving finds the last one.
+/// Uses exponential search. That works because config numbers have no gaps, and configs are never deleted.
 fn newest_config_number(view: &dyn RecordView) -> u64 {
     let exists = |number| view.version(&config_record_key(number)) != 0;
     let mut beyond = 1;

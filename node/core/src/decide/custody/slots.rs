@@ -1,5 +1,5 @@
-//! HSM slots beside the custodians' slot: adds and removes them, and arms them again after a seal-all, once custodians
-//! have unsealed the cluster.
+//! Adds and removes HSM slots, which exist in addition to the custodians' slot. After a seal-all, re-arms the HSM slots once
+//! custodians have unsealed the cluster.
 
 use super::root_key::{
     KeyringUpdate, NextRootKey, check_room_for_optional_rotation, read_slots, reseal_slots_for_new_root,
@@ -72,8 +72,8 @@ pub(crate) fn check_enough_hsms_remain(
     if too_few { Err(InvalidRequest::LastHsm) } else { Ok(()) }
 }
 
-/// True if two nodes have separate HSMs: each unlocks a slot of its own node, and none of the other's. One HSM that two
-/// nodes share counts as one. `unlocked`: for each node, the numbers of the slots that its HSM unlocks.
+/// True if two nodes have separate HSMs: each node's HSM unlocks a slot of that node, and no slot of the other node. An HSM that
+/// two nodes share counts as one. `unlocked` lists, for each node, the numbers of the slots that its HSM unlocks.
 pub fn has_two_separate_hsms(slots: &[KeySlot], unlocked: &[(NodeId, Vec<u32>)]) -> bool {
     let unlocks_slot_of = |numbers: &[u32], owner: NodeId| {
         let theirs = |slot: &&KeySlot| matches!(slot.kind, SlotKind::Hsm { node, .. } if node == owner);
@@ -145,7 +145,7 @@ pub fn add_hsm_slot(
     Ok(draft.finish_with_number_outcome(metadata, slot.number.into(), drbg))
 }
 
-/// The slot of that number, if the HSM of that node locks it.
+/// Returns slot `number`, if it is locked by the HSM of `node`.
 ///
 /// # Errors
 /// `NotFound`; `BadRequest` for the custodians' slot, or one of another node.
@@ -164,8 +164,8 @@ pub fn find_hsm_slot(view: &dyn RecordView, number: u32, node: NodeId) -> Result
     }
 }
 
-/// Removes a slot that the HSM of that node locks, and rotates the root key, which that HSM could have unlocked. The
-/// outcome is the slot's number.
+/// Removes an HSM slot of the given node. Also rotates the root key, because that HSM could have unlocked it. The outcome is the
+/// slot's number.
 ///
 /// # Errors
 /// `NotFound`; `BadRequest` for the custodians' slot; `LastHsm` if too few HSMs would be left; as for `rotate_root`.
@@ -193,8 +193,8 @@ pub fn remove_hsm_slot_and_rotate_root(
     Ok(draft.finish_with_number_outcome(metadata, number.into(), drbg))
 }
 
-/// Sets whether unsealing needs custodians and an HSM together, or only one of them. Also rotates the root key: old
-/// copies of the slots still hold the old one as before. The outcome is the number of the new root key.
+/// Sets whether unsealing needs custodians and an HSM together, or only one of them. Also rotates the root key, because old copies
+/// of the slots still unlock the old root key under the old setting. The outcome is the number of the new root key.
 ///
 /// # Errors
 /// `BadRequest` without custodians; `LastHsm` with too few HSMs; as for `rotate_root`.
@@ -228,8 +228,8 @@ pub fn set_custodians_and_hsm_required(
     Ok(draft.finish_with_number_outcome(metadata, next.root.number().into(), drbg))
 }
 
-/// Lets HSMs unseal nodes again after a seal-all. None if all slots are armed. Only an unsealed node can sign this, and
-/// after a seal-all only custodians can unseal the first node.
+/// Lets HSMs unseal nodes again after a seal-all. Returns None if all slots are already armed. Only an unsealed node can sign this
+/// transaction, and after a seal-all only custodians can unseal the first node.
 pub fn rearm_hsm_slots_after_seal_all(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
 
@@ -263,7 +263,7 @@ pub fn has_hsm_slots_disarmed_by_seal_all(view: &dyn RecordView) -> Result<bool,
     Ok(read_slots(view)?.iter().any(|slot| slot.rearmed_for_seal_epoch(newest.config.seal_epoch).is_some()))
 }
 
-/// The slots with which an HSM may unseal a node now, without custodians; those of this node first.
+/// Returns the slots with which an HSM may now unseal a node without custodians. This node's slots come first.
 pub fn hsm_slots_allowed_to_unseal(view: &dyn RecordView, own: NodeId) -> Result<Vec<KeySlot>, InternalError> {
     let now = newest_config(view)?.map(|(newest, _)| newest.config.seal_epoch);
     let armed =
@@ -271,8 +271,8 @@ pub fn hsm_slots_allowed_to_unseal(view: &dyn RecordView, own: NodeId) -> Result
     Ok(filter_hsm_slots_own_first(read_slots(view)?, own, armed))
 }
 
-/// The HSM slots that unsealing needs beside the custodians' shares; those of this node first. Empty if shares are
-/// enough.
+/// Returns the HSM slots that unsealing needs in addition to the custodians' shares. This node's slots come first. The list is
+/// empty if shares are enough.
 pub fn hsm_slots_holding_half_of_root(slots: Vec<KeySlot>, own: NodeId) -> Vec<KeySlot> {
     filter_hsm_slots_own_first(slots, own, |slot, _| slot.holds_half)
 }

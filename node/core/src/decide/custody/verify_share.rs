@@ -33,7 +33,7 @@ pub struct ProveShareRequest {
 pub struct ShareStatus {
     pub custodians: Custodians,
     pub proven: ShareVerification,
-    /// Shares whose holders have lost the custodian role, so that they cannot offer them.
+    /// Shares that cannot be offered, because their holders have lost the custodian role.
     pub barred: BTreeSet<u8>,
 }
 
@@ -81,7 +81,7 @@ pub fn store_transcript_and_mark_shares(
 
     let mut puts = vec![Put { key: record_key, value: transcript.to_bytes() }];
 
-    // Oldest first by record version, not by their hosts' clocks. Transcripts that cannot be read go first: nothing
+    // Sort by record version, oldest first, and ignore the hosts' clocks. Unreadable transcripts are deleted first, because nothing
     // else would delete them.
     let mut kept = txn_ctx.view.scan_collection(&TRANSCRIPT_RECORDS, None, usize::MAX);
     kept.sort_unstable_by_key(|(_, record)| (Transcript::from_bytes(&record.value).is_ok(), record.version));
@@ -94,7 +94,7 @@ pub fn store_transcript_and_mark_shares(
         Precondition::Members(TRANSCRIPT_RECORDS, txn_ctx.view.collection_version(&TRANSCRIPT_RECORDS)),
     ];
 
-    // Shares that were replaced since are not marked.
+    // Do not mark shares that have been replaced since the ceremony.
     if custodians == transcript.custodians {
         let proven =
             proven.with_shares_proven_at(transcript.shares.iter().map(|one| one.index), txn_ctx.display_time());
@@ -136,10 +136,9 @@ fn read_share_verification(view: &dyn RecordView, custodians: &Custodians) -> Re
     Ok(stored.filter(|proven| proven.epoch == custodians.epoch).unwrap_or(none_verified))
 }
 
-/// Refuses until every custodian has verified their share, unless the cluster was initialized with
-/// `allow_unverified_shares`. A share that was sealed to the wrong key would be missing at the next unseal, and with it
-/// every key in the cluster. Resharing does not need this check: new shares replace old ones only after all are
-/// verified.
+/// Fails until every custodian has verified their share, unless the cluster was initialized with `allow_unverified_shares`. A share
+/// that was sealed to the wrong key would be missing at the next unseal, and every key in the cluster could be lost. Resharing does
+/// not need this check, because new shares replace the old ones only after all are verified.
 ///
 /// # Errors
 /// `SharesUnproven`.

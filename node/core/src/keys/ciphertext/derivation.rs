@@ -1,7 +1,7 @@
 //! Derives the key of a message or a stream from a version's secret, in software or in an HSM. Both give the same bytes.
 //!
-//! okm64 = KDF(secret, "claviger/v1/message", ctx(bytes 0..68, tenant16), 64): key, commitment. A key that is bound to a context has
-//! another label, and that context's digest as its last field.
+//! okm64 = KDF(secret, "claviger/v1/message", ctx(bytes 0..68, tenant16), 64) yields the key and its commitment. A key that is
+//! bound to a context uses a different label, and has the context's digest as an extra last field.
 
 use super::{CiphertextHeader, PREFIX_BYTES, Suite, Undecryptable};
 use crate::codec::Writer;
@@ -52,7 +52,7 @@ impl KeyDerivation {
         KeyDerivation::new(material, &salt.into_bytes(), Suite::Message, None)
     }
 
-    /// Fails if the header is of another material.
+    /// Fails if the header names different material.
     pub fn for_message(material: &MaterialContext, header: &CiphertextHeader) -> Result<Self, Undecryptable> {
         KeyDerivation::for_header(material, header, Suite::Message, None)
     }
@@ -91,7 +91,8 @@ impl KeyDerivation {
         self.suite == Suite::Message && self.commitment.is_none()
     }
 
-    /// Equal for two derivations if the key of either serves for both. For a new ciphertext, any fresh salt is as good as another.
+    /// Two derivations have the same fingerprint if their keys are interchangeable. For new ciphertexts, all fresh salts are
+    /// equivalent.
     pub fn fingerprint(&self) -> Digest {
         let (version, salt) = self.prefix.split_at(PREFIX_BYTES - SALT_BYTES);
         let existing = self.commitment.map_or_else(Vec::new, |commitment| [salt, &commitment].concat());
@@ -113,10 +114,10 @@ impl KeyDerivation {
         self.accept_output(okm.expose())
     }
 
-    /// `hmac` computes HMAC-SHA256 with the object that should be `key`. It is called twice for a sound ciphertext, because the
-    /// commitment proves the object. Otherwise one more call compares the check value.
+    /// `hmac` computes HMAC-SHA256 with the HSM object that is expected to be `key`. For a valid ciphertext, `hmac` is called
+    /// twice, and the matching commitment proves that the object is the right one. Otherwise a third call compares the check value.
     ///
-    /// The key of a new ciphertext is derived twice: no later derivation could repeat a wrong answer of the device.
+    /// The key of a new ciphertext is derived twice. If the device gave a wrong answer once, that key could never be derived again.
     pub fn run_in_hsm<E>(&self, key: &HsmKey, hmac: impl Fn(&[u8]) -> Result<Secret32, E>) -> Result<HsmDerived, E> {
         let derive = || {
             let mut okm = Zeroizing::new([0; 64]);

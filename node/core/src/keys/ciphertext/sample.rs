@@ -1,5 +1,5 @@
-//! The start of a ciphertext whose key version was lost. It names the version's IDs, and its commitment proves a secret to be the
-//! right one. It reveals no plaintext.
+//! A sample is the start of a ciphertext whose key version was lost. It contains the version's IDs, and its commitment shows
+//! whether a secret is the right one. It reveals no plaintext.
 //!
 //! sample = bytes 0..112 of the ciphertext, and for a stream whose key depends on its context, SHA-256 of that context.
 
@@ -55,7 +55,7 @@ impl CiphertextSample {
         self.derivation(&context).and_then(|derivation| derivation.run_in_software(&material)).is_ok()
     }
 
-    /// An object in the HSM completes this derivation only if it has made the ciphertext, for this tenant.
+    /// An HSM object can complete this derivation only if the ciphertext was made with that object, for this tenant.
     pub fn derivation_for_hsm(&self, tenant: TenantTag) -> Result<KeyDerivation, Undecryptable> {
         self.derivation(&self.material_context(tenant, Origin::AttachedInHsm))
     }

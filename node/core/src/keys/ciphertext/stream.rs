@@ -1,13 +1,13 @@
-//! Streams: ciphertexts of any length (suite 2). A header like that of a message is followed by chunks. Each chunk is sealed by
-//! itself, so that neither side holds more than one of them.
+//! Streams are ciphertexts of any length (suite 2). A stream has the same kind of header as a message, followed by chunks. Each
+//! chunk is sealed separately, so that neither side needs more than one chunk in memory.
 //!
 //! Chunk i is AES-256-GCM under the stream's own key, with nonce = prefix 7, u32 i, u8 last, and AAD = SHA-256 of the AAD that a
 //! message would have (the STREAM construction of Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO 2015). Every chunk but the last
 //! has [`CHUNK_BYTES`] of plaintext. The last has at least one byte, unless the whole stream is empty. So each plaintext is cut
 //! in exactly one way, and a stream that was truncated, reordered or extended does not open.
 //!
-//! The caller of a sealer or an opener checks the rights and the key's state for each chunk, and passes the material. Neither holds a
-//! key, unless an HSM has derived it.
+//! For each chunk, the caller of a sealer or an opener checks the rights and the key's state, and passes the material. Sealers and
+//! openers do not keep a key, unless an HSM has derived it.
 
 use super::derivation::bound_tenant_tag;
 use super::{
@@ -38,10 +38,10 @@ pub const NONCE_PREFIX_BYTES: usize = 7;
 /// not in the format number, because `claviger` 0.2.0 recognizes streams only by the formats that it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKeyBinding {
-    /// Nothing else. A caller with the key can read the stream without its context, because only the tags depend on the
-    /// context.
+    /// The key depends on nothing else. A caller with the key can read the stream without its context, because only the tags depend
+    /// on the context.
     None = 0,
-    /// The context. Nodes read this from feature level 7 on.
+    /// The key also depends on the context. Nodes can read such streams from feature level 7 on.
     Context = 1,
 }
 
@@ -120,7 +120,7 @@ impl KeyDerivation {
         KeyDerivation::new(material, &salt.into_bytes(), Suite::Stream, binding.context_digest(context))
     }
 
-    /// Fails if the header is of another material.
+    /// Fails if the header names different material.
     pub fn for_stream(
         material: &MaterialContext,
         context: &EncryptionContext,
@@ -244,7 +244,7 @@ impl StreamSealer {
         chunk: &SecretBytes,
     ) -> Result<(Vec<u8>, Self), ChunkSealError> {
         let sealed = self.seal_chunk(material, chunk, ChunkPosition::Middle)?;
-        // The last number is reserved for a last chunk: without one, the stream could not end.
+        // The last chunk number is reserved for the final chunk. Otherwise the stream could not be ended.
         Ok((sealed, StreamSealer(self.0.advance().ok_or(ChunkSealError::TooLong)?)))
     }
 
@@ -277,7 +277,7 @@ impl StreamSealer {
 pub struct StreamOpener(StreamState);
 
 impl StreamOpener {
-    /// Fails if the header is of another material, or is bound to another context. The material must be in software.
+    /// Fails if the header names different material, or is bound to a different context. The material must be in software.
     pub fn begin(
         material: &Material,
         context: &EncryptionContext,
@@ -382,7 +382,7 @@ impl Chunker {
         (!later.is_empty()).then(|| self.take_buffer())
     }
 
-    /// All chunks that are full after this piece and have more bytes behind them.
+    /// Adds a piece, and returns all full chunks that are followed by more bytes.
     pub fn feed_and_take_full_chunks(&mut self, piece: &SecretBytes) -> Vec<SecretBytes> {
         let mut piece = piece.expose();
         std::iter::from_fn(|| self.next_chunk(&mut piece)).collect()

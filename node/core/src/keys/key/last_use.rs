@@ -1,4 +1,5 @@
-//! The day on which each version of a key was last used. It has a record of its own, so that writing it drops no key from a cache.
+//! The day on which each version of a key was last used. It is a separate record, so that updating it does not evict the key from
+//! caches.
 
 use super::VERSIONS_MAX;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
@@ -6,13 +7,13 @@ use crate::time::{DAY_MS, UnixMs};
 use std::collections::BTreeMap;
 
 const FORMAT: u16 = 1;
-/// Adds the old signatures. Written only if there is one.
+/// Adds the old signatures. This format is written only if an old signature was recorded.
 const FORMAT_WITH_OLD_SIGNATURES: u16 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UseKind {
     Any,
-    /// A signature or a MAC by a version below the primary one. A rotation does not reach such a caller.
+    /// A signature or a MAC made with a version older than the primary version. A rotation has no effect on such a caller.
     OldSignature,
 }
 
@@ -39,7 +40,7 @@ impl LastUse {
         days.get(&version).map(|day| UnixMs(u64::from(*day) * DAY_MS))
     }
 
-    /// True if the record has changed. Above the limit, it forgets the version that was not used for longest.
+    /// Returns true if the record has changed. If the record exceeds its limit, the least recently used version is dropped.
     pub fn record_use(&mut self, version: u32, kind: UseKind, day: u32) -> bool {
         let days = match kind {
             UseKind::Any => &mut self.any,

@@ -6,7 +6,7 @@ use crate::error::InvalidRequest;
 use crate::mutation;
 use crate::time::{DAY_MS, UnixMs};
 
-/// From the request to destroy a version to its destruction, unless the key or its tenant names another time.
+/// The default wait between the request to destroy a version and its destruction. A key or its tenant can set a different wait.
 pub const DESTROY_WAIT_MS: u64 = 30 * DAY_MS;
 /// Dates may be this far ahead before they count as wrong.
 pub const CLOCKS_APART_MS_MAX: u64 = 3_600_000;

@@ -3,21 +3,21 @@
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::keys::rules::{KeyRules, RuleDates};
 
-/// The highest quota. Setting one counts the tenant's keys, or its objects, in one step.
+/// The highest quota. It is limited because setting a quota counts all keys or objects of the tenant in one step.
 pub const KEYS_MAX: u32 = 100_000;
 const FORMAT: u16 = 1;
-/// Adds the quota of objects. Written only if there is one.
+/// Adds the object quota. This format is written only if that quota is set.
 const FORMAT_WITH_OBJECTS: u16 = 2;
-/// Adds the counts of restorable objects and of names. Written only if there is one.
+/// Adds the counts of restorable objects and of names. Written only if one of the counts is set.
 const FORMAT_WITH_COUNTS: u16 = 3;
-/// Adds the rules. Written only if there is one.
+/// Adds the rules. Written only if a rule is set.
 const FORMAT_WITH_RULES: u16 = 4;
-/// Adds the dates of the rules, and `stops_when_cut_off`. Written only if there is one.
+/// Adds the dates of the rules, and `stops_when_cut_off`. Written only if one of them is set.
 const FORMAT_WITH_DATES: u16 = 5;
-/// Adds `transit_move`. Written only if there is one.
+/// Adds `transit_move`. Written only if that field is set.
 const FORMAT_WITH_MOVE: u16 = 6;
 
-/// How far the move of a tenant from Vault's Transit engine has come.
+/// The state of a tenant's migration from Vault's Transit engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TransitMove {
     #[default]
@@ -28,7 +28,7 @@ pub enum TransitMove {
     Finished,
 }
 
-/// 0 means "not set" in every field. A tenant without a record has none set.
+/// In every field, 0 means "not set". If a tenant has no record, no field is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TenantPolicy {
     /// For new AES keys.
@@ -36,17 +36,16 @@ pub struct TenantPolicy {
     /// The default for new keys, and the minimum for all.
     pub destroy_wait_ms: u64,
     pub keys_max: u32,
-    /// Counted only while `keys_max` is set, because counting allows only one key of the tenant to be created at a
-    /// time.
+    /// Keys are counted only while `keys_max` is set, because counting prevents concurrent key creation in the tenant.
     pub keys: u32,
     pub objects_max: u32,
     /// Counted like `keys`. Destroyed objects do not count.
     pub objects: u32,
-    /// Destroyed objects whose material is still kept. None without a quota of objects, and until the first new object under it.
+    /// The number of destroyed objects whose material is still kept. None until the first object is created under an object quota.
     pub restorable_objects: Option<u32>,
-    /// The names that grants of the tenant's administrators have added to the former names.
+    /// How many former names were stored because of grants by the tenant's administrators.
     pub granted_names: u32,
-    /// They hold in addition to the cluster's rules.
+    /// These rules apply in addition to the cluster's rules.
     pub rules: KeyRules,
     pub rule_dates: RuleDates,
     /// The tenant has opted out of the cluster's rule `serve_cut_off`.

@@ -1,10 +1,10 @@
-//! Replaces the old shares by the new ones though some holders cannot verify theirs. Custodians who agreed may have
-//! destroyed their old shares: then no other resharing can ever be agreed to, and after a restart the cluster could not
-//! be unsealed.
+//! Finishes a resharing although some holders cannot verify their new shares. This is needed because custodians who agreed may have
+//! destroyed their old shares. In that case no other resharing could get their consent, and the cluster could not be unsealed after
+//! a restart.
 //!
-//! Enough old holders must still have signed the list of new holders with their shares. This waives only the proof that
-//! a few new shares work and were sealed to their holders' own keys. So the number of waived proofs must be below the
-//! threshold, and as many custodians as the threshold must approve.
+//! Enough old holders must still have signed the list of new holders with their shares. This waives only the proof that a few new
+//! shares work and were sealed to their holders' own keys. So the number of waived proofs must be below the threshold, and a
+//! threshold of custodians must approve.
 
 use super::super::root_key::NextRootKey;
 use super::{ShareSwap, pending_or_agreed_resharing};
@@ -34,7 +34,7 @@ const TOO_FEW_PROVEN: &str = "too few new shares are proven: the proven shares m
 const NOT_AGREED: &str =
     "too few old holders have agreed to the new shares; a threshold of them must run `claviger custodian accept`";
 
-/// The resharing, if this administrator may finish it without those proofs.
+/// Returns the resharing, if this administrator may finish it without the missing proofs.
 ///
 /// # Errors
 /// `Denied`; `NoCeremony` if there is no such resharing; `FailedPrecondition` if too few shares are verified or too few holders
