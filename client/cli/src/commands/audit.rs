@@ -199,7 +199,7 @@ fn check_signed_coverage(
             begins - 1
         ));
         return Err(missing.with_next_step(format!(
-            "name all files of the log, oldest first; if older ones are kept elsewhere, verify them there, and these \
+            "name all files of the log, oldest first; if older files are kept elsewhere, verify them there, and verify these files \
              with --first {begins}"
         )));
     }

@@ -108,7 +108,7 @@ fn open_browser(url: &str) {
     let mut command = tokio::process::Command::from(claviger_host::os::browser_command(url));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if command.spawn().is_err() {
-        warn("no browser can be started from here: copy the address into one");
+        warn("no browser can be started from here: open the address in a browser yourself");
     }
 }
 

@@ -32,7 +32,7 @@ pub async fn run(
 
     if [cursor_path, out].contains(&Path::new("-")) {
         return Err(Failure::new("--cursor and --out must be files, not -").with_next_step(
-            "without them, `claviger audit tail --follow --output json` writes to the standard output",
+            "without these options, `claviger audit tail --follow --output json` writes to the standard output",
         ));
     }
     if cursor_file::is_cursor_file(out) {

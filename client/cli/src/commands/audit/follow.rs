@@ -161,7 +161,7 @@ impl LogFollower {
         if !new.is_empty() {
             let nodes = format_nodes(new.into_iter());
             warn(&format!(
-                "{nodes} left the cluster: records that were not read before then are only in the files audit-* on that disk"
+                "{nodes} left the cluster: any unread records are now only in the audit-* files on that disk"
             ));
         }
     }
@@ -217,7 +217,10 @@ impl AddressReader {
     async fn identify_node_and_read(&mut self) -> Result<(), Report> {
         let status = self.client.seal_status().await.map_err(|error| self.classify(error.into()))?;
         let Some(mut position) = self.replace_position(status.node, None) else {
-            return Err(Report::Interrupted(Failure::new(format!("node {} is read at another address", status.node))));
+            return Err(Report::Interrupted(Failure::new(format!(
+                "node {} is already being read at another address",
+                status.node
+            ))));
         };
 
         let result = match self.call.clone() {

@@ -123,7 +123,7 @@ impl MergedLogs {
         let is_complete = |node: &u64| self.nodes.contains(node) && failed.iter().all(|(log, _)| log.node != *node);
         let mut missing = Vec::new();
         let members = self.fetch_members().await.unwrap_or_else(|error| {
-            missing.push(format!("it is not known which other nodes there are: {error}"));
+            missing.push(format!("the list of other nodes could not be read: {error}"));
             Members::default()
         });
 
@@ -199,7 +199,7 @@ impl Members {
 pub(super) fn describe_retired_nodes(nodes: &[u64]) -> Option<String> {
     (!nodes.is_empty()).then(|| {
         let nodes = format_nodes(nodes.iter());
-        format!("{nodes} left the cluster: what was recorded there is not in this answer, but in the files audit-* on that disk")
+        format!("{nodes} left the cluster: the records written there are not in this answer; they are in the audit-* files on that disk")
     })
 }
 

@@ -131,7 +131,7 @@ pub async fn check_backups(
             for record in &fetch_newest(client, search.into(), NEWEST_RECORDS).await {
                 history.add_record(record);
             }
-            gap = Some("there was time for only a part of the audit log".into());
+            gap = Some("only part of the audit log could be read in time".into());
             break;
         };
         gap = gap.or(gaps.missing.into_iter().next());

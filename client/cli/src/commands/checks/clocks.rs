@@ -34,8 +34,10 @@ pub async fn check_clocks(client: &Client) -> Result<CheckResult, Failure> {
     // Only a note, so that upgrading the command line does not fail the checks of a healthy cluster.
     let older = list_without_clock(true);
     if !older.is_empty() {
-        let message =
-            format!("The clock was not checked on {}: nodes report it from 0.5.0 on.", format_nodes(older.iter()));
+        let message = format!(
+            "The clock was not checked on {}: nodes before 0.5.0 do not report their time.",
+            format_nodes(older.iter())
+        );
         findings.push(Note.finding(message, on_host("timedatectl status", older[0])));
     }
 

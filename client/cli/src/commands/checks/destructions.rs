@@ -137,7 +137,7 @@ pub(super) async fn search_refusals(
 
     let gap = match gaps.await? {
         Some(gaps) => gaps.missing.into_iter().next(),
-        None => Some("there was time for only a part of the audit log".to_owned()),
+        None => Some("only part of the audit log could be read in time".to_owned()),
     };
     Ok(gap.map(|gap| format!("A caller may still need a key that will be destroyed: {gap}.")))
 }

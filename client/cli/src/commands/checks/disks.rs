@@ -106,7 +106,7 @@ fn advise(budget: &DiskBudget) -> String {
     let protected_bytes = budget.audit_bytes_per_day.saturating_mul(budget.keep_days_min);
     let setting = match budget.keep_bytes {
         0 => "set [audit] keep_bytes",
-        limit if limit < protected_bytes => "lower [audit] keep_days_min, which protects more than keep_bytes",
+        limit if limit < protected_bytes => "lower [audit] keep_days_min, which keeps more data than keep_bytes allows",
         _ => "lower [audit] keep_bytes",
     };
     format!("Its audit log has {}. Add space, or {setting} (runbook disk-full).", describe_growth(budget))

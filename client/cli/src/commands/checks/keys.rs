@@ -73,7 +73,7 @@ pub async fn check_keys(
             "No destruction is scheduled, no rule is broken and no schedule is overdue, among {checked}.{unscheduled}"
         ),
         unchecked: (!is_complete)
-            .then(|| format!("There was time for only {checked}. The report covers all."))
+            .then(|| format!("There was time for only {checked}. The report covers all keys."))
             .or(audit_gap),
     })
 }
@@ -206,7 +206,7 @@ pub(super) fn find_key_risks(
 
     let awaits_backup = |object: &v1::HsmObject| object.version == key.primary_version && object.awaits_backup;
     if primary.is_some() && key.hsm_objects.iter().any(awaits_backup) {
-        let message = format!("{short} cannot encrypt until you back up the HSM, and confirm that.");
+        let message = format!("{short} cannot encrypt until you back up the HSM and confirm the backup.");
         let confirm = format!("claviger key confirm-backup {quoted} --version {}", key.primary_version);
         findings.push(Note.finding(message, confirm));
     }

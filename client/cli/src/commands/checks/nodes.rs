@@ -124,7 +124,7 @@ fn find_stale_reads(members: &[NodeStatus]) -> Option<CheckFinding> {
     let nodes = Vec::from_iter(stale().map(|node| node.node));
 
     let message = format!(
-        "[protocols] allow_stale_ms is set on {}. There, a disabled key or a revoked right works for up to {} ms more through \
+        "[protocols] allow_stale_ms is set on {}. There, a disabled key or a revoked right keeps working for up to {} ms through \
          Transit, AWS, Google and KMIP.",
         format_nodes(nodes.iter()),
         longest.allow_stale_ms

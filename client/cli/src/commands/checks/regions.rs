@@ -54,7 +54,7 @@ pub fn check_regions(
 
     let members = Vec::from_iter(status.members().map(|member| MemberReport::find(status, member)));
     findings.extend(find_unprepared_learners(&members, rule_ms, slots));
-    CheckResult::new(findings, "The nodes name no second location. If theirs is lost, only a backup is left.")
+    CheckResult::new(findings, "The nodes name no second location. If their location is lost, only a backup is left.")
 }
 
 fn find_unconfirmed_learner(node: &NodeStatus, seal_command: String, has_current_node: bool) -> Option<CheckFinding> {
@@ -140,7 +140,7 @@ fn find_far_hsm(members: &[MemberReport<'_>], learner: &MemberReport<'_>, slots:
     }
 
     let message = format!(
-        "Node {node} seals itself without its HSM, which takes {} ms to answer and seems to stand in another region. Give the node \
+        "Node {node} seals itself without its HSM, which takes {} ms to answer and seems to be in another region. Give the node \
          a nearby HSM, or it stops when it is cut off.",
         probe_us / 1_000
     );

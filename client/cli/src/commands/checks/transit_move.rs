@@ -25,7 +25,7 @@ impl ImportTraces {
         match transit_move {
             v1::TransitMove::Shared => {
                 let message = format!(
-                    "The tenant {tenant} is shared with the old server, so programs create no key in it through Transit, and its \
+                    "The tenant {tenant} is shared with the old server, so programs cannot create keys in it through Transit, and its \
                      imported keys do not rotate."
                 );
                 Some(Note.finding(message, suggest_end_of_sharing(tenant)))
@@ -33,7 +33,7 @@ impl ImportTraces {
             v1::TransitMove::Unspecified if self.has_wrapping_key && self.has_imported_key => {
                 let message = format!(
                     "The tenant {tenant} has keys from Vault or OpenBao, but is not marked as shared with the old server. If that \
-                     server still serves programs, mark the tenant, so that Claviger writes nothing that it cannot read."
+                     server still serves programs, mark the tenant, so that Claviger writes nothing that the old server cannot read."
                 );
                 let fix = format!(
                     "{}  # if the move is over, add =false; new Transit keys then get Vault's format",

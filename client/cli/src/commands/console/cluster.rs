@@ -116,7 +116,7 @@ fn ceremony_section(client: &Client, running: Option<&v1::Ceremony>) -> Markup {
     let offer = format!("claviger custodian offer {share} --private-file {private}");
     let Some(ceremony) = running else {
         return html! {
-            p { "No ceremony runs that you may see: nodes show one only to custodians, operators and administrators. The first share begins one." }
+            p { "No ceremony runs, or you may not see it: nodes show a ceremony only to custodians, operators and administrators. Offering the first share starts a ceremony." }
             (command_list(&[("Begin one", "claviger operator unseal".into()), ("Offer a share", offer)]))
         };
     };

@@ -361,7 +361,7 @@ async fn check_holder_has_role(client: &Client, path: &Path) -> Result<(), Failu
         Ok(answer) => answer.shares.iter().any(|share| share.barred && share.holder == client.identity()),
         Err(Error::Denied { .. }) => true,
         Err(error) => {
-            warn(&format!("it was not checked whether you still have the custodian's role: {error}"));
+            warn(&format!("could not check whether you still have the custodian's role: {error}"));
             false
         }
     };
@@ -388,7 +388,7 @@ fn check_share_was_dealt(
     if epoch > transcripts.newest_share_epoch() {
         return Err(file_error(path, format!("belongs to epoch {epoch}, which the transcripts do not contain yet")).with_next_step(
             "transcripts contain new shares only after every holder has proven theirs (`claviger custodian accept`): \
-             save them again then",
+             after that, save the transcripts again",
         ));
     }
 
@@ -403,7 +403,7 @@ fn check_share_was_dealt(
     let unknown_epoch = || {
         file_error(path, format!("belongs to cluster {lineage}, epoch {epoch}, which the transcripts do not contain"))
             .with_next_step(
-                "transcripts contain the first shares only after these have opened the cluster: save them again",
+                "transcripts contain the first shares only after those shares have opened the cluster: save the transcripts again",
             )
     };
     let custodians = transcripts.verified_custodians_of_epoch(lineage, epoch).ok_or_else(unknown_epoch)?;

@@ -104,7 +104,7 @@ pub fn generate_and_write_key_files(
     let (private_file, public_file) = key_file_paths(folder, &identity);
     files::refuse_existing(&[&private_file, &public_file], force).map_err(|error| {
         error.with_next_step(
-            "your share may need these keys: choose another directory for new ones; --force renames the old files",
+            "your share may need these keys: choose another directory for the new keys; --force renames the old files",
         )
     })?;
 
@@ -189,7 +189,7 @@ pub fn read_public_key_file(path: &Path) -> Result<CustodianKeys, Failure> {
     let text = files::read_text(path, KEY_FILE_BYTES_MAX)?;
     let bad = || match public_keys_in_private_file(&files::normalize_line_ends_and_bom(&text)) {
         Some(_) => file_error(path, "is a private file")
-            .with_next_step("its holder keeps it, and gives away the public one, NAME.custodian.pub"),
+            .with_next_step("the custodian must keep this file, and hand over the public file, NAME.custodian.pub"),
         None => file_error(path, "is not a custodian's public file")
             .with_next_step("name the file NAME.custodian.pub, which `claviger custodian keygen` wrote"),
     };
@@ -225,7 +225,7 @@ pub fn read_custodians_and_check_threshold(
     let count = u32::try_from(all.len()).unwrap_or(u32::MAX);
     if count < THRESHOLD_MIN {
         return Err(Failure::new(
-            "the threshold must be at least 2, and needs as many custodians: no person may open the cluster alone",
+            "the threshold must be at least 2, so you need at least 2 custodians: no person may open the cluster alone",
         ));
     }
     if !(THRESHOLD_MIN..=count).contains(&threshold) {
@@ -300,8 +300,9 @@ pub fn read_private_key_file(path: &Path) -> Result<CustodianPrivateKeys, Failur
     )?;
 
     let bad = || {
-        file_error(path, "is not a custodian's private file")
-            .with_next_step("name the NAME.custodian that you had when the share was dealt: no newer one opens it")
+        file_error(path, "is not a custodian's private file").with_next_step(
+            "name the NAME.custodian that you had when the share was dealt: a newer private file cannot open the share",
+        )
     };
     parse_private_key_file(&files::normalize_line_ends_and_bom(&text))
         .ok_or_else(bad)?

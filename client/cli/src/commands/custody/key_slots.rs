@@ -135,7 +135,7 @@ async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> 
     let answer = node.add_slot(number).await.map_err(|error| {
         let is_hsm_away = error.detail() == Some(Detail::HsmFailed);
         let next =
-            "read that node's log, and repair its HSM or program; `clavigerd hsm-key` on its host tries a program";
+            "read that node's log, and repair its HSM or program; `clavigerd hsm-key` on its host tests the program";
         if is_hsm_away { Failure::from(error).with_next_step(next) } else { Failure::from(error) }
     })?;
 
@@ -218,7 +218,7 @@ async fn remove(args: &SlotRemoveArgs, settings: &CliSettings) -> Result<Command
     if known.node != 0 && !args.yes {
         let opener = if known.kind == "hsm" { "HSM" } else { "program" };
         let warning = format!(
-            "without slot {slot} the {opener} of node {} no longer opens that node, so custodians must",
+            "without slot {slot} the {opener} of node {} no longer opens that node, so custodians must open it",
             known.node
         );
         confirm_only_if_interactive(&warning, &format!("remove slot {slot}"))?;

@@ -76,7 +76,7 @@ pub fn verify_ceremony(
 
     let next_generation = signed.verify_against_chain(&chain, mandate.as_ref(), &lineage, now).map_err(|error| {
         let failure = Failure::new(format!("your share was not sent: {error}")).with_next_step(
-            "check --addr, this machine's clock, and ask the operators which node they opened the ceremony on",
+            "check --addr and this machine's clock, and ask the operators which node they opened the ceremony on",
         );
         // The host ends the ceremony moments later, by its own clock. Then another attempt can succeed.
         Failure { is_transient: error == UntrustedCeremony::Expired, ..failure }
@@ -349,7 +349,7 @@ pub fn check_share_is_current(
         return Err(file_error(
             path,
             format!(
-                "does not open the cluster now: it is a new share, of epoch {}, and only shares of epoch {epoch} do",
+                "does not open the cluster now: it is a new share, of epoch {}, and only shares of epoch {epoch} are in force",
                 file.context.epoch()
             ),
         )
@@ -373,7 +373,7 @@ pub fn check_share_is_current(
         format!("can no longer open the cluster: your share of the cluster is of epoch {epoch}, checksum {theirs}"),
     )
     .with_next_step(
-        "find the file with that checksum (`claviger custodian show FILE`), and do not destroy any other before you \
+        "find the file with that checksum (`claviger custodian show FILE`), and do not destroy any other share file before you \
          have it",
     ))
 }
@@ -416,7 +416,7 @@ async fn try_offer(
         return Err(Failure::new(format!(
             "your share was not sent: you named ceremony {wanted}, but another one runs on node {host}"
         ))
-        .with_next_step("have the operator who leads it read out the whole number again"));
+        .with_next_step("ask the operator who leads the ceremony to read out the whole number again"));
     }
 
     let current = CeremonyIdentity {
@@ -508,7 +508,7 @@ fn ceremony_lookup_failure(error: Error, wanted: CeremonyId) -> Failure {
             "your share was not sent: there is no ceremony {wanted}"
         ))
         .with_next_step(
-            "have the operator who leads it read out the whole number again, or begin another one: `claviger operator unseal`",
+            "ask the operator who leads the ceremony to read out the whole number again, or begin a new ceremony: `claviger operator unseal`",
         ),
         _ => error.into(),
     }

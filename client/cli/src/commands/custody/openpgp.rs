@@ -46,7 +46,7 @@ pub fn find_own_key_fingerprint(name: &str) -> Result<String, Failure> {
     match &keys.collect::<Option<Vec<String>>>().unwrap_or_default()[..] {
         [one] => Ok(one.clone()),
         [] => Err(Failure::new(format!("gpg has no secret key that matches {name}")).with_next_step(
-            "`gpg --list-secret-keys` shows yours; one on a smartcard is known after `gpg --card-status`",
+            "`gpg --list-secret-keys` shows your keys; for a key on a smartcard, first run `gpg --card-status`",
         )),
         _ => {
             Err(Failure::new(format!("several of your keys match {name}"))
@@ -59,7 +59,7 @@ pub fn find_own_key_fingerprint(name: &str) -> Result<String, Failure> {
 pub fn encrypt(text: &str, fingerprint: &str, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
     let gpg_args = ["--batch", "--quiet", "--trust-model", "always", "--no-encrypt-to", "--armor"];
     let gpg_args = [&gpg_args[..], &["--encrypt", "--recipient", fingerprint]].concat();
-    let encrypt_error = || Failure::new(format!("gpg does not encrypt to {fingerprint}"));
+    let encrypt_error = || Failure::new(format!("gpg cannot encrypt to {fingerprint}"));
     let message = run_gpg(&gpg_args, Some(text), bytes_max)?
         .filter(|message| is_whole_pgp_message(message))
         .ok_or_else(encrypt_error)?;

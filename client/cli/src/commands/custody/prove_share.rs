@@ -120,11 +120,13 @@ fn sign_share_proof(
     let counts = context.is_some_and(|context| opened.share.verify_digest(&context, &custodians.holders).is_ok());
     if opened.file.context.epoch() > custodians.epoch {
         return Err(file_error(path, "cannot open the cluster yet: the new shares have not replaced the old ones")
-            .with_next_step("keep it, and rehearse with the old one; `claviger custodian accept` proves the new one"));
+            .with_next_step(
+                "keep this share, and rehearse with the old share; `claviger custodian accept` proves the new share",
+            ));
     }
     if !counts {
         return Err(file_error(path, "can no longer open the cluster: newer shares have replaced it").with_next_step(
-            "`claviger custodian verify SHARE_FILE --private-file FILE --online` says which of your files counts",
+            "`claviger custodian verify SHARE_FILE --private-file FILE --online` shows whether a share file is current",
         ));
     }
 

@@ -93,7 +93,9 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
     if args.rehearsal && !mandate.is_rehearsal() {
         let message =
             "the node's release does not support rehearsals, and has asked for a real mandate: do not sign it";
-        return Err(Failure::new(message).with_next_step("stop the node, and install the release of this tool on it"));
+        return Err(
+            Failure::new(message).with_next_step("stop the node, and install the same release as this tool on it")
+        );
     }
     let stay: BTreeSet<NodeId> = with.iter().copied().map(NodeId).collect();
     if mandate.stay != stay {
@@ -250,11 +252,11 @@ pub async fn consent_to_mandate(
 }
 
 /// Warns a custodian who has seen a newer state of the cluster than the one that would continue.
-const BEHIND_WARNING: &str = "\nATTENTION   you have seen a newer state of this cluster: later changes are lost with this, \
-                      also revoked rights and disabled keys. Ask the others whether a newer copy is left";
+const BEHIND_WARNING: &str = "\nATTENTION   you have seen a newer state of this cluster: this mandate loses the later changes, \
+                      including the revoking of rights and the disabling of keys. Ask the others whether a newer copy is left";
 
-const SIGNED_ANOTHER_WARNING: &str = "\nATTENTION   you have signed another mandate for this generation. If that one is carried out too, there will be two \
-                              clusters with the same keys. Do not sign before you know that it never will be";
+const SIGNED_ANOTHER_WARNING: &str = "\nATTENTION   you have signed another mandate for this generation. If the other mandate is carried out too, there will be two \
+                              clusters with the same keys. Do not sign before you know that the other mandate will never be carried out";
 
 /// The first lines of a mandate that is only for a rehearsal.
 const REHEARSAL_NOTICE: &str = "\

@@ -187,7 +187,7 @@ async fn begin_resharing(
             let when = progress::describe_remaining_steps(&pending);
             return Err(Failure::new(format!("new shares were dealt already: they replace the old ones when {when}"))
                 .with_next_step(
-                    "`claviger operator resharing` shows them; --discard deals others, and makes these worthless",
+                    "`claviger operator resharing` shows them; --discard makes them worthless, and deals another set",
                 ));
         }
         None => {}
@@ -223,7 +223,7 @@ fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<
     let holders: Vec<String> =
         pending.agreed.iter().map(|one| one.identity.clone()).chain(pending.missing.clone()).collect();
     let question = format!(
-        "The next ones count only if {} of {} still have their OLD share and sign with it. Have you asked them, and do they?",
+        "The next shares take effect only if {} of {} still have their OLD share and sign with it. Have they confirmed that they still have it?",
         pending.threshold,
         join_short_names(&holders)
     );
@@ -233,7 +233,7 @@ fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<
             "nothing has changed: the new shares that were dealt already may be the last that can open the cluster",
         )
         .with_next_step(
-            "`claviger operator resharing` says what they wait for; deploy/runbooks/shares-lost.md says what to do",
+            "`claviger operator resharing` shows what the new shares still need; deploy/runbooks/shares-lost.md says what to do",
         )),
         Some(true) | None => Ok(()),
     }
@@ -262,7 +262,7 @@ pub async fn show_or_force_finish_resharing(
     if !args.without.is_empty() {
         let without: Vec<String> = args.without.iter().map(Identity::to_string).collect();
         text = format!(
-            "{} never proved their new share: deal new ones to everybody now, before one more is lost (`claviger operator refresh`, `rekey`)",
+            "{} never proved their new share: deal new shares to all custodians now, before another share is lost (`claviger operator refresh`, `rekey`)",
             join_short_names(&without)
         );
         client.finish_resharing_without(resharing.digest().to_bytes(), without).await?;
@@ -338,7 +338,7 @@ fn resharing_failure(error: Error) -> Failure {
         return error.into();
     }
     Failure::new("no new shares wait for signatures: they are in force already, were discarded, or have expired")
-        .with_next_step("each custodian sees which of their files counts: `claviger custodian verify SHARE_FILE --private-file FILE --online`")
+        .with_next_step("to find out which share file is current, each custodian runs `claviger custodian verify SHARE_FILE --private-file FILE --online`")
 }
 
 /// Handles the case that no resharing is pending. Succeeds if one of the given shares is current, and fails otherwise.
@@ -363,7 +363,7 @@ async fn report_no_resharing(
 
 fn parse_resharing(state: &v1::Resharing) -> Result<Resharing, Failure> {
     Resharing::from_bytes(&state.resharing)
-        .map_err(|_| Failure::new("this release cannot read what the node says of new shares"))
+        .map_err(|_| Failure::new("this release cannot read the node's description of the new shares"))
 }
 
 /// New shares, verified with the node's proof.
@@ -477,7 +477,7 @@ impl VerifiedResharing {
         Err(Failure::new(
             "nothing is signed: --resharing is not the digest of these new shares; it is mistyped, or belongs to another resharing",
         )
-        .with_next_step("have the operator read it out again: `claviger operator resharing` shows it"))
+        .with_next_step("ask the operator to read the digest out again: `claviger operator resharing` shows it"))
     }
 }
 

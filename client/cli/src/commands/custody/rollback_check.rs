@@ -125,7 +125,7 @@ impl ProvenClusterState {
         let path = self.mandate_file_path(identity);
         if let Err(error) = files::write_atomically(&path, text.as_bytes(), ReadableBy::Anyone) {
             warn(&format!(
-                "your signature could not be noted, so nothing keeps you from opening the nodes that leave: {}",
+                "your signature could not be recorded locally, so nothing keeps you from opening the nodes that the mandate removes: {}",
                 error.message
             ));
         }

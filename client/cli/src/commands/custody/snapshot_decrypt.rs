@@ -218,7 +218,7 @@ fn find_key_material(opened: &OpenedSnapshot, path: &Path, header: &CiphertextHe
     let found = opened.find_key_and_material_for_ciphertext(header).map_err(|error| file_error(path, error))?;
     let missing = || {
         file_error(path, "its key is not in this snapshot")
-            .with_next_step("try a newer snapshot, or one of another cluster")
+            .with_next_step("try a newer snapshot, or a snapshot of another cluster")
     };
     let (key, material) = found.ok_or_else(missing)?;
 

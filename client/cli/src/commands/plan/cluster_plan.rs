@@ -45,7 +45,7 @@ impl FromStr for HostNumber {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<HostNumber, &'static str> {
-        let wanted = "each line under [hosts] starts with a node's number, from 1. Other settings belong above the first [section]";
+        let wanted = "each line under [hosts] must start with a node's number, from 1. Other settings belong above the first [section]";
         text.parse().map(HostNumber).map_err(|_| wanted)
     }
 }
@@ -117,7 +117,7 @@ impl BackupPlan {
         let problem = if !self.is_bucket()
             && (!to.starts_with('/') || Path::new(to).parent().is_none() || to.contains("/.."))
         {
-            "the destination is an absolute directory such as /srv/backups/acme, or starts with s3://, gs:// or az://"
+            "the destination must be an absolute directory such as /srv/backups/acme, or start with s3://, gs:// or az://"
                 .into()
         } else if !to.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:".contains(c)) {
             "the destination may contain only ASCII letters, digits and . _ - / :".into()
@@ -200,7 +200,10 @@ impl ClusterPlan {
             return Err((name.offset, "the name backup is taken by the backup program: choose another name".into()));
         }
         if self.administrators.get_ref().is_empty() {
-            return Err((self.administrators.span().start, "name at least one administrator, and better two".into()));
+            return Err((
+                self.administrators.span().start,
+                "name at least one administrator, and preferably two".into(),
+            ));
         }
 
         let count = self.custodians.get_ref().len();
@@ -275,7 +278,7 @@ impl ClusterPlan {
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric()) && !line.contains(char::is_control)
         };
         match self.hsm.iter().flat_map(|hsm| &hsm.unit_settings).find(|line| !is_setting(&line.value)) {
-            Some(line) => Err((line.offset, "a unit setting is one line, such as \"PrivateDevices=no\"".into())),
+            Some(line) => Err((line.offset, "a unit setting must be one line, such as \"PrivateDevices=no\"".into())),
             None => Ok(()),
         }
     }

@@ -75,7 +75,7 @@ fn deserialize_size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error>
         toml::Value::String(text) => parse_size(&text).filter(|bytes| i64::try_from(*bytes).is_ok()),
         _ => None,
     };
-    bytes.ok_or_else(|| de::Error::custom("a size is a whole number with a unit, such as \"7GiB\""))
+    bytes.ok_or_else(|| de::Error::custom("a size must be a whole number with a unit, such as \"7GiB\""))
 }
 
 fn default_keep_days_min() -> u16 {
@@ -133,7 +133,7 @@ pub fn check_node_settings(plan: &ClusterPlan) -> Result<(), PlanProblem> {
         if port < PORT_MIN || used.contains(&port) {
             return Err((
                 *offset,
-                format!("the nodes cannot use port {port} here: choose an unused port from {PORT_MIN}"),
+                format!("the nodes cannot use port {port} here: choose an unused port, {PORT_MIN} or higher"),
             ));
         }
         if !address.ip().is_unspecified() && !address.ip().is_loopback() {

@@ -300,7 +300,7 @@ fn check_voting(plan: &ClusterPlan) -> Result<(), PlanProblem> {
     match (&plan.voting_region, witness) {
         (Some(_), Some(witness)) => Err((
             witness.offset,
-            "a witness is of use only if all regions vote: remove voting_region, or this region".into(),
+            "a witness is useful only if all regions vote: remove voting_region, or this region".into(),
         )),
         (Some(voting), None) if !is_region(&voting.value) => {
             let names = Vec::from_iter(plan.serving_regions()).join(", ");

@@ -37,8 +37,11 @@ pub fn check_can_sign(out: &Path) -> Result<(), Failure> {
         };
 
         let next = change_command(out, authority.pending_step().unwrap_or(CaChangeStep::Trust));
-        return Err(Failure::new(format!("the CA in {} {problem}, so it cannot renew", authority.current.display()))
-            .with_next_step(format!("change the CAs with `{next}`")));
+        return Err(Failure::new(format!(
+            "the CA in {} {problem}, so it cannot renew certificates",
+            authority.current.display()
+        ))
+        .with_next_step(format!("change the CAs with `{next}`")));
     }
     Ok(())
 }

@@ -135,7 +135,7 @@ fn unusual_use_evidence(facts: &ClusterFacts) -> EvidenceLine {
             let findings = usage.find_unusual_use(&LIMITS, to_hour(facts.since));
             let count = pluralize(findings.len(), "finding");
             let text = format!(
-                "This report has searched them: {count}. Show yourself that this runs daily, and who reads it."
+                "This report has searched them: {count}. You must show separately that this search runs daily, and who reads its results."
             );
             line.with_status_and_finding(true, text)
                 .with_since(learned.max(facts.since))

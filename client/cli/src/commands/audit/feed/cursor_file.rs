@@ -60,7 +60,7 @@ impl CursorFile {
             })?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => file_error(path, "another `claviger audit tail` is using this file")
-                .with_next_step("stop that one, or give each feed its own --cursor and --out"),
+                .with_next_step("stop the other process, or give each feed its own --cursor and --out"),
             TryLockError::Error(e) => file_error(&lock_path, e),
         })?;
 

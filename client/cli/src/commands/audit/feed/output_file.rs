@@ -10,13 +10,14 @@ use std::path::Path;
 /// Appends whole lines durably, and creates the file if there is none.
 pub fn append_lines(path: &Path, lines: &str) -> Result<(), Failure> {
     if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
-        return Err(file_error(path, "is not a regular file")
-            .with_next_step("name a file, and let the collector read that: a pipe loses lines in a crash"));
+        return Err(file_error(path, "is not a regular file").with_next_step(
+            "name a regular file, and let the collector read that file: a pipe loses lines in a crash",
+        ));
     }
     open_log_file(path).and_then(|file| append_across_rotations(file, path, lines)).map_err(|error| {
         match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => file_error(path, error).with_next_step(
-                "make room, and start this command again: it goes on after the last record that was stored",
+                "make room, and start this command again: it resumes after the last record that was stored",
             ),
             _ => file_error(path, error),
         }

@@ -52,7 +52,7 @@ pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), 
         // Skipping a line is safe, because the history detects missing records itself. The same applies to a feed's `gap` lines.
         if line.ends_with(b"\n") && is_cut_off(text) {
             warn(&format!(
-                "{}:{number}: skipped a record that is cut off, as a feed leaves it in a crash",
+                "{}:{number}: skipped a record that is cut off, which can happen when a feed crashes",
                 path.display()
             ));
         } else if !text.is_empty() && !text.starts_with(br#"{"gap":"#) {

@@ -18,7 +18,7 @@ pub enum Audience {
 }
 
 const VERIFY_HINT: &str =
-    "`claviger custodian verify NEW_SHARE_FILE --private-file FILE --online` says when the new one counts";
+    "`claviger custodian verify NEW_SHARE_FILE --private-file FILE --online` shows whether the new share is in force";
 
 /// Shown to the custodian who signed last. The other holders were told to keep their old shares, so this custodian must tell
 /// them that the resharing is complete.
@@ -28,7 +28,7 @@ Destroy the old ones only when a new snapshot is saved (`claviger operator snaps
 
 /// An expired resharing is shown only if enough old holders have agreed to it.
 const EXPIRED_TEXT: &str = "\
-They have expired: no more proofs are accepted, and only the old shares open the cluster.
+The new shares have expired: no more proofs are accepted, and only the old shares open the cluster.
 Ask each holder whether they still have their old share. If enough do, deal new ones (--discard). If too few do, follow \
 deploy/runbooks/shares-lost.md before anything restarts.";
 
