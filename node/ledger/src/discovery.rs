@@ -236,7 +236,7 @@ impl Discovery {
         let result: Result<PeerReply<pb::AcquaintReply>, _> =
             self.peers.call_without_envelope(address, FrameKind::Discovery, &request, ANSWER_WAIT).await;
         if let Err(failed) = result {
-            tracing::warn!(%failed, address, "the other node that continues alone could not be told about this one");
+            tracing::warn!(%failed, address, "could not report the split brain to the other node");
         }
     }
 

@@ -134,7 +134,7 @@ impl DivergenceCheck {
                 tracing::warn!(
                     index = sign.index,
                     witness = sign.witness.map(|node| node.0),
-                    "this node may have missed a change, and answers no calls until it has checked"
+                    "this node may have missed a change, and answers no calls until it has verified its state"
                 );
             }
 

@@ -518,9 +518,9 @@ impl Ledger {
         match self.0.raft.get_snapshot().await {
             Ok(Some(snapshot)) => match snapshot.snapshot {
                 SnapshotContent::Own(snapshot_sender) => snapshot_sender,
-                SnapshotContent::Verified(_) => panic!("a node sends its own state"),
+                SnapshotContent::Verified(_) => panic!("expected a snapshot of this node's own state"),
             },
-            Ok(None) | Err(_) => panic!("there is a state to send"),
+            Ok(None) | Err(_) => panic!("expected a state to send"),
         }
     }
 }

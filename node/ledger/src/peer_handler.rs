@@ -213,7 +213,7 @@ impl LedgerFrameHandler {
         decided: bool,
     ) -> Result<(), FrameRejection> {
         if let Err(failed) = self.discovery.sync_from_node(from).await {
-            tracing::debug!(%failed, from = from.0, "a node that speaks of another membership does not say why");
+            tracing::debug!(%failed, from = from.0, "could not fetch the config chain from a node that sent an unexpected membership");
         }
 
         if !self.peers.is_membership_allowed(membership, decided) {

@@ -153,7 +153,7 @@ impl WatermarkWriter {
                 (Ok(()), _) => {}
                 (Err(failed), WatermarkUrgency::Now) => return Err(failed),
                 (Err(failed), WatermarkUrgency::Soon) => {
-                    tracing::warn!(%failed, "the mark of the log could not be written yet");
+                    tracing::warn!(%failed, "the log's watermark could not be written yet");
                     return Ok(());
                 }
             }
@@ -283,7 +283,7 @@ fn parse_watermarks(bytes: &[u8]) -> Option<WatermarkScan> {
         return None;
     }
     if torn > 0 {
-        tracing::warn!(torn, "the last mark of the log was written only in part, and is ignored");
+        tracing::warn!(torn, "the log's last watermark is incomplete, and is ignored");
     }
 
     Some(WatermarkScan { last, count: whole })

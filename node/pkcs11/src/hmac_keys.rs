@@ -52,7 +52,7 @@ fn generate_locked_key(session: &Session, template: &[Attribute]) -> Result<Obje
     }
 
     tracing::warn!(
-        "the HSM cannot make a key both unmodifiable and uncopyable; check in its manual that the PIN cannot set CKA_DERIVE"
+        "the HSM cannot make a key both unmodifiable and uncopyable; check in its manual that a user with the PIN cannot set CKA_DERIVE"
     );
     for lock in all {
         match generate(&[lock]) {
@@ -72,7 +72,10 @@ pub(crate) fn read_check_value(session: &Session, key: ObjectHandle) -> Result<V
         return Err(HsmKeyFailed::Unsupported(format!("the key has only {bytes} bytes, and needs {KEY_BYTES}")).into());
     }
     if session.get_attributes(key, &[AttributeType::Derive])?.contains(&Attribute::Derive(true)) {
-        return Err(HsmKeyFailed::Unsupported("the key has CKA_DERIVE, which can reveal it; unset that".into()).into());
+        return Err(HsmKeyFailed::Unsupported(
+            "the key has CKA_DERIVE, which can reveal it; set CKA_DERIVE to false".into(),
+        )
+        .into());
     }
 
     compute_check_value(&|input: &[u8]| compute_hmac(session, key, input))

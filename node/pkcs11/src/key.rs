@@ -180,7 +180,7 @@ impl TokenKey {
         let appended = sealed.split_off(sealed.len().min(secret.size_bytes() + TAG_BYTES));
         let nonce = if appended.is_empty() { &nonce[..] } else { &appended };
         if nonce.iter().all(|byte| *byte == 0) {
-            return Err(SessionFailed::Module("it does not say which nonce it used".into()));
+            return Err(SessionFailed::Module("the device does not return the nonce that it used".into()));
         }
 
         let length = u8::try_from(nonce.len()).map_err(|_| SessionFailed::Module("its nonce is too long".into()))?;
@@ -195,7 +195,8 @@ impl TokenKey {
         secret: &SecretBytes,
         context: &[u8],
     ) -> SessionResult<Vec<u8>> {
-        let length = u8::try_from(secret.size_bytes()).map_err(|_| SessionFailed::Module("it is too long".into()))?;
+        let length =
+            u8::try_from(secret.size_bytes()).map_err(|_| SessionFailed::Module("the secret is too long".into()))?;
         let mut template = temporary_secret_template();
         template.push(Attribute::Value([&sha256(&[context]).0[..], &[length], secret.expose()].concat()));
         let object = session.create_object(&template);
@@ -258,7 +259,7 @@ fn tag_bits() -> u64 {
 
 /// Builds parameters for devices that accept no nonce. cryptoki's own parameter type always includes a nonce.
 fn gcm_params_without_nonce(context: &[u8]) -> SessionResult<CK_GCM_PARAMS> {
-    let length = context.len().try_into().map_err(|_| SessionFailed::Module("its context is too long".into()))?;
+    let length = context.len().try_into().map_err(|_| SessionFailed::Module("the context is too long".into()))?;
     let aad = context.as_ptr().cast_mut();
     Ok(CK_GCM_PARAMS { pIv: null_mut(), ulIvLen: 0, ulIvBits: 0, pAAD: aad, ulAADLen: length, ulTagBits: tag_bits() })
 }

@@ -45,7 +45,7 @@ impl OaepHash {
 
         let mut output = vec![0; public_key.ciphertext_size()];
         let sealed = public_key.encrypt(self.algorithms().0, bound.expose(), &mut output, None);
-        let sealed = sealed.map_err(|_| SessionFailed::Module("it is too long".into()))?;
+        let sealed = sealed.map_err(|_| SessionFailed::Module("the secret is too long for the RSA key".into()))?;
         Ok([&[self as u8], &*sealed].concat())
     }
 

@@ -62,7 +62,10 @@ impl ThreadPool {
 
         // If this fails, `done` fails too.
         drop(self.jobs.send(Box::new(job)));
-        Box::pin(async { done.await.unwrap_or_else(|_| Err(HsmKeyFailed::Unavailable("its thread has ended".into()))) })
+        Box::pin(async {
+            done.await
+                .unwrap_or_else(|_| Err(HsmKeyFailed::Unavailable("the thread that calls the module has ended".into())))
+        })
     }
 }
 

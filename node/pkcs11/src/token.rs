@@ -181,7 +181,7 @@ impl Pkcs11Library {
             }
             Err(Error::Pkcs11(RvError::PinLocked, _)) => Err(SessionFailed::Locked(LOCKED_MESSAGE)),
             Err(Error::Pkcs11(RvError::PinExpired | RvError::UserPinNotInitialized, _)) => Err(SessionFailed::Locked(
-                "the token's PIN has expired, or was never set: set one, and write it into its file",
+                "the token's PIN has expired, or was never set: set a new PIN, and write it into the PIN file",
             )),
             Err(error) => Err(SessionFailed::Login(error)),
         }
@@ -221,7 +221,7 @@ pub(crate) const PIN_REFUSED_MESSAGE: &str = "the token refused the PIN, and the
 const LOCKED_MESSAGE: &str =
     "the token is locked, because too many wrong PINs were tried: unlock it with the vendor's tools";
 
-const NO_KEY_MESSAGE: &str = "no `key` is set under [hsm]; only a slot needs that key, and HSM keys do not";
+const NO_KEY_MESSAGE: &str = "no `key` is set under [hsm]; that setting is needed for a key slot, but not for HSM keys";
 
 /// A logged-in session, with a tested key if the settings name one.
 pub(crate) struct TokenSession {

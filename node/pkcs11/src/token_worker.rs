@@ -213,7 +213,7 @@ impl TokenWorker {
                 let length = doubled.clamp(LOGIN_RETRY_WAIT, LOGIN_RETRY_WAIT_MAX);
 
                 let cause = format!(
-                    "{message}; a node waits {} s, because the token may count that as a wrong PIN",
+                    "{message}; a node waits {} s, because the token may count the failed login as a wrong PIN",
                     length.as_secs()
                 );
                 self.pause_logins(length, HsmFailed::Unavailable(cause))

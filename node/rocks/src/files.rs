@@ -96,7 +96,7 @@ impl AppendFileFolder {
 
     fn check_name(&self, name: &str, operation: &'static str) -> Result<(), DiskFailed> {
         let good = is_valid_file_name(name);
-        if good { Ok(()) } else { Err(DiskFailed { operation, cause: "not a file name: [a-z0-9._-]+".into() }) }
+        if good { Ok(()) } else { Err(DiskFailed { operation, cause: "the file name must match [a-z0-9._-]+".into() }) }
     }
 }
 

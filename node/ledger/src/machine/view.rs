@@ -93,7 +93,7 @@ impl LedgerView {
     fn unwrap_or_halt_on_disk_error<T>(&self, read: Result<T, DiskFailed>) -> T {
         read.unwrap_or_else(|failed| {
             self.0.halt.halt(FatalError::Disk(failed));
-            panic!("the disk failed while a record was read; the node ends");
+            panic!("the disk failed while a record was read; the node stops");
         })
     }
 
@@ -115,7 +115,7 @@ impl LedgerView {
     fn unwrap_or_halt_on_damage<T>(&self, key: &[u8], parsed: Result<T, Malformed>) -> T {
         parsed.unwrap_or_else(|cause| {
             self.0.halt.halt(FatalError::Damaged(describe_undecodable_entry(key, cause)));
-            panic!("a stored record is damaged; the node ends");
+            panic!("a stored record is damaged; the node stops");
         })
     }
 }

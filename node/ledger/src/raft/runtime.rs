@@ -65,7 +65,7 @@ impl AsyncRuntime for RaftRuntime {
     /// # Panics
     /// Always: the node already runs inside a runtime and never starts one.
     fn block_on<F: Future<Output = T>, T>(&mut self, _future: F) -> T {
-        panic!("the world owns the runtime")
+        panic!("block_on is not supported: the node already runs inside a runtime")
     }
 
     /// Runs `f` at once: a simulation must not use other threads, and this crate never blocks.

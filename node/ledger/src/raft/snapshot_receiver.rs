@@ -220,7 +220,7 @@ impl SnapshotReceiver {
             }
             let index = staged.header.last.index;
             let chunks = staged.progress.chunks;
-            tracing::info!(index, chunks, "receiving a snapshot, from where the transfer broke off");
+            tracing::info!(index, chunks, "receiving a snapshot, resuming an interrupted transfer");
             return Ok(staged.position());
         }
 
