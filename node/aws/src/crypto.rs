@@ -114,7 +114,7 @@ pub async fn generate_data_key(
         (Some("AES_128"), None) => 16,
         (None, Some(number)) => number,
         _ => {
-            let problem = "must be AES_256 or AES_128, or give NumberOfBytes in its place";
+            let problem = "must be AES_256 or AES_128, or be replaced by NumberOfBytes";
             return Err(Refusal::invalid_field("KeySpec", problem));
         }
     };

@@ -54,7 +54,7 @@ impl KeyId {
             (Some(arn), _) => {
                 let (location, name) = split_arn(arn).ok_or_else(|| {
                     let form =
-                        "must be arn:aws:kms:REGION:ACCOUNT:key/NAME or ...:alias/NAME, with 12 digits as ACCOUNT";
+                        "must be arn:aws:kms:REGION:ACCOUNT:key/NAME or ...:alias/NAME, where ACCOUNT has 12 digits";
                     Refusal::invalid_field(field, form).with_code(ErrorCode::InvalidArnException)
                 })?;
                 (Some(location), name, ErrorCode::InvalidArnException)
@@ -64,7 +64,7 @@ impl KeyId {
         };
 
         let rule = "must be NAME, alias/NAME or an ARN. A key's name matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}, and an alias matches \
-                    [A-Za-z0-9/_-]{1,250} without aws/ in front";
+                    [A-Za-z0-9/_-]{1,250} and does not start with aws/";
         // A name with a dot cannot be an alias, so it must be a key name.
         let alias = if names_alias(text) { name.parse().ok().map(KeyOrAlias::Alias) } else { None };
         let key = alias.or_else(|| name.parse().ok().map(KeyOrAlias::Key));

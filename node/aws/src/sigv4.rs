@@ -122,7 +122,7 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Optio
     match (values.next().map(|value| value.to_str()), values.next()) {
         (None, _) => Ok(None),
         (Some(Ok(text)), None) => Ok(Some(text)),
-        _ => Err(incomplete(format!("the header {name} must come once, and in ASCII"))),
+        _ => Err(incomplete(format!("the header {name} must appear only once and be ASCII"))),
     }
 }
 
@@ -188,7 +188,7 @@ fn build_canonical_request(request: &AwsRequest<'_>, signed_headers: &str) -> Re
 
     // Reject duplicate header names: they would let a short request make the node hash a lot of data.
     if !names().is_sorted_by(|a, b| a < b) || signed_headers.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err(incomplete("SignedHeaders must be in lower case and sorted, each once"));
+        return Err(incomplete("SignedHeaders must be lowercase, sorted, and free of duplicates"));
     }
 
     // SigV4 lets a client add its session token after signing. The signature still binds the token, because a different token would

@@ -27,7 +27,7 @@ impl StsRequest {
         let mut form = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(body) {
             if form.insert(name, value).is_some() || form.len() > FIELDS_MAX {
-                return Err(invalid("the form", "must have each field once, and up to 32 fields"));
+                return Err(invalid("the form", "must not repeat a field or have more than 32 fields"));
             }
         }
 

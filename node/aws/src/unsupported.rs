@@ -15,10 +15,12 @@ pub fn refuse_call(call: &str) -> Refusal {
         "RevokeGrant" | "RetireGrant" => "use `claviger role revoke`",
         "ListRetirableGrants" => "use `claviger role list`",
         "GenerateDataKeyPair" | "GenerateDataKeyPairWithoutPlaintext" => {
-            "make the pair yourself, and Encrypt its private key"
+            "generate the key pair yourself, and call Encrypt on its private key"
         }
         "Encapsulate" | "Decapsulate" => "use Claviger's gRPC for ML-KEM",
-        "ReplicateKey" | "UpdatePrimaryRegion" => "every node has every key, under any region's name",
+        "ReplicateKey" | "UpdatePrimaryRegion" => {
+            "every node already serves every key, whichever region the request names"
+        }
         "CreateCustomKeyStore"
         | "DeleteCustomKeyStore"
         | "UpdateCustomKeyStore"

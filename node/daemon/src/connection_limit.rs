@@ -70,7 +70,9 @@ impl ConnectionLimit {
             LimitReached::PerKey => {
                 "this certificate or credential already has half of the connections that limits.connections leaves free"
             }
-            LimitReached::PerId => "the certificates and credentials of this ID have their share of limits.connections",
+            LimitReached::PerId => {
+                "the certificates and credentials of this ID have used up their share of limits.connections"
+            }
         };
         let caller = holder.caller().map(|caller| caller.id().to_string());
         tracing::warn!(caller, "a connection was refused: {reason}");

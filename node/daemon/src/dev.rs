@@ -187,7 +187,7 @@ fn parse_identity(uri: &str) -> Identity {
 
 /// Quotes a path for the shell.
 fn shell_quote(path: &Path) -> Result<String, BoxError> {
-    let text = path.to_str().ok_or("the development node's folder needs a name in UTF-8")?;
+    let text = path.to_str().ok_or("the path of the development node's folder must be valid UTF-8")?;
     Ok(format!("'{}'", text.replace('\'', r"'\''")))
 }
 

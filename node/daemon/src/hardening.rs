@@ -44,8 +44,10 @@ fn describe_low_open_files_limit(limit: Option<u64>, sockets: usize) -> Option<S
 /// or what is missing.
 pub fn try_lock_memory_and_log() {
     match lock_memory() {
-        Ok(()) => tracing::info!("memory is locked: no key reaches the swap"),
-        Err(_) if !has_swap() => tracing::info!("memory is not locked; this host has no swap that a key could reach"),
+        Ok(()) => tracing::info!("memory is locked: keys cannot be written to swap"),
+        Err(_) if !has_swap() => {
+            tracing::info!("memory is not locked; this host has no swap, so keys cannot be swapped out")
+        }
         Err(error) => tracing::warn!(
             error = %error,
             "keys in memory may be written to this host's swap: set LimitMEMLOCK=infinity, or turn swap off"

@@ -122,7 +122,7 @@ impl KeyProgram {
             && before != now
         {
             tracing::warn!(
-                "the program of [hsm] prints another key than before; a slot opens only with the key that made it"
+                "the program of [hsm] prints a different key than before; a slot opens only with the key that locked it"
             );
         }
 

@@ -140,11 +140,14 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     if let Some(obstacle) = &obstacle {
         writeln!(text, "# node: {obstacle}")?;
     } else if identity_file::read_node_number(&config).is_some() {
-        writeln!(text, "# node: the database was not opened; only a start compares `cluster` with it")?;
+        writeln!(
+            text,
+            "# node: the database was not opened; `cluster` is compared with the database only when the node starts"
+        )?;
     }
     if let Some(HsmSection::Program(program)) = &config.hsm {
         if let Some(hint) = program.shell_line_hint() {
-            writeln!(text, "# hsm: `program` looks like a line for a shell; {hint}")?;
+            writeln!(text, "# hsm: `program` looks like a shell command line; {hint}")?;
         }
         writeln!(text, "# hsm: the program was not run; `clavigerd hsm-key` tries it")?;
     }

@@ -354,11 +354,11 @@ fn log_tls_incompatibility(port: ListenerKind, address: IpAddr, error: &io::Erro
     };
     let advice = match reason {
         SupportedVersionsExtensionRequired | Tls12NotOfferedOrEnabled => match port {
-            ListenerKind::Kmip => "it has no TLS 1.3; for KMIP you can set [kmip] tls12 = true",
+            ListenerKind::Kmip => "it does not support TLS 1.3; for KMIP you can set [kmip] tls12 = true",
             ListenerKind::Transit | ListenerKind::TokenTransit => {
-                "it has no TLS 1.3; for Transit you can set [transit] tls12 = true"
+                "it does not support TLS 1.3; for Transit you can set [transit] tls12 = true"
             }
-            _ => "it has no TLS 1.3, which this port needs",
+            _ => "it does not support TLS 1.3, which this port needs",
         },
         NoSignatureSchemesInCommon => {
             "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens], or RSA in [tls.kmip]"

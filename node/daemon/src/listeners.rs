@@ -146,7 +146,7 @@ impl RunningListeners {
 
         crate::logs::mute_raft();
         if timeout(Duration::from_millis(SHUTDOWN_MS_MAX), node.stop()).await.is_err() {
-            tracing::warn!("the node did not finish its work in time, and ends anyway");
+            tracing::warn!("the node did not shut down in time and is exiting anyway");
         }
 
         stop_listeners("peers", self.peers).await;

@@ -238,7 +238,7 @@ impl PeerConnectionPool {
         let name = ServerName::from(stream.peer_addr()?.ip());
         let stream = TlsConnector::from(configs.dial.clone()).connect(name, stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(peer_framing::PROTOCOL) {
-            return Err(io::Error::other("the other side does not speak the protocol of nodes"));
+            return Err(io::Error::other("the other side does not speak Claviger's peer protocol"));
         }
 
         *cause = DialFailure::UntrustedCertificate;

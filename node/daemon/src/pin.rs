@@ -77,7 +77,7 @@ pub fn pkcs11_settings_with_pin_guard(
             let from = &source.from;
             let mark = marker.file.display();
             return Err(format!(
-                "{from}: the token has refused this PIN; write the right one, or remove {mark} if the token accepts it \
+                "{from}: the token has refused this PIN; write the correct PIN, or remove {mark} if the token accepts this PIN \
                  now"
             ));
         }
@@ -89,7 +89,7 @@ pub fn pkcs11_settings_with_pin_guard(
         if let Err(why) = marked {
             tracing::warn!(
                 why,
-                "cannot save that the token refused the PIN: the node will try it again after a restart"
+                "cannot record that the token refused the PIN: the node will try this PIN again after a restart"
             );
         }
     });

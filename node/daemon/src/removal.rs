@@ -30,6 +30,6 @@ pub fn check_not_removed(data_dir: &Path) -> Result<(), NodeRemoved> {
 pub fn write_removed_marker(data_dir: &Path) {
     let path = data_dir.join("removed");
     if let Err(e) = fs::File::create(&path).and_then(|_| fs::File::open(data_dir)?.sync_all()) {
-        tracing::warn!(file = %path.display(), error = %e, "cannot note the removal: do not start this node again");
+        tracing::warn!(file = %path.display(), error = %e, "cannot record that this node was removed: do not start this node again");
     }
 }

@@ -305,6 +305,6 @@ pub async fn run_watchdog_pings(every: Duration) {
 /// Notifies systemd. Failures are ignored, because the log has the same information.
 fn notify_systemd(state: &[NotifyState<'_>]) {
     if let Err(e) = sd_notify::notify(state) {
-        tracing::debug!(error = %e, "systemd could not be told");
+        tracing::debug!(error = %e, "cannot notify systemd");
     }
 }

@@ -78,7 +78,7 @@ pub async fn generate_random_bytes(
 ) -> CallResult<v1::GenerateRandomBytesResponse> {
     call!(session, GenerateRandomBytes, |service, ctx| {
         if ![UNSPECIFIED, SOFTWARE].contains(&req.protection_level) {
-            let why = "must be SOFTWARE: as for `claviger random`, the bytes come from the node, not from an HSM";
+            let why = "must be SOFTWARE: random bytes come from the node, not from an HSM, as with `claviger random`";
             return Err(BadField("protection_level", why).into());
         }
         let Ok(length @ 1..=RANDOM_BYTES_MAX) = usize::try_from(req.length_bytes) else {

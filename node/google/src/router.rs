@@ -93,7 +93,7 @@ fn alternative_for_method(method: &str) -> &'static str {
             "names are never deleted; `claviger key destroy` destroys the material"
         }
         "GetRetiredResource" | "ListRetiredResources" => "destroyed keys stay in `claviger key list`",
-        "ListKeyRings" => "every key ring exists; `claviger key list` shows the keys of all, as RING.KEY",
+        "ListKeyRings" => "every key ring exists; `claviger key list` shows the keys of all rings as RING.KEY",
         "SetIamPolicy" => "use `claviger role grant` and `claviger role revoke`",
         "GetIamPolicy" | "TestIamPermissions" => "use `claviger role list`",
         "GetLocation" | "ListLocations" => "locations are ignored; `claviger operator status` shows the nodes",

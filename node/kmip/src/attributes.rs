@@ -194,7 +194,7 @@ pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
     let kind = req.required_field(Tag::ObjectType)?;
     let template = req.required_field(Tag::TemplateAttribute)?;
     let kind = ObjectKind::from_number(kind.as_enumeration()?.into())
-        .ok_or_else(|| kind.invalid_field_error("one that Query lists"))?;
+        .ok_or_else(|| kind.invalid_field_error("one of the types that Query lists"))?;
 
     Ok(Template::parse(template, now)?.into_new_object(kind))
 }

@@ -24,7 +24,9 @@ pub fn request_body_length(head: [u8; HEAD_BYTES]) -> Result<usize> {
         (Tag::RequestMessage, item_type::STRUCTURE, _) => {
             Err(KmipFailure::invalid_message("the request has more than 256 KiB"))
         }
-        _ => Err(KmipFailure::invalid_message("this port speaks KMIP, and that is not a Request Message in TTLV")),
+        _ => Err(KmipFailure::invalid_message(
+            "this port speaks KMIP, but the data received is not a Request Message in TTLV",
+        )),
     }
 }
 
@@ -131,7 +133,7 @@ impl RequestOptions<'_> {
             || header.find_field(Tag::BatchCount) != Some(&Tag::BatchCount.integer(count as u32))
         {
             return Err(KmipFailure::invalid_message(
-                "a request must have 1 to 32 batch items, as many as its BatchCount says",
+                "a request must have 1 to 32 batch items, and BatchCount must match their number",
             ));
         }
         refuse_repeated_fields(message)?;

@@ -98,7 +98,9 @@ impl BatchContext<'_> {
 
         for extension in item.fields_with_tag(Tag::MessageExtension) {
             if extension.optional_field(Tag::CriticalityIndicator, TtlvItem::as_boolean)? == Some(true) {
-                return Err(ResultReason::FeatureNotSupported.with_message("this server knows no message extensions"));
+                return Err(
+                    ResultReason::FeatureNotSupported.with_message("this server does not support message extensions")
+                );
             }
         }
         known_fields::check_batch_item(operation, item)?;

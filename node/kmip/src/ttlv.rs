@@ -231,7 +231,7 @@ fn decode_item(input: &mut &[u8], depth: usize, count: &mut usize) -> DecodeResu
 
     *count += 1;
     if depth > DEPTH_MAX || *count > ITEMS_MAX {
-        return Err("a message may be 16 items deep, and hold 4,096 items");
+        return Err("a message may have up to 16 levels of nesting and up to 4,096 items");
     }
 
     let (head, rest) = input.split_first_chunk().ok_or(CUT_OFF)?;
@@ -269,5 +269,5 @@ fn decode_item(input: &mut &[u8], depth: usize, count: &mut usize) -> DecodeResu
 }
 
 fn to_array<const N: usize>(bytes: &[u8]) -> DecodeResult<[u8; N]> {
-    bytes.try_into().map_err(|_| "the length of an item does not suit its type")
+    bytes.try_into().map_err(|_| "the length of an item does not match its type")
 }

@@ -60,7 +60,7 @@ pub async fn create_or_return_existing_key(
             Ok(key_reply(session, &key).await?.with_warning(Some(format!("{KEY_EXISTS}{other_type}"))))
         }
         None => refused(
-            "a deleted key keeps its name, or an alias has it: choose another, or see `claviger key restore KEY --all --enable` and `claviger key alias list`",
+            "the name belongs to a deleted key or to an alias: choose another, or see `claviger key restore KEY --all --enable` and `claviger key alias list`",
         ),
     }
 }
@@ -80,7 +80,7 @@ fn parse_new_key_options(
     }
     // Vault needs `key_size` for the type hmac, so its clients send it.
     if fields.take_number("key_size")?.is_some_and(|size| size != 0 && Some(size) != key_size_bytes(algorithm)) {
-        return Err(BadField("key_size", "must be 32 for the type hmac, and left out for others"));
+        return Err(BadField("key_size", "must be 32 for the type hmac, and left out for other types"));
     }
 
     let rotation_period_ms = fields.take_duration_ms("auto_rotate_period")?;

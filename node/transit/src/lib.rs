@@ -167,7 +167,7 @@ async fn dispatch_by_method_and_path(
         ("DELETE", [mount, "keys", key]) => {
             // Reject extra fields: the caller may expect `version` to limit the deletion, and this reply has no body for a warning.
             if fields.take("name").is_some_and(|name| name != *key) || !fields.is_empty() || !query.is_empty() {
-                let message = "DELETE takes no fields, and destroys all versions: for one, use `claviger key destroy KEY --version N`";
+                let message = "DELETE takes no fields, and destroys all versions: to destroy one version, use `claviger key destroy KEY --version N`";
                 return Err(TransitReply::error(400, message));
             }
             keys::schedule_key_destruction(session, parse_key_name(mount, key)?).await

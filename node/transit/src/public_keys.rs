@@ -64,7 +64,7 @@ pub async fn export(session: &Session, name: KeyName, version: Option<&str>, que
         Some("latest") => vec![key.primary],
         Some(number) => {
             let number = number.parse().ok().filter(|number| *number > 0);
-            vec![number.ok_or(BadField("the version", "must be a number from 1, or latest"))?]
+            vec![number.ok_or(BadField("the version", "must be a positive number, or latest"))?]
         }
     };
     if numbers.is_empty() {

@@ -11,7 +11,8 @@ use claviger_core::crypto::scheme::{SignaturePadding, SignatureScheme};
 use claviger_core::error::InvalidRequest::{self, BadField};
 
 const DEFAULT_HASH: &str = "sha2-256";
-const BAD_DIGEST: InvalidRequest = BadField("input", "must be a digest of that hash, in base64, if prehashed is set");
+const BAD_DIGEST: InvalidRequest =
+    BadField("input", "must be a digest if prehashed is set: use the chosen hash algorithm, and base64");
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SignatureRoute {
@@ -225,12 +226,14 @@ fn choose_hash(name: &str, algorithm: Algorithm, own: HashAlgorithm) -> Result<H
     parse_hash(name).filter(|hash| takes_all || *hash == own).ok_or(match (algorithm.family(), own) {
         _ if algorithm.is_transit() => BadField("algorithm", "must be sha2-256, sha2-384 or sha2-512"),
         _ if takes_all => BadField("hash_algorithm", "must be sha2-256, sha2-384 or sha2-512"),
-        (Family::Rsa(..), Sha512) => {
-            BadField("hash_algorithm", "must be sha2-512 for this key; the type RSA_SIGN_4096 also takes others")
-        }
-        (Family::Rsa(..), _) => {
-            BadField("hash_algorithm", "must be sha2-256 for this key; a type such as RSA_SIGN_2048 also takes others")
-        }
+        (Family::Rsa(..), Sha512) => BadField(
+            "hash_algorithm",
+            "must be sha2-512 for this key; the type RSA_SIGN_4096 also accepts other hashes",
+        ),
+        (Family::Rsa(..), _) => BadField(
+            "hash_algorithm",
+            "must be sha2-256 for this key; a type such as RSA_SIGN_2048 also accepts other hashes",
+        ),
         (_, Sha256) => BadField("algorithm", "must be sha2-256 for this key"),
         (_, Sha384) => BadField("algorithm", "must be sha2-384 for this key"),
         (_, Sha512) => BadField("algorithm", "must be sha2-512 for this key"),

@@ -72,7 +72,7 @@ pub async fn handle(
             let of_mount = mount.strip_prefix(TTL_MOUNT_PREFIX).map(|ttl| {
                 parse_duration_ms(ttl)
                     .filter(|ms| *ms > 0)
-                    .ok_or(BadField("the mount", "must end with a time, as in ttl-10m"))
+                    .ok_or(BadField("the mount", "must end with a duration, as in ttl-10m"))
             });
             let limits = [of_mount.transpose()?, take_ttl_ms(fields, "ttl")?];
             issue_login_token(session, &limits).await

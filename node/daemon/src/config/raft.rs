@@ -31,7 +31,7 @@ pub(super) fn read_raft_section(r: &mut ConfigReader) -> Option<RaftSection> {
         keep_bytes_max: keep_bytes_max?,
     };
     if raft.heartbeat_ms < round_trip_ms? {
-        let message = "must be at least round_trip_ms, or the voters elect no leader; remove heartbeat_ms, election_min_ms and \
+        let message = "must be at least round_trip_ms, or no leader can be elected; remove heartbeat_ms, election_min_ms and \
                        election_max_ms, which then become 1, 3 and 6 times round_trip_ms";
         r.reject_value("raft", "heartbeat_ms", message);
         return None;

@@ -81,7 +81,7 @@ impl LiveTls {
                 self.generation.fetch_add(1, Release);
             }
             Err(error) => {
-                let message = format!("{}; until then no changed file takes effect", error.message);
+                let message = format!("{}; until this is fixed, no changed file takes effect", error.message);
                 refused.push(KeyFileError { message, ..error });
             }
         }
@@ -123,7 +123,7 @@ impl LiveTls {
                 tracing::info!("certificates were read again");
             }
             for error in refused {
-                tracing::error!(%error, "certificates could not be read again; the node keeps the old ones of this file");
+                tracing::error!(%error, "certificates could not be read again; the node keeps the old ones from this file");
             }
         }
     }

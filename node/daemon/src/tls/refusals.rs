@@ -26,7 +26,7 @@ impl fmt::Display for ChainFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             ChainFault::MeshKey => {
-                "its chain holds a CA of [tls.workloads], and such a CA counts only for the workloads of its trust domain"
+                "its chain holds a CA of [tls.workloads], and such a CA is trusted only for the workloads of its trust domain"
             }
             ChainFault::LeafMaySignCertificates => "its key usage has keyCertSign or cRLSign, which only a CA may have",
             ChainFault::IntermediateMayNotSign => "the key usage of an intermediate CA in its chain lacks keyCertSign",
