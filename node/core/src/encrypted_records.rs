@@ -65,7 +65,7 @@ impl EncryptedRecords<'_> {
 
     /// A put that replaces version `replaces` of a sealed record.
     pub fn seal_into_put(&self, key: RecordKey, replaces: Version, plaintext: &[u8], drbg: &mut Drbg) -> Put {
-        assert!(key.table.is_sealed(), "only sealed tables are sealed");
+        assert!(key.table.is_sealed(), "only the records of sealed tables are sealed");
         Put { key, value: self.keyring.seal_record(&self.lineage, &key, replaces, plaintext, drbg.fresh()) }
     }
 }

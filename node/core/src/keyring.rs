@@ -117,7 +117,7 @@ impl Keyring {
     /// # Panics
     /// If there are [`KEYS_MAX`] terms already. Check [`Keyring::has_room_for_a_term`] first.
     pub fn with_new_barrier_term(&self, now: UnixMs, drbg: &mut Drbg) -> Self {
-        assert!(self.has_room_for_a_term(), "whoever adds one asks first");
+        assert!(self.has_room_for_a_term(), "the keyring has no room for another barrier term");
         let mut next = self.deep_copy();
         next.terms.extend(NumberedKey::generate_series_of_one(newest_key(&self.terms).0 + 1, drbg));
         next.term_started_at = now;
@@ -139,7 +139,7 @@ impl Keyring {
     /// # Panics
     /// If there are more than [`SLOTS_MAX`] slots.
     pub fn with_slots(&self, slots: Vec<SlotPublic>) -> Self {
-        assert!(slots.len() <= SLOTS_MAX, "slots are bounded where they are made");
+        assert!(slots.len() <= SLOTS_MAX, "the keyring has more than SLOTS_MAX slots");
         Keyring { slots, ..self.deep_copy() }
     }
 
@@ -229,7 +229,7 @@ impl Keyring {
         self.slots.retain(|s| s.number != slot.number);
         self.slots.push(slot);
         self.slots.sort_by_key(|s| s.number);
-        assert!(self.slots.len() <= SLOTS_MAX, "slots are bounded where they are made");
+        assert!(self.slots.len() <= SLOTS_MAX, "the keyring has more than SLOTS_MAX slots");
     }
 
     /// A tenant's tag: the first half of HMAC(I, "claviger/v1/tenant-tag" 00 ctx(tenant)).

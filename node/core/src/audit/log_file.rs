@@ -180,7 +180,7 @@ impl AuditLogWriter {
 }
 
 fn append_frame(kind: AuditFrameKind, previous_hash: &Digest, body: &[u8], out: &mut Vec<u8>) -> Digest {
-    assert!(body.len() <= BODY_BYTES_MAX, "records and heads are bounded by their fields");
+    assert!(body.len() <= BODY_BYTES_MAX, "an audit record or head is too long for a frame");
     let length = u32::try_from(body.len()).expect("a body is bounded");
     let hash = frame_hash(kind, previous_hash, body);
 

@@ -48,13 +48,13 @@ impl fmt::Display for AuditLogError {
         f.write_str(match self.kind {
             AuditLogErrorKind::NotAnAuditLog => "the file is not an audit file",
             AuditLogErrorKind::NotAFrame => "there is no record there",
-            AuditLogErrorKind::Changed => "the record was changed, or does not follow the one before",
+            AuditLogErrorKind::Changed => "the record was changed, or does not follow the previous record",
             AuditLogErrorKind::Unreadable(cause) => return write!(f, "the record cannot be decoded: {cause}"),
             AuditLogErrorKind::Gap => "a record is missing, or is there twice",
             AuditLogErrorKind::Foreign => "the record belongs to another node or cluster",
             AuditLogErrorKind::Forged => "the head is not signed by this node's key",
             AuditLogErrorKind::Contradicted => "the signed head does not match the records",
-            AuditLogErrorKind::TornInside => "a file is cut off, but another one follows",
+            AuditLogErrorKind::TornInside => "a file is cut off, but it is not the last file of the log",
         })
     }
 }

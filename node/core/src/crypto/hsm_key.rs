@@ -24,7 +24,8 @@ const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10
 const RSA_ENCRYPTION: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
-const NOT_FOR_HSM: InternalError = InternalError("a key in an HSM has an algorithm that HSMs do not sign with");
+const NOT_FOR_HSM: InternalError =
+    InternalError("a key in an HSM has an algorithm that is not supported for HSM signing");
 
 /// The reference to a key in an HSM. It is stored in place of a version's material, and holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -102,7 +102,7 @@ pub fn seal_to_public_key(
     randomness: Fresh<64>,
     salt: Fresh<SALT_BYTES>,
 ) -> Option<SealedBox> {
-    assert!(plaintext.len() <= BOX_PLAINTEXT_BYTES_MAX, "a box holds keys and shares");
+    assert!(plaintext.len() <= BOX_PLAINTEXT_BYTES_MAX, "the plaintext is too long: a box holds only keys and shares");
     let key = EncapsulationKey::try_from(public.0.as_slice()).ok()?;
     let (encapsulation, shared) = with_wiped_stack(StackUse::Large, || {
         let (encapsulation, shared) = key.encapsulate_deterministic(Secret::from_fresh(randomness).expose().into());

@@ -131,7 +131,7 @@ fn encrypt_with_cipher(cipher: RawCipher, input: &CipherInput) -> Result<Vec<u8>
     };
 
     let data = SecretBytes::from_vec(data);
-    done.map_err(|_| BadField("data", "must be a multiple of 16 bytes without padding"))?;
+    done.map_err(|_| BadField("data", "must be a multiple of 16 bytes when no padding is used"))?;
     Ok(data.expose_owned())
 }
 

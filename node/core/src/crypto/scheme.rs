@@ -54,7 +54,7 @@ impl SignatureScheme {
             },
             Family::Rsa(..) => Err(BadField(
                 "scheme",
-                "must be the one in the name of this key's algorithm; a key of RSA_SIGN_2048, _3072 or _4096 signs with all schemes",
+                "must be the scheme in the name of this key's algorithm; a key of RSA_SIGN_2048, _3072 or _4096 supports all schemes",
             )),
             _ => Err(BadField("scheme", "is only for ECDSA and RSA keys")),
         }

@@ -61,7 +61,7 @@ pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     if was_alias && !permit.may_redirect_here() {
         return Err(InvalidRequest::BadField(
             "name",
-            "belonged to an alias: choose another, or ask an administrator to create the key",
+            "belonged to an alias: choose another name, or ask an administrator to create the key",
         )
         .into());
     }

@@ -25,7 +25,7 @@ pub fn store_head_and_delete_closed_records(
     closed: &[RecordKey],
     drbg: &mut Drbg,
 ) -> Txn {
-    assert!(closed.len() <= CLOSED_MAX, "the caller counts the closed records");
+    assert!(closed.len() <= CLOSED_MAX, "the caller passed more than CLOSED_MAX closed records");
 
     let put = |head: &SignedHead| Put {
         key: RecordKey::from_number(Table::AuditHead, head.head.node.0),

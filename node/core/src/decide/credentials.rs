@@ -99,7 +99,7 @@ pub fn create_credential(
     draft.add_precondition(Precondition::Members(CREDENTIALS, txn_ctx.view.collection_version(&CREDENTIALS)));
     if txn_ctx.view.scan_collection(&CREDENTIALS, None, CREDENTIALS_MAX).len() >= CREDENTIALS_MAX {
         return Err(InvalidRequest::TooMany(
-            "there are too many credentials; the limit of 4,096 includes expired ones, so delete those first",
+            "there are too many credentials; the limit of 4,096 includes expired ones, so delete expired credentials first",
         )
         .into());
     }
@@ -168,7 +168,8 @@ fn check_may_hold_credential(txn_ctx: &TxnContext<'_>, id: &SpiffeId) -> Result<
 
     let has_cluster_role = txn_ctx.view.record(&RoleBinding::record_key(identity)).is_some();
     if has_cluster_role || has_administer(&read_grants_of(txn_ctx, &Grantee::One(id.clone()))?) {
-        let reason = "this identity has a cluster role or administers a tenant, so it needs a certificate: take another identity";
+        let reason =
+            "this identity has a cluster role or administers a tenant, so it needs a certificate: use another identity";
         return Err(InvalidRequest::FailedPrecondition(reason).into());
     }
     Ok(())

@@ -100,14 +100,14 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
 
     /// Writes a record of an unencrypted table.
     pub fn put_clear(&mut self, key: RecordKey, value: &impl Canonical) {
-        assert!(!key.table.is_sealed(), "only open tables are written in clear");
+        assert!(!key.table.is_sealed(), "a record of a sealed table must not be written in clear");
         self.require_unchanged(&key);
         self.puts.push(Put { key, value: value.to_bytes() });
     }
 
     /// Writes an encoded record of an unencrypted table.
     pub fn put_encoded_clear(&mut self, put: Put) {
-        assert!(!put.key.table.is_sealed(), "only open tables are written as they are");
+        assert!(!put.key.table.is_sealed(), "a record of a sealed table must not be written in clear");
         self.require_unchanged(&put.key);
         self.puts.push(put);
     }
@@ -163,7 +163,10 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
             deletes: self.deletes,
             effect: Effect::Records,
         };
-        assert!(txn.has_precondition_for_every_write(), "a decision relies on every record that it writes");
+        assert!(
+            txn.has_precondition_for_every_write(),
+            "a decision needs a precondition for every record that it writes"
+        );
         txn
     }
 }

@@ -166,8 +166,8 @@ fn check_team_may_give_objects(
     for record in read_grants_with_patterns_above(txn_ctx, grantee)? {
         draft.require_unchanged(&txn_ctx.keyring.grant_record_key(&record.grantee));
         if record.grants.iter().any(|grant| grant.is_for_objects() && grant.tenant != *tenant) {
-            let reason = "this caller has rights to objects in another tenant, and as a KMIP client would no longer find its own: \
-                          name another caller, or ask an administrator of the cluster";
+            let reason = "this caller has rights to objects in another tenant, and as a KMIP client it would no longer find \
+                          those objects: name another caller, or ask an administrator of the cluster";
             return Err(InvalidRequest::FailedPrecondition(reason).into());
         }
     }

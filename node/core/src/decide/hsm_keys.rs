@@ -93,7 +93,7 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
         None => next_version_number(txn_ctx, key)?,
     };
     if encrypts && key.versions.is_empty() && number != 1 && sample.is_none() {
-        let why = "must be 1 for a new AES key, because its ID follows from that object; attach version 1 first, or pass a sample \
+        let why = "must be 1 for a new AES key, because the key's ID is derived from version 1; attach version 1 first, or pass a sample \
                    ciphertext";
         return Err(InvalidRequest::BadField("version", why).into());
     }

@@ -41,13 +41,15 @@ pub fn set_issuer(
 
     if let Some(stored) = issuers.find(&issuer.name) {
         if stored.subject_claim != issuer.subject_claim {
-            let reason = "the subject claim cannot change while the issuer has subjects: give the present one, or delete their credentials first";
+            let reason = "the subject claim cannot change while the issuer has subjects: keep the current claim, or \
+                          delete the subjects' credentials first";
             require_no_subjects(txn_ctx, &mut draft, &issuer.name, reason)?;
         }
 
         if issuer.keys.is_empty() {
             if stored.iss != issuer.iss || (stored.refresher.is_some() && stored.refresher != issuer.refresher) {
-                let reason = "give the issuer's keys too: the stored ones do not stay when `iss` changes, or the refresher that brought them goes";
+                let reason = "give the issuer's keys too: the stored keys are not kept when `iss` changes, or when \
+                              their refresher is replaced or removed";
                 return Err(InvalidRequest::FailedPrecondition(reason).into());
             }
             issuer.keys.clone_from(&stored.keys);
@@ -137,7 +139,7 @@ pub fn delete_issuer(
 
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let reason =
-        "this issuer still has subjects: delete their credentials first, as `claviger credential list` shows them";
+        "this issuer still has subjects: delete their credentials first; `claviger credential list` shows them";
     require_no_subjects(txn_ctx, &mut draft, name, reason)?;
 
     draft.put_sealed(Issuers::record_key(), &issuers.to_bytes(), drbg);

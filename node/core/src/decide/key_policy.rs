@@ -227,7 +227,7 @@ fn check_request(txn_ctx: &TxnContext<'_>, req: &UpdateKeyPolicyRequest) -> Resu
         return Err(InvalidRequest::BadField("shared_with_old_server", "applies to one tenant; name that tenant"));
     }
     if req.objects_need_no_backup_ms.is_some_and(|ms| ms > NO_BACKUP_MS_MAX) {
-        return Err(InvalidRequest::BadField("allow_objects_without_backup", "must be up to 7 days"));
+        return Err(InvalidRequest::BadField("allow_objects_without_backup", "must be 7 days or less"));
     }
     if req.serve_cut_off_ms.is_some_and(|ms| ms != 0 && !(CUT_OFF_MS_MIN..=CUT_OFF_MS_MAX).contains(&ms)) {
         return Err(InvalidRequest::BadField("serve_cut_off", "must be 0, or between 10 seconds and 12 hours"));

@@ -268,7 +268,7 @@ pub fn set_member_role(
 
     if !after.has_voter_besides_witnesses() {
         return Err(
-            InvalidRequest::FailedPrecondition("no other node votes: let another one join and vote first").into()
+            InvalidRequest::FailedPrecondition("no other node votes: let another node join and vote first").into()
         );
     }
 

@@ -27,12 +27,12 @@ use crate::txn::Txn;
 pub const NEEDS_PREPARED_VERSION: Error = Error::Internal(InternalError("a key version was not prepared beforehand"));
 pub const WAITS_FOR_BACKUP: Error = Error::InvalidRequest(InvalidRequest::FailedPrecondition(
     "the key is not rotated yet, because the rule rotate_after_backup waits for a verified backup of the new version; check \
-     claviger-backup with `claviger doctor`, and then repeat the call, which adds no further version",
+     claviger-backup with `claviger doctor`, and then repeat the call, which will not add another version",
 ));
 /// Decide again with a newer [`TxnContext::second_region_revision`].
 pub const WAITS_FOR_SECOND_REGION: Error = Error::InvalidRequest(InvalidRequest::FailedPrecondition(
     "the key is not rotated yet, because the rule rotate_after_backup waits until the second region has the new version; check \
-     its nodes with `claviger doctor`, and then repeat the call, which adds no further version",
+     its nodes with `claviger doctor`, and then repeat the call, which will not add another version",
 ));
 
 /// Makes a new version, or the key's prepared next version, primary. Older versions still decrypt. A key in an HSM must already

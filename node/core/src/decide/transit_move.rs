@@ -12,12 +12,12 @@ use crate::keys::key::{KeyRecord, TransitMove};
 use crate::name::Segment;
 
 const NO_NEW_KEY: InvalidRequest = InvalidRequest::FailedPrecondition(
-    "the key does not exist, and this tenant is shared with the old server, which could not read a key from here; create the key \
+    "the key does not exist, and this tenant is shared with the old server, which could not read a key created here; create the key \
      there with exportable=true and repeat `claviger key import-transit MOUNT --yes`, or, once no program uses the old server, run \
      `claviger key policy --tenant TENANT --shared-with-old-server=false`",
 );
 const NO_NEW_VERSION: InvalidRequest = InvalidRequest::FailedPrecondition(
-    "this key cannot rotate, because its tenant is shared with the old server, which could not read a version from here; rotate the \
+    "this key cannot rotate, because its tenant is shared with the old server, which could not read a version created here; rotate the \
      key there and repeat `claviger key import-transit MOUNT --yes`, or, once no program uses the old server, run `claviger key policy \
      --tenant TENANT --shared-with-old-server=false`",
 );

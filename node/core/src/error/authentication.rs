@@ -46,7 +46,7 @@ impl TokenRefused {
         match self {
             Self::Missing => "this port needs a token, and the request has none",
             Self::Conflicting => "the request has two tokens that differ",
-            Self::TooLong => "the token has more than 8 KiB",
+            Self::TooLong => "the token is more than 8 KiB long",
             Self::Malformed => "the token is not an access key, a login token or a JWT",
             Self::UnsupportedJwt => "a JWT needs `kid` and `exp`, and must not have `crit`",
             Self::Invalid => {
@@ -61,7 +61,7 @@ impl TokenRefused {
             Self::OtherAudience => "the JWT's `aud` has none of its issuer's audiences",
             Self::UnknownSubject => "the JWT's issuer has no credential for its subject",
             Self::OtherClaims => {
-                "the JWT lacks a claim that its subject's credential requires, or has another value in it"
+                "the JWT lacks a claim that its subject's credential requires, or the claim has a different value"
             }
             Self::Ambiguous => {
                 "the JWT matches several credentials of its subject; an administrator must give them claims that tell them apart"

@@ -24,7 +24,7 @@ impl ConfirmationRefused {
             }
             Self::UnknownKey => "the security key that signed is not registered for you",
             Self::OtherTime => {
-                "the time in the signature is more than five minutes from the node's: check both clocks, and try again"
+                "the time in the signature is more than five minutes from the node's clock: check both clocks, and try again"
             }
             Self::OtherCall => "the signature is not for this call, this caller and this cluster",
             Self::NoTouch => "the security key signed without a touch: make a key without `-O no-touch-required`",

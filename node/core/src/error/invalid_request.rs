@@ -220,7 +220,7 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::LastAdministrator => "this is the last administrator; add another one first",
             InvalidRequest::TooFewCustodians => {
                 "if one more share were lost after this, the custodians could not open the cluster; deal new shares \
-                 without this person instead, which removes the role, too"
+                 without this person instead, which also removes their role"
             }
             InvalidRequest::OwnCertificate => "this is the certificate that you are using, so you would lock yourself \
                                                out; use another certificate for this call",

@@ -39,7 +39,7 @@ impl fmt::Display for BrokenRule {
             }
             BrokenRule::NextRotation { max_ms } => {
                 let period = describe_period(max_ms);
-                write!(f, "requires the next rotation within {period} of the last one; set an earlier time")
+                write!(f, "requires the next rotation within {period} of the previous rotation; set an earlier time")
             }
             BrokenRule::Algorithm { allowed } if allowed.is_empty() => {
                 f.write_str("allows no algorithm, because the lists of the cluster and the tenant have none in common")

@@ -53,7 +53,7 @@ impl fmt::Display for ShareRefused {
             ShareRefusalReason::Expired => "the ceremony has expired; start another one",
             ShareRefusalReason::WrongCeremony => "it was offered to another ceremony",
             ShareRefusalReason::NotACustodian => "this person holds no share of this cluster",
-            ShareRefusalReason::WrongIndex => "no share has that number, or the file holds another one",
+            ShareRefusalReason::WrongIndex => "no share has that number, or the file holds a different share",
             ShareRefusalReason::NotTheHolder => "another custodian holds the share with that number",
             ShareRefusalReason::Duplicate => "it was accepted before, and need not be given again",
             ShareRefusalReason::Complete => "enough shares had arrived already",

@@ -136,7 +136,7 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::NotInitialized => "this node belongs to no cluster yet",
             UnavailableReason::NoQuorum => "no majority of nodes can be reached",
             UnavailableReason::CutOff => {
-                "this node is cut off from the leader, and its own records refuse the call; they may be out of date, so ask \
+                "this node is cut off from the leader, and its own records refuse the call; those records may be stale, so ask \
                  another node"
             }
             UnavailableReason::CutOffAndBehind => "this node is cut off from the leader, and lacks that revision",
@@ -153,7 +153,7 @@ impl fmt::Display for UnavailableReason {
             }
             UnavailableReason::Deadline => "the deadline passed; nothing was changed",
             UnavailableReason::Overloaded => "the node is overloaded; try again",
-            UnavailableReason::Stopping => "the node is stopping; ask another",
+            UnavailableReason::Stopping => "the node is stopping; ask another node",
             UnavailableReason::Contended => "other calls keep changing the same data; try again",
             UnavailableReason::Behind => "the node has not reached that revision yet",
             UnavailableReason::AuditLogFull => {

@@ -68,7 +68,7 @@ impl Keyring {
         plaintext: &[u8],
         salt: Fresh<SALT_BYTES>,
     ) -> Vec<u8> {
-        assert!(plaintext.len() <= RECORD_PLAINTEXT_BYTES_MAX, "records are bounded where they are made");
+        assert!(plaintext.len() <= RECORD_PLAINTEXT_BYTES_MAX, "the plaintext is too long for a record");
         let (term, barrier) = self.current_barrier_term_and_key();
         let padded = pad(plaintext);
 
@@ -163,7 +163,7 @@ fn has_room_for_plaintext(key: &RecordKey) -> bool {
 
 /// For the `RecordInClear` mutation: appends the plaintext and its length to the sealed value.
 fn append_plaintext(value: &mut Vec<u8>, plaintext: &[u8]) {
-    let length = u32::try_from(plaintext.len()).expect("records are bounded where they are made");
+    let length = u32::try_from(plaintext.len()).expect("the plaintext is too long for a record");
     value.extend_from_slice(plaintext);
     value.extend_from_slice(&length.to_be_bytes());
 }

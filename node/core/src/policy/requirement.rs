@@ -25,7 +25,7 @@ pub fn describe_required_right(operation: Operation) -> String {
         (Operation::SetRole, _) => describe_roles(&[RoleKind::Administrator]),
         (Operation::SetIssuerKeys, _) => "the certificate of that issuer's refresher".to_owned(),
         (_, AllowedCallers::Anyone | AllowedCallers::AnyCertificateOrToken) => "a certificate that is not denied".to_owned(),
-        (_, AllowedCallers::AnyToken) => "a token, at a port for tokens".to_owned(),
+        (_, AllowedCallers::AnyToken) => "a token, sent to a port that accepts tokens".to_owned(),
         (_, AllowedCallers::Founders) => FOUNDER.to_owned(),
         (_, AllowedCallers::ClusterRoles(kinds)) => describe_roles(kinds),
         (_, AllowedCallers::ClusterRolesAndFounders(kinds)) => {

@@ -51,7 +51,7 @@ pub enum OpenSnapshotError {
 impl fmt::Display for OpenSnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OpenSnapshotError::NoCustodians => f.write_str("only a key file opens it, and no shares"),
+            OpenSnapshotError::NoCustodians => f.write_str("only a key file opens it; shares cannot"),
             OpenSnapshotError::WantsHsm => f.write_str("shares open it only together with the HSM of one of its nodes"),
             OpenSnapshotError::Shares(error) => error.fmt(f),
             OpenSnapshotError::Broken(error) => error.fmt(f),

@@ -165,7 +165,10 @@ impl Puts {
             effect: Effect::Init,
         };
 
-        assert!(txn.has_precondition_for_every_write(), "a founding writes every record once");
+        assert!(
+            txn.has_precondition_for_every_write(),
+            "the init transaction must write each record once, with a precondition"
+        );
         txn
     }
 }
