@@ -112,7 +112,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
                 b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' if !self.padded => self.symbols.push(byte),
                 _ => {
                     return Err(invalid_data_error(format!(
-                        "is not Base64 from byte {offset} on; if it is binary, leave --base64 out"
+                        "is not Base64 from byte {offset} on; if it is binary, leave out --base64"
                     )));
                 }
             }

@@ -27,7 +27,7 @@ const FOREIGN_FORMATS: &[(&[u8], &str, &str)] = &[
     (b"\x28\xb5\x2f\xfd", "compressed with zstd", "decompress it first"),
     (b"\xfd7zXZ", "compressed with xz", "decompress it first"),
     (b"PK\x03\x04", "a ZIP archive", "extract it first"),
-    (b"\xff\xfe", "UTF-16 text", "PowerShell's `>` changes what it writes: encrypt again, with -o FILE"),
+    (b"\xff\xfe", "UTF-16 text", "PowerShell's `>` corrupts binary output: encrypt again, with -o FILE"),
 ];
 
 /// Fails if the file does not begin like a ciphertext. The error says what kind of file it is. `head` is the beginning of the file
@@ -67,7 +67,7 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     let digits = text.strip_prefix(b"\\x").unwrap_or(text);
     if digits.get(..MAGIC_HEX.len()).is_some_and(|start| start.eq_ignore_ascii_case(MAGIC_HEX)) {
         return Err(
-            failure("is a ciphertext as hexadecimal digits").with_next_step("make it binary first: `xxd -r -p`")
+            failure("is a ciphertext as hexadecimal digits").with_next_step("convert it to binary first: `xxd -r -p`")
         );
     }
     if let Some(kind) = parse_armor_label(text) {

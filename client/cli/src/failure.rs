@@ -179,7 +179,7 @@ impl From<ConfigError> for Failure {
                     .with_next_step(advice);
             }
             ConfigError::NoIdentity(_) => {
-                "issue another with `claviger cert issue`; `claviger cert show` shows what this one says"
+                "issue another with `claviger cert issue`; `claviger cert show` shows the contents of the current certificate"
             }
             ConfigError::Unreadable(..) | ConfigError::NotPem(..) | ConfigError::KeyMismatch(_) => {
                 "check --tls-ca, --tls-cert and --tls-key, or CLAVIGER_CA, CLAVIGER_CERT and CLAVIGER_KEY_FILE"
@@ -234,12 +234,12 @@ fn denial_with_next_step(denial: Failure) -> Failure {
             "get another credential; if this one was denied by mistake, an administrator runs `claviger role allow KEY_HASH`"
         }
         Some(Detail::TokenInvalid) => {
-            "check the token's file. An administrator sees in `claviger credential list` and `claviger issuer list` what the cluster knows"
+            "check the token's file. An administrator can compare it with `claviger credential list` and `claviger issuer list`"
         }
         Some(Detail::TokenExpired | Detail::TokenRefused) => return denial,
         Some(Detail::CertificateExpired | Detail::CertificateRefused) => {
             "get a certificate from a CA that the nodes trust, or correct the clock that is wrong; `claviger cert \
-             show FILE` shows what this one says"
+             show FILE` shows the contents of the current certificate"
         }
         Some(Detail::CertificateDenied) => {
             "get a certificate with a new key; if this one was denied by mistake, an administrator runs `claviger \
@@ -334,7 +334,7 @@ fn refusal_with_next_step(message: String, reason: &str, detail: Option<Detail>)
              role set URI --kind custodian` removes only the other roles of this person"
         }
         "share" => {
-            "`claviger custodian verify SHARE_FILE --private-file FILE --online` says whether it is the one that opens the cluster now; \
+            "`claviger custodian verify SHARE_FILE --private-file FILE --online` checks whether this share opens the cluster now; \
              `claviger operator status` shows the ceremony"
         }
         _ => return Failure::new(message),
@@ -364,7 +364,9 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
         Why::NotFounded => Failure::sealed(message, NO_CLUSTER_HINT),
         Why::Unreachable => Failure::new(message).with_next_step(advise_on_unreachable_nodes(tried)),
         Why::Leaving => Failure::new(message).with_next_step("name another node with --addr"),
-        Why::Unknown => Failure::new(message).with_next_step("check whether it was done before you repeat it"),
+        Why::Unknown => {
+            Failure::new(message).with_next_step("before you repeat the command, check whether it took effect")
+        }
         Why::NoQuorum => {
             Failure::new(message).with_next_step("`claviger operator status` shows which nodes are missing")
         }

@@ -28,7 +28,7 @@ pub fn file_error(path: &Path, cause: impl std::fmt::Display) -> Failure {
     // Do not print a path that looks like a token, because errors end up in logs.
     if (word.starts_with("claviger_CLAV") || word.starts_with("eyJ")) && !path.exists() {
         return Failure::new(format!("a file's name looks like a token, so it is not shown: {cause}"))
-            .with_next_step("give the name of a file in its place");
+            .with_next_step("pass a file name instead of the token");
     }
     Failure::new(format!("{name}: {cause}"))
 }

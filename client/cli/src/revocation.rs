@@ -32,7 +32,7 @@ pub async fn await_all_nodes(client: &Client, mut report: CommandReport) -> Comm
             learners.iter().map(to_json).collect()
         }
         Err(why) => {
-            warn(&format!("warning: the change is made, but may not hold on every node yet: {why}"));
+            warn(&format!("warning: the change is made, but may not have reached every node yet: {why}"));
             json!(null)
         }
     };
@@ -87,8 +87,8 @@ async fn check_with_token(client: &Client, lapse: Instant) -> Result<Vec<NodeSta
     match caller.map_err(|error| error.to_string())?.cut_off_time_left {
         None => Ok(Vec::new()),
         Some(time) => Err(format!(
-            "a learner that is cut off uses keys for up to {}, and a token cannot check for one; ask an operator to run \
-             `claviger doctor`",
+            "a learner that is cut off uses keys for up to {}, and a caller with a token cannot check for such learners; \
+             ask an operator to run `claviger doctor`",
             period::to_rounded_text(time)
         )),
     }

@@ -75,7 +75,7 @@ impl CliSettings {
 
         let deadline_ms = global.deadline_ms.or(stored.deadline_ms);
         if deadline_ms.is_some_and(|ms| ms == 0 || ms > DEADLINE_MS_MAX) {
-            return Err(Failure::new("a deadline is 1 to 600000 milliseconds"));
+            return Err(Failure::new("a deadline must be 1 to 600000 milliseconds"));
         }
 
         let typed_tenant = global.tenant.as_deref().filter(|_| global.is_tenant_typed);

@@ -188,7 +188,7 @@ async fn show(id: &RequestId, settings: &CliSettings) -> Result<CommandReport, F
     } else if response.proof.is_none() {
         "not verified: that needs the role administrator, auditor or custodian".to_owned()
     } else {
-        "cannot be verified: the custodians have changed since".to_owned()
+        "cannot be verified: the custodians have changed since the call".to_owned()
     };
 
     let text = request.to_text()? + &request.fetch_credential_line(settings).await?;

@@ -271,7 +271,8 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
     let (certificate, made_key) = match &request {
         Some(request) => (leaf.signed_by(&request.public_key, &issuer), None),
         None if keeps_key => {
-            let other_key = "give --new-key to replace it; the key in [tls.peers] of a node that has run must stay";
+            let other_key =
+                "give --new-key to replace it; never replace the key in [tls.peers] of a node that has already run";
             let key = read_private_key(&key_file)
                 .map_err(|error| if error.next.is_some() { error } else { error.with_next_step(other_key) })?;
             if key.algorithm() != issuer.key().algorithm() {
@@ -367,7 +368,7 @@ fn identity_from_args(args: &IssueArgs) -> Result<SpiffeId, Failure> {
     let is_number = |name: &str| name.parse::<u64>().is_ok_and(|n| n > 0 && n.to_string() == name);
     match &identity {
         SpiffeId::Claviger(Identity { kind: IdentityKind::Node, name, .. }) if !is_number(name.as_str()) => {
-            Err(Failure::new("a node's name is its number: 1, 2, 3 and so on"))
+            Err(Failure::new("a node's name must be its number: 1, 2, 3 and so on"))
         }
         SpiffeId::Claviger(_) | SpiffeId::Workload(_) => Ok(identity),
     }
@@ -388,7 +389,7 @@ fn leaf_params(identity: &SpiffeId, hosts: &[Host], until_s: u64) -> Result<Cert
     };
     let mut params = base_params(&common_name, until_s);
 
-    let text = |t: &str| t.try_into().map_err(|_| Failure::new("a DNS name is plain ASCII"));
+    let text = |t: &str| t.try_into().map_err(|_| Failure::new("a DNS name must be plain ASCII"));
     params.subject_alt_names = vec![SanType::URI(text(&identity.to_string())?)];
     for host in hosts {
         params.subject_alt_names.push(match host {
@@ -491,15 +492,15 @@ fn write_private_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
     }
 
     let der = Zeroizing::new(key.serialize_der());
-    let seed = key_encoding::ed25519_seed_from_pkcs8(&der)
-        .ok_or_else(|| Failure::new("the key that was made cannot be written"))?;
+    let seed =
+        key_encoding::ed25519_seed_from_pkcs8(&der).ok_or_else(|| Failure::new("cannot encode the generated key"))?;
     let version_1 = key_encoding::ed25519_seed_to_pkcs8(seed.expose());
     let text = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", version_1.expose())));
     files::write_atomically(path, text.as_bytes(), ReadableBy::Owner)
 }
 
 fn generation_error(cause: rcgen::Error) -> Failure {
-    Failure::new(format!("the certificate cannot be made: {cause}"))
+    Failure::new(format!("cannot create the certificate: {cause}"))
 }
 
 fn now_s() -> u64 {
@@ -515,8 +516,7 @@ fn append_extension(prefix: &Path, extension: &str) -> PathBuf {
 }
 
 fn certificate_report(certificate: &Path, key: Option<&PathBuf>, der: &[u8]) -> Result<CommandReport, Failure> {
-    let facts = x509::parse_certificate(der)
-        .ok_or_else(|| Failure::new("the certificate that was made cannot be read back"))?;
+    let facts = x509::parse_certificate(der).ok_or_else(|| Failure::new("cannot parse the generated certificate"))?;
 
     let mut json = certificate_json(&facts);
     json["certificate_file"] = json!(certificate);

@@ -149,7 +149,7 @@ fn parse_login_lifetime(text: &str) -> Result<std::time::Duration, String> {
     let lifetime_ms = period::to_ms(Some(period::parse(text)?));
     if !LOGIN_LIFETIME_MS.contains(&lifetime_ms) {
         return Err(
-            "write up to 32 days, or hours such as 12h; a program that needs more can use the access key as its token"
+            "write up to 32 days, or hours such as 12h; a program that needs a longer login can use the access key as its token"
                 .into(),
         );
     }
@@ -249,8 +249,8 @@ fn explain_failed_creation(error: Error) -> Failure {
             "it may have been created: look at `claviger credential list`, and delete an access key whose secret you did not get",
         ),
         "already_exists" => failure.with_next_step(
-            "`claviger credential list` shows this subject's credential. To change it, delete it first. A second one needs other \
-             values in --claim, and feature level 8",
+            "`claviger credential list` shows this subject's credential. To change it, delete it first. A second credential \
+             needs different values in --claim, and feature level 8",
         ),
         _ => failure,
     }
@@ -334,7 +334,9 @@ async fn warn_if_identity_has_no_rights(client: &Client, identity: SpiffeId) {
     let Ok(caller) = OwnRights::fetch(client).await else { return };
     let Ok(found) = RightsWithPatterns::fetch(client, &caller, None, &grantee).await else { return };
     if found.iter().all(|one| one.rights.is_empty()) {
-        warn(&format!("{grantee} has no rights yet: `claviger role grant {grantee} KEY=encrypt,decrypt` gives some"));
+        warn(&format!(
+            "{grantee} has no rights yet: `claviger role grant {grantee} KEY=encrypt,decrypt` grants rights"
+        ));
     }
 }
 
@@ -347,8 +349,8 @@ pub async fn warn_of_remaining_credentials(client: &Client, grantee: &Grantee) {
     let ids: Vec<&str> = all.iter().filter(|one| one.identity == identity).map(|one| one.id.as_str()).collect();
     if !ids.is_empty() {
         warn(&format!(
-            "{identity} still has credentials, which get the rights that it is granted later. `claviger credential delete ID` ends \
-             each: {}",
+            "{identity} still has credentials, which will get any rights that the identity is granted later. \
+             Delete each with `claviger credential delete ID`: {}",
             ids.join(", ")
         ));
     }

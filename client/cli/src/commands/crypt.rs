@@ -158,7 +158,7 @@ impl CryptArgs {
         let named = if self.names_key(settings) { self.key_name(settings)? } else { of_blob.clone() };
         if named != of_blob {
             return Err(Failure::new(format!("this CiphertextBlob is for the key {of_blob}, not for {named}"))
-                .with_next_step(format!("if you expect that, give --key {of_blob}")));
+                .with_next_step(format!("if that is the key you expect, give --key {of_blob}")));
         }
         Ok(named)
     }
@@ -248,8 +248,8 @@ fn rsa_decryption_error(version: Option<u32>, hash: HashAlgorithm) -> Failure {
     let hash = hash_name(hash);
 
     Failure::new(format!("refused: the ciphertext cannot be decrypted with {version} of this RSA key")).with_next_step(format!(
-        "name the version that it was encrypted for: --version N. The sender must use OAEP with {hash}, also for MGF1, and no \
-         label; many tools take SHA-1. OpenSSL: -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:{hash}"
+        "name the key version that encrypted it: --version N. The sender must use OAEP with {hash}, also for MGF1, and no \
+         label; many tools default to SHA-1. OpenSSL: -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:{hash}"
     ))
 }
 

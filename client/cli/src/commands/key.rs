@@ -325,7 +325,7 @@ fn full_key_name(args: &KeyNameArgs, settings: &CliSettings) -> Result<String, F
 }
 
 fn key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
-    let key = key.ok_or_else(|| Failure::new("the answer holds no key"))?;
+    let key = key.ok_or_else(|| Failure::new("the node's response contains no key"))?;
     Ok(CommandReport::new(
         json!({ "key": key_json(&key), "revision": revision }),
         format_table(&KEY_COLUMNS, &[key_row(&key)]),
@@ -391,7 +391,7 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
 /// Detects nodes of older releases, which ignore the policy fields and omit them from their responses.
 fn check_node_applied_key_policy(key: &Option<v1::Key>, is_requested: bool) -> Result<(), Failure> {
     if is_requested && key.as_ref().is_some_and(|key| key.destroy_scheduled_duration.is_none()) {
-        let message = "the key was saved without rotation, protection or export: the node's release does not know them";
+        let message = "the key was saved without rotation, protection or export: the node's release does not support these settings";
         return Err(Failure::new(message).with_next_step("install this release on every node"));
     }
     Ok(())

@@ -321,7 +321,7 @@ fn refuse_replacing_voter_with_voter(
 
     Err(Failure::new(format!("node {node} is a voter already, and cannot take another voter's place")).with_next_step(
         format!(
-            "name a node that does not vote; to remove the other one without a replacement: `claviger operator remove \
+            "name a node that does not vote; to remove the old voter without a replacement, run `claviger operator remove \
          {other}`"
         ),
     ))

@@ -173,14 +173,14 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
             client.revoke_object(request).await?.object
         }
         ObjectVerb::Destroy(args) => {
-            let warning = "All data that this object has encrypted becomes unreadable at once. An administrator can restore it during \
-                           the wait of its tenant, but only at feature level 7.";
+            let warning = "All data that this object has encrypted becomes unreadable at once. An administrator can restore it \
+                 during its tenant's waiting period, but only at feature level 7.";
             let name = args.resolve_and_confirm(&client, settings, warning, "destroy").await?;
             client.destroy_object(v1::DestroyObjectRequest { name, ..Default::default() }).await?.object
         }
     };
 
-    let object = object.ok_or_else(|| Failure::new("the answer holds no object"))?;
+    let object = object.ok_or_else(|| Failure::new("the node's response contains no object"))?;
     let text = format_table(&OBJECT_COLUMNS, &[object_row(&object)]);
     let report = CommandReport::new(json!({ "object": object_json(&object) }), text);
     Ok(if takes_away { crate::revocation::await_all_nodes(&client, report).await } else { report })

@@ -276,7 +276,7 @@ async fn deny(args: &KeyHashArgs, settings: &CliSettings) -> Result<CommandRepor
     }
     if let Some(Ok(SpiffeId::Workload(workload))) = uris.first().map(|uri| uri.parse()) {
         warn(&format!(
-            "a workload soon gets a certificate with a new key, and that one is not denied. To stop it, revoke the rights \
+            "a workload soon gets a certificate with a new key, and that one is not denied. To stop the workload, revoke the rights \
              that `claviger role get {workload}` shows"
         ));
     }
@@ -347,7 +347,7 @@ fn describe_tenants(tenants: Option<&BTreeSet<String>>) -> String {
 fn no_rights_error(grantee: &Grantee, place: &str) -> Failure {
     Failure::new(format!("{grantee} has no rights{place}"))
         .with_reason("not_found")
-        .with_next_step("`claviger role list` shows the identities that have some")
+        .with_next_step("`claviger role list` shows the identities that have rights")
 }
 
 /// Filters the rights by `--tenant` on the client, because nodes below feature level 7 cannot do that.

@@ -299,7 +299,7 @@ async fn set_required(client: &Client, required: bool) -> Result<CommandReport, 
 
     // Show the registered keys: before this call, anyone with an administrator's certificate could add a key.
     let keys = list(client).await?.text;
-    let check = "Check each key with its holder. An administrator without one can make no dangerous call.";
+    let check = "Check each key with its holder. An administrator without a key cannot make dangerous calls.";
     Ok(CommandReport::new(json, format!("{keys}\n\n{check}")))
 }
 

@@ -165,7 +165,7 @@ async fn confirm_saved_file(client: &Client, path: &Path, snapshot: &VerifiedSna
     });
     match client.confirm_backup(&header.lineage.0, point).await {
         Ok(true) => {}
-        Ok(false) => return Err("the cluster can record that only from feature level 8".to_owned()),
+        Ok(false) => return Err("the cluster needs feature level 8 to record the backup".to_owned()),
         Err(error) => return Err(format!("`claviger report` will not count it ({error})")),
     }
 
@@ -216,7 +216,7 @@ async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<C
     let image = hex::encode(&answer.image);
     if inspected.header.snapshot_id().0[..] != answer.image[..] {
         return Err(Failure::new("the node has stored a snapshot that differs from the file")
-            .with_next_step("trust neither the node nor its host"));
+            .with_next_step("do not trust the node or its host"));
     }
 
     let json: Value = json!({

@@ -10,7 +10,7 @@ use claviger_core::policy::{GrantUse, KeyGrant};
 use claviger_core::spiffe::Grantee;
 use std::path::Path;
 
-pub const QUOTE_HINT: &str = "if the shell has replaced a `*` by the names of files, put it in quotes: '*=encrypt'";
+pub const QUOTE_HINT: &str = "if the shell has replaced a `*` with file names, put it in quotes: '*=encrypt'";
 const USES_HINT: &str = "write KEY=USES, with any of encrypt, decrypt, reencrypt, sign, verify and manage, as in \
                          invoices=encrypt,decrypt; or '*=administer'";
 
@@ -47,8 +47,8 @@ pub fn parse_rights(words: &[String], settings: &CliSettings) -> Result<RightSet
 pub fn parse_role(word: &str) -> Result<Right, Failure> {
     let found = ROLES.iter().find(|(kind, known)| *known == word && *kind != v1::RoleKind::KeyUser);
     let unknown = || {
-        Failure::new("--kind is administrator, operator, custodian or auditor")
-            .with_next_step("a key user is made with --grant")
+        Failure::new("--kind must be administrator, operator, custodian or auditor")
+            .with_next_step("to create a key user, use --grant")
     };
     found.map(|(kind, _)| Right::Role(*kind)).ok_or_else(unknown)
 }

@@ -191,7 +191,7 @@ fn list_files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
         if entry.path().is_dir() {
             return Err(file_error(
                 &entry.path(),
-                "is a directory, whose files would be skipped; name each directory by itself",
+                "is a directory, whose files would be skipped; pass each directory as a separate argument",
             ));
         }
 
@@ -220,9 +220,8 @@ fn check_subjects_agree(files: &[AccessFile]) -> Result<(), Failure> {
             if other_file.tenant == file.tenant || other.value != entry.value {
                 let place = file.locate(entry.offset);
                 let message = format!("{place}: this subject is also listed at {}", other_file.locate(other.offset));
-                return Err(
-                    Failure::new(message).with_next_step("list it once in a file, and the same way in all files")
-                );
+                return Err(Failure::new(message)
+                    .with_next_step("list it only once per file, with the same settings in every file"));
             }
         }
     }

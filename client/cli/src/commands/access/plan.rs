@@ -59,7 +59,7 @@ impl AccessPlan {
             if let Some((directory, grantee)) = directory.zip(grants.keys().next()) {
                 let description = format!(
                     "no file describes this tenant, but it has administrators or grants, such as {grantee}; export its file, or \
-                     close it with a file that has neither"
+                     remove its rights with a file that lists no administrators and no grants"
                 );
                 let location = directory.display().to_string();
                 self.steps.push(Step { tenant: name.clone(), location, description, change: Change::Conflict });

@@ -188,12 +188,12 @@ pub fn check_signer(file: &Path, authority: &AuthorityFolders) -> Result<(), Fai
 fn check_names(file: &Path, old: &CertificateFacts, owner: &SpiffeId, hosts: &[Host]) -> Result<(), Failure> {
     if old.uris != [owner.to_string()] {
         return Err(file_error(file, format!("exists, for {}", old.uris.join(", ")))
-            .with_next_step("give the --domain of the first run"));
+            .with_next_step("use the same --domain as in the first run"));
     }
 
     match hosts.iter().find(|host| !host.is_among(&old.hosts)) {
         Some(name) => Err(file_error(file, format!("exists, without the name {name}"))
-            .with_next_step("give the names of the first run, or delete this file and its key to get new ones")),
+            .with_next_step("use the same names as in the first run, or delete this file and its key to get new ones")),
         None => Ok(()),
     }
 }

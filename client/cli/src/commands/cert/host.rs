@@ -53,17 +53,15 @@ impl FromStr for Host {
         } else if name.contains('/') {
             Err("give only the host of a URL, such as keys.example.org")
         } else if name.contains(':') {
-            Err("a certificate names a host without a port or brackets, such as keys.example.org or fd00::1")
+            Err("give the host without a port or brackets, such as keys.example.org or fd00::1")
         } else if !name.is_ascii() {
-            Err("a DNS name is plain ASCII; give an international name in its form with xn--")
+            Err("a DNS name must be plain ASCII; write an international name in Punycode (xn--)")
         } else if labels.contains('*') {
-            Err("a wildcard is the whole first label, before two or more others, as in *.example.org")
+            Err("a wildcard must be the whole first label, followed by at least two more labels, as in *.example.org")
         } else if name.len() > NAME_BYTES_MAX || !labels.split('.').all(is_label) {
-            Err(
-                "a DNS name has up to 253 characters, and between its dots 1 to 63 letters, digits, _ and inner hyphens",
-            )
+            Err("a DNS name has up to 253 characters, and between its dots 1 to 63 letters, digits, _ or inner hyphens")
         } else if labels.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit())) {
-            Err("this is not an IP address, and a DNS name does not end in a number")
+            Err("this is not an IP address, and a DNS name cannot end in a number")
         } else {
             Ok(Host::Name(name.to_owned()))
         }

@@ -177,7 +177,7 @@ impl<'a> CertificateFile<'a> {
 }
 
 fn unreadable_error(file: &Path) -> Failure {
-    file_error(file, "holds no certificate in PEM that can be read")
+    file_error(file, "holds no certificate in PEM that is valid")
 }
 
 /// Yields the byte range and the DER of each certificate in a PEM file. Stops at the first damaged certificate.

@@ -240,7 +240,10 @@ async fn confirm_handover(client: &Client, stored: &v1::Issuer, sent: &v1::Issue
     if stored.iss == sent.iss || yes {
         return Ok(());
     }
-    confirm_only_if_interactive("If this is another service, give it an issuer with another name.", "hand them over")
+    confirm_only_if_interactive(
+        "If this is another service, create a separate issuer for it, with a different name.",
+        "hand them over",
+    )
 }
 
 /// Lists the credentials to which the settings in `sent` will apply, one per line. The administrator and custodians read this.
@@ -350,7 +353,9 @@ fn skipped_json(skipped: &[v1::SkippedKey]) -> Value {
 
 fn describe_refresher(issuer: &v1::Issuer) -> String {
     match issuer.refresher.as_str() {
-        "" => "The keys are pinned: when the issuer signs with a new key, its JWTs fail until `claviger issuer set` stores that.".into(),
+        "" => "The keys are pinned: when the issuer signs with a new key, its JWTs fail until you store the new key \
+             with `claviger issuer set`."
+            .into(),
         refresher => format!(
             "{} can replace the keys without approvals (`claviger issuer refresh`), and so act as every subject of this issuer.",
             quote_unless_plain(refresher)

@@ -34,7 +34,8 @@ pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
     let mut warnings = Vec::new();
 
     for audience in issuer.audiences.iter().filter(|audience| audience.contains(',')) {
-        warnings.push(format!("{audience:?} is one audience with a comma in it. For several, repeat --audience"));
+        warnings
+            .push(format!("{audience:?} is one audience with a comma in it. For several audiences, repeat --audience"));
     }
     for audience in issuer.audiences.iter().filter(|audience| audience.starts_with("https://kubernetes.default.svc")) {
         warnings.push(format!(

@@ -167,8 +167,13 @@ pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fai
     if info.algorithm.parameters.is_none_or(|limits| limits.is_null() || allows(limits)) {
         return Ok(info.private_key.as_bytes());
     }
-    Err(Failure::new("holds an RSA-PSS key that is limited to another hash, MGF1 hash or salt than this algorithm has")
-        .with_next_step("verifiers that know these limits will refuse the signatures; to drop them, give it as <(openssl rsa -in FILE -traditional)"))
+    Err(Failure::new(
+        "holds an RSA-PSS key that is limited to a hash, MGF1 hash or salt length that this algorithm does not use",
+    )
+    .with_next_step(
+        "verifiers that know these limits will refuse the signatures; \
+             to drop the limits, pass the key as <(openssl rsa -in FILE -traditional)",
+    ))
 }
 
 /// Encodes a sequence of integers, which is the structure of both public and private keys in PKCS #1.

@@ -122,7 +122,7 @@ pub async fn run(args: &KeyPolicyArgs, settings: &CliSettings) -> Result<Command
     if let Some(key) = args.exempt.as_ref().or(args.end_exemption.as_ref()) {
         if sets_rule {
             return Err(
-                Failure::new("an exemption needs a command of its own").with_next_step("change the rules separately")
+                Failure::new("an exemption needs a separate command").with_next_step("change the rules separately")
             );
         }
         return change_exemption(&client, settings.to_full_key_name(key)?.to_string(), args.exempt.is_some()).await;

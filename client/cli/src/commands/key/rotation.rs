@@ -164,7 +164,7 @@ fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
 
     (now.ms_since(to_unix_ms(primary.create_time.as_ref())) < KEY_SET_CACHED_MS).then(|| {
         format!(
-            "version {} signs from now on, and is less than an hour old. Until all verifiers know it, sign with an older one: \
+            "version {} signs from now on, and is less than an hour old. Until all verifiers know it, sign with an older version: \
              `claviger sign --version N`",
             primary.number
         )

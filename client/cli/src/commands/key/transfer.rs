@@ -113,7 +113,7 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
         wrap_key(&fetch_wrapping_key(&client, &wrapping_key).await?, &key)?
     };
     if args.wrapped && version_id.is_empty() && args.algorithm == Algorithm::Aes256Gcm {
-        warn("without --version-id this key decrypts nothing that another cluster has encrypted with it");
+        warn("without --version-id this key cannot decrypt data that another cluster has encrypted with it");
     }
 
     let name = settings.to_full_key_name(&args.key.name)?;

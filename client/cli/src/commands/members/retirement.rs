@@ -73,7 +73,7 @@ pub(super) fn check_not_last_open_node(status: &GetClusterStatusResponse, node: 
     let nodes = || status.nodes.iter().filter(open);
     if nodes().any(|one| one.node == node) && !nodes().any(|one| left(&one)) {
         return Err(Failure::new(format!("node {node} is the only open node: without it the cluster serves no calls"))
-            .with_next_step("open another one first: `claviger operator unseal`"));
+            .with_next_step("open another node first: `claviger operator unseal`"));
     }
     Ok(())
 }

@@ -249,8 +249,7 @@ const REACHABLE_WITHIN: Duration = Duration::from_secs(10);
 const FEATURE_LEVEL: u32 = 2;
 /// The smallest number of voters that survives the loss of one voter.
 const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
-const NAME_OTHERS_HINT: &str =
-    "name learners that answer, and voters after --in-place-of; `claviger operator members` shows them";
+const NAME_OTHERS_HINT: &str = "promote only learners that answer, and list only voters after --in-place-of; `claviger operator members` shows them";
 
 /// "node 4", "nodes 4 and 5", "nodes 4, 5 and 6".
 fn format_nodes(nodes: &[u64]) -> String {

@@ -26,7 +26,8 @@ pub(super) async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Fa
         match failure.exit {
         EXIT_SEALED if &*failure.reason == "not_founded" => failure,
         EXIT_SEALED => failure.with_next_step(
-            "every node that answered is sealed already; name all nodes in --addr, and see whether others are open: `claviger operator status`",
+            "every node that answered is sealed already; name all nodes in --addr, and check whether other nodes are open: \
+             `claviger operator status`",
         ),
         _ => failure,
     }
@@ -71,7 +72,7 @@ async fn is_any_node_open(client: &Client) -> bool {
 
 /// Without a majority the cluster cannot be sealed as a whole, but each node that answers can.
 async fn seal_each_node_without_majority(client: &Client) -> CommandReport {
-    let mut text = "No majority of the nodes can be reached, so each node was sealed by itself.\n".to_owned();
+    let mut text = "No majority of the nodes can be reached, so each node was sealed individually.\n".to_owned();
     let mut sealed = Vec::new();
     let mut sealed_nodes = Vec::new();
     let mut left = Vec::new();

@@ -310,9 +310,9 @@ impl RightsChange {
 
         let who = &self.before.own.grantee;
         let Some(share) = shares.iter().find(|share| share.holder == *who) else { return Ok(()) };
-        let message = format!("{who} holds share {}, and could not offer it without the custodian's role", share.index);
+        let message = format!("{who} holds share {}, and cannot offer it without the custodian role", share.index);
         Err(Failure::new(message)
-            .with_next_step("leave them that role (`role set` needs --kind custodian), or add --drop-custodian"))
+            .with_next_step("keep that role (`role set` needs --kind custodian), or add --drop-custodian"))
     }
 
     /// Refuses rights that name an alias, because such rights have no effect.
@@ -441,7 +441,7 @@ fn describe_unlikely_grantee(grantee: &str) -> Option<String> {
     match grantee.split('/').skip(3).collect::<Vec<_>>()[..] {
         ["ns", "*"] => Some(format!("{grantee} covers the pods of every namespace, also those of other teams")),
         ["ns", _] => {
-            Some(format!("{grantee} is one workload, and no pod: the pods of that namespace are '{grantee}/*'"))
+            Some(format!("{grantee} is a single workload, not a pod: the pods of that namespace are '{grantee}/*'"))
         }
         _ => None,
     }
@@ -510,7 +510,8 @@ fn warn_about_dangerous_rights(before: &RightSet, after: &RightSet) {
                 "`export` gives out {all} in clear: a copy cannot be disabled, revoked or destroyed from here"
             )),
             Right::Key(GrantUse::DestroyObjects, all) => warn(&format!(
-                "`destroy` ends any of {all} at once, without approvals; an administrator can restore it only during the wait of its tenant"
+                "`destroy` ends any of {all} at once, without approvals; an administrator can restore it only during \
+                 its tenant's waiting period"
             )),
             Right::Key(GrantUse::Manage, keys) => {
                 warn(&format!("`manage` can lift the protection of {keys}, and schedule a destruction"))
@@ -525,7 +526,9 @@ fn warn_about_dangerous_rights(before: &RightSet, after: &RightSet) {
     let is_for_objects = |right: &Right| matches!(right, Right::Key(usage, _) if usage.is_for_objects());
     let tenants = |rights| tenants_of(&filter_rights(rights, is_for_objects)).len();
     if tenants(after) > tenants(before).max(1) {
-        warn("with objects in several tenants, a KMIP client is refused unless it sends one of them as its user name");
+        warn(
+            "with objects in several tenants, a KMIP client is refused unless it sends the name of one tenant as its user name",
+        );
     }
 }
 

@@ -77,7 +77,7 @@ pub fn list_missing_versions(old: &OldKey, here: Option<&v1::Key>) -> Vec<u32> {
 
 pub fn find_missing_versions(old: &OldKey, here: Option<&v1::Key>) -> Option<Drift> {
     DriftKind::MissingHere.for_versions(list_missing_versions(old, here), |versions| {
-        format!("Claviger lacks {versions}, and cannot read such values of the old server; import the key with --yes")
+        format!("Claviger lacks {versions}, and cannot read values that the old server wrote with them; import the key with --yes")
     })
 }
 
@@ -148,7 +148,7 @@ pub fn describe_conflict(versions: &str, is_imported: bool) -> String {
     }
     format!(
         "both servers have rotated this key, so the secret of {versions} differs; stop encrypting on the old server, and copy \
-         the key into another --tenant to decrypt what it has written"
+         the key into another --tenant to decrypt the old server's ciphertexts"
     )
 }
 
@@ -186,8 +186,8 @@ fn find_versions_only_here(old: &OldKey, here: &v1::Key) -> Option<Drift> {
 
     DriftKind::OnlyHere.for_versions(only_here, |versions| {
         format!(
-            "the old server lacks {versions}, and cannot read such values of Claviger; do not rotate the key there; move all its \
-             programs to Claviger, or {TAKE_BACK}"
+            "the old server lacks {versions}, and cannot read values that Claviger wrote with them; do not rotate the key there; \
+             move all its programs to Claviger, or {TAKE_BACK}"
         )
     })
 }

@@ -229,7 +229,7 @@ impl OldServer {
         let next = match cause.contains("certificate") {
             true => {
                 "set VAULT_CACERT to the old server's CA, and VAULT_TLS_SERVER_NAME if its certificate has another name; \
-                     VAULT_SKIP_VERIFY has no effect, because keys are sent"
+                     VAULT_SKIP_VERIFY has no effect, because this connection carries secret keys"
             }
             false => "check VAULT_ADDR or BAO_ADDR, and that the old server runs",
         };
@@ -251,7 +251,7 @@ impl fmt::Display for OldServerError {
 fn read_address() -> Result<Url, Failure> {
     let text = read_variable("ADDR").ok_or_else(|| {
         Failure::new("the old server's address is not set")
-            .with_next_step("export VAULT_ADDR or BAO_ADDR, as for its own command")
+            .with_next_step("export VAULT_ADDR or BAO_ADDR, as you would for the `vault` or `bao` command")
     })?;
     let is_http =
         |url: &Url| ["http", "https"].contains(&url.scheme()) && url.username().is_empty() && url.password().is_none();
