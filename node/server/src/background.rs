@@ -22,7 +22,7 @@ use std::time::Duration;
 const RESHARING_CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How often a node checks whether all members support a higher feature level.
 const FEATURE_LEVEL_CHECK_EVERY: Duration = Duration::from_secs(5);
-/// How often a node checks whether its clock has leapt, and whether cluster time lags.
+/// How often a node checks whether its clock has jumped, and whether cluster time lags.
 const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Pause after a failed probe of the cluster.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(25);
@@ -32,14 +32,14 @@ const HEALTH_EVERY: Duration = Duration::from_millis(200);
 const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
 /// How often expired requests are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
-/// In cluster time. A search decrypts the request records of a whole day.
+/// Interval between searches for expired requests, in cluster time. A search decrypts the request records of a whole day.
 const REQUEST_SEARCH_EVERY_MS: u64 = 15 * 60_000;
 /// How often a node with a static slot checks whether its state is confirmed.
 const STATIC_UNSEAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often first uses of keys and credentials are stored, and how many in one transaction.
 const STORE_USES_EVERY: Duration = Duration::from_secs(1);
 const USES_PER_TRANSACTION: usize = 128;
-/// Requests that are checked at once, and the pause between such steps. A transaction deletes less than twice as many.
+/// Number of requests checked in one step, and the pause between steps. One transaction deletes fewer than twice this number.
 const REQUESTS_PER_EXPIRY_STEP: usize = claviger_core::txn::WRITES_MAX / 2;
 const EXPIRY_STEP_PAUSE: Duration = Duration::from_millis(20);
 
@@ -74,7 +74,7 @@ pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth)
     spawn_detached(join_cluster_if_ticket_given(unsealer.membership.clone()));
 }
 
-/// Keeps the service alive until the node belongs to a cluster; it can do nothing else before.
+/// Holds a strong reference to the service until the node belongs to a cluster. Before it joins, the node can do nothing else.
 async fn join_cluster_if_ticket_given(membership: Arc<Membership>) {
     if let Some(ticket) = &membership.service.config.ticket {
         membership.join_cluster_with_retries(ticket).await;
@@ -124,7 +124,7 @@ async fn expire_requests_and_approvals_loop(service: Weak<Service>) {
     }
 }
 
-/// Snapshots contain cluster time, so it must advance even if nothing is decided after an outage.
+/// Snapshots contain cluster time, so cluster time must advance after an outage even if no transaction is decided.
 async fn watch_clock_and_cluster_time_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(CLOCK_CHECK_EVERY).await;
@@ -195,7 +195,7 @@ impl Service {
         Ok(uses.len() == USES_PER_TRANSACTION)
     }
 
-    /// Several nodes do this; one of them is accepted.
+    /// Several nodes may run this at the same time. Only one of their transactions is accepted.
     async fn delete_expired_requests(&self) -> Result<(), Error> {
         let mut after = None;
         let mut expired = Vec::new();
@@ -287,7 +287,8 @@ async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
         drop(usable.borrow_and_update());
         let Some(audit) = audit.upgrade() else { return };
 
-        // A crash may have lost the newest part of the state, with its intents. The log still holds it.
+        // A crash may have lost the newest part of the state, including its intents. The Raft log still holds that part, so catch up
+        // first.
         if now_open && audit.service.ledger.wait_for_read_index(CATCH_UP_WAIT).await.is_err() {
             drop(audit);
             runtime::sleep(CATCH_UP_WAIT).await;
@@ -341,8 +342,8 @@ async fn bind_audit_log_and_static_unseal_loop(unsealer: Weak<Unsealer>) {
 }
 
 impl Unsealer {
-    /// Opens the node with its static key, once the cluster is initialized. True if it must be tried again, because the node's state is not
-    /// confirmed yet.
+    /// Opens the node with its static key, once the cluster is initialized. Returns true if the caller must retry because the node's
+    /// state is not confirmed yet.
     async fn open_with_static_key_or_ask_for_retry(&self) -> bool {
         let Some(key) = self.service.config.unseal.static_key() else { return false };
         if self.service.seal.is_open()

@@ -1,4 +1,4 @@
-//! Who sent a request, and from where. Kept apart from [`Caller`], which the cache of rights compares.
+//! Who sent a request, and from where. This is separate from [`Caller`], because the rights cache compares callers.
 
 use crate::authenticator::VerifiedToken;
 use crate::authorizer::parse_leaf_certificate;
@@ -26,7 +26,7 @@ pub(crate) struct CallOrigin {
 }
 
 impl CallOrigin {
-    /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake.
+    /// `leaf_der` is the client's DER-encoded leaf certificate. The TLS handshake proved that the client holds its key.
     pub fn new(leaf_der: Option<&[u8]>, address: Option<IpAddr>) -> Self {
         let leaf = leaf_der.and_then(parse_leaf_certificate);
         CallOrigin {
@@ -44,7 +44,7 @@ impl CallOrigin {
         }
     }
 
-    /// `header`: the value of [`REQUEST_ID_HEADER`]. An invalid one is left out, because proxies also set this header.
+    /// `header` is the value of [`REQUEST_ID_HEADER`]. An invalid value is ignored, because proxies also set this header.
     pub fn with_request_id(self: &Arc<Self>, header: Option<&[u8]>) -> Arc<Self> {
         match header.and_then(AuditedRequestId::new) {
             None => self.clone(),

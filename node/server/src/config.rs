@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub enum UnsealMethod {
-    /// Custodians, in a ceremony.
+    /// Custodians open the node in a ceremony.
     Custodians,
     /// A 32-byte key that the node is given at start, for development and tests. Anyone who has it can decrypt everything.
     Static(Secret32),
@@ -45,7 +45,7 @@ pub struct AuditRetention {
     pub keep_days: Option<u64>,
     /// The oldest files are removed while the log is larger.
     pub keep_bytes: Option<u64>,
-    /// Neither limit removes a younger record.
+    /// Records younger than this are never removed, whatever the other two limits say.
     pub keep_days_min: u64,
 }
 
@@ -53,7 +53,7 @@ pub struct NodeConfig {
     pub node: NodeId,
     pub cluster: Segment,
     pub region: Segment,
-    /// Its location, for people.
+    /// The node's location, as a label for people.
     pub location: Option<Segment>,
     /// Makes a new node a witness. A join ticket can do so too.
     pub is_witness: bool,
@@ -64,7 +64,7 @@ pub struct NodeConfig {
     /// The identities that may initialize the cluster.
     pub founders: Vec<Identity>,
     pub unseal: UnsealMethod,
-    /// Opens the node without custodians, with the slots that it locks.
+    /// The HSM that opens the node without custodians, using the slots that the HSM locks.
     pub hsm: Option<NodeHsm>,
     /// True if open peers open a restarted node without custodians.
     pub by_peers: bool,
@@ -77,7 +77,8 @@ pub struct NodeConfig {
     pub audit_summary_limits: crate::SummaryLimits,
     /// Names of the context pairs that audit records hold in clear.
     pub audit_context: Vec<String>,
-    /// How old the records may be when another protocol than our own gRPC uses a key, in milliseconds. 0 for linearizable.
+    /// The allowed staleness of the records, in milliseconds, when a key is used through a protocol other than our own gRPC API. 0 means
+    /// linearizable reads.
     pub allow_stale_ms: u32,
     /// True if gRPC reflection is served.
     pub reflection: bool,
@@ -93,7 +94,8 @@ pub struct NodeConfig {
     pub leader_wait: Duration,
     /// The feature level that this node reports to support: [`FeatureLevel::SUPPORTED`], or less in tests of an upgrade.
     pub feature_level: FeatureLevel,
-    /// Keeps the cluster from rising above this level. It never lowers the level, and does not limit what this node reads.
+    /// Keeps the cluster's feature level from rising above this value. It never lowers the level, and does not limit what this node
+    /// reads.
     pub feature_level_max: Option<FeatureLevel>,
     /// The shortest rotation period and destruction delay that the node accepts: [`NodeConfig::PERIOD_MIN`], or less
     /// for tests and trials.

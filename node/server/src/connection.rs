@@ -11,7 +11,8 @@ use claviger_core::time::UnixMs;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The client of a connection, authenticated once; or of one request with a token. Its rights are checked for every request.
+/// The authenticated client of a connection, or of a single request if that request has a token. The client's rights are checked for
+/// every request.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
     origin: Arc<CallOrigin>,
@@ -19,8 +20,8 @@ pub struct ClientConnection {
 }
 
 impl ClientConnection {
-    /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake. None if the listener
-    /// does not ask for certificates.
+    /// `leaf_der` is the client's DER-encoded leaf certificate, whose key the client proved in the TLS handshake. It is None if the
+    /// listener does not ask for certificates.
     pub fn from_certificate(leaf_der: Option<&[u8]>) -> Self {
         ClientConnection { origin: CallOrigin::new(leaf_der, None).into(), send_tracker: Arc::default() }
     }
@@ -55,12 +56,12 @@ impl ClientConnection {
         self.origin.caller.as_ref().ok()
     }
 
-    /// None without a good token.
+    /// Returns None if the request has no valid token.
     pub fn credential(&self) -> Option<&Credential> {
         self.origin.token.as_ref().map(|token| &*token.credential)
     }
 
-    /// The end of the token or of its credential, whichever comes first. None if neither ends.
+    /// Returns the expiry of the token or of its credential, whichever comes first. Returns None if neither expires.
     pub fn token_expires_at(&self) -> Option<UnixMs> {
         self.origin.token.as_ref()?.expires
     }

@@ -1,6 +1,6 @@
 //! The exact cause of an error, for programs: the entries of `google.rpc.ErrorInfo.metadata`. See docs/errors.md.
 //!
-//! Released clients find these causes by phrases in the messages, which `tests/compat` pins.
+//! Released clients detect these causes by phrases in the error messages. `tests/compat` keeps those phrases from changing.
 
 use claviger_core::decide::{OTHER_KEY_MATERIAL, TOO_MANY_OWN_REQUESTS, TOO_MANY_REQUESTS};
 use claviger_core::error::{

@@ -23,12 +23,12 @@ pub struct NodeHsm {
     pub hsm: Arc<dyn Hsm>,
     /// True if the node may be open only while the HSM answers.
     pub required: bool,
-    /// Added to each wait for an answer: a program needs longer than a device.
+    /// Added to each timeout, because an external program needs longer to answer than a device.
     pub extra_wait: Duration,
 }
 
 impl NodeHsm {
-    /// Begins what was locked with the key of a program, and not by a device.
+    /// The prefix of data that was locked with the key of an external program, not by a device.
     pub const LOCKED_BY_PROGRAM: &[u8] = b"\x04program";
 
     pub(crate) async fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> Result<Vec<u8>, HsmFailed> {

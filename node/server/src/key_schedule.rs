@@ -28,7 +28,7 @@ use std::time::Duration;
 const SCAN_EVERY: Duration = Duration::from_secs(3_600);
 /// Time between attempts while the node is sealed or has no majority.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Reading so many keys takes about as long as one call.
+/// Reading this many keys takes about as long as one call.
 const KEYS_PER_STEP: usize = 128;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 
@@ -61,12 +61,12 @@ struct ScheduleScan<'a> {
     may_destroy: bool,
     /// The voters' clocks. Fetched once per scan, because each fetch takes a second if a voter is down.
     clocks: Option<VoterClocks>,
-    /// Also fetched once.
+    /// Fetched once per scan, like `clocks`.
     second_region_revision: Option<Revision>,
 }
 
 impl ScheduleScan<'_> {
-    /// After a failure it changes nothing more, but goes on counting the keys that are overdue.
+    /// After a failure, the scan makes no more changes, but keeps counting the overdue keys.
     async fn rotate_and_destroy_all_due(mut self) -> Result<(), Error> {
         let service = self.service;
         let mut after = None;
@@ -158,7 +158,7 @@ impl ScheduleScan<'_> {
         Ok(())
     }
 
-    /// This node's time, without a recent leap ahead.
+    /// Returns this node's time, minus any recent forward jump of its clock.
     fn now_without_leap(&self) -> UnixMs {
         let clock = self.service.clock_watch.read_and_detect_jump();
         if mutation_ignores_clock_leaps() { clock.now } else { clock.earliest_time() }
@@ -173,10 +173,10 @@ impl ScheduleScan<'_> {
         })
     }
 
-    /// When destruction will happen, as text for the log, if it must wait now. Call this after fetching the voters'
-    /// clocks, so that it sees a leap that happened before they answered.
+    /// If destruction must be postponed, returns a log text that says when it will happen. Call this after fetching the voters' clocks,
+    /// so that it detects a clock jump that happened before they answered.
     fn postponed_destruction_time_text(&self) -> Option<&'static str> {
-        // A node that has started since the leap has not seen it.
+        // A node that started after the clock jump has not seen the jump.
         let leapt = self.service.clock_watch.read_and_detect_jump().since_jump.is_some()
             || self.clocks.is_some_and(|voters| voters.jumped);
         if leapt && !mutation_ignores_clock_leaps() {
@@ -246,12 +246,12 @@ impl ScheduleScan<'_> {
     }
 }
 
-/// By this node's records. A tenant whose policy cannot be read must not stop the scan.
+/// Uses this node's local records. A tenant whose policy cannot be read must not stop the scan.
 fn find_schedule_required_by_rule(service: &Service, key: &KeyRecord) -> Option<RotationSchedule> {
     service.inspect_local_records(|txn_ctx| Ok(decide::find_schedule_required_by_rule(txn_ctx, key)?)).ok().flatten()
 }
 
-/// True if rotations wait for a backup, by this node's records.
+/// True if rotations wait for a backup, according to this node's local records.
 fn is_rule_on(service: &Service) -> bool {
     ClusterKeyPolicy::from_view(&service.ledger.view()).is_ok_and(|policy| policy.rotate_after_backup)
 }

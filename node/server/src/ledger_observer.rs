@@ -14,7 +14,7 @@ pub(crate) struct LedgerObserver {
 }
 
 impl LedgerObserver {
-    /// Also returns the receiver for the reason why the node ends.
+    /// Also returns a receiver that yields the reason when the node must exit.
     pub(crate) fn new() -> (Arc<Self>, watch::Receiver<Option<NodeExit>>) {
         let (end, ended) = watch::channel(None);
         (Arc::new(LedgerObserver { unsealer: OnceLock::new(), end }), ended)
@@ -66,8 +66,8 @@ impl LedgerEventObserver for LedgerObserver {
 }
 
 impl Unsealer {
-    /// Switches to the newest keyring. If the root key has changed, gives it to peers that were away. A node without that root key seals
-    /// itself, because it could not sign transactions or open new records.
+    /// Switches to the newest keyring. If the root key has changed, sends it to peers that were unreachable. A node without the new root
+    /// key seals itself, because it could not sign transactions or decrypt new records.
     fn switch_to_newest_keyring_or_seal(self: &Arc<Self>) {
         match self.service.seal.switch_to_newest_keyring(&self.service.ledger.view()) {
             Ok(false) => {}

@@ -170,7 +170,7 @@ impl Node {
         watcher.set_unsealer(&unsealer);
         let health = GrpcHealth::new_with_data_plane_not_serving().await;
 
-        // Logs a problem now, and not only when custodians have met: the node votes and stores data, but will refuse to be opened.
+        // Log a problem now, before custodians meet. With such a problem, the node votes and stores data, but refuses to be opened.
         let _ = audit.check_log_against_ledger_head(&service.ledger.view());
         service.set_own_address_announcement();
         background::spawn_periodic_tasks(&unsealer, health.clone());
@@ -214,8 +214,8 @@ impl Node {
         self.service.audit_log.position().next
     }
 
-    /// The records of this node's audit log from number `from` on, as far as they are kept in memory. For the process that runs the node:
-    /// this is neither authorised nor recorded.
+    /// Returns the in-memory records of this node's audit log from number `from` on. This is meant for the process that runs the node, so
+    /// the read is neither authorised nor audited.
     pub fn audit_records_from(&self, from: u64) -> Vec<AuditRecord> {
         self.service.audit_log.in_memory_records_from(from).iter().map(|record| AuditRecord::clone(record)).collect()
     }
@@ -235,7 +235,7 @@ impl Node {
         self.service.audit_log.needs_restart()
     }
 
-    /// Notes for the status whether the node's newest certificate files could not be used, and which are in use.
+    /// Records, for the status, whether the newest certificate files failed to load, and which certificates are in use.
     pub fn set_certificate_status(&self, reload_failed: bool, own: Vec<(&'static str, ValidityPeriod)>) {
         let mut status = self.service.certificate_status.lock();
         status.reload_failed = reload_failed;
@@ -316,7 +316,7 @@ impl Node {
         self.unsealer.init_cluster_in_detached_task(req).await
     }
 
-    /// Completes with the reason when the node must end on its own, for example after a disk failure.
+    /// Completes with the reason when the node must exit on its own, for example after a disk failure.
     pub async fn wait_for_exit(&self) -> NodeExit {
         let mut exit = self.exit.clone();
         let dropped = |_| NodeExit { reason: "the node was dropped".into(), needs_operator: false, removed: false };
@@ -339,7 +339,7 @@ impl Node {
     /// Transfers the leadership, seals the node, and closes the audit log.
     pub async fn stop(&self) {
         self.end_streams();
-        // A node that ends on its own has nothing to transfer, and often no peer that could accept it.
+        // A node that exits on its own has no leadership to transfer, and often no peer that could take over.
         if self.exit.borrow().is_none() {
             self.sign_audit_head_and_transfer_leadership().await;
         }
@@ -354,7 +354,7 @@ impl Node {
         self.service.ledger.shutdown().await;
     }
 
-    /// Stores the last audit head, and transfers the leadership. Waits for either only briefly: without a majority neither is possible.
+    /// Stores the last audit head, and transfers the leadership. Waits only briefly for each step, because both need a majority.
     async fn sign_audit_head_and_transfer_leadership(&self) {
         match runtime::timeout(SHUTDOWN_STEP_WAIT, self.audit.sign_and_store_head()).await {
             Ok(Ok(())) => {}

@@ -1,9 +1,9 @@
-//! Why a node ends by itself.
+//! Why a node exits on its own.
 
 use claviger_ledger::FatalError;
 use std::fmt;
 
-/// Why a node has ended on its own.
+/// Why a node has exited on its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeExit {
     pub reason: String,

@@ -1,5 +1,5 @@
-//! Answers messages of other nodes; those of Raft go on to the ledger. All messages come over mutual TLS. The sender is checked against the
-//! member list, and before the initialization against the configuration.
+//! Answers messages from other nodes, and forwards Raft messages to the ledger. All messages arrive over mutual TLS. The sender is
+//! checked against the member list, or against the configuration if the cluster is not initialized.
 
 use crate::service::peer_calls::decode_body;
 use crate::unsealer::Unsealer;

@@ -147,9 +147,10 @@ fn check_records_match_config(config: &ClusterConfig, view: &LedgerView) -> Resu
     if good { Ok(()) } else { Err(InternalError("the unencrypted records do not match the cluster config").into()) }
 }
 
-/// Most candidates for the next root key, per sending node: an earlier one may still be on its way into the ledger.
+/// Maximum number of candidates for the next root key, per sending node. Several are kept, because an earlier candidate may still be
+/// committed.
 const NEXT_ROOT_CANDIDATES_MAX: usize = 4;
-/// Most earlier root keys by which a peer that was away can still prove itself.
+/// Maximum number of earlier root keys that a returning peer can use to prove itself.
 const PREVIOUS_ROOTS_MAX: usize = 8;
 const BROKEN_KEYRING: Error = Error::Internal(InternalError("the keyring record is missing or cannot be decrypted"));
 const BROKEN_BUCKETS: Error = Error::Internal(InternalError("the bucket keys are missing or cannot be decrypted"));
@@ -174,10 +175,10 @@ struct SealSecrets {
     wiped: Option<watch::Receiver<()>>,
     /// Candidates for the next root key, by sending node, so that no node can displace those of others.
     next_roots: BTreeMap<NodeId, Vec<RootKey>>,
-    /// Proofs for the root keys before the present one, newest first. A peer that was away has one of those keys, and proves it to receive
-    /// the present one.
+    /// Proofs for the earlier root keys, newest first. A peer that was unreachable has one of those keys. It proves possession of that
+    /// key to receive the current one.
     previous_root_proofs: Vec<RootKeyProver>,
-    /// The proof for the last root key of a node that sealed itself because it lacked the next one, with the seal epoch.
+    /// Set if the node sealed itself because it lacked the next root key. Holds the proof for its last root key, and the seal epoch.
     last_root_proof: Option<(RootKeyProver, u64)>,
 }
 
@@ -246,7 +247,8 @@ impl Seal {
         self.switch_to_newest_keyring(&self.ledger.view()).inspect_err(|_| drop(self.seal_for_missing_root())).map(drop)
     }
 
-    /// Proves, for a one-time key, which root key this node has, or had last before it missed one. Returns that key's number and the proof.
+    /// Proves that this node has its current root key, or its last root key if it missed a rotation. The proof is bound to a one-time
+    /// key. Returns the root key's number and the proof.
     pub(crate) fn prove_root_possession(&self, key: &OneTimeKey) -> Option<(u32, [u8; 32])> {
         let secrets = self.secrets.read();
         let present = secrets.opened.as_ref().map(|opened| RootKeyProver::new(&opened.root, &opened.lineage));
@@ -304,7 +306,7 @@ impl Seal {
         Ok(rotated)
     }
 
-    /// Seals the node again if a seal-all was applied while it opened: that seal-all found no keys to wipe.
+    /// Seals the node again if a seal-all was applied while the node was opening, because that seal-all found no keys to wipe.
     fn seal_again_if_seal_epoch_advanced(&self) -> Result<(), Error> {
         let epoch = self.ledger.view().newest_config().map_or(0, |signed_config| signed_config.config.seal_epoch);
         if self.was_opened_before_seal_epoch(epoch) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 /// Longest time for which a client may read nothing of a response, in milliseconds. The operating system of a slow
 /// reader accepts megabytes at once, and then nothing until the reader has processed them.
 const RESPONSE_STALL_MS_MAX: u64 = 30_000;
-/// The same for a stream, whose reader may pause: for example, to read a file in a pager.
+/// The same limit for a stream, whose reader may pause, for example to read a file in a pager.
 const STREAM_STALL_MS_MAX: u64 = STREAM_IDLE_MS_MAX;
 /// How long a stream may go without a new piece and without an answer being read, in milliseconds.
 pub const STREAM_IDLE_MS_MAX: u64 = 300_000;

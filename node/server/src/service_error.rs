@@ -24,7 +24,7 @@ impl ServiceError {
         }
     }
 
-    /// The message for the caller. Of the request, it repeats only the name and the valid settings of a key.
+    /// Returns the message for the caller. The only parts of the request that it repeats are a key's name and valid settings.
     pub fn message(&self) -> String {
         self.detailed_message.clone().unwrap_or_else(|| self.error.to_string())
     }

@@ -39,7 +39,7 @@ pub struct Session {
     origin: Arc<CallOrigin>,
     /// True once a call of this session has failed, which the service has recorded.
     has_failed_call: AtomicBool,
-    /// The credential of this request's token, if that was refused although its secret or signature is good.
+    /// The credential of this request's token, if the token was refused although its secret or signature is valid.
     refused_token: OnceLock<(Arc<Credential>, TokenRefused)>,
     denied_key: OnceLock<KeyName>,
 }
@@ -89,8 +89,9 @@ impl Session {
         ctx.finish(answer).await.inspect_err(|_| self.has_failed_call.store(true, Ordering::Relaxed))
     }
 
-    /// Writes an audit record for a request that the protocol refuses by itself: its caller is unknown, or it cannot be translated.
-    /// Does nothing if a call of this session has failed, as that one has a record, unless a denied key was set.
+    /// Writes an audit record for a request that the protocol itself refuses, because the caller is unknown or the request cannot be
+    /// translated. If a call of this session has failed, that call already has a record. This function then does nothing, unless a denied
+    /// key was set.
     pub async fn audit_refusal_unless_recorded(&self, operation: Option<Operation>, outcome: OutcomeCode) {
         let key = self.denied_key.get();
         if key.is_some() || !self.has_failed_call.load(Ordering::Relaxed) {
@@ -111,7 +112,7 @@ impl Session {
         resolved.map_err(|error| if self.is_cut_off() { soften_refusal(error) } else { error })
     }
 
-    /// True while the node uses keys without a leader. A protocol must then not say for good that something is missing.
+    /// True while the node uses keys without a leader. During that time, a protocol must not give a final "not found" answer.
     pub fn is_cut_off(&self) -> bool {
         self.service.cut_off_time_left().is_some()
     }
@@ -140,8 +141,8 @@ impl Session {
         Ok(self.service.authorizer.rights_of(&self.caller()?, &view, Some(&opened))?.tenants_in_grants())
     }
 
-    /// The status of a health check over HTTP, as Vault numbers it. `query` may also ask for the keys in the HSM, and for current data.
-    /// Any value but a plain no does so: a typo must not give the weaker check.
+    /// Returns the HTTP status of a health check, using Vault's status codes. `query` can add checks for the keys in the HSM and for
+    /// current data. Any value except a plain "no" enables such a check, so that a typo cannot select the weaker check.
     pub fn http_health_status(&self, query: &str) -> u16 {
         let asks_for = |wanted: &str| {
             let mut values = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));

@@ -6,8 +6,8 @@ use claviger_core::time::UnixMs;
 use prost::Message;
 use tonic::Request;
 
-/// None if the request has no signature. An unreadable or too long signature becomes empty, and a missing time becomes
-/// 0: both are refused when the call needs a confirmation.
+/// Returns None if the request has no signature. A signature that is unreadable or too long becomes empty, and a missing time becomes 0.
+/// Both values are refused if the call needs a confirmation.
 pub(super) fn from_request<T: Message>(request: &Request<T>) -> Option<Confirmation> {
     let signature = request.metadata().get_bin("claviger-signature-bin")?.to_bytes().ok();
     let time = request.metadata().get("claviger-signature-time").and_then(|time| time.to_str().ok()?.parse().ok());

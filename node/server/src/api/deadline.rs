@@ -3,7 +3,7 @@
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
 
-/// The header `grpc-timeout`: at most eight digits and a unit. None if it is missing or malformed.
+/// Parses the header `grpc-timeout`, which has up to eight digits and a unit. Returns None if the header is missing or malformed.
 pub(super) fn from_metadata(metadata: &MetadataMap) -> Option<Duration> {
     let header = metadata.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = header.split_at_checked(header.len().checked_sub(1)?)?;

@@ -1,4 +1,4 @@
-//! The one body that all unary RPCs share.
+//! The handler code that all unary RPCs share.
 
 /// Implements a gRPC service for `GrpcApi`. Each line is one unary RPC:
 ///
@@ -52,7 +52,7 @@ macro_rules! call_with_parsed {
     }};
 }
 
-/// The function that converts a method's result: as one argument, or as the named ones.
+/// Expands to the function that converts a method's result. The function takes the result as one argument, or as the named values.
 macro_rules! respond_with {
     ($respond:ident) => {
         $respond

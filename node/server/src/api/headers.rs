@@ -1,4 +1,4 @@
-//! The headers that stand for fields which the messages of 0.3.0 cannot gain.
+//! Headers that carry extra call options, because the messages of version 0.3.0 cannot gain fields.
 
 use super::GrpcResult;
 use crate::service::CallOptions;
@@ -7,7 +7,7 @@ use claviger_core::time::UnixMs;
 use claviger_proto::headers;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-/// A malformed number becomes 0. No cluster has that node, no login has that lifetime, and that date is left out.
+/// A malformed number becomes 0. This is safe: 0 is not a valid node id or login lifetime, and a date of 0 is left out.
 pub(super) fn parse_call_options(metadata: &MetadataMap) -> CallOptions {
     let parse_number = |value: &MetadataValue<_>| value.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or(0);
     let find_number = |name| metadata.get(name).map(parse_number);

@@ -28,11 +28,11 @@ const DATA_PLANE: [&str; 7] = [
     <SecurityKeysServer<super::GrpcApi> as NamedService>::NAME,
 ];
 
-/// No service has this name. It reports whether the node can sign with every key in the HSM.
+/// A health check name, not a real service. It reports whether the node can sign with every key in the HSM.
 const HSM: &str = "claviger.hsm";
-/// As the services that need keys, but a cut-off node fails it.
+/// Reports the same status as the services that need keys, except that it also fails on a node that is cut off from the cluster.
 const CURRENT: &str = "claviger.current";
-/// Only for `Check`. A client asks this before it takes a node with its signing call for silent.
+/// Only `Check` supports this name. A client whose signing call is slow checks it before treating the node as unresponsive.
 const WAITS_FOR_HSM: &str = "claviger.hsm.waiting";
 
 /// Which health checks pass.

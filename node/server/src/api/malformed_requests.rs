@@ -1,6 +1,5 @@
-//! Requests that are too long or cannot be decoded do not reach a handler: tonic refuses them. This module adds a
-//! reason to those refusals, and audits and counts them like all other requests. It also puts the check for unknown fields before
-//! every service.
+//! Requests that are too long or cannot be decoded do not reach a handler: tonic refuses them. This module adds a reason to those
+//! refusals, and audits and counts them like all other requests. It also wraps every service in the check for unknown fields.
 
 use super::unknown_fields::{self, KNOWN_FIELDS, KnownFields, UNREADABLE_MESSAGE};
 use super::{origin_of_request, status};
@@ -101,14 +100,14 @@ impl Future for CheckedResponseFuture {
     }
 }
 
-/// The status code, if tonic itself refused the request. Refusals by handlers differ in that they have details.
+/// Returns the status code if tonic itself refused the request. Unlike tonic's refusals, a handler's refusals have error details.
 fn code_if_refused_by_tonic(headers: &HeaderMap) -> Option<Code> {
     let code = Code::from_bytes(headers.get("grpc-status")?.as_bytes());
     let by_tonic = !headers.contains_key("grpc-status-details-bin");
     (by_tonic && matches!(code, Code::Internal | Code::OutOfRange)).then_some(code)
 }
 
-/// What is needed to refuse and record a request if tonic cannot read it.
+/// The data needed to refuse and audit a request that tonic cannot read.
 struct RequestInfo {
     service: Arc<Service>,
     path: Uri,

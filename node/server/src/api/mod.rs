@@ -60,8 +60,8 @@ type GrpcResult<T> = Result<Response<T>, Status>;
 
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Longest message to the service `Seal`, in bytes: sixty-four custodians, or a share. These calls do not count towards
-/// the limit of requests in flight, so that sealing always gets through.
+/// Maximum size of a message to the service `Seal`, in bytes: enough for 64 custodians, or for a share. Calls to `Seal` do not count
+/// towards the limit of requests in flight, so that sealing always gets through.
 const SEAL_MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 #[derive(Clone)]
@@ -106,7 +106,8 @@ impl GrpcApi {
         headers::flag_if_cut_off(result, is_cut_off)
     }
 
-    /// For a call that programs make every second. As with a health check, only a refused caller is worth an audit record.
+    /// Responds to a call that programs make every second. As with a health check, an audit record is written only if the caller is
+    /// refused.
     async fn respond_to_poll<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> GrpcResult<T> {
         match answer {
             Err(Error::Denied | Error::Unauthenticated(_)) => self.audit_and_respond(ctx, answer).await,
@@ -134,7 +135,7 @@ macro_rules! serve {
     };
 }
 
-/// Health, and the services that have calls for programs.
+/// Starts the routes with the health service and the services that programs call.
 fn begin_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> (RoutesBuilder, GrpcApi) {
     let api = GrpcApi::new(unsealer);
 
@@ -145,13 +146,13 @@ fn begin_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> (RoutesBuilder
     (routes, api)
 }
 
-/// Of `Roles` and `Credentials`, the policy allows a token only `GetCaller` and `Login`.
+/// In the services `Roles` and `Credentials`, the policy allows a caller with a token to call only `GetCaller` and `Login`.
 pub fn build_routes_for_tokens(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> Routes {
     let (routes, _) = begin_routes(unsealer, health);
     routes.routes()
 }
 
-/// All services for callers, with health and, if `reflection` is set, reflection.
+/// Builds the routes of all client-facing services and the health service. Adds gRPC reflection if `reflection` is set.
 pub fn build_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth, reflection: bool) -> Routes {
     let (mut routes, api) = begin_routes(unsealer, health);
     serve!(routes, api: ApprovalsServer, AuditServer, ClusterServer, SecurityKeysServer);

@@ -7,8 +7,8 @@ use prost_types::FileDescriptorSet;
 /// The package of the services for callers.
 const PACKAGE: &str = "claviger.v1";
 
-/// Paths of the RPCs with a streamed request: the caller decides how long it lasts. The first exists only on the node
-/// of the benchmark.
+/// Paths of the RPCs with a streamed request. The caller decides how long such a request lasts. The first RPC exists only on the
+/// benchmark node.
 pub const REQUEST_STREAMS: [&str; 6] = [
     "/claviger.bench.Ceiling/Pass",
     "/claviger.v1.Cluster/RestoreSnapshot",
@@ -18,7 +18,7 @@ pub const REQUEST_STREAMS: [&str; 6] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
 
-/// Paths of the RPCs with a streamed answer: its reader may pause. The first exists only on the node of the benchmark.
+/// Paths of the RPCs with a streamed response, whose reader may pause. The first RPC exists only on the benchmark node.
 pub const RESPONSE_STREAMS: [&str; 9] = [
     "/claviger.bench.Ceiling/Pass",
     "/claviger.v1.Audit/ReadAudit",

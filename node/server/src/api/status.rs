@@ -63,7 +63,8 @@ fn code_and_reason(error: &Error) -> (Code, &'static str) {
     match error {
         Error::Unauthenticated(_) => (Code::Unauthenticated, "unauthenticated"),
         Error::Denied => (Code::PermissionDenied, "denied"),
-        // Not an `InvalidRequestKind`, because those are stored in audit records, which 0.4.0 must read.
+        // These errors have no `InvalidRequestKind`, because the kinds are stored in audit records, and version 0.4.0 must be able to
+        // read those.
         _ if [WAITS_FOR_BACKUP, WAITS_FOR_SECOND_REGION].contains(error) => {
             (Code::FailedPrecondition, "rotation_waiting")
         }

@@ -14,7 +14,7 @@ use tonic::{Status, Streaming};
 /// Audit records that a tail sends before it yields to other long calls of the same caller.
 const RECORDS_PER_TURN: usize = 256;
 
-/// The audit records of a tail and, if it follows the audit log, each new one when it is written.
+/// Streams the audit records of a tail request. If the request follows the audit log, also streams each new record when it is written.
 pub(super) fn stream_audit_tail_records(
     audit: Arc<AuditManager>,
     tail: AuditTailState,
@@ -41,12 +41,12 @@ pub(super) fn stream_audit_tail_records(
     })
 }
 
-/// The batches of a feed. A failure ends it.
+/// Streams the batches of an audit feed. The stream ends after an error.
 pub(super) fn audit_batches(feed: AuditFeed) -> impl Stream<Item = Result<AuditBatch, Error>> {
     stream::try_unfold(feed, |mut feed| async move { Ok(feed.next_batch().await?.map(|batch| (batch, feed))) })
 }
 
-/// The pieces of a snapshot. A failure ends it.
+/// Streams the pieces of a snapshot. The stream ends after an error.
 pub(super) fn snapshot_pieces(file: SnapshotFile) -> impl Stream<Item = Result<Vec<u8>, Error>> {
     stream::unfold(Some(file), |file| async move {
         let mut file = file?;

@@ -1,4 +1,4 @@
-//! Refuses fields that this node does not know in extensible request messages; `claviger_proto::extensible` says which, and why.
+//! Refuses unknown fields in extensible request messages. `claviger_proto::extensible` says which messages those are, and why.
 //! prost drops unknown fields while it decodes, so this check reads each message before prost does.
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -32,14 +32,14 @@ pub(super) static KNOWN_FIELDS: LazyLock<KnownFields> = LazyLock::new(|| {
 
 /// The fields of the extensible messages.
 pub(super) struct KnownFields {
-    /// The request message of each RPC with an extensible one, by the RPC's path.
+    /// Maps the path of an RPC to its request message, if that message is extensible.
     requests: BTreeMap<String, String>,
     /// For each message, the type name of each field by its number. A scalar has an empty name.
     messages: BTreeMap<String, BTreeMap<u32, String>>,
 }
 
 impl KnownFields {
-    /// The messages on the lines of `unchecked` go on ignoring unknown fields.
+    /// `unchecked` lists one message per line. Those messages continue to ignore unknown fields.
     pub fn new(descriptors: &FileDescriptorSet, unchecked: &str) -> KnownFields {
         let mut messages = BTreeMap::new();
         for (name, message) in extensible::request_messages(descriptors, unchecked) {
@@ -84,7 +84,7 @@ impl KnownFields {
     }
 }
 
-/// The refusal, if tonic could not read a message because the check refused it.
+/// Returns the refusal if tonic failed to read a message because of an unknown field.
 pub(super) fn refusal_in(status: &Status) -> Option<Error> {
     std::error::Error::source(status)?.downcast_ref::<InvalidRequest>().cloned().map(Error::from)
 }

@@ -1,4 +1,4 @@
-//! The position that a reader of the audit log saves, and gives back to continue there.
+//! The position in the audit log that a reader saves, and sends back later to resume reading.
 
 use claviger_core::audit::AuditLogPosition;
 use claviger_core::codec::{Canonical, Malformed, Reader, Writer};
@@ -24,8 +24,8 @@ pub(crate) struct FrameEnd {
     pub frame_hash: Digest,
 }
 
-/// A position in the audit log of one node, signed by that node. Without the signature, a tenant's administrator could
-/// test guesses about other tenants' records: the node compares the hash with the bytes at the offset.
+/// A position in the audit log of one node, signed by that node. The node compares the cursor's hash with the bytes at the offset. So
+/// without the signature, a tenant's administrator could forge cursors to test guesses about other tenants' records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuditCursor {
     after: FrameEnd,
@@ -37,7 +37,7 @@ impl AuditCursor {
         AuditCursor { after, signature: crypto::sign(key, &signed_bytes(&after, lineage)) }
     }
 
-    /// None unless the node with this key signed the cursor in this cluster.
+    /// Returns None unless the cursor was signed with `key` in this cluster.
     pub(crate) fn verify(&self, lineage: Option<Lineage>, key: &VerifyingKey) -> Option<FrameEnd> {
         crypto::verify(key, &signed_bytes(&self.after, lineage), &self.signature).then_some(self.after)
     }
@@ -99,7 +99,7 @@ pub(crate) mod fuzz {
         AuditCursor::sign(after, LINEAGE, &node_key()).to_bytes()
     }
 
-    /// A cursor has one encoding, and a node accepts only the one that it has signed.
+    /// Checks that a cursor has only one encoding, and that a node accepts only a cursor that it has signed.
     pub(crate) fn fuzz_cursor(bytes: &[u8]) {
         let Ok(cursor) = AuditCursor::from_bytes(bytes) else { return };
         assert_eq!(cursor.to_bytes(), bytes);

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The group that accepts audit records now, and the number of requests that wait for this group or an earlier one.
+/// The group that currently accepts audit records, and the number of requests that wait for this group or an earlier one.
 #[derive(Default)]
 pub(super) struct GroupCommit {
     current: Mutex<Arc<WriteGroup>>,
@@ -21,7 +21,7 @@ struct WriteGroup {
     written: OnceLock<Result<(), AuditLogFailed>>,
 }
 
-/// A request whose audit records are in a group. If it is dropped, they are still written.
+/// A request whose audit records are in a group. The records are written even if this value is dropped.
 pub(super) struct PendingWrite<'a> {
     audit_log: &'a AuditLog,
     group: Arc<WriteGroup>,

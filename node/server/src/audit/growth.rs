@@ -1,6 +1,7 @@
 //! Measures how fast the disk fills, and predicts when it is full.
 //!
-//! Times are days of boottime, so that a jump of the clock changes no rate. The files tell the history before the node's start.
+//! Times are in days of boottime, so that a clock jump does not change a rate. The history before the node started comes from the audit
+//! files.
 
 use super::LogFile;
 use crate::config::AuditRetention;
@@ -10,7 +11,7 @@ use std::collections::VecDeque;
 const HOUR: f64 = 1.0 / 24.0;
 const MINUTE: f64 = HOUR / 60.0;
 const WEEK: f64 = 7.0;
-/// Setting up a cluster writes less than this. More is taken for real load, even in the first hour.
+/// Setting up a cluster writes less than this. Anything more counts as real load, even in the first hour.
 const SETUP_BYTES_MAX: f64 = 512.0 * 1_024.0;
 
 /// Hourly values of the last week, oldest first.
@@ -48,7 +49,8 @@ impl Series {
         bytes / (now.day - start.day).max(span_min)
     }
 
-    /// The loss per day, if both halves of the series have lost more than `noise_bytes`. One large download is no trend.
+    /// Returns the loss per day if both halves of the series have lost more than `noise_bytes`. One large download does not count as a
+    /// trend.
     fn steady_loss(&self, noise_bytes: f64) -> f64 {
         let count = self.0.len();
         let [first, middle, last] = [0, count / 2, count - 1].map(|index| self.0[index]);
@@ -66,9 +68,9 @@ fn slope(from: Sample, to: Sample) -> f64 {
 }
 
 pub(crate) struct GrowthHistory {
-    /// What the audit log has written.
+    /// The bytes that the audit log has written.
     written: Series,
-    /// The free space plus the audit log. Only other files change it.
+    /// The free space plus the size of the audit log. This sum changes only when other files grow or shrink.
     available: Series,
 }
 
@@ -96,14 +98,14 @@ impl GrowthHistory {
         GrowthHistory { written: Series(samples), available: Series::default() }
     }
 
-    /// `noise_bytes`: how much other files may grow and shrink without a trend.
+    /// Other files may grow or shrink by `noise_bytes` without this counting as a trend.
     pub fn measure(&mut self, day: f64, written_bytes: u64, available_bytes: u64, noise_bytes: u64) -> GrowthRates {
         let now = Sample { day, bytes: written_bytes as f64 };
         self.written.add(now);
         self.available.add(Sample { day, bytes: available_bytes as f64 });
 
         GrowthRates {
-            // The day shows a new load early, and the week keeps a quiet Sunday from hiding it.
+            // The daily average shows new load early. The weekly average keeps a quiet Sunday from hiding the load.
             audit_log: self.written.average_growth(now, 1.0).max(self.written.average_growth(now, WEEK)),
             other_files: self.available.steady_loss(noise_bytes as f64),
         }

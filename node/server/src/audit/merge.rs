@@ -46,7 +46,7 @@ struct Group {
     period: u64,
     operation: Option<Operation>,
     outcome: OutcomeCode,
-    /// The number of a record that is never merged, or else 0.
+    /// The record's number if the record must never be merged, otherwise 0.
     single: u64,
 }
 
@@ -75,7 +75,7 @@ impl MergedRecords {
         self.groups.len()
     }
 
-    /// `record` may itself be merged, if its period divides this one.
+    /// `record` may already be a merged record, if `period_ms` is a multiple of the record's period.
     pub fn add(&mut self, record: AuditRecord) {
         let single = if may_merge(&record) { 0 } else { record.number };
         let AuditRecord { node, caller, key_hash, resource, destination, operation, outcome, .. } = record;
@@ -120,7 +120,7 @@ impl MergedRecords {
         records
     }
 
-    /// The form that [`decode_merged_records`] reads.
+    /// Encodes the records in the form that [`decode_merged_records`] reads.
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::default();
         self.origins.write(&mut w);
@@ -160,7 +160,8 @@ pub(super) fn decode_merged_records(bytes: &[u8]) -> Result<Vec<AuditRecord>, Ma
     (0..count).map(read_record).collect()
 }
 
-/// A report lists each change of access. The count of a removal is a total, not a number of calls.
+/// Changes of access are not merged, because a report lists each of them. Removals are not merged, because their count is a total, not a
+/// number of calls.
 fn may_merge(record: &AuditRecord) -> bool {
     match record.outcome {
         OutcomeCode::Ok => !record.operation.is_some_and(|operation| operation.audit_category().changes_access()),
@@ -189,7 +190,7 @@ fn build_record(origin: &Origin, subject: &Subject, group: &Group, total: &Total
     }
 }
 
-/// Numbers distinct values from 0, so that each is stored once.
+/// Gives each distinct value a number, starting at 0, so that each value is stored once.
 struct Dictionary<T>(BTreeMap<T, u32>);
 
 impl<T: Ord + Canonical> Dictionary<T> {

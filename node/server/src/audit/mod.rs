@@ -1,4 +1,4 @@
-//! The node's audit log: append-only files of chained audit records, with signed heads between.
+//! The node's audit log: append-only files of hash-chained audit records, interleaved with signed heads.
 //!
 //! Must not contain: the meaning of audit records (core).
 
@@ -64,7 +64,7 @@ const FRAME_BYTES: usize = 512;
 /// The audit log's files are named `audit-` and ten digits.
 const FILE_NAME_PREFIX: &str = "audit-";
 const FILE_NUMBER_DIGITS: usize = 10;
-/// How many of a batch's newest records are compared with a record that is probably unique.
+/// A record that is probably unique is compared with only this many of the newest records in a batch.
 const UNIQUE_RECORD_COMPARISONS: usize = 8;
 
 /// Why the audit log cannot be used.
@@ -97,7 +97,7 @@ pub struct AuditLog {
     newest: watch::Sender<u64>,
     /// How far the log is durable. None before the first sync: a process that was killed may have left unsynced records.
     pub(crate) synced: watch::Sender<Option<LogEnd>>,
-    /// Held while old files are removed, or opened: an open file cannot be removed.
+    /// Held while old files are removed or opened, because an open file cannot be removed.
     old_files_lock: Mutex<()>,
     pub(crate) summaries: Summaries,
     /// Changes when the result of [`AuditLog::is_unwritable`] or [`AuditLog::is_reserve_in_use`] does.
@@ -107,8 +107,7 @@ pub struct AuditLog {
     reserve: reserve::Reserve,
     rate_limiter: rate_limit::RecordRateLimiter,
     pub(crate) resolved_intents: Mutex<ResolvedIntents>,
-    /// Caches the last search of the files for a head: the number and hash of its audit record, and whether the files
-    /// had it.
+    /// Caches the last search for a head in the files: the number and hash of the head's audit record, and whether the record was found.
     last_head_lookup: Mutex<Option<((u64, Digest), bool)>>,
 }
 
@@ -217,8 +216,7 @@ impl AuditLog {
         written.map(|_| ())
     }
 
-    /// Tries again to write the audit records of an outage. Returns the accepted transactions whose outcome it has
-    /// thereby written.
+    /// Retries writing the audit records of an outage. Returns the accepted transactions whose outcomes this call wrote.
     pub fn retry_unwritten_records(&self) -> Vec<TxnId> {
         let mut state = self.state.lock();
         let Some(mut outage) = state.outage.take() else { return Vec::new() };
@@ -287,8 +285,8 @@ impl AuditLog {
 
         let mut state = self.state.lock();
         match &synced {
-            // Removes only the files that were full before the sync: others may have been written to since. Compares
-            // the files themselves, not their places in the list: another sync may have shortened it.
+            // Remove from the list only the files that were full before the sync, because others may have been written to since. Compare
+            // the files themselves, not their positions, because another sync may have shortened the list.
             Ok(()) => {
                 state.unsynced_full_files.retain(|file| !full.iter().any(|known| Arc::ptr_eq(known, file)));
                 if state.sync_failure.is_none() && self.synced.borrow().is_none_or(|old| old.offset < end.offset) {
@@ -323,7 +321,7 @@ impl AuditLog {
         self.state.lock().dirty
     }
 
-    /// Signs a head over the newest audit record. None if a head covers it already.
+    /// Signs a head that covers the newest audit record. Returns None if a head already covers that record.
     pub fn append_signed_head_if_new_records(
         &self,
         key: &SigningKey,
@@ -374,7 +372,7 @@ impl AuditLog {
         *self.state.lock().writer.position()
     }
 
-    /// Grows with every write, and never shrinks. Only differences have a meaning.
+    /// A counter that grows with every write and never shrinks. Only the difference between two readings is meaningful.
     pub fn written_bytes(&self) -> u64 {
         let state = self.state.lock();
         state.finished_bytes + state.bytes
@@ -414,7 +412,7 @@ impl WriterState {
         let mut frame = Vec::new();
         let writer = AuditLogWriter::begin_file(position, &mut frame);
         if let Err(error) = file.append(&frame) {
-            // An empty file would be taken for the end of the audit log.
+            // An empty file would be mistaken for the end of the audit log.
             drop(file);
             disk.remove_file(&name)?;
             return Err(error.into());
@@ -547,7 +545,7 @@ fn parse_file_number(prefix: &str, name: &str) -> Option<u64> {
 
 /// Adds an audit record to a batch. Records that differ only in time are merged into one with a count.
 fn merge_or_push(records: &mut Vec<AuditRecord>, record: AuditRecord) {
-    // Ids and contexts make most records unique, and a search of the whole batch quadratic.
+    // Ids and contexts make most records unique. Searching the whole batch for each of them would take quadratic time.
     let is_likely_unique = record.details.request_id.is_some() || record.details.context.is_some();
     let searched = if is_likely_unique { UNIQUE_RECORD_COMPARISONS } else { records.len() };
     match records.iter_mut().rev().take(searched).find(|other| other.can_merge_with(&record)) {

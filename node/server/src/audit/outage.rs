@@ -6,8 +6,8 @@ use claviger_core::error::UnavailableKind;
 use claviger_core::name::TxnId;
 use claviger_env::disk::DiskFailed;
 
-/// Once this many audit records are waiting, the records of refused calls are dropped. All others are still kept:
-/// there are few, as calls are refused.
+/// Once this many audit records are waiting, the records of refused calls are dropped. All other records are still kept. There are few of
+/// those, because the node refuses calls during an outage.
 const UNWRITTEN_MAX: usize = 4_096;
 
 /// A period in which the audit log cannot be written.
@@ -23,7 +23,7 @@ impl Outage {
         Outage { error, records }
     }
 
-    /// Keeps one more audit record. Those that differ only in time become one with a count.
+    /// Queues an audit record. Records that differ only in time are merged into one record with a count.
     pub fn queue_unwritten_record(&mut self, record: AuditRecord) {
         let refused =
             record.outcome == OutcomeCode::Unavailable(UnavailableKind::AuditLogFull) || record.outcome.is_refusal();

@@ -1,4 +1,4 @@
-//! What a reader wants from the audit log, and the page of results that collects it.
+//! A query of the audit log, and the page that collects its results.
 
 use super::merge::MergedRecords;
 use claviger_core::audit::{AuditRecord, RecordFilter};
@@ -8,11 +8,11 @@ use std::num::NonZeroU64;
 
 /// A page ends after this many records, or a few more: it includes all matches of the last piece read.
 const RECORDS_FOUND_MAX: usize = 1_000;
-/// As [`RECORDS_FOUND_MAX`], for readers of many records. In a larger page, more records are alike.
+/// Like [`RECORDS_FOUND_MAX`], but for bulk readers. A larger page has more records that are alike.
 const BULK_RECORDS_FOUND_MAX: usize = 10_000;
-/// Merged records that still fit into one message of 4 MiB, even with the longest names.
+/// This many merged records fit into one message of 4 MiB, even with the longest names.
 const RECORDS_IN_MESSAGE_MAX: usize = 2_500;
-/// Most bytes read for one page.
+/// Maximum number of bytes read for one page.
 const BYTES_READ_MAX: usize = 16 << 20;
 /// Records are ordered by when they were written, not by their timestamps: a node's clock may have been set back. A
 /// search tolerates a step back of this many milliseconds at most.
@@ -28,7 +28,7 @@ pub(crate) struct RecordQuery<'a> {
 }
 
 impl RecordQuery<'_> {
-    /// The record as the reader may see it, if it matches.
+    /// If the record matches, returns it in the form that the reader may see.
     pub(super) fn select(&self, record: AuditRecord) -> Option<AuditRecord> {
         let visible = match self.tenant {
             Some(tenant) => restrict_to_tenant(record, tenant)?,
@@ -84,7 +84,7 @@ impl<'a> ResultPage<'a> {
         }
     }
 
-    /// Notes that the log has a record of this time, at or before the place that was reached.
+    /// Notes that the log has a record with this timestamp at or before the current read position.
     pub fn note_time(&mut self, time: UnixMs) {
         self.is_past_end |= self.query.filter.until.is_some_and(|until| time >= until.plus_ms(CLOCK_SET_BACK_MS_MAX));
     }
@@ -131,8 +131,8 @@ impl<'a> ResultPage<'a> {
     }
 }
 
-/// The record as this tenant may see it; None if it is not the tenant's. Of a call between two tenants, each sees only
-/// its own key.
+/// Returns the record as this tenant may see it, or None if the record is not about this tenant. If a call involves two tenants, each
+/// tenant sees only its own key.
 fn restrict_to_tenant(mut record: AuditRecord, tenant: TenantTag) -> Option<AuditRecord> {
     let details = &mut record.details;
     if !details.tenants.contains(&Some(tenant)) {

@@ -1,6 +1,6 @@
-//! Limits the audit records that a certificate can cause by calls that are refused or need no right: otherwise any
-//! holder of a certificate could fill the disk. Above the limit, similar calls share one record a second, and their
-//! responses wait for that record. All pods of a workload share one limit, and so do all callers that are not authenticated.
+//! Limits how many audit records a certificate can cause with calls that are refused or need no right. Without the limit, any holder of a
+//! certificate could fill the disk. Above the limit, similar calls share one record per second, and their responses wait for that record.
+//! All pods of a workload share one limit. All unauthenticated callers also share one limit.
 
 use super::{AuditLog, AuditLogFailed};
 use claviger_core::audit::{AuditRecord, CallDetails, OutcomeCode};
@@ -23,7 +23,7 @@ const TRACKED_CERTIFICATES_MAX: usize = 4_096;
 pub(crate) struct RecordRateLimiter(Mutex<BTreeMap<Option<KeyHash>, Duration>>);
 
 impl RecordRateLimiter {
-    /// Takes `records` from the allowance of a certificate. False if it is used up.
+    /// Takes `records` from the allowance of a certificate. Returns false if the allowance is used up.
     fn try_charge_certificate_allowance(&self, key_hash: Option<KeyHash>, records: u32, now: Duration) -> bool {
         let mut used = self.0.lock();
         let until = used.get(&key_hash).map_or(now, |until| now.max(*until));
@@ -67,8 +67,9 @@ impl AuditLog {
         }
     }
 
-    /// Charges the records to the caller's allowance. If that is used up, returns true and removes from the
-    /// rate-limited records all that the caller can vary at will, so that they can be merged. That includes the tenant, and for strangers the operation.
+    /// Charges the records to the caller's allowance. If the allowance is used up, returns true and strips the rate-limited records, so
+    /// that they can be merged. Stripping removes every field that the caller can vary freely. This includes the tenant and, for
+    /// unauthenticated callers, the operation.
     ///
     /// While the disk's reserve is in use, refusals have no allowance: they are taken out of `records`, and counted.
     pub(crate) fn charge_and_strip_if_over_rate_limit(&self, records: &mut Vec<AuditRecord>, now: Duration) -> bool {
@@ -99,7 +100,7 @@ impl AuditLog {
     }
 }
 
-/// Whose allowance a record uses. None for all callers that are not authenticated.
+/// Returns the key of the allowance that a record is charged to, or None for an unauthenticated caller.
 fn allowance_of(record: &AuditRecord) -> Option<KeyHash> {
     match record.caller.as_ref()? {
         SpiffeId::Claviger(_) => record.key_hash,
@@ -114,8 +115,8 @@ pub(super) fn is_refused_or_needs_no_right(record: &AuditRecord) -> bool {
     record.txn.is_none() && (record.outcome != OutcomeCode::Ok || rule.is_some_and(AccessRule::needs_no_right))
 }
 
-/// Only a caller with a right to the key learns its state, or that a signature is wrong. That caller can cause any number of
-/// records by calls that succeed, so a limit would only delay the good items of its batches.
+/// Refusals that reveal a key's state or a wrong signature are not limited. Only a caller with a right to the key gets them, and that
+/// caller can already cause any number of records with successful calls. A limit would only delay the valid items of its batches.
 pub(super) fn is_subject_to_rate_limit(record: &AuditRecord) -> bool {
     use InvalidRequestKind::{BadSignature, BelowMinimum, DestroyScheduled, Destroyed, Disabled};
 

@@ -1,5 +1,5 @@
-//! Reads the synced records of the audit log, from the end of a frame on. A power cut may take the other records, and
-//! their numbers are then used again.
+//! Reads the synced records of the audit log, starting at the end of a frame. Unsynced records are not read, because a power failure may
+//! lose them, and their numbers would then be reused.
 
 use super::cursor::{FileOffset, FrameEnd};
 use super::query::{RecordQuery, ResultPage};
@@ -81,7 +81,7 @@ impl AuditLog {
         self.find_first_file_from(first.min(end.offset.file), key)
     }
 
-    /// A place with at least `count` records between it and `end`, or else the beginning of the log.
+    /// Finds a position at least `count` records before `end`, or the beginning of the log if the log is shorter.
     pub(crate) fn find_start_by_count(
         &self,
         count: u64,
@@ -103,8 +103,8 @@ impl AuditLog {
         self.find_first_file_from(0, key)
     }
 
-    /// The file in which the log continues after `after`, and the place in it. That is a later file if the one of
-    /// `after` is read to its end, or was removed.
+    /// Returns the file and the position at which the log continues after `after`. This is a later file if the file that `after` points
+    /// to was read to its end, or was removed.
     pub(crate) fn locate(
         &self,
         mut after: FrameEnd,
@@ -131,7 +131,7 @@ impl AuditLog {
         Err(ReadFailed::NotInLog)
     }
 
-    /// Reads on from `after`, up to `end` at most. Returns the records that match.
+    /// Reads from `after`, but not beyond `end`. Returns the records that match.
     pub(crate) async fn read_part(
         &self,
         after: FrameEnd,
@@ -153,7 +153,8 @@ impl AuditLog {
             let (position, byte) = scanned.after;
             let after = frame_end_in(&*file, FileOffset { file: number, byte }, position)?;
 
-            // Each part costs its reader a round trip to the leader, which takes longer than many summaries.
+            // Put several files into one part: each part costs a round trip to the leader, which takes longer than reading many
+            // summaries.
             if scanned.has_skipped_to_end && after.offset != end.offset && page.wants_another_file() {
                 (file, start) = self.locate(after, end, key)?;
                 if start.position.next == position.next {
@@ -164,7 +165,7 @@ impl AuditLog {
         }
     }
 
-    /// The end of the start frame of the file with this number, or of the next one that exists.
+    /// Returns the end of the start frame of file number `first`. If that file is missing, uses the next file that exists.
     fn find_first_file_from(&self, mut first: u64, key: &SigningKey) -> Result<FrameEnd, ReadFailed> {
         while let Some((number, file)) = self.open_file_from(first)? {
             if let Some((position, byte)) = read_start_frame(&*file, None, key.public_key())? {

@@ -1,4 +1,4 @@
-//! Reopens the audit log at a start: repairs what a crash cut off, and refuses what was changed.
+//! Reopens the audit log at startup. Repairs a log that a crash truncated, and refuses a log that was modified.
 //!
 //! An audit record is durable once a sync has covered all files up to it. A crash before that may truncate a file and
 //! leave the next one in place. The data after the truncation was then never durable, and is removed. If more than one
@@ -18,21 +18,22 @@ use std::sync::Arc;
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// There is a sync between two heads, so all files before them are durable. Neither the size nor the number of files proves that.
+/// Read back until this many heads are found. There is a sync between two heads, so all files before them are durable. The size or the
+/// number of the files would not prove this.
 const HEADS_MIN: u64 = 2;
-/// The node also reads back to a long file, or this many files, to find the outcomes of its last changes.
+/// To find the outcomes of its last changes, the node also reads back until it reaches a long file or has read this many files.
 const FILES_ENOUGH: usize = 16;
 const LONG_FILE_BYTES: u64 = 1 << 20;
 
 /// The end of the audit log, where writing continues.
 pub struct AuditLogEnd {
     pub file: Arc<dyn AppendFile>,
-    /// The files before it that a killed process may not have synced.
+    /// Earlier files that a killed process may not have synced.
     pub earlier_files: Vec<Arc<dyn AppendFile>>,
     pub file_number: u64,
     pub bytes: u64,
     pub position: AuditLogPosition,
-    /// Number of the last audit record that a head covers. Without a head, the number before the first audit record
+    /// Number of the last audit record that a head covers. If there is no head, this is one less than the number of the first record
     /// read.
     pub last_signed_number: u64,
     /// Number and hash of the audit record that the newest head in these files covers.
@@ -115,7 +116,7 @@ pub fn files_contain_head(disk: &dyn Disk, key: &SigningKey, head: &AuditLogHead
     Ok(false)
 }
 
-/// Number of files, from the oldest on, that follow each other without a cut.
+/// Counts the files, starting with the oldest, that follow each other without a truncation.
 fn count_contiguous_files(files: &VecDeque<ScannedFile>) -> Result<usize, AuditLogFailed> {
     for (n, file) in files.iter().enumerate() {
         let Some(end) = file.summary.position else { return Ok(n) };

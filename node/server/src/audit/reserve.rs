@@ -1,5 +1,5 @@
-//! Keeps the last free space of the disk for Raft and for cluster roles. While only that reserve is left, the service refuses
-//! other calls. A record of each refusal would use the reserve up, so refusals are counted in memory.
+//! Reserves the last free space of the disk for Raft and for callers with a cluster role. While only the reserve is left, the service
+//! refuses other calls. These refusals are counted in memory, because a record for each of them would use up the reserve.
 
 use super::rate_limit::is_refused_or_needs_no_right;
 use super::{AuditLog, merge_or_push};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The database's write-ahead log takes up to 128 MiB, and a flush up to 64 MiB. The rest is for the calls of cluster roles.
 const RESERVE_BYTES_BASE: u64 = 256 << 20;
-/// Further totals name only the outcome. With [`WRITE_TOTALS_EVERY`], refusals take about 2 MB per day in the worst case.
+/// Beyond this number, totals name only the outcome. With [`WRITE_TOTALS_EVERY`], refusals take about 2 MB per day in the worst case.
 const DETAILED_TOTALS_MAX: usize = 64;
 const WRITE_TOTALS_EVERY: Duration = Duration::from_secs(600);
 
@@ -50,7 +50,7 @@ impl Reserve {
         {
             let anonymous =
                 AuditRecord { count: record.count, ..AuditRecord::new(record.node, record.time, record.outcome) };
-            // Strangers and workloads can have any number of certificates.
+            // Unauthenticated callers and workloads can have any number of certificates.
             let has_own_certificate = record.caller.as_ref().is_some_and(|id| id.as_identity().is_some());
             let certificate_end = record.details.certificate_end.filter(|_| has_own_certificate);
             let detailed = AuditRecord {
@@ -71,7 +71,7 @@ impl Reserve {
 fn deserves_own_record(record: &AuditRecord) -> bool {
     let Some(rule) = record.operation.and_then(AccessRule::for_operation) else { return false };
 
-    // A consent needs no right, but a share.
+    // A consent needs no right, but it does need a share.
     let is_consent = matches!(rule.operation, Operation::ConsentToRecovery | Operation::ConsentToResharing);
     // Only cluster roles, and calls that were already in flight, get as far as a decision.
     let was_decided = matches!(record.outcome, OutcomeCode::Denied | OutcomeCode::Refused(_));
@@ -89,7 +89,7 @@ impl AuditLog {
     pub fn update_reserve(&self, usage: &DiskUsage, now: Duration) {
         let was_in_use = self.is_reserve_in_use();
         let reserve_bytes = usage.reserve_bytes();
-        // Without a margin, load balancers would see the node come and go.
+        // Without a margin, the node's health would flap for load balancers.
         let margin_bytes = if was_in_use { reserve_bytes / 64 } else { 0 };
         let is_in_use = usage.free_bytes < reserve_bytes + margin_bytes;
 
@@ -114,7 +114,7 @@ impl AuditLog {
         }
     }
 
-    /// Writes the calls that were only counted.
+    /// Writes the totals of the calls that were counted instead of logged.
     pub fn write_refusal_totals(&self) {
         let totals = std::mem::take(&mut *self.reserve.totals.lock());
         if !totals.is_empty() {

@@ -1,4 +1,4 @@
-//! The intents whose outcomes are in the audit log, until a signed head lets the ledger drop them.
+//! Tracks the intents whose outcomes are in the audit log, until a signed head allows their removal from the ledger.
 
 use claviger_core::audit::SignedHead;
 use claviger_core::keyring::Keyring;
@@ -6,14 +6,14 @@ use claviger_core::name::{Digest, TxnId};
 use claviger_core::record::RecordKey;
 use std::collections::{BTreeSet, VecDeque};
 
-/// Most resolved intents that wait for a signed head.
+/// Maximum number of resolved intents that wait for a signed head.
 const RESOLVED_INTENTS_MAX: usize = 65_536;
 
 /// An audit record that was stored with a transaction, and whose outcome is now in the audit log.
 pub(crate) enum ResolvedIntent {
-    /// Stored with that transaction.
+    /// The intent was stored with this transaction.
     ByTxn(TxnId),
-    /// Stored under that key of the ledger.
+    /// The intent is stored under this key in the ledger.
     ByRecordKey(RecordKey),
 }
 
@@ -32,13 +32,13 @@ pub(crate) struct ResolvedIntents {
     pub intents: VecDeque<ResolvedIntent>,
     /// A signed head that could not be stored yet.
     pub head: Option<SignedHead>,
-    /// Hashes of the intents that this process has proposed, until the leftovers of earlier processes are resolved.
+    /// Hashes of the intents that this process has proposed. They are kept until the leftover intents of earlier processes are resolved.
     pub own: BTreeSet<Digest>,
     pub are_leftovers_resolved: bool,
 }
 
 impl ResolvedIntents {
-    /// Keeps the search for leftovers away from an intent whose outcome this process logs itself.
+    /// Marks an intent whose outcome this process logs itself, so that the search for leftover intents skips it.
     pub(crate) fn note_own_intent(&mut self, intent: Digest) {
         if !self.are_leftovers_resolved && self.own.len() < RESOLVED_INTENTS_MAX {
             self.own.insert(intent);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Bytes read to find the first audit record of a file. Only a start frame and at most one head come before it.
 const BEGINNING_BYTES: usize = 4 << 10;
 
-/// A log at its limit in bytes has at least this many files, so that one removal takes little of the history.
+/// A log at its size limit has at least this many files, so that removing one file loses little history.
 const FILES_AT_LIMIT: u64 = 16;
 
 type NumberedFile = (u64, Arc<dyn AppendFile>);
@@ -19,8 +19,8 @@ type NumberedFile = (u64, Arc<dyn AppendFile>);
 /// Files that can be removed, oldest first.
 pub struct OldFiles {
     numbers: Vec<u64>,
-    /// Number of the last audit record in these files. Numbers begin at 1, so this is also the total of removed records
-    /// after the removal.
+    /// Number of the last audit record in these files. Numbers begin at 1, so once these files are removed, this is also the total number
+    /// of removed records.
     pub last_record: u64,
 }
 
@@ -41,13 +41,13 @@ pub(crate) struct LogFile {
 
 #[derive(Clone, Copy)]
 pub(crate) struct RetentionClock {
-    /// The node's own clock. A later record was written while the clock was wrong.
+    /// The node's own clock. A record with a later time must have been written while the clock was wrong.
     pub now: UnixMs,
-    /// The earliest time that any source shows. Ages count up to this time, so that one wrong clock cannot remove recent records.
+    /// The earliest time that any time source shows. Ages are measured against it, so that one wrong clock cannot remove recent records.
     pub earliest: UnixMs,
 }
 
-/// The files that `retention` does not keep. Never the newest file, nor one with a record from number `head` on.
+/// Selects the files that `retention` does not keep. Never selects the newest file, or a file with a record numbered `head` or higher.
 pub(crate) fn select_old_files(
     files: &[LogFile],
     retention: AuditRetention,
@@ -69,8 +69,8 @@ pub(crate) fn select_old_files(
     })
 }
 
-/// All records of a file are older than the first record of any later file. Times in the future, and times that step back,
-/// prove nothing.
+/// Dates a file by the first record of a later file, because all of its own records are older than that record. Ignores times that are in
+/// the future or that step back.
 fn count_files_older_than(files: &[LogFile], days: u64, clock: RetentionClock) -> usize {
     let mut count = 0;
     let mut latest = UnixMs(0);
@@ -96,7 +96,7 @@ fn count_files_above_limit(files: &[LogFile], bytes_max: u64) -> usize {
 }
 
 impl AuditLog {
-    /// Looks at the files, because other programs may have moved some. A log without records begins `now`.
+    /// Checks the files on disk, because other programs may have moved some. A log without records begins at `now`.
     pub(crate) fn find_log_start(&self, now: UnixMs, key: &SigningKey) -> Result<LogStart, AuditLogFailed> {
         let next_number = self.position().next;
         let mut wanted = 0;
@@ -112,7 +112,8 @@ impl AuditLog {
         Ok(LogStart { number: next_number, time: now })
     }
 
-    /// All files, oldest first. A long log has many thousand, so this does not read the finished files of the `previous` result again.
+    /// Lists all files, oldest first. A long log has many thousands of files, so finished files in the `previous` result are not read
+    /// again.
     pub(crate) fn list_files(&self, previous: &[LogFile], key: &SigningKey) -> Result<Vec<LogFile>, AuditLogFailed> {
         let finished = &previous[..previous.len().saturating_sub(1)];
         let describe = |number| match finished.binary_search_by_key(&number, |file| file.number) {
@@ -152,7 +153,7 @@ impl AuditLog {
         Ok(self.disk.open_existing_file(&file_name(number))?)
     }
 
-    /// The file with this number, or else the next one that exists. A long log has many thousand files, so this lists them only if the
+    /// Opens file number `first`, or the next file that exists. A long log has many thousands of files, so they are listed only if that
     /// file is missing.
     pub(super) fn open_file_from(&self, first: u64) -> Result<Option<NumberedFile>, AuditLogFailed> {
         if let Some(file) = self.open_existing_file(first)? {
@@ -166,7 +167,8 @@ impl AuditLog {
         Ok(None)
     }
 
-    /// Begins a new file if the newest is a day old, or large for the limit: only whole files can be removed.
+    /// Starts a new file if the newest file is a day old, or is large compared with the size limit. Retention can remove only whole
+    /// files.
     pub(crate) fn rotate_file_when_due(
         &self,
         newest: &LogFile,

@@ -9,7 +9,7 @@ use claviger_env::runtime;
 
 /// Bytes that are read before other tasks get a turn.
 const PIECE_BYTES: usize = 64 << 10;
-/// The longest start frame: header 9, position 83, hash 32.
+/// Size of the longest start frame, in bytes: 9 for the header, 83 for the position, 32 for the hash.
 const START_FRAME_BYTES_MAX: usize = 124;
 
 /// The end of a frame: the position in the log, and the offset in the file in bytes.
@@ -35,7 +35,7 @@ pub(super) struct ScanEnd {
     pub after: ResumePoint,
     /// False if the page was complete before the end of the part.
     pub is_part_done: bool,
-    /// True if the part is done, and a summary said what to read of it.
+    /// True if the part is done, and a summary determined which of its frames to read.
     pub has_skipped_to_end: bool,
 }
 
@@ -67,7 +67,7 @@ impl AuditLog {
             }
         }
 
-        // Only now, because a page must not be complete before it has moved on.
+        // Count this cost only now. Otherwise it could complete the page before the search has made any progress.
         page.count_bytes_read(plan.cost_bytes);
         page.note_time(plan.latest_time);
         runtime::yield_now().await;

@@ -10,7 +10,7 @@ use claviger_core::name::NodeId;
 use claviger_core::time::UnixMs;
 use claviger_env::runtime;
 
-/// Files whose first record is read before other tasks get a turn.
+/// The search reads the first record of this many files before it yields to other tasks.
 const FILES_PER_TURN: u64 = 32;
 
 /// Where a search continues.

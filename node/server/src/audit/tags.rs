@@ -1,4 +1,4 @@
-//! Caches the tags that stand for names in audit records. A tag is an HMAC, and stays the same as long as its key.
+//! Caches the tags that replace names in audit records. A tag is an HMAC of a name, so it changes only when the HMAC key changes.
 //!
 //! Must not contain: names from before the node was last opened. The cache is dropped when the node is sealed.
 
@@ -11,13 +11,13 @@ use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-/// Tags cached at most: this many of key names, and this many of other texts.
+/// Maximum number of cached tags. The limit applies separately to key names and to other texts.
 const CACHED_TAGS_MAX: usize = 16_384;
 
 /// The name that each tag stands for.
 pub(crate) type TagNames = BTreeMap<ResourceTag, String>;
 
-/// The tag of a name, and that of its tenant if it has one.
+/// The tag of a name, and the tag of its tenant if it has a tenant.
 type NameTags = (ResourceTag, Option<TenantTag>);
 
 /// The tags that were computed with the keyring since the node was opened.

@@ -1,4 +1,4 @@
-//! Estimates which caller writes most of the audit log. It samples the newest records, so that calls pay nothing for it.
+//! Estimates which caller writes most of the audit log. It samples the newest records, so it adds no cost to calls.
 
 use super::AuditLog;
 use claviger_core::spiffe::SpiffeId;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 const TRACKED_CALLERS_MAX: usize = 256;
 
-/// Counts of records, which halve every day.
+/// Record counts that decay with a half-life of one day.
 #[derive(Default)]
 pub(crate) struct CallerVolumes {
     by_caller: BTreeMap<SpiffeId, f64>,
@@ -18,7 +18,7 @@ pub(crate) struct CallerVolumes {
 }
 
 impl CallerVolumes {
-    /// The new records that are still in memory stand for all records since the last sample. `day` is in boottime.
+    /// Uses the new records that are still in memory as a sample of all records since the last call. `day` is in boottime.
     pub fn sample(&mut self, log: &AuditLog, day: f64) {
         let records = log.in_memory_records_from(self.last_number.map_or(0, |number| number + 1));
         let Some(newest) = records.last() else { return };
@@ -38,12 +38,12 @@ impl CallerVolumes {
         if self.by_caller.len() > TRACKED_CALLERS_MAX {
             let mut callers = Vec::from_iter(std::mem::take(&mut self.by_caller));
             callers.sort_by(|a, b| b.1.total_cmp(&a.1));
-            // Leaves room, so that a new caller can add up.
+            // Leave room, so that a new caller can accumulate a count.
             self.by_caller.extend(callers.into_iter().take(TRACKED_CALLERS_MAX / 2));
         }
     }
 
-    /// The caller, and its part of all records.
+    /// Returns the caller with the most records, and its fraction of all records.
     pub fn top_caller(&self) -> Option<(SpiffeId, f64)> {
         let (caller, count) = self.by_caller.iter().max_by(|a, b| a.1.total_cmp(b.1))?;
         Some((caller.clone(), (count / self.total).min(1.0)))

@@ -15,7 +15,7 @@ const SYNC_EVERY: Duration = Duration::from_millis(100);
 const HEAD_EVERY: Duration = Duration::from_secs(1);
 /// How often merged records are written, a failed audit log is tried again, and its file is checked.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
-/// Summaries leave this much of the disk to the log, besides the space that rewriting the database needs.
+/// Summaries leave this much disk space free for the log, in addition to the space needed to rewrite the database.
 const SUMMARY_RESERVE_BYTES: u64 = 1 << 30;
 
 impl AuditManager {
@@ -120,7 +120,7 @@ async fn sign_and_store_heads_loop(audit: Weak<AuditManager>) {
         }
         drop(running);
 
-        // A sealed node signs nothing, so it need not sleep: opening it writes a record, which wakes this task.
+        // A sealed node signs nothing, so this task needs no timer. Opening the node writes a record, which wakes the task.
         if is_open {
             runtime::sleep(HEAD_EVERY).await;
         }

@@ -15,7 +15,7 @@ pub struct DiskBudget {
     pub audit_bytes: u64,
     pub audit_bytes_per_day: u64,
     pub history_days: f64,
-    /// With its part of the recent records.
+    /// The top caller, and its fraction of the recent records.
     pub top_caller: Option<(SpiffeId, f64)>,
     pub retention: AuditRetention,
 }
@@ -48,7 +48,7 @@ impl AuditManager {
         Ok(files)
     }
 
-    /// Adds a sample to the history of the disk, without reading the disk. None for a moment after the start.
+    /// Adds a sample to the disk's history, without reading the disk. Returns None for a short time after startup.
     pub fn measure_disk_budget(&self) -> Option<DiskBudget> {
         let disk = (*self.service.disk_usage.lock())?;
         let retention = *self.retention.lock();

@@ -1,4 +1,4 @@
-//! Serves `ReadAudit`: the records of this node's audit log from a cursor on, all or those of one tenant.
+//! Serves `ReadAudit`, which reads this node's audit log from a cursor: either all records, or the records of one tenant.
 
 use super::AuditManager;
 use super::names::{KnownNames, NamedRecord};
@@ -23,9 +23,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A follower without new records gets an empty batch this often, and is authorized again for it.
+/// If there are no new records, a reader that follows the log gets an empty batch at this interval. Each batch authorizes the reader
+/// again.
 const EMPTY_BATCH_EVERY: Duration = Duration::from_secs(10);
-/// Shortest time between two searches for names by a follower that has caught up. Each may read the whole state.
+/// Minimum time between two name lookups for a reader that has caught up with the log. Each lookup may read the whole state.
 const NAME_LOOKUP_EVERY: Duration = Duration::from_secs(60);
 /// [`ReadStart::Last`] looks for matches among at least this many of the newest records.
 const LAST_RECORDS_SCANNED: u64 = 100_000;
@@ -35,7 +36,7 @@ const LAST_RECORDS_SCANNED: u64 = 100_000;
 pub struct ReadAuditRequest {
     /// The conditions that each record must match. Its tags are computed from `subjects`.
     pub filter: RecordFilter,
-    /// Each record must be about one of these texts, if there are any.
+    /// If this list is not empty, each record must be about one of its texts.
     pub subjects: Vec<String>,
     /// None for the whole log.
     pub tenant: Option<Segment>,
@@ -55,7 +56,7 @@ pub enum ReadStart {
     Last(usize),
 }
 
-/// Consecutive records of the audit log, as far as they match.
+/// The matching records from one contiguous part of the audit log.
 pub struct AuditBatch {
     pub node: NodeId,
     /// The numbers of the records that were removed between the previous cursor and `records`.
@@ -79,7 +80,7 @@ pub struct AuditFeed {
     req: ReadAuditRequest,
     after: FrameEnd,
     log_start: LogStart,
-    /// Where reading stops. A follower moves it on.
+    /// Where reading stops. It advances if the reader follows the log.
     end: LogEnd,
     /// The newest audit key that the tags of the filter were computed with.
     filter_audit_key: Option<u32>,
@@ -151,8 +152,8 @@ impl AuditManager {
 }
 
 impl AuditFeed {
-    /// The next records. None at the end of the log, unless the reader follows it. After an error or a cancelled call,
-    /// the feed must be dropped.
+    /// Returns the next records. Returns None at the end of the log, unless the reader follows the log. After an error or a cancelled
+    /// call, the feed must be dropped.
     pub async fn next_batch(&mut self) -> Result<Option<AuditBatch>, Error> {
         if self.has_caught_up && !self.req.follow {
             return Ok(None);
@@ -185,7 +186,7 @@ impl AuditFeed {
 
         let records = self.attach_names(records).await?;
         self.has_caught_up |= at_end;
-        // Last, because reading may have taken long.
+        // Authorize last, because reading may have taken a long time.
         self.authorize_again().await?;
 
         let service = &self.audit.service;
@@ -205,7 +206,7 @@ impl AuditFeed {
         }))
     }
 
-    /// Waits until more is synced than was read, or until `deadline`.
+    /// Waits until there are synced records that were not read yet, or until `deadline`.
     async fn await_new_records(&mut self, deadline: Instant) -> Result<(), Error> {
         let service = &self.audit.service;
         let mut synced = service.audit_log.synced.subscribe();
@@ -223,7 +224,7 @@ impl AuditFeed {
         Ok(())
     }
 
-    /// Reads on, and says whether that was the last part for now.
+    /// Reads the next part. Also returns whether that part is the last one for now.
     async fn read_part(&mut self) -> Result<(LogPart, bool), Error> {
         let service = &self.audit.service;
         let _turn = service.limits.long_calls.await_admission(&self.reader).await?;

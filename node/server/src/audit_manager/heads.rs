@@ -27,7 +27,7 @@ pub(super) struct StoredIntent {
 }
 
 impl StoredIntent {
-    /// The record of the change for the audit log of `node`.
+    /// Builds the audit record of this change, for the audit log of `node`.
     pub(super) fn to_closing_record(&self, node: NodeId) -> AuditRecord {
         let intent = Some(self.record.intent_hash());
         AuditRecord { node, outcome: OutcomeCode::Ok, revision: self.revision, intent, ..self.record.clone() }
@@ -121,7 +121,7 @@ impl AuditManager {
         Ok(())
     }
 
-    /// The intents of some nodes, in the order of their changes. Skips those that cannot be read.
+    /// Reads the intents of the given nodes, in the order of their changes. Skips unreadable intents.
     pub(super) async fn read_intents_in_ledger(
         &self,
         is_wanted: impl Fn(NodeId) -> bool,

@@ -15,7 +15,7 @@ use claviger_env::runtime;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A reader forgets its names when it has this many.
+/// A reader's cache of names is cleared when it reaches this size.
 const KNOWN_TAGS_MAX: usize = 4_096;
 
 /// A record with the names for its tags, if they are known.
@@ -25,7 +25,7 @@ pub struct NamedRecord {
     pub resource: Option<String>,
     /// The name for its `destination` tag.
     pub destination: Option<String>,
-    /// The name for its first tenant tag, if the name that has this tenant is known.
+    /// The tenant for the record's first tenant tag. Only set if the name that contains the tenant is known.
     pub tenant: Option<Segment>,
 }
 
@@ -33,7 +33,7 @@ pub struct NamedRecord {
 #[derive(Default)]
 pub(super) struct KnownNames {
     names: TagNames,
-    /// Tags that were looked up in vain, and are not looked up again.
+    /// Tags for which a lookup found no name. They are not looked up again.
     nameless: BTreeSet<ResourceTag>,
 }
 
@@ -65,7 +65,7 @@ impl AuditManager {
 }
 
 impl KnownNames {
-    /// Adds the names in these records that the node has used recently. Returns the tags that are worth looking up.
+    /// Adds the cached names for the tags in these records. Returns the remaining tags that are worth looking up.
     pub(super) fn add_cached_and_find_unknown(
         &mut self,
         service: &Service,
@@ -152,7 +152,7 @@ fn tags_of_text<'a>(
 /// Tags without a known name yet.
 pub(super) struct UnresolvedTags {
     tags: BTreeSet<ResourceTag>,
-    /// The audit keys that made them.
+    /// The audit keys that the tags were computed with.
     audit_keys: BTreeSet<u32>,
     /// True if some tags may stand for rights. Each key has many such texts.
     may_be_rights: bool,
@@ -162,7 +162,7 @@ pub(super) struct UnresolvedTags {
     may_be_settings: bool,
     /// True if some tags may stand for the old or new key of an alias.
     may_be_alias_targets: bool,
-    /// Tenants whose rights to all keys were tried already.
+    /// Tenants for which the texts of rights to all keys have already been tried.
     tried_tenants: BTreeSet<String>,
 }
 
@@ -198,7 +198,7 @@ impl UnresolvedTags {
         self.tags.is_empty()
     }
 
-    /// Tries the texts that do not come from stored names, including those of the `nodes`.
+    /// Tries the texts that do not come from stored names. These include the texts in `nodes`.
     fn resolve_fixed_texts(&mut self, keyring: &Keyring, nodes: impl Iterator<Item = String>, names: &mut TagNames) {
         let mut texts: Vec<String> =
             subject::all_role_texts().chain(subject::all_token_texts()).chain(subject::all_backup_texts()).collect();

@@ -15,7 +15,7 @@ pub struct RepeatedRecord {
     pub request_id: Option<AuditedRequestId>,
 }
 
-/// The records that must be sent in full, and the others. Both keep their order.
+/// Splits the records into those that must be sent in full, and repeats. Both lists keep the original order.
 pub(super) fn split_off_repeats(records: Vec<AuditRecord>) -> (Vec<AuditRecord>, Vec<RepeatedRecord>) {
     let mut full: Vec<AuditRecord> = Vec::new();
     let mut repeats = Vec::with_capacity(records.len());

@@ -21,9 +21,9 @@ const HEAD_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Keeps a removal that fails again and again from filling the logs.
 #[derive(Default)]
 pub(super) struct RemovalState {
-    /// The count in the newest record of a removal.
+    /// The record count that the newest removal record announced.
     announced_count: u64,
-    /// The number of that record, or a later one.
+    /// The number of the newest removal record, or a higher number.
     announced_by: u64,
     last_failure: String,
 }
@@ -44,7 +44,7 @@ impl AuditManager {
         }
     }
 
-    /// Returns how many records are gone in total, if any were removed now.
+    /// If this call removed any records, returns the total number of records removed so far.
     pub(crate) async fn remove_old_records(&self) -> Result<Option<u64>, Error> {
         let log = &self.service.audit_log;
         let to_error = |why| self.report_failed_removal(&why);
@@ -61,7 +61,7 @@ impl AuditManager {
         let clock = RetentionClock { now: reading.now, earliest: reading.earliest_time().min(cluster_time) };
         if let Some(newest) = files.last() {
             log.rotate_file_when_due(newest, retention, clock.earliest).map_err(to_error)?;
-            // A file can be removed only once the next file has a record, and a full disk gets few others.
+            // A file can be removed only once the next file has a record. On a full disk, few other records are written.
             if newest.start.is_none() {
                 log.write_refusal_totals();
             }
@@ -108,7 +108,8 @@ impl AuditManager {
         UnavailableReason::AuditLogFull.into()
     }
 
-    /// Waits until a signed head of this node's audit log in the ledger covers the record. Without one, the record could be forged.
+    /// Waits until the ledger holds a signed head of this node's audit log that covers the record. Without such a head, the record could
+    /// be forged.
     async fn await_ledger_head_covering_record(&self, record_number: u64) -> Result<(), Error> {
         let mut position = self.service.ledger.subscribe_to_applied_position();
         let covered = async {
@@ -120,7 +121,7 @@ impl AuditManager {
         runtime::timeout(HEAD_WAIT_MAX, covered).await.unwrap_or(Err(UnavailableReason::Deadline.into()))
     }
 
-    /// The number of the record in the newest head of this node's audit log in the ledger; 0 if there is none.
+    /// Returns the record number in this node's newest signed head in the ledger, or 0 if there is no head.
     fn record_number_of_head_in_ledger(&self) -> Result<u64, Error> {
         let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
         let Some(record) = self.service.ledger.view().record(&record_key) else { return Ok(0) };

@@ -1,7 +1,7 @@
 //! Logs the last changes of retired nodes. Their intents are still in the ledger, and their own audit logs may be lost.
 //!
-//! A member appends the records to its own log, and its next signed head removes the intents from the ledger. So no record is lost if
-//! that member fails in between, but a second member may then log it too.
+//! A member appends the records to its own log. The intents are removed from the ledger only with that member's next signed head. If the
+//! member fails between these two steps, no record is lost, but a second member may log the same records again.
 
 use super::AuditManager;
 use super::heads::StoredIntent;
@@ -61,7 +61,8 @@ pub(super) async fn adopt_intents_of_retired_nodes_loop(audit: Weak<AuditManager
     }
 }
 
-/// How long `node` waits for the members before it: voters first, then by number. None if it is no member.
+/// Returns how long `node` waits for its turn. Members are ordered with voters first, then by number. Returns None if `node` is not a
+/// member.
 fn wait_for_turn(member_list: &MemberList, node: NodeId) -> Option<Duration> {
     let voters = member_list.voters();
     let mut members: Vec<NodeId> = member_list.voters_and_learners().into_iter().collect();
@@ -70,7 +71,7 @@ fn wait_for_turn(member_list: &MemberList, node: NodeId) -> Option<Duration> {
 }
 
 impl AuditManager {
-    /// `adopted`: the intents that this process has already logged. They stay in the ledger until its next head.
+    /// `adopted` holds the intents that this process has already logged. They stay in the ledger until this node stores its next head.
     async fn adopt_intents(&self, retired: &BTreeSet<NodeId>, adopted: &mut BTreeSet<Digest>) -> Result<(), Error> {
         let service = &self.service;
         let log = &self.service.audit_log;
@@ -105,8 +106,8 @@ impl AuditManager {
         Ok(())
     }
 
-    /// The records keep the times of their changes, which may be weeks old. Searches and retention date a file by its first record, so
-    /// one append writes them after a record with the current time. That record also names the retired node.
+    /// The records keep the times of their changes, which may be weeks old, but searches and retention date a file by its first record.
+    /// So a record with the current time is written before them, in the same append. That record also names the retired node.
     fn log_changes_of_retired_node(&self, retired: NodeId, intents: &[&StoredIntent]) -> Result<(), Error> {
         let service = &self.service;
         let own = self.service.config.node;

@@ -31,7 +31,7 @@ pub enum TailRequest {
 pub struct SearchRequest {
     /// The conditions that each record must match. The search fills in the tags from `subjects`.
     pub filter: RecordFilter,
-    /// Each record must be about one of these texts, if there are any.
+    /// If this list is not empty, each record must be about one of its texts.
     pub subjects: Vec<String>,
     /// Where the previous page of results ended.
     pub cursor: Option<SearchCursor>,
@@ -80,7 +80,7 @@ impl AuditManager {
             .map_err(ReadFailed::Log)?;
         let FoundRecords { records, records_scanned, next } = found;
 
-        // Also at the end, because files may be removed during a long search.
+        // The last page also reports the start of the log, because files may be removed during a long search.
         let log_start = (req.cursor.is_none() || next.is_none()).then(|| self.find_log_start()).transpose()?;
 
         let (records, repeats) = if req.allows_repeats { split_off_repeats(records) } else { (records, Vec::new()) };

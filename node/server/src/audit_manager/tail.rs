@@ -56,7 +56,8 @@ impl AuditManager {
         })
     }
 
-    /// The records from `next` on, if the caller may still read them. `Behind` if they are no longer in memory: the file has them.
+    /// Returns the records from `next` on, if the caller may still read them. Fails with `Behind` if they are only on disk, not in
+    /// memory.
     pub async fn authorize_and_read_records_from(&self, caller: &Caller, next: u64) -> Result<Vec<NamedRecord>, Error> {
         self.service.check_seal_state_permits_operation(Operation::TailAudit)?;
         let limit = self.service.await_freshness(ReadOptions::default(), self.service.default_read_timeouts()).await;

@@ -12,20 +12,20 @@ pub(super) const LEEWAY_MS: u64 = 60_000;
 
 type JsonObject = Map<String, Value>;
 
-/// A JWT whose signature is good.
+/// A JWT with a valid signature.
 pub(super) struct SignedJwt<'a> {
     pub issuer: &'a Issuer,
     claims: JsonObject,
 }
 
-/// When a JWT is accepted, with the leeway.
+/// The period in which a JWT is accepted, including the leeway.
 #[derive(Clone, Copy)]
 pub(super) struct JwtValidity {
     not_before: UnixMs,
     expires: UnixMs,
-    /// From its `iat` and the issuer's maximum age.
+    /// Computed from the JWT's `iat` and the issuer's maximum age.
     too_old_at: UnixMs,
-    /// For a JWT without `iat`: before this time it would live longer than the maximum age.
+    /// Applies to a JWT without `iat`. Before this time, the JWT's remaining lifetime exceeds the maximum age.
     too_long_lived_until: UnixMs,
 }
 
@@ -64,7 +64,7 @@ pub(super) fn verify_signature<'a>(token: &str, issuers: &'a Issuers) -> Result<
     if is_signed { Ok(SignedJwt { issuer, claims }) } else { Err(TokenRefused::Invalid) }
 }
 
-/// Empty if the member is absent, or no string.
+/// Returns an empty string if the member is absent or is not a string.
 pub(super) fn text_member<'a>(object: &'a JsonObject, name: &str) -> &'a str {
     object.get(name).and_then(Value::as_str).unwrap_or_default()
 }
@@ -102,9 +102,10 @@ impl SignedJwt<'_> {
         self.claims.get(&self.issuer.subject_claim).and_then(claim_as_text).ok_or(TokenRefused::UnknownSubject)
     }
 
-    /// Which of its subject's credentials the JWT stands for, as an index. The error has the credential that fits best.
+    /// Returns the index of the subject's credential that the JWT matches. The error holds the credential that fits best.
     ///
-    /// Expiry and denial play no part: a JWT must not get a wider credential because its own has ended.
+    /// Expiry and denial are ignored here: a JWT must not fall back to a broader credential because its own credential is no longer
+    /// valid.
     pub fn select_credential(&self, all: &[&Credential]) -> Result<usize, (Option<usize>, TokenRefused)> {
         let missing: Vec<usize> = all.iter().map(|one| self.count_missing_claims(one)).collect();
         let matching: Vec<usize> = (0..all.len()).filter(|index| missing[*index] == 0).collect();
@@ -117,7 +118,8 @@ impl SignedJwt<'_> {
             [] if all.is_empty() => Err((None, TokenRefused::UnknownSubject)),
             [] => Err(((0..all.len()).min_by_key(|index| missing[*index]), TokenRefused::OtherClaims)),
             [only] => Ok(only),
-            // A credential from before feature level 8 is always the first, and keeps its JWTs.
+            // A credential created before feature level 8 is always first in the list, and still takes precedence for the JWTs that it
+            // matches.
             [first, ..] if !all[first].has_nested_claims => Ok(first),
             [first, ..] => Err((Some(first), TokenRefused::Ambiguous)),
         }
@@ -145,7 +147,7 @@ impl SignedJwt<'_> {
     }
 }
 
-/// Whole numbers and booleans count as their text: issuers differ in how they write ids and flags.
+/// Converts integers and booleans to text, because issuers differ in how they write ids and flags.
 fn claim_as_text(claim: &Value) -> Option<String> {
     match claim {
         Value::String(text) => Some(text.clone()),

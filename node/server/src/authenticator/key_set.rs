@@ -1,7 +1,7 @@
 //! Parses the JSON Web Key Set of an issuer (RFC 7517), or a SPIFFE bundle.
 //!
-//! An entry that cannot be used is skipped, as RFC 7517 §5 asks. If it failed the whole set, a key that the issuer has withdrawn
-//! would go on working.
+//! An unusable entry is skipped, as RFC 7517 §5 recommends. If one such entry made the whole set fail, the old set would stay in use, and
+//! a key that the issuer has withdrawn would keep working.
 
 use super::jwt::text_member;
 use claviger_core::credential::{IssuerKey, IssuerKeyType};
@@ -16,14 +16,14 @@ const P256_COORDINATE_BYTES: usize = 32;
 const P384_COORDINATE_BYTES: usize = 48;
 
 pub struct KeySet {
-    /// Sorted by id; at least one.
+    /// Sorted by id, and never empty.
     pub keys: Vec<IssuerKey>,
     pub skipped: Vec<SkippedKey>,
 }
 
 /// An entry of a set that is not stored.
 pub struct SkippedKey {
-    /// Its place in the list `keys`, from 1.
+    /// The entry's position in the list `keys`, starting at 1.
     pub position: u32,
     /// Empty if it has no valid `kid`.
     pub id: String,
@@ -32,7 +32,7 @@ pub struct SkippedKey {
 
 #[derive(Clone, Copy)]
 pub struct SkipReason {
-    /// Completes "the key".
+    /// The rest of a sentence that begins with "the key".
     pub text: &'static str,
     /// The error for a set that has no usable key.
     refusal: &'static str,
@@ -60,7 +60,8 @@ impl KeySet {
         let set: Value = serde_json::from_str(json).map_err(|_| not_a_set())?;
         let listed = set.get("keys").and_then(Value::as_array).ok_or_else(not_a_set)?;
 
-        // Not skipped: such a file is the issuer's secret, and its owner must learn that it was sent.
+        // Refuse the set instead of skipping the entry: the file holds the issuer's secret, and its owner must learn that the secret was
+        // sent.
         if listed.iter().any(has_secret) {
             return Err(bad_keys("has a private or symmetric key: give only the public keys"));
         }
@@ -115,7 +116,7 @@ fn parse_key(jwk: &Map<String, Value>) -> Result<IssuerKey, SkipReason> {
         return Err(reason!("has no `kid` of 1 to 256 printable characters"));
     }
 
-    // Against RFC 7518, some issuers pad their base64, put a zero byte before a number, or drop the first zeros of a coordinate.
+    // Contrary to RFC 7518, some issuers pad their base64, put a zero byte before a number, or drop the leading zeros of a coordinate.
     let bytes = |name| {
         let decoded = BASE64URL_NOPAD.decode(text(name).trim_end_matches('=').as_bytes());
         decoded.map_err(|_| reason!("has numbers that are not in base64url"))

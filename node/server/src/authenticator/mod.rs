@@ -29,10 +29,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A hash of a JWT costs far less than its signature check.
+/// Valid JWTs are cached, because hashing a JWT costs far less than checking its signature.
 const CACHED_JWTS_MAX: usize = 4_096;
 
-/// What a request shows in place of a certificate.
+/// The credential that a request presents instead of a certificate.
 #[derive(Clone, Copy)]
 pub enum PresentedCredential<'a> {
     /// An access key, a login token or a JWT.
@@ -43,11 +43,11 @@ pub enum PresentedCredential<'a> {
     SigV4 { id: &'a str, session_token: Option<&'a str>, request: SigV4Request<'a> },
 }
 
-/// What a good token has proven. It holds no secret, since a connection outlives the sealing of its node.
+/// The result of verifying a token. It holds no secret, because a connection stays open after its node is sealed.
 #[derive(Clone, Debug)]
 pub(crate) struct VerifiedToken {
     pub credential: Arc<Credential>,
-    /// The end of the token or of its credential, whichever comes first.
+    /// The expiry of the token or of its credential, whichever comes first.
     pub expires: Option<UnixMs>,
     /// True for a login token, and for the session of an AWS login.
     pub is_from_login: bool,
@@ -56,7 +56,8 @@ pub(crate) struct VerifiedToken {
 /// Why a token is not accepted.
 pub(crate) struct FailedAuthentication {
     pub error: Error,
-    /// The token's credential. Only set if the secret or signature is good: a stranger must not put names into the audit log.
+    /// The token's credential. Only set if the secret or signature is valid, so that an unauthenticated caller cannot put names into the
+    /// audit log.
     pub credential: Option<Arc<Credential>>,
 }
 
@@ -86,19 +87,19 @@ struct AcceptedJwt {
     id: CredentialId,
     /// Has the versions of the records that the JWT was checked against.
     caller: Caller,
-    /// The version of all credentials: a new one may fit the JWT better.
+    /// The version of the whole credentials collection, because a new credential may match the JWT better.
     credentials: Version,
     validity: JwtValidity,
 }
 
-/// The end and the last use of each credential that has both, after the versions of those two collections.
+/// The versions of the two collections (credentials and their uses), then the expiry and last use of each credential that has both.
 type CredentialExpiries = ([Version; 2], Vec<(UnixMs, CredentialUse)>);
 
 #[derive(Default)]
 pub(crate) struct CredentialCache {
     credentials: RwLock<BTreeMap<CredentialId, Arc<OpenedCredential>>>,
     issuers: RwLock<(Version, Arc<Issuers>)>,
-    /// By the SHA-256 of their signature. Hashing a whole JWT takes about three times as long.
+    /// Keyed by the SHA-256 of the JWT's signature. Hashing a whole JWT takes about three times as long.
     jwts: RwLock<BTreeMap<Digest, AcceptedJwt>>,
     unstored_uses: Mutex<CredentialUses>,
     pub expiries: Mutex<CredentialExpiries>,
@@ -126,7 +127,7 @@ pub(crate) struct Authenticator<'a> {
 /// The credential that a token stands for.
 struct Proof {
     opened: Arc<OpenedCredential>,
-    /// The token's own end.
+    /// The expiry of the token itself.
     token_end: Option<UnixMs>,
     is_from_login: bool,
 }
@@ -240,7 +241,7 @@ impl Authenticator<'_> {
         Ok(Proof { opened, token_end: Some(end), is_from_login: false })
     }
 
-    /// In the order of their slots. Deleting a credential leaves a gap, so all slots are read.
+    /// Returns the credentials in slot order. Deleting a credential leaves a gap, so all slots are read.
     fn open_credentials_of_subject(&self, signed: &SignedJwt<'_>) -> Result<Vec<Arc<OpenedCredential>>, Error> {
         let Ok(value) = signed.subject_value() else { return Ok(Vec::new()) };
 

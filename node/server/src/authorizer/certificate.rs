@@ -5,7 +5,8 @@ use claviger_core::name::{KeyHash, VerifyingKey};
 use claviger_core::time::UnixMs;
 use claviger_host::x509::CertificateFields;
 
-/// URIs read from one certificate, at most. More than one is refused, so more need not be read.
+/// Maximum number of URIs read from one certificate. A certificate with more than one URI is refused, so there is no need to read them
+/// all.
 const URIS_MAX: usize = 8;
 
 /// The parts of a leaf certificate that identify a caller.

@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Callers whose rights are cached, at most.
+/// Maximum number of callers whose rights are cached.
 const CACHED_RIGHTS_MAX: usize = 16_384;
 
 /// The hash of the certificate's key, and whether the node was open when the rights were read.
@@ -46,7 +46,7 @@ impl CallerRights {
         self.rights.tenants_in_grants()
     }
 
-    /// Why the caller may do nothing at all, if so.
+    /// Returns the reason if the caller is barred from all calls.
     pub fn barred_reason(&self) -> Option<DenialReason> {
         self.rights.barred_reason()
     }
@@ -125,7 +125,7 @@ impl Authorizer {
         let rights = Rights::read(view, encrypted_records.as_ref(), caller)?;
 
         let mut cache = self.cache.write();
-        // Pods get new keys often. If only one entry made room, most of the cache would hold keys that are gone.
+        // Pods get new keys often. If only one entry were evicted, most of the cache would hold keys that are no longer used.
         if cache.len() >= CACHED_RIGHTS_MAX {
             cache.clear();
         }

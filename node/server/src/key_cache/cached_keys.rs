@@ -24,15 +24,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Keys cached at once, at most; each takes about 750 bytes. A key that is not cached costs two reads of the disk, which doubles
-/// the cost of an encryption.
+/// Maximum number of cached keys. Each takes about 750 bytes. A cache miss costs two disk reads, which doubles the cost of an encryption.
 const CACHED_KEYS_MAX: usize = 1 << 21;
 const KEYS_FREED_IN_PLACE_MAX: usize = 10_000;
-/// Messages under one salt, at most. Each has a random nonce of 96 bits, so a repeated one is practically impossible.
+/// Maximum number of messages under one salt. Each message has a random 96-bit nonce, so a repeated nonce is practically impossible.
 const SALT_MESSAGES_MAX: u32 = 1 << 16;
 const SALT_AGE_MAX: Duration = Duration::from_secs(1);
-/// From this many messages within [`SALT_AGE_MAX`] on, a key's messages share one message key. Keeping a message key
-/// for every key would double the size of the cache.
+/// Once a key has encrypted this many messages within [`SALT_AGE_MAX`], its messages share one message key. Keeping a message key for
+/// every key would double the size of the cache.
 const SHARED_SALT_MESSAGES_MIN: u32 = 4;
 /// A placeholder time for a `TxnContext` that only reads.
 const UNUSED_TIME: UnixMs = UnixMs(0);
@@ -243,7 +242,7 @@ impl KeyIndex {
 }
 
 impl CachedKey {
-    /// That version, or the primary one for 0, if it may be used.
+    /// Returns version `number` (0 means the primary version), if that version may be used.
     pub fn usable_version(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
         self.record.version_for_decryption(if number == 0 { self.record.primary } else { number })
     }
@@ -312,7 +311,7 @@ impl CachedKey {
         Ok(self.load_private_key_without_recording_use(access, number)?.public_key().to_vec())
     }
 
-    /// The message key under the current salt, or under a new one. `number`: the primary version of the key.
+    /// Returns the message key for the current salt, or for a new salt. `number` is the key's primary version.
     pub fn shared_or_fresh_message_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<MessageKey>, Error> {
         let mut salt_state = self.salt_state.lock();
         let is_old =

@@ -108,7 +108,7 @@ pub fn generate_context_bound_stream_key(
 /// The key of an existing stream, for a caller that decrypts by itself.
 ///
 /// # Errors
-/// Those of [`begin_stream_decryption`].
+/// The same errors as [`begin_stream_decryption`].
 pub fn derive_key_of_existing_stream(
     key_access: &KeyAccess<'_>,
     permit: Permit<OpenMessageKey>,
@@ -157,8 +157,8 @@ fn new_stream_sealer(
 /// Begins to decrypt a stream that some version of the key encrypted.
 ///
 /// # Errors
-/// If the key is absent or disabled, or the version is below the lowest that decrypts. `BadRequest` if the header is
-/// that of a message, `Undecryptable` for every other fault of the header.
+/// Fails if the key is absent or disabled, or the version is below the minimum decryption version. Returns `BadRequest` if the header
+/// belongs to a single message, and `Undecryptable` for any other problem with the header.
 pub fn begin_stream_decryption(
     key_access: &KeyAccess<'_>,
     permit: Permit<DecryptStream>,
@@ -195,8 +195,8 @@ fn new_stream_opener(
 /// Looks up the key of a stream.
 ///
 /// # Errors
-/// If the key is absent, replaced by another of that name, or disabled, or the stream's version is below the lowest
-/// that decrypts.
+/// Fails if the key is absent, disabled, or replaced by another key of the same name, or if the stream's version is below the minimum
+/// decryption version.
 pub fn look_up_stream_key<A: Action<On = KeyName>>(
     key_access: &KeyAccess<'_>,
     permit: Permit<A>,
@@ -205,10 +205,10 @@ pub fn look_up_stream_key<A: Action<On = KeyName>>(
     key_access.material_for_stream_header(&permit.into_scope(), header.header()).map(StreamKey)
 }
 
-/// The key material for chunks that are processed at one view. Must not be kept longer.
+/// The key material for the chunks that are processed with one view. Do not keep it longer than that view.
 pub struct StreamKey(Arc<Material>);
 
-/// Processes `chunks`, and then `last` if there is one. Otherwise also returns the stream, which continues.
+/// Processes `chunks`, and then `last` if it is given. Without `last`, the stream continues and is returned too.
 ///
 /// # Errors
 /// When decrypting, `Undecryptable` for every fault of a chunk.

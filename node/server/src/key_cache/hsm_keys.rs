@@ -45,7 +45,7 @@ impl FetchedKey {
         Arc::new(FetchedKey { key: Arc::new(key), is_claimed: AtomicBool::new(false) })
     }
 
-    /// True only once, so that a slow call cannot put an old key back into the cache.
+    /// Returns true only on the first call, so that a slow request cannot put an old key back into the cache.
     pub(super) fn claim_for_cache(&self) -> bool {
         !self.is_claimed.swap(true, Ordering::Relaxed)
     }

@@ -142,8 +142,8 @@ fn encrypt_message(
     Ok(EncryptOutput { ciphertext, version })
 }
 
-/// Generates a data key of `length_bytes` random bytes, and encrypts it. Only with `transit_version` may the key be one whose
-/// ciphertexts have no header.
+/// Generates a data key of `length_bytes` random bytes, and encrypts it. A key whose ciphertexts have no header can be used only if
+/// `transit_version` is set.
 ///
 /// # Errors
 /// Those of [`encrypt`].
@@ -167,11 +167,12 @@ pub fn generate_data_key(
     Ok((plaintext, encrypted))
 }
 
-/// Decrypts a message that some version of the key encrypted. A ciphertext without a header comes with its version, or 0 for the primary one.
+/// Decrypts a message that a version of the key encrypted. For a ciphertext without a header, the caller names the version (0 means the
+/// primary version).
 ///
 /// # Errors
-/// If the key is absent or disabled, or the version is below the lowest that decrypts. `BadRequest` if the ciphertext
-/// is a stream, the kind `Undecryptable` for every other fault of the ciphertext.
+/// Fails if the key is absent or disabled, or the version is below the minimum decryption version. Returns `BadRequest` if the ciphertext
+/// is a stream, and the kind `Undecryptable` for any other problem with the ciphertext.
 pub fn decrypt(
     key_access: &KeyAccess<'_>,
     permit: Permit<Decrypt>,
@@ -199,7 +200,7 @@ pub fn re_encrypt(
     let decrypted =
         key_access.decrypt_message(from.key_name(), source.ciphertext, source.version, source.context, source.oaep)?;
 
-    // A blob stays a blob, because an AWS SDK may read it without naming the key.
+    // An AWS blob is re-encrypted as a blob, because an AWS SDK may decrypt it without naming the key.
     let destination = to.as_ref().map_or(from.key_name(), |to| to.key_name());
     let stays_blob = aws::split_blob(source.ciphertext).is_some()
         && key_access.key_by_name(destination)?.record.algorithm == Algorithm::Aes256Gcm;
@@ -301,7 +302,7 @@ impl<'a> KeyAccess<'a> {
             .into());
         }
 
-        // Only here, where a ciphertext has a header: any other one could begin like a blob by chance.
+        // Look for a blob only if the key's ciphertexts have a header. A headerless ciphertext could begin like a blob by chance.
         let ciphertext = match aws::split_blob(ciphertext) {
             Some((named, inner)) if named == *name => inner,
             Some(_) => return Err(InvalidRequest::OtherKey { after_recovery: false }.into()),
@@ -329,7 +330,7 @@ impl<'a> KeyAccess<'a> {
         Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })
     }
 
-    /// The number of the version that has made the ciphertext, and its material, if that version may decrypt.
+    /// Returns the number and material of the version that produced the ciphertext, if that version may decrypt.
     fn load_material_for_ciphertext(
         &self,
         key: &CachedKey,
@@ -359,8 +360,8 @@ impl<'a> KeyAccess<'a> {
         }
     }
 
-    /// A version that is only prepared after a recovery may have been primary before it. A caller that names no version, so that
-    /// `requested` is 0, may therefore mean that one.
+    /// After a recovery, a version that was primary before may be only prepared. So if the caller names no version (`requested` is 0),
+    /// this also tries the prepared version.
     fn retry_with_prepared_version<T>(
         &self,
         key: &CachedKey,

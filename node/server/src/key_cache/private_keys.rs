@@ -17,7 +17,7 @@ use claviger_core::policy::{
 use claviger_core::secret::SecretBytes;
 use claviger_env::entropy;
 
-/// Most versions in a public key set. Verifiers fetch the set often, and an RSA key is slow to open.
+/// Maximum number of versions in a public key set. Verifiers fetch the set often, and an RSA key is slow to open.
 const KEY_SET_VERSIONS_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -186,7 +186,8 @@ pub fn decapsulate(
     })
 }
 
-/// Verifiers need a prepared version early. But a sender would encrypt to it, although a restore can still lose it.
+/// A prepared version is published for verifiers, who need it early. It is not published for senders: they would encrypt to it while a
+/// restore can still lose it.
 fn may_publish(key: &KeyRecord, version: u32) -> bool {
     version <= key.primary || key.algorithm.check_purpose(Purpose::Sign).is_ok()
 }
@@ -221,7 +222,7 @@ pub fn build_jwks_of_usable_versions(
     }
 
     if keys.is_empty() {
-        // The reason why the primary version cannot be used.
+        // Return the reason why the primary version cannot be used.
         record.version_for_encryption()?;
     }
     Ok(PublicKeySet { jwks: format!("{{\"keys\":[{}]}}", keys.join(",")), primary: record.primary })

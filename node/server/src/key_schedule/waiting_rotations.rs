@@ -1,5 +1,5 @@
-//! Finishes the rotations whose new version has become safe, and counts those that still wait. Also watches the copies for
-//! new objects, which cannot wait.
+//! Finishes the rotations whose new version has become safe, and counts those that still wait. Also watches the lag of the backups and
+//! the second region, because the creation of an object cannot wait for them.
 
 use super::{KEYS_PER_STEP, STEP_PAUSE, begin_own_request, commit_and_audit};
 use crate::service::Service;
@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const SCAN_EVERY: Duration = Duration::from_secs(2);
-/// A scan of many waiting rotations is followed by a longer pause, up to this.
+/// Maximum pause between scans. The pause is longer after a scan of many waiting rotations.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn finish_waiting_rotations_loop(service: Weak<Service>) {

@@ -18,12 +18,12 @@ use std::time::Duration;
 
 /// Longest time that a change waits until every node knows it.
 const CONFIRM_WAIT: Duration = Duration::from_secs(5);
-/// Longest time that unreachable voters are tried again.
+/// How long unreachable voters are retried.
 const REACH_WAIT: Duration = Duration::from_secs(3);
 /// For a change after which the cluster would have no majority.
 const NO_MAJORITY: &str = "after this change no majority of the voters could be reached, and the cluster would stop: bring a lost node back \
                            first, or replace it";
-/// For a change after which most voters would answer more slowly than heartbeats need.
+/// The error for a change after which most voters would answer too slowly for heartbeats.
 const VOTERS_TOO_SLOW: &str = "after this change most voters would answer too late to keep a leader: first set \
      round_trip_ms in [raft] on every node, above their round-trip time";
 /// Pause before a node that has not confirmed is asked again.
@@ -108,9 +108,9 @@ impl Membership {
         change.await.map(|(epoch, revision)| MemberListChange { epoch, revision })
     }
 
-    /// Refuses a change after which less than a majority of voters would be reachable, or would answer in time for heartbeats: the cluster
-    /// would stop. Retries for a few seconds, because a node that has just joined may not have announced its address yet. Returns the epoch
-    /// of the member list that was checked.
+    /// Refuses a change after which the cluster would stop: a majority of the voters must be reachable, and must answer in time for
+    /// heartbeats. Retries for a few seconds, because a node that has just joined may not have announced its address yet. Returns the
+    /// epoch of the member list that was checked.
     async fn check_majority_reachable_after_change(&self, req: &MemberRoleRequest) -> Result<u64, Error> {
         let member_list = self.service.ledger.member_list().ok_or(UnavailableReason::NotInitialized)?;
         let voters = voters_after_change(&member_list, req);
@@ -134,7 +134,7 @@ impl Membership {
         }
     }
 
-    /// How long the node takes to report its status; none if it does not answer or cannot take part.
+    /// Measures how long the node takes to report its status. Returns None if it does not answer or cannot take part in Raft.
     async fn measure_node_status_response_time(&self, node: NodeId) -> Option<Duration> {
         let started = runtime::now();
         let status = self.service.query_node_status(node).await;

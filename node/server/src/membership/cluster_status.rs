@@ -32,9 +32,9 @@ pub struct ClusterView {
     pub second_region: Option<SecondRegion>,
     /// Zero if the rule is off.
     pub serve_cut_off: Duration,
-    /// False for workloads, and for callers without any role: they see no addresses, process ids, disks and key hashes.
+    /// False for workloads and for callers without any role. They do not see addresses, process ids, disks or key hashes.
     pub shows_hosts: bool,
-    /// None for a caller without a cluster role. The top caller is only for callers who may list identities.
+    /// None for a caller without a cluster role. The audit log's top caller is shown only to callers who may list identities.
     pub disk_budget: Option<DiskBudget>,
 }
 
@@ -82,7 +82,7 @@ impl Membership {
         })
     }
 
-    /// Works on a leader that cannot apply the log: the caller is then authorized by the roles that this node has.
+    /// Also works on a leader that cannot apply the log. In that case the caller is authorized with this node's local copy of the roles.
     pub async fn transfer_leader(&self, ctx: &RequestContext) -> Result<NodeId, Error> {
         let leads = || self.service.ledger.status().role == RaftRole::Leader;
         // A leader whose disk hangs may hand over by itself meanwhile, which is what the caller wants.

@@ -44,12 +44,12 @@ impl Membership {
     }
 }
 
-/// The level up to which this member lets the cluster rise from `current`.
+/// Returns the highest level to which this member allows the cluster to rise from `current`.
 fn highest_accepted_level(status: &NodeStatusView, current: FeatureLevel) -> FeatureLevel {
     let Some(report) = &status.report else { return current };
 
-    // A release that cannot open a voter must be replaceable. A new cluster has no release to go back to, and learners may stay
-    // sealed for good, as witnesses do.
+    // Voters must be open, so that a release that fails to open a voter can still be rolled back. A new cluster is exempt, because it has
+    // no earlier release. Learners are exempt, because they may stay sealed permanently, as witnesses do.
     let must_be_open =
         status.member.as_ref().is_some_and(|member| member.role == MemberRole::Voter && !member.disk.is_witness());
     if must_be_open && report.seal() != PeerSeal::Open && current > FeatureLevel::FIRST {

@@ -27,10 +27,10 @@ use std::time::Duration;
 const JOIN_DOMAIN: &[u8] = b"claviger/v1/join\0";
 /// How long a refused node waits before it tries again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// For every ticket that is not valid. The exact reason stays secret, because the ticket may be stolen.
+/// The error for every invalid ticket. It hides the exact reason, because the ticket may be stolen.
 const INVALID_TICKET: &str = "this join ticket was used, was revoked, or has expired; ask an administrator to write another \
                          (`claviger operator join`)";
-/// How often a join is decided again if the member list is changed at the same time.
+/// Maximum number of attempts to decide a join while the member list is being changed concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
 impl Membership {
@@ -62,8 +62,8 @@ impl Membership {
         }
     }
 
-    /// Fetches the proven cluster config from a member, shows it the ticket if this node is not in the member list yet, and fetches the
-    /// config again.
+    /// Fetches the proven cluster config from a member. If this node is not in the member list yet, shows the ticket to that member and
+    /// fetches the config again.
     async fn join_via_seed(&self, ticket: &JoinTicket, seed: &SeedNode) -> Result<(), String> {
         let discovered = self.discover_cluster(ticket, seed).await?;
         if !discovered_cluster_has_member(&discovered, &self.service.own_member_entry()) {
@@ -192,7 +192,7 @@ impl Membership {
     }
 }
 
-/// A request without content, to learn which node listens there before a secret is sent.
+/// Builds an empty request, which finds out which node listens at an address before a secret is sent there.
 fn empty_discovery_frame(lineage: Lineage) -> Frame {
     let request = peer::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: u64::MAX, ..Default::default() };
     Frame { kind: FrameKind::Discovery, body: request.encode_to_vec().into() }
@@ -203,7 +203,7 @@ fn discovered_cluster_has_member(discovered: &JoinableCluster, member: &Member) 
     found.is_some_and(|m| m.key == member.key && m.disk == member.disk)
 }
 
-/// Parses a request. None unless it is signed by the key of the connection that it came over.
+/// Parses a request. Returns None unless the request is signed with the key of the connection that it arrived on.
 fn parse_join_request(request: &peer::JoinRequest, from: &PeerCertificate) -> Option<(Secret32, Member)> {
     let secret = Secret32::copy_from(&request.ticket)?;
     let disk = request.disk.as_ref().try_into().ok().map(DiskId)?;

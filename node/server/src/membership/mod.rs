@@ -1,5 +1,5 @@
-//! The members of the cluster: join tickets, joins, votes, their status, and the feature level that all of them support. Retiring a
-//! member replaces the root key, so `unsealer` does that.
+//! Manages the members of the cluster: join tickets, joins, voting roles, status, and the feature level that all members support.
+//! `unsealer` retires members, because retiring a member replaces the root key.
 
 mod changes;
 mod cluster_status;

@@ -1,4 +1,4 @@
-//! Metrics of what the confirmed backups lack, set at each scrape.
+//! Metrics about the data that the confirmed backups do not cover yet. They are set at each scrape.
 
 use super::state::OptionalGauge;
 use claviger_core::decide::BackupCoverage;
@@ -35,7 +35,7 @@ impl CoverageMetrics {
         }
     }
 
-    /// None below feature level 9, where the metrics are absent.
+    /// `coverage` is None below feature level 9. The metrics are then left out.
     pub fn update(&self, coverage: Option<BackupCoverage>) {
         let Some(coverage) = coverage else { return };
         *self.confirmed_revision.0.lock() = Some(coverage.confirmed.map_or(0, |backup| backup.revision.0) as f64);

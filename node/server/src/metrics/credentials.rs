@@ -19,7 +19,7 @@ struct IssuerLabel {
 pub(crate) struct CredentialMetricsSample {
     /// The issuers that have a refresher.
     pub refreshed_issuers: Vec<Segment>,
-    /// The earliest end of a credential that is in use.
+    /// The earliest expiry among the credentials that are in use.
     pub next_expiry: Option<UnixMs>,
 }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Upper bounds of the buckets, in microseconds: from an encryption that shares its read index, to a deadline that
-/// passed.
+/// Upper bounds of the buckets, in microseconds. They range from an encryption that shares its read index to a request that exceeds its
+/// deadline.
 const BOUNDS_US: [u64; 16] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     10_000_000, 30_000_000,
@@ -33,7 +33,7 @@ pub(super) struct DurationHistograms(Arc<[AtomicHistogram; OPERATION_ARRAY_LEN]>
 
 #[derive(Debug, Default)]
 struct AtomicHistogram {
-    /// The last bucket counts what is longer than all bounds.
+    /// The last bucket counts the requests that took longer than the highest bound.
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
@@ -69,7 +69,7 @@ impl EncodeMetric for DurationHistograms {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
         for operation in Operation::ALL {
             let histogram = &self.0[*operation as usize];
-            // The sum of the buckets just read. A separate counter would differ if a request came in between.
+            // The count is the sum of the buckets just read. A separate counter would disagree if a request arrived in between.
             let buckets = histogram.bucket_counts();
             let count = buckets.iter().map(|(_, count)| count).sum();
             if count > 0 {

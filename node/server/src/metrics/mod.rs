@@ -36,7 +36,7 @@ type SecondsGauge = Gauge<f64, AtomicU64>;
 pub struct Metrics {
     registry: Mutex<Registry>,
     requests: Family<RequestLabels, Counter>,
-    /// The counters of `requests` with the outcome `ok`, by the operation's number: found without a lock.
+    /// The `requests` counters for the outcome `ok`, indexed by operation number, so that they can be found without a lock.
     ok_counters: [OnceLock<Counter>; OPERATION_ARRAY_LEN],
     durations: DurationHistograms,
     /// Peers that this node has given the root key at their request.
@@ -73,7 +73,7 @@ pub(crate) struct NodeMetricsSample {
     pub audit_log_failed: bool,
     /// True if the node's HSM could use its key at the last check. None without an HSM.
     pub hsm_up: Option<bool>,
-    /// True if the node's HSM would open it at the next start. None with neither HSM nor slot.
+    /// True if the node's HSM would open the node at the next start. None if the node has neither an HSM nor a slot.
     pub hsm_opens_node: Option<bool>,
     /// None while the node is sealed, and before its first check.
     pub hsm_keys_missing: Option<u32>,
@@ -81,7 +81,7 @@ pub(crate) struct NodeMetricsSample {
     pub shares: Vec<(u8, Option<UnixMs>)>,
     /// 0 before the initialization.
     pub cluster_time: UnixMs,
-    /// True for a day after this node's clock has leapt.
+    /// True for a day after this node's clock has jumped.
     pub clock_leapt: bool,
     /// Barrier terms in the keyring; 0 while the node is sealed.
     pub barrier_terms: usize,
@@ -205,7 +205,7 @@ fn register_counter(registry: &mut Registry, name: &str, help: &str) -> Counter 
     counter
 }
 
-/// The value as a gauge takes it: `i64::MAX` at most.
+/// Converts a value for a gauge, capping it at `i64::MAX`.
 fn to_gauge_value(value: u64) -> i64 {
     value.try_into().unwrap_or(i64::MAX)
 }

@@ -79,7 +79,7 @@ impl RaftMetrics {
         self.applied_index.set(to_gauge_value(sample.applied_index));
         self.founded.set(i64::from(sample.initialized));
 
-        // Filled again at each scrape, to leave out removed members, and all members when this node no longer leads.
+        // Refill at each scrape. This drops removed members, and drops all members once this node is no longer the leader.
         self.peers_lag.clear();
         for (node, lag) in &sample.peers_lag {
             self.peers_lag.get_or_create(&PeerLabel { peer: node.0 }).set(to_gauge_value(*lag));

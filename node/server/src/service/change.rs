@@ -16,7 +16,7 @@ use claviger_env::{entropy, runtime};
 use claviger_ledger::{InDoubtTxn, ProposeFailed};
 use tokio::sync::oneshot;
 
-/// How often a change is decided before it fails as `Contended`, because other calls keep changing the same records.
+/// Maximum number of attempts to decide a change while other calls keep changing the same records. It then fails with `Contended`.
 pub(super) const CHANGE_ATTEMPTS_MAX: usize = 64;
 
 /// Why a rehearsal node refuses changes. A change made there would be lost with its disk: for example a new key, and
@@ -126,7 +126,7 @@ impl Service {
         Err(UnavailableReason::Contended.into())
     }
 
-    /// Sealing never waits: the flood may come from the same certificate.
+    /// Sealing is never queued, because a flood of changes may come from the same certificate.
     async fn admit_change(&self, ctx: &RequestContext) -> Result<Option<Admission>, Error> {
         if ctx.operation() == Operation::SealAll {
             return Ok(None);
@@ -223,8 +223,7 @@ impl Service {
         Ok(earlier_result)
     }
 
-    /// Proposes a transaction of the node itself, once. False if there was a conflict; the node's periodic tasks try
-    /// again.
+    /// Makes one attempt to commit a transaction of the node itself. Returns false on a conflict. The node's periodic tasks retry later.
     pub(crate) async fn try_commit_once(&self, txn: Txn) -> Result<bool, Error> {
         Ok(self.try_commit_once_with_revision(txn).await?.is_some())
     }

@@ -90,8 +90,8 @@ use std::borrow::Borrow;
 use std::ops::Deref;
 use std::time::Duration;
 
-/// The `dyn` hides the parts from the compiler. It would otherwise prove for each handler, several times, that thousands of nested types
-/// are `Send` and `Sync`. That took a quarter of this crate's build time, and two thirds of `claviger-google`'s.
+/// The `dyn` hides the parts from the compiler. Otherwise the compiler would prove, several times for each handler, that thousands of
+/// nested types are `Send` and `Sync`. That took a quarter of the build time of this crate, and two thirds for `claviger-google`.
 pub struct Service(Box<dyn Borrow<ServiceParts> + Send + Sync>);
 
 impl Deref for Service {

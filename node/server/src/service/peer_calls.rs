@@ -39,7 +39,7 @@ impl Service {
         self.call_peer_at_address(to, &address, kind, request, wait).await
     }
 
-    /// The same for a given address. Refuses the answer if another node listens there.
+    /// Sends a request to a node at the given address. Refuses the answer if another node listens there.
     pub(crate) async fn call_peer_at_address<Q: Message, A: Message + Default>(
         &self,
         to: NodeId,
@@ -61,7 +61,7 @@ impl Service {
         Ok((answer.from, response))
     }
 
-    /// Announces this node's location to members that ask, and its address also to those that it asks.
+    /// Sets what this node announces. Members that ask this node get its location. Members that this node asks also get its address.
     pub(crate) fn set_own_address_announcement(&self) {
         let Some(address) = self.config.addresses.get(&self.config.node) else { return };
         self.ledger.set_own_location(self.config.location.clone());

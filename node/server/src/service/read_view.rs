@@ -16,7 +16,7 @@ use std::time::Duration;
 pub(super) const READ_VIEW_AGE_MAX: Duration = Duration::from_secs(2);
 /// The largest `allow_stale_ms` that a caller can ask for; larger values are lowered to it.
 pub const STALE_MS_MAX: u32 = 2_000;
-/// The time that a computed answer needs for its audit record. An answer that becomes too old meanwhile can only be refused.
+/// The time reserved for writing an answer's audit record. An answer that becomes too old during that write can only be refused.
 const SEND_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -152,12 +152,13 @@ impl Service {
         Ok(AgeLimit { confirmed_at: position.started_at, max_age: READ_VIEW_AGE_MAX.max(stale), is_cut_off: false })
     }
 
-    /// When the last confirmed read index round began, unless that is longer ago than `stale`. A view taken afterwards is no older.
+    /// Returns when the last confirmed read index round began, unless that was more than `stale` ago. A view taken after this call is at
+    /// least that fresh.
     pub(super) fn confirmed_round_start_within(&self, stale: Duration) -> Option<Duration> {
         self.ledger.last_confirmed_round_start().filter(|at| !stale.is_zero() && self.elapsed_since(*at) <= stale)
     }
 
-    /// `NoQuorum` only if the cluster has no majority: a short deadline alone gives `Deadline`.
+    /// Returns `NoQuorum` only if the cluster has no majority. If only the caller's deadline was too short, returns `Deadline`.
     fn read_index_error(&self, error: LedgerUnavailable, timeouts: ReadTimeouts) -> Error {
         let is_short_deadline = timeouts.total < self.config.leader_wait;
         match error {
@@ -219,8 +220,8 @@ impl Service {
         Ok(read_view)
     }
 
-    /// As [`Service::await_view_and_authorize_cluster_call`], but without a quorum, or on a node that is behind, it authorizes by this
-    /// node's local roles. For calls that operators need in an outage and that disclose no key.
+    /// As [`Service::await_view_and_authorize_cluster_call`], but falls back to this node's local roles if there is no quorum or the node
+    /// is behind. Use it for calls that operators need in an outage and that disclose no key.
     pub(crate) async fn authorize_with_local_fallback<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,

@@ -1,7 +1,7 @@
 //! Opens a node without custodians, with its HSM: after a start, and after a root key change that it missed. A node that was sealed by an
 //! operator waits for custodians.
 //!
-//! Must not contain: how an HSM is spoken to.
+//! Must not contain: the code that communicates with an HSM.
 
 use super::Unsealer;
 use super::handover::ShareAge;
@@ -34,8 +34,8 @@ const SEALED_BY_HAND: &[u8] = b"sealed-by-hand";
 pub struct AutoUnseal {
     probe_history: Mutex<HsmProbeHistory>,
     blocked_reason: Mutex<String>,
-    /// True if an operator has sealed the node since custodians opened it, or if other nodes answered when it was about to recover without
-    /// them. Also stored on disk.
+    /// True if an operator has sealed the node since custodians last opened it. Also true if other nodes answered just as this node was
+    /// about to recover without them. The flag is also stored on disk.
     requires_custodians: Arc<Mutex<bool>>,
     /// Only one task at a time asks the HSM about every slot, to limit its load.
     unlocking: AsyncMutex<()>,
@@ -153,7 +153,7 @@ pub(crate) async fn probe_hsm_loop(unsealer: Weak<Unsealer>) {
         let probed = answer.unwrap_or_else(|| Err(no_answer_in_time()));
 
         if probed.is_err() {
-            // It may come back with another key.
+            // The HSM may come back with a different key.
             findings.attempts.lock().clear();
         }
         *findings.is_up.lock() = Some(probed.is_ok());
@@ -222,7 +222,7 @@ impl Unsealer {
             && self.auto_unseal.has_too_many_failed_hsm_probes()
     }
 
-    /// Once a node is open, deletes the note that an operator sealed it, and lets HSMs open nodes again after a seal-all.
+    /// Once the node is open, deletes the marker that says an operator sealed it. After a seal-all, also allows HSMs to open nodes again.
     async fn clear_seal_marker_and_arm_hsm_slots(&self) {
         self.auto_unseal.blocked_reason.lock().clear();
 
@@ -270,7 +270,7 @@ impl Unsealer {
         }
 
         if self.auto_unseal.requires_custodians() {
-            // Keep the earlier message: it names the node that was in the way.
+            // Keep the earlier message: it names the node that blocked the recovery.
             let has_reason = mandate.is_some() && !self.auto_unseal.blocked_reason().is_empty();
             let why = if mandate.is_some() { BLOCKED_DURING_RECOVERY } else { BLOCKED_BY_MANUAL_SEAL };
             return if has_reason { Ok(()) } else { Err(AutoUnsealBlocked(why.into())) };
@@ -305,7 +305,7 @@ impl Unsealer {
             // Custodians have signed a mandate for this node.
             Some(_) => {
                 if let Err(why) = self.begin_generation_if_mandate_pending(&root).await {
-                    // Without this, a later attempt while the others are unreachable for a moment would end a living cluster.
+                    // Without this, a later attempt could replace a running cluster while the other nodes are briefly unreachable.
                     if matches!(why, Error::InvalidRequest(_)) {
                         self.require_custodians_to_unseal().await?;
                     }
@@ -328,7 +328,7 @@ impl Unsealer {
         Ok(())
     }
 
-    /// The HSM's half of the root key, if custodians need one; otherwise none.
+    /// Returns the HSM's half of the root key if custodians need it, otherwise None.
     ///
     /// # Errors
     /// `WithoutHsm`, `HsmAway`: custodians must offer their shares to another node, or later.

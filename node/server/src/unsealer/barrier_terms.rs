@@ -66,7 +66,7 @@ pub(crate) async fn maintain_barrier_terms_loop(unsealer: Weak<Unsealer>) {
 /// The next step of a pass.
 struct ReencryptionStep {
     txn: Option<Txn>,
-    /// True if the pass ends with it: all records are of the newest term.
+    /// True if this step ends the pass: all records are in the newest term.
     last: bool,
     pass: Option<ReencryptionPass>,
 }
@@ -142,8 +142,8 @@ impl Unsealer {
         Ok(Some(ReencryptionStep { txn, last: false, pass }))
     }
 
-    /// A record that is skipped stays unreadable when its term is deleted. So a key that is damaged in this node's memory must not be
-    /// the reason: before it skips any, this decrypts the keyring again.
+    /// A skipped record stays unreadable once its term is deleted. So before skipping any record, this function decrypts the keyring
+    /// again, to rule out a key that is damaged in this node's memory.
     fn reseal_next_records(
         &self,
         opened: &UnsealedKeys,

@@ -39,8 +39,8 @@ pub struct HostedCeremony {
     custodians: Custodians,
     /// When the shares were offered. None before the first one.
     share_age: Option<ShareAge>,
-    /// True if this node could not open when the last share came. It then hides the ceremony, so that custodians meet at another node, and
-    /// passes its shares on to that one.
+    /// True if this node could not open when the last share arrived. The node then hides the ceremony, so that custodians meet at another
+    /// node, and forwards its shares to that node.
     pub(crate) stuck: bool,
 }
 
@@ -55,7 +55,7 @@ pub struct ShareOffer {
     pub proofs: PossessionProof,
     /// The custodian that offers it.
     pub bearer: Identity,
-    /// Set if the host of another ceremony passed it on: the longest time since it was offered there.
+    /// Set if the host of another ceremony forwarded the share. Holds the maximum time since the share was offered to that host.
     pub passed_on: Option<Duration>,
 }
 
@@ -107,7 +107,8 @@ impl HostedCeremony {
         self.share_age.map_or(Duration::ZERO, |share_age| share_age.first_share_age(now))
     }
 
-    /// True if its last share was offered before the last share of `then`. `then` may be reported up to [`HELLO_WAIT`] too old.
+    /// True if this ceremony's last share was offered before the last share of `then`. The age in `then` may be too high by up to
+    /// [`HELLO_WAIT`].
     pub(super) fn last_share_is_older_than(&self, then: ShareAge, now: Duration) -> bool {
         self.share_age.is_some_and(|ours| ours.last_share_age(now) + HELLO_WAIT >= then.last_share_age(now))
     }
@@ -284,7 +285,7 @@ impl Unsealer {
         let stopwatch = self.service.env.clock.boottime();
         let share_age = ShareAge::with_added_share(ceremony.share_age, offer.passed_on, stopwatch)
             .ok_or(InvalidRequest::NoCeremony)?;
-        // As for a root key from another node: shares offered before this node was sealed do not open it.
+        // Shares offered before this node was sealed do not open it. The same rule applies to a root key from another node.
         let sealed_since = offer.passed_on.is_some()
             && self.seal_history.lock().was_sealed_or_started_after_shares(share_age, stopwatch);
         if sealed_since {
@@ -393,7 +394,7 @@ impl Unsealer {
         self.service.require_state_confirmed_by_voters().await
     }
 
-    /// The other nodes and the custodians refuse a witness too, in case it lies.
+    /// The other nodes and the custodians also refuse a witness, in case the witness lies about its role.
     pub(crate) fn refuse_on_witness(&self) -> Result<(), Error> {
         if self.service.is_witness() && !mutation!(WitnessOpens) {
             Err(UnavailableReason::Witness.into())

@@ -40,8 +40,8 @@ fn has_some_but_not_enough_shares(progress: &CeremonyProgress) -> bool {
     !progress.complete && !progress.accepted.is_empty()
 }
 
-/// Orders ceremonies by preference: first those with shares that must stay there, then by time of begin. All hosts compute the same order,
-/// so two hosts never pass shares to each other.
+/// Orders ceremonies by preference: first those with shares that cannot be forwarded, then by start time. All hosts compute the same
+/// order, so two hosts never pass shares to each other.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct MergePriority {
     can_forward_all_shares: bool,
@@ -81,8 +81,8 @@ impl Unsealer {
         }
     }
 
-    /// Passes the shares of this node's ceremony to the one that began first, and then ends this node's. If this node is `stuck` and cannot
-    /// open, any other ceremony is better.
+    /// Forwards the shares of this node's ceremony to the ceremony that began first, and then ends this node's ceremony. If this node is
+    /// `stuck` and cannot open, any other ceremony is preferred.
     async fn forward_shares_to_preferred_ceremony(
         self: &Arc<Self>,
         own: &CeremonyProgress,
@@ -132,7 +132,7 @@ impl Unsealer {
         Ok(())
     }
 
-    /// The shares of this node's ceremony that may leave it for the other one, encrypted to its key, with new proofs.
+    /// Returns the shares that may be forwarded to the other ceremony. They are encrypted to that ceremony's key, and have new proofs.
     fn reencrypt_shares_for_other_ceremony(&self, id: &CeremonyId, key: &CeremonyKey) -> Vec<ShareOffer> {
         let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
         let hosted = self.ceremony.lock();

@@ -27,8 +27,7 @@ use std::time::Duration;
 const ATTEMPTS: u32 = 3;
 /// How long later attempts continue after a ceremony. A peer that has just joined, or was unreachable, is usually found within seconds.
 pub(super) const TRANSFER_RETRY_WINDOW: Duration = Duration::from_secs(30);
-/// Shares offered before a node started may open it if they are at most this much older. Covers clock differences and the time that a
-/// request travels.
+/// Shares that were offered up to this long before a node started may still open it. This allows for clock differences and network delay.
 const START_GRACE: Duration = Duration::from_secs(3);
 /// Longest wait for a peer's one-time key. Shares must be newer than a seal by this much to open the node.
 pub(super) const HELLO_WAIT: Duration = Duration::from_secs(2);
@@ -45,14 +44,14 @@ pub struct PendingTransfer {
     secret: KemSecret,
     /// When the shares were offered that opened the sender.
     share_age: ShareAge,
-    /// This node's seal count from before it was checked, or from before it asked to be opened.
+    /// This node's seal count, read before the node was checked or before it asked to be opened.
     seal_count: u64,
     /// True if this node asked for the root key.
     requested: bool,
 }
 
-/// When the first and the last of some shares were offered: as ages at `moment`, by this node's monotonic clock, which may have started
-/// later.
+/// When the first and the last share of a set were offered. The times are stored as ages at `moment` on this node's monotonic clock,
+/// because that clock may have started after the shares were offered.
 #[derive(Clone, Copy)]
 pub struct ShareAge {
     first: Duration,
@@ -61,8 +60,8 @@ pub struct ShareAge {
 }
 
 impl ShareAge {
-    /// For a node that was opened without shares, by an HSM. Such a root key opens no node that was sealed by an operator, or has started
-    /// since.
+    /// The share age of a node that an HSM opened, without shares. A root key from such a node does not open a node that an operator has
+    /// sealed, or that has started since.
     pub const NEVER: ShareAge = ShareAge { first: Duration::MAX, last: Duration::MAX, moment: Duration::ZERO };
 
     /// All shares were offered at `moment`.
@@ -70,8 +69,8 @@ impl ShareAge {
         ShareAge { first: Duration::ZERO, last: Duration::ZERO, moment }
     }
 
-    /// Adds a share. A share that another host has `passed_on` is as old as that host says, and is accepted only after
-    /// a custodian has offered a share here.
+    /// Adds a share. A share that another host has `passed_on` has the age that the other host reports. It is accepted only after a custodian
+    /// has offered a share here.
     pub(super) fn with_added_share(
         before: Option<ShareAge>,
         passed_on: Option<Duration>,
@@ -97,14 +96,14 @@ impl ShareAge {
 /// Why a peer receives a root key. Decides what it must prove first.
 #[derive(Clone, Copy)]
 pub(super) enum TransferReason<'a> {
-    /// Custodians have opened this node. Their shares open every member. But if they came because this node had restarted, a member that
-    /// an operator has sealed stays sealed.
+    /// Custodians have opened this node, and their shares open every member. There is one exception: if the ceremony was held because
+    /// this node had restarted, a member that an operator has sealed stays sealed.
     Ceremony { after_restart: bool },
     /// The peer asked for it, and the configuration lets peers open each other.
     PeerRequest,
     /// The next root key, for a peer that is open.
     NextRoot(&'a RootKey),
-    /// The present root key, for a peer that was away when it was introduced.
+    /// The current root key, for a peer that was unreachable when this key was introduced.
     MissedRoot,
 }
 
@@ -124,7 +123,7 @@ pub struct SealHistory {
     last_node_seal: Option<Duration>,
     /// When the node started; none after it was opened. After a restart, earlier seals are unknown.
     started: Option<Duration>,
-    /// When the shares were offered that last opened the node; its start if there were none.
+    /// When the shares that last opened the node were offered. If there were no such shares, this is the node's start time.
     opening_share_age: ShareAge,
 }
 
@@ -141,7 +140,7 @@ impl SealHistory {
         }
     }
 
-    /// Counts a requested seal. `alone`: the time, if only this node is sealed and not the whole region.
+    /// Counts a requested seal. `alone` holds the time of the seal if only this node is sealed, not the whole region.
     pub fn record_requested_seal(&mut self, alone: Option<Duration>) {
         self.count += 1;
         self.requested = true;
@@ -170,7 +169,7 @@ impl SealHistory {
         self.opening_share_age = by;
     }
 
-    /// When the shares were offered that last opened the node; its start if there were none.
+    /// Returns when the shares that last opened the node were offered, or the node's start time if there were no such shares.
     pub fn opening_share_age(&self) -> ShareAge {
         self.opening_share_age
     }
@@ -425,7 +424,7 @@ impl Unsealer {
         let nonce: [u8; 32] = hello.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
 
         let now = self.service.env.clock.boottime();
-        // The ages are those when the sender asked. The message may have travelled for up to its deadline.
+        // The ages were measured when the sender asked. The message may have been in transit until its deadline.
         let age = |ms| Duration::from_millis(ms).saturating_add(HELLO_WAIT);
         let first = age(hello.first_age_ms.max(hello.age_ms));
         let last = age(hello.age_ms);

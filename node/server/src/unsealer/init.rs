@@ -89,7 +89,7 @@ impl Unsealer {
     }
 
     /// Returns the result of the last initialization again, for an administrator whose answer was lost. The share files are encrypted to
-    /// the custodians. Needs an equal request, and is forgotten when a share is accepted here or this node is opened.
+    /// the custodians. The request must equal the original one. The result is discarded when this node accepts a share or is opened.
     pub(crate) fn cached_init_outcome(&self, founder: &Identity, req: &InitRequest) -> Option<InitOutcome> {
         let kept = self.initialized.lock();
         let (cached_request, outcome) = kept.as_ref()?;
@@ -455,7 +455,7 @@ pub(crate) fn encrypt_share_file(dealt: &DealtShare) -> Result<(Identity, String
     Ok((holder.identity.clone(), file.to_string()))
 }
 
-/// Parses an enrolment. None unless it has this nonce, and is signed by the key of the connection that it came over.
+/// Parses an enrolment. Returns None unless it has this nonce and is signed with the key of the connection that it arrived on.
 fn verify_enrolment(enrolment: &peer::Enrolment, from: &PeerCertificate, nonce: &[u8; 32]) -> Option<Member> {
     let member = Member {
         node: NodeId(enrolment.node),

@@ -39,11 +39,11 @@ pub struct RequireSlotsRequest {
 pub struct SlotView {
     pub number: u32,
     pub kind: SlotKind,
-    /// True if it can open a node now. After a seal-all, an HSM slot cannot until custodians have opened the cluster.
+    /// True if the slot can open a node now. After a seal-all, an HSM slot cannot open a node until custodians have opened the cluster.
     pub can_open: bool,
     /// True if it opens only together with a slot of the other kind.
     pub needs_other_kind: bool,
-    /// True for an HSM slot whose key a program prints, and no device holds.
+    /// True for an HSM slot whose key comes from an external program, not from a device.
     pub is_locked_by_program: bool,
 }
 
@@ -90,7 +90,7 @@ impl Unsealer {
             );
         }
 
-        // Tested before custodians are asked to approve: a broken HSM, or one with a slot, needs no approval.
+        // Test before custodians are asked to approve: if the HSM is broken or already has a slot, no approval is needed.
         let module = self.service.config.hsm.as_ref().ok_or(InvalidRequest::BadRequest(WITHOUT_HSM))?;
         let _rotation_guard = self.root_rotation_lock.lock().await;
         let slot = self.build_and_test_hsm_slot(module).await?;
@@ -183,8 +183,8 @@ impl Unsealer {
         if decide::has_two_separate_hsms(slots, &unlocked) { Ok(()) } else { Err(InvalidRequest::LastHsm.into()) }
     }
 
-    /// Before a node leaves: refuses if the cluster needs an HSM to open and no other node's HSM can unlock a slot now. One is enough,
-    /// because the leaving node may be stolen, and must not have to wait for custodians' approval.
+    /// Called before a node leaves. Refuses if the cluster needs an HSM to open and no other node's HSM can unlock a slot now. One other
+    /// HSM is enough, because the leaving node may be stolen, and its removal must not have to wait for custodians' approval.
     pub(super) async fn check_other_hsm_remains(&self, node: NodeId) -> Result<(), Error> {
         let of_theirs = |slot: &KeySlot| matches!(slot.kind, SlotKind::Hsm { node: of, .. } if of == node);
         let (gone, left): (Vec<_>, Vec<_>) =

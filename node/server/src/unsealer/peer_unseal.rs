@@ -1,8 +1,8 @@
 //! Open nodes open a restarted peer without custodians, if the configuration allows it.
 //!
-//! An attacker who has a node's identity key, which is stored in a file, and can answer at that node's address, receives the root key as
-//! the node would. Therefore the setting is called `clone-risk`. To limit this, two open peers must agree, each opens a node at most once
-//! in ten minutes, and a node that an operator sealed does not ask.
+//! An attacker receives the root key in place of a node if they have the node's identity key, which is stored in a file, and can answer
+//! at the node's address. That is why the setting is called `clone-risk`. Three rules limit the risk: two open peers must agree, each
+//! peer opens a node at most once in ten minutes, and a node that an operator sealed does not ask.
 //!
 //! The setting is local to each node and not a replicated policy: root on an open host can read the root key whatever a policy says.
 
@@ -38,7 +38,7 @@ pub struct PeerUnsealState {
     pending_request: Mutex<Option<(NodeId, u64)>>,
     /// The last time that peers opened each node.
     opened: Mutex<BTreeMap<NodeId, PeerOpening>>,
-    /// When this node agreed that the first node opens the second.
+    /// Maps a pair of nodes to the time when this node agreed that the first may open the second.
     agreed: Mutex<BTreeMap<(NodeId, NodeId), Duration>>,
 }
 
@@ -46,7 +46,7 @@ pub struct PeerUnsealState {
 struct PeerOpening {
     /// By this node's monotonic clock.
     at: Duration,
-    /// None if the node may not have received the key.
+    /// The run of the node that received the key. None if the node may not have received it.
     got: Option<PeerRun>,
 }
 
@@ -60,13 +60,13 @@ struct PeerRun {
 }
 
 impl PeerUnsealState {
-    /// This node's seal count from before it asked that peer; none if it is not asking it.
+    /// Returns this node's seal count from before it asked `peer`. Returns None if this node is not asking `peer`.
     pub fn seal_count_before_request_to(&self, peer: NodeId) -> Option<u64> {
         self.pending_request.lock().filter(|(asked, _)| *asked == peer).map(|(_, seal_count)| seal_count)
     }
 
-    /// Notes that a node is given the root key. Called before the key is sent, because an attacker in its place might not answer
-    /// afterwards. So a node that the key does not reach waits ten minutes, or for custodians.
+    /// Notes that a node is given the root key. Call this before the key is sent, because an attacker posing as the node might not answer
+    /// afterwards. As a result, a node that does not receive the key must wait ten minutes, or wait for custodians.
     pub fn record_root_sent(&self, node: NodeId, now: Duration) {
         self.opened.lock().insert(node, PeerOpening { at: now, got: None });
     }
@@ -77,8 +77,8 @@ impl PeerUnsealState {
         }
     }
 
-    /// Refuses a node that was opened within the last ten minutes, or that has not restarted since. The latter is allowed if the root key
-    /// was replaced, because a node that missed that has sealed itself.
+    /// Refuses a node that was opened within the last ten minutes, or that has not restarted since it was opened. No restart is required
+    /// if the root key was replaced, because a node that missed the new key has sealed itself.
     fn check_reopen_limit(&self, node: NodeId, now: Duration, run: PeerRun) -> Result<(), &'static str> {
         match self.opened.lock().get(&node) {
             Some(last) if now.saturating_sub(last.at) < REOPEN_INTERVAL_MIN => Err(OPENED_RECENTLY),
@@ -175,9 +175,9 @@ impl Unsealer {
         Ok(())
     }
 
-    /// Notes that a peer has opened a node, if this node has agreed to that just before. A lying member can so prevent a node from being
-    /// opened by its peers for ten minutes at a time, but not by custodians. Asking the opened node instead would let an attacker in its
-    /// place hide the opening.
+    /// Notes that a peer has opened a node, if this node agreed to that just before. With a false report, a member can keep peers from
+    /// opening a node for ten minutes at a time, but it cannot block custodians. Asking the opened node instead would let an attacker
+    /// posing as that node hide the opening.
     pub(super) fn record_reported_peer_unseal_if_agreed(&self, from: NodeId, node: NodeId, open: bool) -> bool {
         let agreed = self.reopening.agreed.lock().remove(&(from, node));
         let now = self.service.env.clock.boottime();

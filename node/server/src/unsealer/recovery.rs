@@ -51,7 +51,7 @@ pub struct DataRecency {
     pub revision: Revision,
     /// The cluster time of that revision.
     pub time: UnixMs,
-    /// Log entries that are known to be lost though a majority had committed them. There may be more.
+    /// Number of log entries that are known to be lost, although a majority had committed them. More may be lost.
     pub missing_entries: u64,
 }
 
@@ -120,10 +120,9 @@ struct RecoverableState {
 }
 
 impl Unsealer {
-    /// Requests a mandate for this node, or returns the one that is already requested. Needs no quorum, and is refused
-    /// if there is one. It is also refused if the members of a snapshot cannot be asked whether they still run, except
-    /// those in `confirmed_lost`. The caller is authorized by this node's own records, which may be old; only
-    /// custodians can sign the mandate.
+    /// Requests a mandate for this node, or returns the mandate that is already requested. Needs no quorum, and is refused if the cluster
+    /// has a quorum. Also refused if a member of the snapshot cannot be asked whether it still runs, unless that member is in
+    /// `confirmed_lost`. The caller is authorized with this node's local records, which may be old. Only custodians can sign the mandate.
     pub async fn begin_recovery(&self, ctx: &RequestContext, req: RecoveryRequest) -> Result<RecoveryStatus, Error> {
         if req.rehearsal {
             return self.begin_restore_rehearsal(ctx).await;

@@ -101,7 +101,8 @@ impl Unsealer {
         })
     }
 
-    /// Records the consent of a holder, or an administrator's decision to finish without some holders. The latter returns no progress.
+    /// Records the consent of a holder, or an administrator's decision to finish without some holders. An administrator's decision
+    /// returns no progress.
     pub async fn dispatch_holder_or_admin_reshare_consent(
         &self,
         ctx: &RequestContext,

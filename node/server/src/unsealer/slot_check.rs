@@ -14,7 +14,7 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// A device's key can be replaced between two probes that both succeed, so its slot is tried again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// For other nodes' slots, which fit only if nodes share a key.
+/// The retry interval for other nodes' slots. The HSM can unlock those only if the nodes share a key.
 const RETRY_FOREIGN_AFTER: Duration = Duration::from_secs(300);
 
 /// Runs until the node is dropped. Returns at once without an HSM.
@@ -45,7 +45,7 @@ impl Unsealer {
             let is_by_program = locked.starts_with(NodeHsm::LOCKED_BY_PROGRAM);
 
             let is_due = match last.map(|last| last.has_unlocked) {
-                // A program's probe fails when its key changes. If the new key fits another slot, unlocking that ends the failure.
+                // A program's probe fails when its key changes. If the new key fits another slot, unlocking that slot clears the failure.
                 _ if self.auto_unseal.last_hsm_probe_needs_operator() => is_by_program && is_own,
                 _ if self.auto_unseal.last_hsm_probe_succeeded() != Some(true) => false,
                 None => is_own || !has_fitting_slot,
@@ -54,7 +54,7 @@ impl Unsealer {
                 Some(false) => !has_fitting_slot && age >= if is_own { RETRY_AFTER } else { RETRY_FOREIGN_AFTER },
             };
 
-            // A seed gives the root key, so a sealed node unlocks one only to open.
+            // A seed reveals the root key, so a sealed node unlocks a seed only in order to open.
             if is_due && self.service.seal.is_open() && self.unlock_slot(module, slot, &lineage).await.is_err() {
                 return;
             }

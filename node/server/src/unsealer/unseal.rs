@@ -188,8 +188,8 @@ impl Unsealer {
         self.service.seal.seal().wait_until_wiped()
     }
 
-    /// As [`Unsealer::end_ceremony_and_seal_on_request`], for this node instead of the whole region. If it was sealed
-    /// by an operator before, and still is (`again`), the running ceremony continues.
+    /// As [`Unsealer::end_ceremony_and_seal_on_request`], for this node instead of the whole region. `again` is true if an operator
+    /// sealed the node before and it is still sealed. In that case the running ceremony continues.
     pub(crate) fn seal_this_node_only(&self, again: bool) -> impl Future<Output = ()> + Send + 'static {
         let earlier_seal = {
             // An opening takes the same lock.
@@ -208,13 +208,14 @@ impl Unsealer {
         }
     }
 
-    /// As [`Unsealer::end_ceremony_and_seal_on_request`]; `alone`: the time, if only this node is sealed and not the
-    /// whole region.
+    /// As [`Unsealer::end_ceremony_and_seal_on_request`]. `alone` holds the time of the seal if only this node is sealed, not the whole
+    /// region.
     fn end_ceremony_and_seal(&self, alone: Option<Duration>) -> impl Future<Output = ()> + Send + 'static {
         *self.ceremony.lock() = None;
         self.pending_transfer.lock().clear();
 
-        // After the ceremony has ended. An opening takes the same lock: it either comes before this, or notices the seal.
+        // Take the lock after the ceremony has ended. An opening takes the same lock, so it either happens before this or notices the
+        // seal.
         let mut seal_history = self.seal_history.lock();
         seal_history.record_requested_seal(alone);
         let sealing = self.service.seal.seal();
@@ -252,9 +253,9 @@ impl Unsealer {
         hosted.as_ref().filter(|c| !c.is_expired(now) && c.is_valid_for_config(config)).map(read)
     }
 
-    /// The ceremony that still waits for shares, on any node. Of several, the one with the most shares, then the lowest id, so that
-    /// custodians who begin at different nodes meet in one. Skips a ceremony without shares that has expired by this node's clock: its
-    /// host's clock is wrong, and custodians' tools would reject it.
+    /// Finds a ceremony that still waits for shares, on any node. If there are several, picks the one with the most shares, then the
+    /// lowest id, so that custodians who begin at different nodes meet in one ceremony. Skips a ceremony without shares that has expired
+    /// by this node's clock: its host's clock is wrong, and custodians' tools would reject it.
     pub(crate) async fn find_waiting_ceremony(&self) -> Result<Option<RunningCeremony>, Error> {
         let now = self.service.env.clock.now();
         let lasts = |one: &CeremonyProgress| one.expires > now || !one.accepted.is_empty();

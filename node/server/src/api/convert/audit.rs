@@ -19,14 +19,14 @@ use claviger_proto::v1;
 use std::num::NonZeroU64;
 use tonic::metadata::MetadataMap;
 
-// Headers, because the request messages cannot gain fields. Older nodes ignore them, and send each record in full.
+// These options are headers, because the request messages cannot gain fields. Older nodes ignore them, and send each record in full.
 const MERGE_HEADER: &str = "claviger-merge-seconds";
 const REPEATS_HEADER: &str = "claviger-repeats";
 /// Keeps a message far below 4 MiB.
 const REPEATS_IN_MESSAGE_MAX: usize = 16_384;
 
-/// A search for the first operation also finds the second. The server adds it, because the command line must not send
-/// the second to a node of 0.2.0.
+/// Pairs of operations: a search for the first also finds the second. The server adds the second operation to the search, because the
+/// command line must not send it to a node of version 0.2.0.
 const ALSO_FOUND: [(Operation, Operation); 9] = [
     (Operation::RotateKey, Operation::ForceRotateKey),
     (Operation::SignVersion, Operation::SignWithOptions),
@@ -209,7 +209,7 @@ fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedR
     }
 }
 
-/// The messages after the records that are sent in full.
+/// Builds the messages that follow the records that were sent in full.
 pub(in crate::api) fn audit_search_end_responses(progress: SearchProgress) -> Vec<v1::TailAuditResponse> {
     let next_page_token = progress.next.map(|cursor| cursor.to_bytes()).unwrap_or_default().into();
     let searched = v1::AuditSearched {

@@ -221,7 +221,7 @@ pub(in crate::api) fn parse_set_member_role(
     Ok((MemberRoleRequest { nodes, role, in_place_of }, idempotency_key))
 }
 
-/// A request may name nodes in a single field, where 0 means none, and in a list.
+/// Merges the two ways in which a request can name nodes: a single field (0 means none) and a list.
 fn merge_node_fields<C: FromIterator<NodeId>>(single: u64, list: Vec<u64>) -> C {
     let single = (single != 0).then_some(single);
     single.into_iter().chain(list).map(NodeId).collect()

@@ -20,7 +20,7 @@ use claviger_proto::v1;
 use prost::Message;
 
 const SKIPPED_KEYS_NAMED_MAX: usize = 64;
-/// For each waiting call, so that a page of them fits into one message.
+/// This limit applies to each call that waits for approval, so that a page of such calls fits into one message.
 const REPLACED_CREDENTIALS_BYTES_MAX: usize = 16 << 10;
 
 /// Secrets and tokens are ASCII.
@@ -130,7 +130,7 @@ pub(in crate::api) fn parse_set_issuer(mut req: v1::SetIssuerRequest) -> Convert
     Ok(SetIssuerRequest { issuer, keys: req.keys, idempotency_key })
 }
 
-/// Their number, and the first of them.
+/// Returns the total number of skipped keys, and the first entries of the list.
 fn skipped_keys_to_proto(skipped: Vec<SkippedKey>) -> (u32, Vec<v1::SkippedKey>) {
     let to_proto =
         |SkippedKey { position, id, reason }| v1::SkippedKey { position, key_id: id, reason: reason.text.to_owned() };
@@ -142,7 +142,7 @@ pub(in crate::api) fn set_issuer_response(skipped: Vec<SkippedKey>, revision: Re
     v1::SetIssuerResponse { skipped_keys, skipped, revision: revision.0 }
 }
 
-/// `body` is a `SetIssuerRequest`. None if it names no stored issuer.
+/// `body` is a `SetIssuerRequest`. Returns None if the request names no stored issuer.
 pub(super) fn describe_replaced_issuer(
     body: &[u8],
     issuers: &Issuers,

@@ -104,7 +104,7 @@ pub(in crate::api) fn re_encrypt_response(encrypted: ReEncryptOutput, revision: 
     v1::ReEncryptResponse { ciphertext: ciphertext.into(), version, source_version, revision: revision.0 }
 }
 
-/// Refuses read options of an item: they apply to a whole batch.
+/// Refuses read options on a single item, because they can be set only for the whole batch.
 pub(super) fn refuse_item_read_options(read: Option<v1::ReadOptions>) -> ConvertResult<()> {
     match read {
         None => Ok(()),

@@ -21,7 +21,7 @@ fn require_nonzero_version(version: u32) -> ConvertResult<u32> {
     if version > 0 { Ok(version) } else { Err(bad_field("version", "must be given; versions count from 1")) }
 }
 
-/// None means all versions. That needs `all_versions`, so that a missing `version` cannot select all of them by
+/// Returns None for all versions. The request must set `all_versions` for this, so that a missing `version` cannot select all versions by
 /// accident.
 fn parse_version_or_all(version: u32, all: bool) -> ConvertResult<Option<u32>> {
     match (version, all) {

@@ -67,9 +67,9 @@ fn proof_to_proto(proof: &ClusterProof) -> v1::ClusterProof {
 
 type ConvertResult<T> = Result<T, Error>;
 
-/// Rows of one page of a list, if the caller gives no page size.
+/// Rows per page of a list, if the caller gives no page size.
 const PAGE_ROWS_DEFAULT: u32 = 100;
-/// Rows of one page of a list, at most.
+/// Maximum number of rows per page of a list.
 const PAGE_ROWS_MAX: u32 = 256;
 const BAD_PAGE_TOKEN: &str = "page_token is not valid; send the token from the previous page unchanged";
 
@@ -110,7 +110,7 @@ fn parse_key_name(name: &str) -> ConvertResult<KeyName> {
     parse_name("name", name)
 }
 
-/// Parses the key names of many items. Most items repeat the previous name, which is then shared and not allocated
+/// Parses the key names of many items. Most items repeat the previous name, so the parser reuses that name instead of allocating it
 /// again.
 #[derive(Default)]
 pub(in crate::api) struct KeyNameParser {

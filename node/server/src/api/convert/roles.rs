@@ -29,7 +29,7 @@ pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResu
     Ok(SetRoleRequest { role, expected: req.expected_revision.map(Revision), idempotency_key })
 }
 
-/// Converts the number itself: the generated accessor of the list skips unknown numbers.
+/// Converts the raw enum number, because the generated accessor of the list would skip unknown numbers.
 fn parse_role_kind(number: i32) -> ConvertResult<RoleKind> {
     match v1::RoleKind::try_from(number) {
         Err(_) | Ok(v1::RoleKind::Unspecified) => Err(bad_request(
@@ -60,7 +60,7 @@ fn parse_key_grant(grant: &v1::KeyGrant) -> ConvertResult<KeyGrant> {
     parse_resource("role.keys.key", &grant.key, uses)
 }
 
-/// The error of a bad name names `field`.
+/// If a name is invalid, the error mentions `field`.
 pub(super) fn parse_resource(field: &'static str, resource: &str, uses: UseSet) -> ConvertResult<KeyGrant> {
     KeyGrant::parse(resource, uses).map_err(|error| match error {
         InvalidRequest::BadName(bad) => InvalidRequest::BadNameIn(field, bad).into(),

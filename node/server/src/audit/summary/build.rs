@@ -13,13 +13,13 @@ use claviger_core::name::VerifyingKey;
 use claviger_env::disk::{AppendFile, DiskFailed};
 use std::num::NonZeroU64;
 
-/// The periods that merged records may have. Each divides the next. They are the steps of the console's charts, up to the hour that
-/// the search for unusual use needs.
+/// The periods that merged records may have. Each period is a multiple of the previous one. They match the steps of the console's charts,
+/// up to one hour, which is the period that the search for unusual use needs.
 const PERIODS_MS: [NonZeroU64; 5] = [minutes(1), minutes(5), minutes(15), minutes(30), minutes(60)];
-/// A summary gets the shortest period that cuts its file into no more parts than this. A chart of 60 bars then covers at most
-/// eight files whose period is too long for it.
+/// A summary uses the shortest period that splits its file into no more than this many parts. As a result, a chart of 60 bars covers at
+/// most eight files whose period is too long for the chart.
 const PERIODS_IN_FILE_MAX: u64 = 8;
-/// The least that a merged record takes in a summary.
+/// Minimum size of a merged record in a summary.
 const MERGED_RECORD_BYTES_MIN: u64 = 34;
 
 const fn minutes(count: u64) -> NonZeroU64 {
@@ -99,7 +99,7 @@ pub(super) fn summarize_file(
     Ok((header, sections))
 }
 
-/// None if the records do not fit even with the longest period. Few of them are alike then, so a reader gains little from them.
+/// Returns None if the records do not fit even with the longest period. In that case few records are alike, so merging gains little.
 fn shrink_to_fit(merged: MergedRecords, fits: impl Fn(&MergedRecords) -> bool) -> Option<MergedRecords> {
     Some(lengthen_period_while(merged, |merged| !fits(merged))).filter(fits)
 }

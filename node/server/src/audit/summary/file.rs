@@ -1,5 +1,5 @@
-//! The layout of a summary file: a signed header, and four sections whose hashes the header holds. A search reads and checks only
-//! the sections that it needs.
+//! The layout of a summary file: a signed header and four sections. The header holds the hash of each section. A search reads and checks
+//! only the sections that it needs.
 
 use claviger_core::audit::AuditLogPosition;
 use claviger_core::codec::{Canonical, Malformed, Reader, Writer};
@@ -16,7 +16,7 @@ const SIGNATURE_DOMAIN: &[u8] = b"claviger/v1/audit-summary\0";
 pub(super) const HEADER_BYTES_MAX: usize = 512;
 const FRAME_HASH_BYTES: usize = 32;
 
-/// In the order of the file.
+/// The sections, in the order in which the file stores them.
 #[derive(Clone, Copy)]
 pub(super) enum Section {
     CallTerms,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// Block numbers have 15 bits.
 pub(super) const BLOCKS_MAX: u64 = 1 << 15;
-/// Marks an entry as the last block of a run, which begins at the entry before.
+/// Marks an entry as the last block of a run. The previous entry is the first block of the run.
 const RUN_END: u16 = 1 << 15;
 
 /// Something that a record can mention, as a short hash. If two terms collide, a search only reads more blocks.
@@ -42,7 +42,7 @@ impl Term {
     }
 }
 
-/// Tags have a table of their own, because there can be very many, and most searches need none.
+/// Tags have their own table, because there can be very many tags, and most searches do not need them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TermTable {
     Calls,
@@ -63,7 +63,7 @@ pub(super) fn conditions_of(query: &RecordQuery<'_>) -> Vec<(TermTable, Vec<Term
     conditions.into_iter().flatten().collect()
 }
 
-/// For each of `block_count` blocks, whether it mentions one of the terms.
+/// Returns, for each of the `block_count` blocks, whether the block mentions one of the terms.
 pub(super) fn find_blocks(table: &[u8], terms: &[Term], block_count: usize) -> Result<Vec<bool>, Malformed> {
     let mut r = Reader::new(table);
     let mut found = vec![false; block_count];
@@ -91,7 +91,7 @@ pub(super) fn find_blocks(table: &[u8], terms: &[Term], block_count: usize) -> R
 pub(super) struct IndexBuilder {
     calls: TableBuilder,
     tags: TableBuilder,
-    /// Saves a hash for each record.
+    /// A cache that avoids hashing the caller again for each record.
     caller_terms: BTreeMap<SpiffeId, Term>,
 }
 

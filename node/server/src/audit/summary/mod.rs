@@ -63,7 +63,7 @@ pub(super) struct ScanPlan {
     pub ranges: Vec<FrameRange>,
     pub end_position: AuditLogPosition,
     pub latest_time: UnixMs,
-    /// The work of making this plan, as bytes of the log that take as long to read.
+    /// The cost of making this plan, expressed as the number of log bytes that could be read in the same time.
     pub cost_bytes: usize,
 }
 
@@ -139,7 +139,7 @@ impl Summaries {
             let file = file_name(number);
             tracing::warn!(file, %why, "an audit file cannot be summarized; the next search of it tries again");
         }
-        // Only now, because a search asks for the summary again until it is written.
+        // Remove the file from the backlog only now, because searches keep requesting the summary until it is written.
         self.backlog.lock().files.remove(&number);
         true
     }
@@ -156,7 +156,7 @@ impl Summaries {
         let disk = self.disk.clone();
         let bytes = file::encode_summary(&header, &sections, key);
 
-        // The old summary may belong to another user. If a search has it open, it stays, and is emptied.
+        // Remove the old summary first, because another user may own it. If a search has it open, it is emptied instead of removed.
         self.remove(number);
         let write = move || {
             let summary = disk.open_file(&summary_name(number))?;
@@ -165,14 +165,15 @@ impl Summaries {
         Ok(runtime::run_blocking(write).await?)
     }
 
-    /// Failure is normal, because the summary may not exist. The next start removes a summary that has outlived its file.
+    /// Ignores failures, because the summary may not exist. If a summary outlives its audit file, the next start removes it.
     pub(super) fn remove(&self, number: u64) {
         if let Err(why) = self.disk.remove_file(&summary_name(number)) {
             tracing::debug!(%why, file = summary_name(number), "a summary was not removed");
         }
     }
 
-    /// None if the file has no usable summary. May add the file's matches to the page, and then plans to read nothing.
+    /// Returns None if the file has no usable summary. May add the file's matches to the page directly. In that case the plan reads
+    /// nothing.
     pub(super) fn plan_scan(
         &self,
         part: &FilePart<'_>,

@@ -1,4 +1,4 @@
-//! Decides with a summary which frames of an audit file a query must read.
+//! Uses a summary to decide which frames of an audit file a query must read.
 
 use super::file::{Block, Header, Section, SummaryFile, TimeSpan, Unusable};
 use super::index::{TermTable, conditions_of, find_blocks};
@@ -8,8 +8,8 @@ use crate::audit::scan::{FrameRange, ResumePoint};
 use claviger_core::audit::{AuditLogPosition, AuditRecord, RecordFilter};
 use claviger_core::codec::Reader;
 
-/// The frames after `from` that can match. If the summary's merged records answer the query, this adds them to the page, and returns
-/// no frames. It adds nothing if it fails.
+/// Returns the frames after `from` that can match. If the summary's merged records answer the query, adds those records to the page and
+/// returns no frames. Adds nothing to the page on failure.
 pub(super) fn find_ranges(
     summary: &mut SummaryFile,
     from: ResumePoint,

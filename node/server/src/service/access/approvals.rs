@@ -25,7 +25,8 @@ pub struct ApprovalsPage {
     pub custodians: Option<Custodians>,
     /// Proves the cluster config. A tenant's administrator gets neither this nor the custodians.
     pub proof: Option<ClusterProof>,
-    /// Custodians cannot list issuers and credentials, but must see whom a `SetIssuer` affects. Empty unless such a call waits.
+    /// Custodians cannot list issuers and credentials, but must see who is affected by a `SetIssuer` call. Empty unless such a call is
+    /// pending.
     pub issuers: Issuers,
     pub credentials: Vec<Credential>,
     /// The revision that it reflects.
@@ -72,7 +73,7 @@ impl Service {
         Ok(page)
     }
 
-    /// Records a custodian's approval. The answer also says how many are needed.
+    /// Records a custodian's approval. The answer also says how many approvals are needed.
     pub async fn approve_request(
         &self,
         ctx: &RequestContext,

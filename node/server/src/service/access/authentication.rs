@@ -29,8 +29,8 @@ impl Service {
     /// Returns the connection with the caller of one request. Writes no audit record.
     ///
     /// # Errors
-    /// `Unauthenticated` only after a read index: so a new credential works on every node at once. A sealed node cannot read
-    /// credentials, and answers `Sealed`.
+    /// Returns `Unauthenticated` only after a read index, so that a new credential works on every node at once. A sealed node cannot read
+    /// credentials, and returns `Sealed`.
     pub async fn authenticate(
         &self,
         connection: &ClientConnection,
@@ -68,7 +68,7 @@ impl Service {
         view: &LedgerView,
     ) -> Result<(Caller, VerifiedToken), FailedAuthentication> {
         let opened = self.seal.unsealed_keys().or_else(|sealed| {
-            // Tells a node without a cluster from a sealed one.
+            // Distinguish a node without a cluster from a sealed node.
             self.check_seal_state_permits_operation(Operation::Login).and(Err(sealed))
         })?;
         if view.feature_level() < FeatureLevel::CREDENTIALS {
@@ -88,8 +88,8 @@ impl Service {
         connection.caller().is_some_and(|caller| caller.is_credential_deleted(&self.ledger.view()))
     }
 
-    /// The login ends after `lifetime_ms`, the credential's login lifetime, the credential or the login token of the call, whichever
-    /// comes first. Otherwise a stolen login token could renew itself for ever.
+    /// The login expires at the earliest of these: after `lifetime_ms`, after the credential's login lifetime, when the credential
+    /// expires, or when the call's own login token expires. Without the last limit, a stolen login token could renew itself forever.
     pub async fn login(&self, ctx: &RequestContext, lifetime_ms: Option<u64>) -> Result<LoginOutput, Error> {
         if lifetime_ms.is_some_and(|ms| ms < 1_000) {
             return Err(InvalidRequest::BadField("lifetime", "must be at least one second").into());

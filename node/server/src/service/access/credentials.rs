@@ -18,7 +18,7 @@ use claviger_core::time::DAY_MS;
 
 /// The expiry of a credential is reported only if it was used within this time.
 const RECENT_USE_MS: u64 = 30 * DAY_MS;
-/// How long a repeated request gets the secret again. A repetition needs neither custodians nor a security key.
+/// How long a repeated request gets the secret again. A repeated request needs neither custodians nor a security key.
 const SECRET_REPEATED_MS_MAX: u64 = 600_000;
 
 pub struct CreatedCredential {
@@ -31,7 +31,7 @@ pub struct CreatedCredential {
 pub struct SetIssuerRequest {
     /// Without keys.
     pub issuer: Issuer,
-    /// A JSON Web Key Set, or empty. How many keys it may give depends on the feature level.
+    /// A JSON Web Key Set, or empty. The maximum number of keys depends on the feature level.
     pub keys: String,
     pub idempotency_key: OptionalIdempotencyKey,
 }
@@ -58,7 +58,7 @@ impl ReplayableResult for CredentialId {
 }
 
 impl Service {
-    /// A request that is repeated within ten minutes gets the secret again. Its request id is kept out of the audit log for that reason.
+    /// A request that is repeated within ten minutes gets the secret again. For that reason, the request id is kept out of the audit log.
     pub async fn create_credential(
         &self,
         ctx: &RequestContext,
@@ -187,7 +187,8 @@ impl Service {
         Ok((issuers, read_view.revision()))
     }
 
-    /// Writes nothing if the issuer has these keys already: a timer calls this each minute, and a change ends the subjects' streams.
+    /// Writes nothing if the issuer already has these keys. A timer calls this every minute, and each change ends the streams of the
+    /// issuer's subjects.
     pub async fn set_issuer_keys(
         &self,
         ctx: &RequestContext,
@@ -227,7 +228,7 @@ impl Service {
         Ok(IssuerKeysOutcome { changed, key_ids: list_ids(&set.keys), former_key_ids, skipped: set.skipped, revision })
     }
 
-    /// From this node's own records. `Sealed` while it is sealed.
+    /// Reads this node's local records. Fails with `Sealed` while the node is sealed.
     pub(crate) fn sample_credential_metrics(&self) -> Result<CredentialMetricsSample, Error> {
         let opened = self.seal.unsealed_keys()?;
         let view = self.ledger.view();

@@ -20,7 +20,7 @@ pub struct ChangeGrantsRequest {
 pub struct ListGrantsRequest {
     /// None for all tenants.
     pub tenant: Option<Segment>,
-    /// Only this grantee and the patterns that cover it, in one page.
+    /// If set, lists only this grantee and the patterns that cover it, in a single page.
     pub grantee: Option<Grantee>,
     pub limit: usize,
     /// The end of the previous page.
@@ -65,7 +65,8 @@ impl Service {
         self.change_grants(ctx, req, decide::remove_grants).await
     }
 
-    /// A refused call is recorded with the rights that it named. Once it is decided, those that really change take their place.
+    /// The audit record of a refused call lists the requested rights. Once the call is decided, the record lists only the rights that
+    /// change.
     async fn change_grants<A: Action<On = Segment>>(
         &self,
         ctx: &RequestContext,

@@ -18,14 +18,14 @@ pub type RoleWithRevision = (CallerRoles, Revision);
 pub struct SetRoleRequest {
     /// Replaces all rights of the identity.
     pub role: CallerRoles,
-    /// Refuses the change unless the identity's rights are at this revision, if given; 0 if it must have none.
+    /// If set, the change is refused unless the identity's rights are at this revision. 0 means that the identity must have no rights.
     pub expected: Option<Revision>,
     pub idempotency_key: OptionalIdempotencyKey,
 }
 
 pub struct DeleteRoleRequest {
     pub grantee: Grantee,
-    /// As in [`SetRoleRequest`]. With it, `reencrypt` and `administer` stay.
+    /// As in [`SetRoleRequest`]. If this is set, the rights `reencrypt` and `administer` are kept.
     pub expected: Option<Revision>,
     pub idempotency_key: OptionalIdempotencyKey,
 }
@@ -68,7 +68,7 @@ impl Service {
                 let before = decide::read_roles_and_grants(txn_ctx, &role.grantee)?;
                 check_role_has_expected_revision(expected, before.as_ref())?;
                 let before = before.map(|(role, _)| role);
-                // A refused change is recorded as it was asked for.
+                // The audit record of a refused change shows what was requested.
                 let known = before.as_ref().and_then(CallerRoles::without_rights_unknown_to_roles);
                 ctx.set_audit_details(subject::changed_right_texts(known.as_ref(), Some(&role)));
 

@@ -37,7 +37,7 @@ impl Service {
         Ok((decide::list_tenants(&txn_ctx, after, TENANTS_PER_PAGE)?, read_view.revision()))
     }
 
-    /// As [`Service::list_tenants`]. A caller without that right gets the tenants in which it has rights to keys, on one page.
+    /// As [`Service::list_tenants`]. A caller who may not list tenants gets the tenants in which it has rights to keys, on one page.
     pub async fn list_visible_tenants(
         &self,
         ctx: &RequestContext,

@@ -10,7 +10,7 @@ use claviger_core::policy::Operation;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyNames {
     pub resource: Option<KeyName>,
-    /// The key for the new ciphertext, if it is another one.
+    /// The key for the new ciphertext, if it differs from the source key.
     pub destination: Option<KeyName>,
 }
 
@@ -77,8 +77,8 @@ impl AuditItems {
         }
     }
 
-    /// Groups equal items, in the order in which the first of each group came. An item without an outcome gets that of the whole call.
-    /// Items are compared one by one, which is fast enough for a batch.
+    /// Groups equal items, in order of first appearance. An item without an outcome gets the outcome of the whole call. Items are
+    /// compared one by one, which is fast enough for a batch.
     pub fn group_equal_items(&self, call_outcome: OutcomeCode) -> Vec<AuditItemGroup> {
         let mut groups: Vec<AuditItemGroup> = Vec::new();
         for item in &self.0 {

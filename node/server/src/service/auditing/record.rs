@@ -64,7 +64,7 @@ impl Service {
     }
 
     fn operation_as_audited_at_feature_level(&self, operation: Operation) -> Operation {
-        // Most calls are of the first level, and need no view of the ledger.
+        // Most operations belong to the first feature level, and need no view of the ledger.
         match operation.feature_level() {
             FeatureLevel::FIRST => operation,
             _ => operation.operation_to_audit_at_level(self.ledger.view().feature_level()),
@@ -150,7 +150,7 @@ impl Service {
             self.metrics.count_responses(operation, outcome, 1);
         }
 
-        // Any program can cause this record. Without an operation it is only counted, and leaves the reserve alone.
+        // Any program can cause this record. A record without an operation is only counted, so it does not use the disk reserve.
         if self.audit_log.is_reserve_in_use() {
             record.operation = None;
         }
@@ -182,8 +182,7 @@ impl Service {
             .map_err(|_| UnavailableReason::AuditLogFull.into())
     }
 
-    /// Records that a peer asked for the root key and received it. Only this node's audit log is sure to have a record
-    /// of that.
+    /// Records that a peer asked for the root key and received it. Only this node's audit log is guaranteed to record this event.
     pub(crate) fn audit_root_key_given_to_peer(&self, key: &VerifyingKey) -> Result<(), Error> {
         let record =
             self.build_audit_record(&AuditRecordFields::new(Some(Operation::BeginUnseal), OutcomeCode::RootGiven));

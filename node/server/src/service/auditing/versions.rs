@@ -9,7 +9,7 @@ use crate::service::crypto::pipeline::PipelineOutput;
 use claviger_core::keys::ciphertext::StreamMessageKey;
 use claviger_core::secret::SecretBytes;
 
-/// The version that was used, and that of the new ciphertext of a re-encryption. 0 for none.
+/// The key version that was used and, for a re-encryption, the key version of the new ciphertext. 0 means none.
 pub(crate) type UsedVersions = [u32; 2];
 
 pub(crate) trait VersionedOutput {

@@ -1,4 +1,4 @@
-//! Records confirmed backups, and says what they lack.
+//! Records confirmed backups, and reports which data they do not cover.
 
 use crate::service::change::CHANGE_ATTEMPTS_MAX;
 use crate::service::{ReadOptions, RequestContext, Service};
@@ -12,7 +12,7 @@ use claviger_env::entropy;
 
 pub struct SnapshotConfirmation {
     pub lineage: Lineage,
-    /// None from the programs of 0.4.0.
+    /// None if the backup program is of version 0.4.0.
     pub point: Option<BackupPoint>,
     pub problem: Option<BackupProblem>,
 }
@@ -25,8 +25,8 @@ pub struct BackupStatus {
 }
 
 impl Service {
-    /// Accepts the caller's word that a snapshot was stored and read back. Returns true if the state records it, or a later one.
-    /// A sealed node cannot change the state, so there the call only leaves its audit record.
+    /// Trusts the caller's report that a snapshot was stored and read back. Returns true if the state records this snapshot or a later
+    /// one. A sealed node cannot change the state, so on a sealed node the call only writes its audit record.
     pub async fn confirm_snapshot(&self, ctx: &RequestContext, req: SnapshotConfirmation) -> Result<bool, Error> {
         ctx.set_audit_details(Vec::from_iter(req.problem.map(subject::for_backup_problem).map(str::to_owned)));
 

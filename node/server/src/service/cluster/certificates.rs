@@ -7,7 +7,8 @@ use claviger_core::spiffe::SpiffeId;
 use claviger_core::time::{DAY_MS, UnixMs};
 use std::collections::BTreeMap;
 
-/// `doctor` warns 60 days before an expiry. For shorter certificates, that is more than a sixth of their lifetime.
+/// `doctor` warns 60 days before an expiry. For a certificate with a lifetime below this limit, 60 days is more than a sixth of its
+/// lifetime.
 const SHORT_LIFETIME_MS: u64 = 6 * 60 * DAY_MS;
 const CALLERS_MAX: usize = 1_024;
 
@@ -39,7 +40,7 @@ pub(crate) struct CertificateStatus {
 }
 
 impl Service {
-    /// A valid certificate for tokens or KMIP keeps the node healthy, or those callers would be turned away too.
+    /// The node stays healthy while its certificate for tokens or KMIP is valid. Otherwise those callers would be turned away too.
     pub(super) fn check_server_certificate(&self) -> Result<(), UnavailableReason> {
         let has_other = || ["tls.tokens", "tls.kmip"].iter().any(|setting| self.has_expired(setting) == Some(false));
         if self.has_expired("tls.clients") == Some(true) && !has_other() {
@@ -64,7 +65,7 @@ impl Service {
     pub fn note_caller_certificate(&self, certificate: &LeafCertificate) {
         let period = ValidityPeriod::of(certificate);
         let [uri] = &certificate.uris[..] else { return };
-        // The first ceremony of a cluster comes before its audit records hold any expiry.
+        // Custodians' certificates are noted too, because a cluster's first ceremony happens before any audit record holds their expiry.
         let is_needed = period.lifetime_ms() < SHORT_LIFETIME_MS || uri.contains("/claviger/custodian/");
         if !is_needed || !matches!(uri.parse(), Ok(SpiffeId::Claviger(_))) {
             return;

@@ -1,9 +1,10 @@
 //! Tells whether the backups and the second region keep up with the cluster.
 //!
-//! A product uses a new object at once, and KMIP cannot make it wait for a backup. So under the rule `rotate_after_backup`, a node
-//! refuses new objects while the copies are minutes behind.
+//! A KMIP client uses a new object at once, and KMIP cannot make the client wait for a backup. So under the rule `rotate_after_backup`, a
+//! node refuses new objects while the copies are minutes behind.
 //!
-//! A cluster without changes looks the same with live and with dead backups. So nodes also look for signs that a backup program runs.
+//! In a cluster without changes, lag does not show whether backups still work. So nodes also look for signs that a backup program is
+//! running.
 
 use crate::service::{NodeStatusView, Service};
 use claviger_core::decide::{BackupCoverage, ClusterKeyPolicy};
@@ -15,7 +16,7 @@ use parking_lot::Mutex;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Longer than the two minutes between the copies of a program that has used up its budget.
+/// Longer than two minutes, which is the interval between the copies of a backup program that has used up its budget.
 const LAG_MAX: Duration = Duration::from_secs(180);
 /// A node that has just started knows nothing. A backup program needs a few seconds to find it again.
 const GRACE_AFTER_START: Duration = Duration::from_secs(30);
@@ -112,7 +113,8 @@ impl CopyLag {
         self.0.lock().program_seen_at = Some(now);
     }
 
-    /// A rotation has waited for a backup in vain. A program that still runs shows that again within a second.
+    /// Call this when a rotation has timed out waiting for a backup. If the backup program still runs, it gives a new sign within a
+    /// second.
     pub(in crate::service) fn doubt_backup_program(&self, now: Duration) {
         let mut state = self.0.lock();
         state.program_doubted_at = now;

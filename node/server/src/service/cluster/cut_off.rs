@@ -1,6 +1,6 @@
 //! Lets an open learner keep using keys without a leader, for as long as the key policy's rule `serve_cut_off` and its lease allow.
 //!
-//! A voter never does this: a remnant of a lost region would encrypt with keys that a takeover discards.
+//! A voter never does this, because a surviving voter of a lost region would encrypt with keys that a takeover discards.
 
 use crate::service::read_view::READ_VIEW_AGE_MAX;
 use crate::service::{AgeLimit, ReadOptions, ReadTimeouts, ReadView, Service};
@@ -41,7 +41,7 @@ struct OptOutCache {
 }
 
 impl Service {
-    /// How long this node goes on using keys without a leader. None unless it does so now.
+    /// Returns how much longer this node may use keys without a leader. Returns None unless the node is doing so now.
     pub(crate) fn cut_off_time_left(&self) -> Option<Duration> {
         if !self.cut_off.is_cut_off.load(Ordering::Acquire) {
             return None;
@@ -163,8 +163,8 @@ impl Service {
     }
 }
 
-/// The error that a cut-off node sends. It cannot know that a key, a version or a right is still missing, so the client must ask another
-/// node. Only a malformed request, or a wrong signature of a named version, is refused for good.
+/// Converts an error to the one that a cut-off node sends. Such a node cannot know whether a key, a version or a right is still missing,
+/// so the client must ask another node. Only two refusals are final: a malformed request, and a wrong signature for a named version.
 pub(crate) fn soften_refusal(error: Error) -> Error {
     use InvalidRequest::{
         BadField, BadName, BadNameIn, BadRequest, BadSignature, FieldTooLong, TooLong, TooManyInRequest, WrongPurpose,

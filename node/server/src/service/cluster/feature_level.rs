@@ -44,7 +44,7 @@ impl FeatureLevelWatch {
         if has_level() { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade.into()) }
     }
 
-    /// A new cluster reaches that level in a moment. During an upgrade only one call waits for it.
+    /// A new cluster reaches the level for bound streams almost at once. During an upgrade, only one call waits for that level.
     pub(crate) async fn await_bound_streams(&self) {
         if !self.has_older_members.load(Ordering::Relaxed)
             && self.await_level(FeatureLevel::BOUND_STREAMS).await.is_err()

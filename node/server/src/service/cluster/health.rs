@@ -21,7 +21,8 @@ pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(500);
 const WAIT_WHILE_FAILING: Duration = Duration::from_millis(250);
 
 impl Service {
-    /// Why callers should choose another node, if they should. A node that drains, or that its peers have not found yet, still answers.
+    /// Fails with the reason if callers should choose another node. A node that is draining, or that its peers have not found yet, fails
+    /// this check but still answers calls.
     pub fn check_health(&self) -> Result<(), UnavailableReason> {
         if self.is_draining() {
             return Err(UnavailableReason::Stopping);
@@ -31,7 +32,7 @@ impl Service {
         if self.ledger.is_found_by_voters() { Ok(()) } else { Err(UnavailableReason::NotReachedByPeers) }
     }
 
-    /// The reason that a call which uses a key would fail with now, if any.
+    /// Fails with the reason if a call that uses a key would fail now.
     pub fn check_can_answer(&self) -> Result<(), UnavailableReason> {
         self.check_own_state().map_err(|reason| self.name_expired_peer_certificate(reason))?;
         self.check_server_certificate()

@@ -74,7 +74,8 @@ impl Service {
         self.lease.is_held.load(Ordering::Relaxed)
     }
 
-    /// Until when this node may use keys without a leader, if its last confirmed round began at `confirmed_at`. Both are in boottime.
+    /// Returns the time until which this node may use keys without a leader, if its last confirmed round began at `confirmed_at`. Both
+    /// times are in boottime.
     pub(super) fn end_of_own_lease(&self, confirmed_at: Duration) -> Option<Duration> {
         let view = self.ledger.view();
         let revision = view.applied_position().revision;
@@ -91,12 +92,12 @@ impl Service {
         Some(confirmed_at.min(latest_start) + allowed)
     }
 
-    /// By this node's own records. Zero if the rule is off.
+    /// Reads this node's local records. Returns zero if the rule is off.
     pub(crate) fn serve_cut_off_rule(&self) -> Duration {
         read_rule(&self.ledger.view())
     }
 
-    /// By this node's own records.
+    /// Reads this node's local records.
     pub(crate) fn read_leases(&self) -> Vec<Lease> {
         let view = self.ledger.view();
         decide::read_leases(&view, view.applied_position().cluster_time).unwrap_or_default()
@@ -176,7 +177,7 @@ impl Service {
         Ok(decide::end_lease(&opened.txn_ctx(&view, self.env.clock.now()), node, drbg)?)
     }
 
-    /// For a member that is about to remove this node.
+    /// Called when another member is about to remove this node.
     pub(crate) fn stop_relying_on_lease(&self) {
         let mut state = self.lease.state.lock();
         state.paused_until = self.boottime() + REMOVAL_PAUSE;
@@ -192,7 +193,7 @@ impl Service {
                 break;
             }
 
-            // Decided first, so that it conflicts with any lease that the learner takes later.
+            // Decide the transaction first, so that it conflicts with any lease that the learner takes later.
             let txn = self.decide_end_of_lease(node)?;
             let request = peer::StatusRequest { end_lease: true, ..Default::default() };
             let answer =

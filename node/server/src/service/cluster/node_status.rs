@@ -42,7 +42,7 @@ pub struct NodeStatusView {
     pub refuses: bool,
     /// Why this node cannot connect to it, if that is known.
     pub dial_failure: Option<DialFailure>,
-    /// How long its lease lets it use keys without a leader, by this node's records.
+    /// How long the node's lease lets it use keys without a leader, according to the local records.
     pub lease_ms_left: Option<u64>,
 }
 

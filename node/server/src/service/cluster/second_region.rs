@@ -1,4 +1,4 @@
-//! Finds the members that would take over after the loss of the voters' region, and asks how far they are.
+//! Finds the members that would take over if the voters' region were lost, and asks which revision they have reached.
 
 use super::node_status::DIVERGED;
 use crate::service::{NodeStatusView, Service};
@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 pub struct SecondRegion {
     pub nodes: Vec<NodeId>,
-    /// The highest revision among them, because a takeover continues from the node that has the most.
+    /// The highest revision among these members, because a takeover continues from the most up-to-date node.
     pub revision: Revision,
 }
 
@@ -64,8 +64,9 @@ impl Service {
     }
 }
 
-/// A learner is far unless it is known to share a voter's location. Without such learners, the voters outside a location that has the
-/// majority are far, because that location commits changes alone.
+/// Chooses the members that count as far, that is, in the second region. A learner is far unless it is known to share a voter's location.
+/// If no learner is far and one location has a majority of the voters, the voters outside it are far, because that location commits
+/// changes alone.
 fn choose_far_members(members: &[PlacedMember]) -> Vec<NodeId> {
     let voters = || members.iter().filter(|member| member.votes);
     let count_voters_beside = |member: &PlacedMember| {

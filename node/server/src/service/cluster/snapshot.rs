@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Most snapshots that are exported at the same time: each keeps old versions of the records on the disk.
+/// Maximum number of concurrent snapshot exports. Each export keeps old versions of the records on the disk.
 const CONCURRENT_EXPORTS_MAX: usize = 2;
 
 /// Longest time for one file, in seconds. Otherwise a caller that stops reading would keep old versions forever.
@@ -54,7 +54,7 @@ impl Service {
             .into());
         }
 
-        // This node signs the file, so its state must be confirmed first, as before it is opened.
+        // This node signs the file, so its state must be confirmed first. The same check runs before the node is opened.
         self.require_state_confirmed_by_voters().await?;
 
         let export_guard = self.limits.snapshot_exports.clone();

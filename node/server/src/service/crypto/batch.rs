@@ -20,8 +20,8 @@ use claviger_core::record::RecordView;
 use claviger_core::txn::Precondition;
 
 pub const BATCH_ITEMS_MAX: usize = 100;
-/// Most bytes of all plaintexts, ciphertexts or signed data of a batch. With a hundred contexts of full length and the
-/// names, request and answer still fit into a message of 4 MiB.
+/// Maximum total size of the plaintexts, ciphertexts or signed data of a batch. Even with a hundred full-length contexts and the key
+/// names, the request and the answer each fit into a message of 4 MiB.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 
 /// The items of a batch, within its limits.
@@ -212,7 +212,7 @@ impl Service {
     }
 }
 
-/// Clients ask another node only if the whole call fails. It does so if this cut-off node can answer no item.
+/// Fails the whole call if this cut-off node can answer no item, because clients try another node only if the whole call fails.
 fn soften_refused_items<T>(answers: Vec<Result<T, Error>>) -> Result<Vec<Result<T, Error>>, Error> {
     let is_unavailable = |error: &Error| matches!(soften_refusal(error.clone()), Error::Unavailable(_));
     if let Some(Err(first)) = answers.first()

@@ -31,7 +31,7 @@ impl<'a> CallerAccess<'a> {
         CallerAccess { key_access: self.key_access.map(KeyAccess::allowing_slow_operations), ..self }
     }
 
-    /// Runs `work`. None if it met a slow operation, and must be repeated on a worker.
+    /// Runs `work`. Returns None if `work` reached a slow operation and must be repeated on a worker thread.
     pub(super) fn run_inline_unless_slow<T>(self, work: impl FnOnce(&Self) -> T) -> Option<T> {
         let output = work(&self);
         let is_slow = self.key_access.is_ok_and(|keys| keys.must_repeat_on_worker_thread());

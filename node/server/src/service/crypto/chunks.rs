@@ -3,8 +3,8 @@
 //! The caller sends pieces of any size, which are cut into chunks of one size. The node processes a few chunks at a
 //! time with one read view. It takes that view after the chunks arrived, and checks the caller's rights and the key's
 //! state in it. A chunk is sent only while that view is fresh enough; otherwise both are checked again. So an
-//! acknowledged revocation stops a stream at its next chunk. A stream holds only a few chunks, and no key but its own if an
-//! HSM has derived that.
+//! acknowledged revocation stops a stream at its next chunk. A stream holds only a few chunks. It holds no key, except its own stream key
+//! if an HSM derived that key.
 //!
 //! The call that opens the stream has an audit record. All chunks share a second record, which counts them. It is
 //! written before the last chunk is sent, or when the stream fails.
@@ -117,7 +117,7 @@ pub struct ChunkStream<C, P> {
     header: StreamHeader,
     /// The revision at which the stream was opened.
     revision: Revision,
-    /// The request that all chunks belong to; none once it is recorded.
+    /// The request that all chunks belong to. None once its audit record is written.
     ctx: Option<RequestContext>,
     pieces: P,
     cutter: Option<Chunker>,

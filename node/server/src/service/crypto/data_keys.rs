@@ -14,7 +14,7 @@ use claviger_core::policy::action::{
 };
 use claviger_core::secret::SecretBytes;
 
-/// Longest data key, and most random bytes in one answer.
+/// Maximum length of a data key, and maximum number of random bytes in one answer.
 pub const RANDOM_BYTES_MAX: usize = 1_024;
 /// Shortest data key, in bytes.
 pub const DATA_KEY_BYTES_MIN: usize = 16;
@@ -26,8 +26,8 @@ pub struct DataKeyRequest {
     /// From [`DATA_KEY_BYTES_MIN`] to [`RANDOM_BYTES_MAX`].
     pub length_bytes: usize,
     pub without_plaintext: bool,
-    /// Only Transit sets this, because its prefix names the version. RSA and Transit keys then make data keys too, with this version,
-    /// or with the primary one for 0.
+    /// Only Transit sets this, because its ciphertext prefix names the version. If it is set, RSA and Transit keys can also encrypt data
+    /// keys. They use this version, or the primary version if it is 0.
     pub transit_version: Option<u32>,
     pub read: ReadOptions,
 }

@@ -17,7 +17,7 @@ use claviger_core::policy::Operation;
 use claviger_core::policy::action::{Decrypt, Encrypt, ReEncrypt};
 use claviger_core::secret::SecretBytes;
 
-/// How often an answer that became too old is computed again.
+/// Maximum number of attempts to compute an answer, if the answer keeps becoming too old.
 pub(super) const COMPUTE_ATTEMPTS_MAX: usize = 8;
 
 pub struct EncryptRequest {
@@ -51,11 +51,11 @@ pub struct ReEncryptRequest {
     pub version: u32,
     /// The context that it was encrypted with.
     pub context: EncryptionContext,
-    /// The key for the new ciphertext, if it is another one.
+    /// The key for the new ciphertext, if it differs from the source key.
     pub destination: Option<KeyName>,
     /// As [`EncryptRequest::version`].
     pub new_version: u32,
-    /// The context for the new ciphertext, if it is another one.
+    /// The context for the new ciphertext, if it differs from the old context.
     pub new_context: Option<EncryptionContext>,
     /// How fresh the state of the keys must be. Ignored in a batch, which has one read view for all items.
     pub read: ReadOptions,
@@ -69,7 +69,7 @@ pub(crate) trait KeyOperation: Send + Sync + 'static {
     fn key_names(&self) -> KeyNames;
     /// Size of the plaintext or ciphertext.
     fn payload_bytes(&self) -> usize;
-    /// Of a re-encryption, the old context.
+    /// For a re-encryption, this is the old context.
     fn context(&self) -> &EncryptionContext;
     /// Size of the contexts.
     fn context_bytes(&self) -> usize {
@@ -169,7 +169,7 @@ impl ReEncryptRequest {
     fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: [OaepHash; 2]) -> Result<ReEncryptOutput, Error> {
         let from = access.authorize::<ReEncrypt>(self.name.clone())?;
 
-        // With another key or context, an accomplice could decrypt the result. So that needs the rights to do both.
+        // With another key or context, an accomplice could decrypt the result. So that case needs the rights to decrypt and to encrypt.
         let new_context = self.new_context.as_ref().unwrap_or(&self.context);
         let is_in_place = *self.destination_key() == self.name && *new_context == self.context;
         let to = if is_in_place && from.allows_same_key_and_context() {
@@ -212,8 +212,8 @@ impl Service {
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
-    /// Decrypts a ciphertext and encrypts it with the primary version of the same key or of another one. Needs the rights
-    /// to decrypt with the first and to encrypt with the second; or `reencrypt`, if key and context stay the same.
+    /// Decrypts a ciphertext and encrypts it with the primary version of the same key or of another key. Needs the right to decrypt with
+    /// the source key and to encrypt with the destination key. If key and context stay the same, the right `reencrypt` is enough.
     pub async fn re_encrypt(
         &self,
         ctx: &RequestContext,
@@ -256,7 +256,7 @@ impl Service {
         self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
     }
 
-    /// Takes a read view, and lets `work` authorize and compute; repeats that if it lacked a key from the HSM, or if the
+    /// Takes a read view, and runs `work` to authorize and compute. Repeats both steps if `work` lacked a key from the HSM, or if the
     /// view became too old meanwhile. The keys must already be set in `ctx`.
     pub(in crate::service) async fn run_key_operation<T: VersionedOutput + Send + 'static>(
         &self,

@@ -41,7 +41,7 @@ pub(crate) const ITEMS_PER_BATCH_MAX: usize = 64;
 const BYTES_PER_BATCH_MAX: usize = 256 << 10;
 
 pub struct PipelineItem {
-    /// Chosen by the caller; its answer has the same one.
+    /// Chosen by the caller. The item's answer has the same id.
     pub id: u64,
     pub req: PipelineRequest,
 }
@@ -142,7 +142,7 @@ impl Service {
     }
 
     async fn await_message_keys(self: Arc<Self>, caller: Caller, group: ItemGroup) -> ItemGroup {
-        // A task of its own: other calls may wait for the same key, and a stream that its caller does not read is not polled.
+        // Use a separate task: other calls may wait for the same key, and a stream is not polled while its caller does not read.
         let service = self.clone();
         let hsm_keys = group.hsm_keys.clone();
         let wait = self.config.request_wait.min(DERIVATION_WAIT);
@@ -213,7 +213,7 @@ impl Service {
         }
         drop(read_view);
 
-        // A task of its own: a stream that its caller does not read is not polled, and must hold neither a worker nor the keys.
+        // Use a separate task: a stream is not polled while its caller does not read, so it must hold neither a worker nor the keys.
         let service = self.clone();
         let caller = caller.clone();
         let hsm_keys = group.hsm_keys.clone();
@@ -237,8 +237,8 @@ impl Service {
         Arrival { arrived_at: self.boottime(), seal: self.current_seal_state() }
     }
 
-    /// Why the caller may no longer open pipelines, if so, according to the records that this node has applied. These are
-    /// at least as new as the records that just refused an item.
+    /// Returns the error if the caller may no longer open pipelines. Uses the records that this node has applied, which are at least as
+    /// new as the records that just caused an item to be refused.
     fn pipeline_refusal(&self, caller: &Caller) -> Option<Error> {
         let view = self.ledger.view();
         let opened = self.seal.unsealed_keys().ok();
@@ -349,8 +349,8 @@ impl ItemGroup {
         }
     }
 
-    /// How many items are computed in one batch, at least one. Only one if its answer became too old before: a larger batch could be late
-    /// again, and each attempt is recorded in the audit log.
+    /// Returns how many items to compute in the next batch, at least one. An item whose answer became too old before is computed alone,
+    /// because a larger batch could be late again, and each attempt is recorded in the audit log.
     fn next_batch_size(&self) -> usize {
         if self.items.front().is_some_and(|first| first.attempts > 0) {
             return 1;

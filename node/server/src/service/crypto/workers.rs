@@ -1,4 +1,4 @@
-//! Runs RSA and other slow algorithms beside the node's own threads, so that they delay neither Raft nor fast calls.
+//! Runs RSA and other slow algorithms on separate threads, so that they delay neither Raft nor fast calls.
 
 use super::caller_access::CallerAccess;
 use crate::key_cache::HsmMessageKeys;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Items of a batch or a stream after which the thread is given back. Four RSA decryptions of 4096 bits take about 20 ms.
+/// A batch or a stream releases its thread after this many items. Four 4096-bit RSA decryptions take about 20 ms.
 const ITEMS_PER_TURN: usize = 4;
 
 pub(crate) struct WorkerPool {
@@ -38,7 +38,7 @@ pub(in crate::service) struct ReservedWorker {
     permits: (Admission, OwnedSemaphorePermit),
 }
 
-/// How old the records may be that slow work uses.
+/// The maximum age of the records that slow work may use.
 #[derive(Clone, Copy)]
 pub(in crate::service) struct Freshness {
     /// From the caller's last read index round.

@@ -13,10 +13,10 @@ use futures_util::stream::{self, StreamExt};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
-/// Calls that wait for message keys. All encryptions with one key wait together once a second, so this is well above the limit
-/// for signatures.
+/// Limits the calls that wait for message keys. Once a second, all encryptions with one key wait at the same time, so this limit is well
+/// above the limit for signatures.
 const WAITING_CALLS: CallsMax = CallsMax { per_key: 256, per_id: 448, node: 512 };
-/// As many as the HSM works on at once. With more, a batch would only queue ahead of other calls.
+/// Equals the number of requests that the HSM works on at once. With a higher value, a batch would only queue ahead of other calls.
 const DERIVATIONS_PER_CALL: usize = 4;
 pub(in crate::service) const DERIVATION_WAIT: Duration = HSM_SIGN_WAIT;
 pub(in crate::service) const HSM_AWAY: Error = Error::Unavailable(UnavailableReason::HsmCannotSign);
@@ -44,7 +44,7 @@ impl Service {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Answers each request in `keys`, with a key or with an error. Returns one of the errors that are not a ciphertext's fault.
+    /// Answers each request in `keys` with a key or an error. If any error is not caused by a ciphertext, returns one such error.
     pub(in crate::service) async fn fetch_message_keys(
         &self,
         caller: &Caller,
@@ -73,7 +73,7 @@ impl Service {
         failure
     }
 
-    /// If the call that asks the HSM for a shared key leaves, the next one takes over.
+    /// If the call that asks the HSM for a shared key is cancelled, the next waiting call takes over.
     async fn fetch_message_key(
         &self,
         fingerprint: Digest,

@@ -19,10 +19,10 @@ const TICK: Duration = Duration::from_secs(1);
 const SCAN_EVERY: Duration = Duration::from_secs(3_600);
 /// How soon a node notices that an operator has copied a missing key into its HSM.
 const RECHECK_EVERY: Duration = Duration::from_secs(5);
-/// From a failed test of a new key until its transaction has been applied.
+/// Time allowed between a failed test of a new key and the moment when its transaction is applied.
 const COMMIT_WAIT: Duration = Duration::from_secs(3);
 const FIND_WAIT: Duration = Duration::from_secs(10);
-/// Reading so many keys takes about as long as one call.
+/// Reading this many keys takes about as long as one call.
 const KEYS_PER_STEP: usize = 128;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 
@@ -36,20 +36,20 @@ pub(crate) struct HsmInventory {
 /// Cleared when the node is sealed, because it holds names.
 #[derive(Default)]
 struct InventoryState {
-    /// None: at once.
+    /// None means that the next scan is due now.
     next_scan: Option<Instant>,
     next_recheck: Option<Instant>,
     unchecked: BTreeSet<KeyName>,
     /// The numbers of each key's missing versions.
     missing: BTreeMap<KeyName, BTreeSet<u32>>,
-    /// The objects that have failed to sign. Finding such an object is not enough: it must sign again.
+    /// The HSM objects that have failed to sign. Finding such an object is not enough to clear it: it must sign successfully again.
     suspect_ids: BTreeSet<Vec<u8>>,
     has_hsm_keys: bool,
     /// The last result of the HSM's probe that this check has seen.
     was_hsm_up: Option<bool>,
     /// False if keys may have been added or lost unnoticed.
     has_scanned: bool,
-    /// True once every key has been checked since the node opened, or since the HSM last left or returned.
+    /// True once every key has been checked since the node opened, or since the HSM last went down or came back.
     is_complete: bool,
 }
 
@@ -162,7 +162,8 @@ impl Service {
         result
     }
 
-    /// Signs only with a key that has failed before or looks wrong, because the HSM's own log would show signatures that our audit log lacks.
+    /// Makes a test signature only with a key that has failed before or looks wrong. Test signatures appear in the HSM's own log, but not
+    /// in our audit log.
     async fn check_hsm_object(&self, algorithm: Algorithm, key: &HsmKey) -> Result<(), HsmKeyFailed> {
         let signer = self.hsm_signer().ok_or(HsmKeyFailed::Missing)?;
         let key_type =
@@ -182,7 +183,7 @@ impl Service {
         Ok(())
     }
 
-    /// Refuses while an earlier lookup still hangs. Otherwise the retries would take one signing thread after the other.
+    /// Refuses while an earlier lookup still hangs. Otherwise each retry would block another signing thread.
     async fn look_up<T: Send + 'static>(&self, start: impl FnOnce() -> HsmKeyFuture<T>) -> Result<T, HsmKeyFailed> {
         let hangs = || HsmKeyFailed::Unavailable("an earlier lookup still hangs".into());
         let turn = self.hsm_inventory.lookup.clone().try_lock_owned().map_err(|_| hangs())?;

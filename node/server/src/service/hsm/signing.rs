@@ -70,13 +70,13 @@ impl Service {
         self.config.hsm.as_ref()?.hsm.signer()
     }
 
-    /// True while this node serves, and has a call whose signature another node would only ask the same HSM for.
+    /// True while this node is serving and a call waits for an HSM signature. Another node would only ask the same HSM.
     pub(crate) fn is_waiting_for_hsm(&self) -> bool {
         self.hsm_signing.waiting_calls.load(Ordering::Relaxed) > 0 && self.check_can_answer().is_ok()
     }
 
-    /// The caller's right and the key's state must be checked first. If that check has become too old for the answer, this awaits
-    /// `check_again`, and also returns its output.
+    /// The caller's right and the key's state must be checked first. If that check becomes too old while the HSM signs, this function
+    /// awaits `check_again`, and also returns its output.
     pub(in crate::service) async fn sign_in_hsm<T>(
         &self,
         ctx: &RequestContext,
@@ -119,7 +119,7 @@ impl Service {
         }
     }
 
-    /// Has the object sign a message, or compute its check value. The signature never leaves this function.
+    /// Makes the HSM object sign a message, or compute its check value. The signature never leaves this function.
     pub(super) async fn test_hsm_object(&self, algorithm: Algorithm, key: &HsmKey) -> Result<(), HsmKeyFailed> {
         if algorithm == Algorithm::Aes256Gcm {
             return self.compare_check_value(key).await.inspect_err(|why| self.hsm_signing.log_failure(&key.id, why));

@@ -17,7 +17,7 @@ const GENERATION_NOTICE_LASTS: Duration = Duration::from_secs(5);
 pub(crate) struct HsmFindings {
     /// The result of the last probe; none before the first one.
     pub is_up: Mutex<Option<bool>>,
-    /// The last attempt at each slot, by the slot's locked seed: a later slot can get the same number.
+    /// The last unlock attempt for each slot. The map is keyed by the locked seed, because a later slot can reuse a slot number.
     pub attempts: Mutex<BTreeMap<Vec<u8>, UnlockAttempt>>,
     /// True if only custodians may open the node.
     pub requires_custodians: Arc<Mutex<bool>>,
@@ -54,14 +54,14 @@ pub(crate) struct UnlockAttempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoUnsealState {
     Ready,
-    /// Its key fits a slot that also needs the custodians' shares.
+    /// The HSM's key fits a slot that also needs the custodians' shares.
     WithCustodians,
     /// People have sealed the node or the cluster, or the sealed node needs shares too.
     NeedsCustodians,
     HsmAway,
-    /// Its key fits no slot, and the node has none of its own.
+    /// The HSM's key fits no slot, and the node has no slot of its own.
     NoSlot,
-    /// The node has slots, and its key fits none.
+    /// The node has slots, but the HSM's key fits none of them.
     WrongKey,
     /// The node has slots, and its configuration names no HSM, or no key in it.
     NoHsm,

@@ -1,7 +1,7 @@
 //! Generates, attaches, confirms and promotes key versions in the HSM.
 //!
-//! Snapshots do not hold these keys. So this node and most voters must use an object before a version relies on it, and a node
-//! deletes only an object that it has just generated and that no transaction can commit.
+//! Snapshots do not hold these keys. So before a version relies on an HSM object, this node and most voters must have used the object
+//! successfully. A node deletes an object only if it has just generated the object and no transaction can commit it.
 
 use super::signing::await_hsm;
 use crate::hsm::GENERATION_WAIT;
@@ -69,7 +69,7 @@ pub(in crate::service) struct PendingChange<'a, D> {
     pub decide: D,
 }
 
-/// Deletes a new object when it is dropped, unless a version may use it. That also covers a caller who hangs up.
+/// A guard that deletes a new object on drop, unless a version may use the object. This also cleans up if the caller disconnects.
 struct NewObject<'a> {
     service: Weak<Service>,
     signer: &'a dyn HsmSigner,
@@ -147,14 +147,14 @@ impl Service {
         object.usage = match &result {
             Ok((key, _)) if uses_object(key) => ObjectUsage::Used,
             Err(Error::Unavailable(_)) if mutation!(HsmKeyDiscardedInDoubt) => ObjectUsage::Unused,
-            // The ledger refuses a repeated proposal as too old, also if it has applied the first one.
+            // The ledger refuses a repeated proposal as too old, even if it has applied the first proposal.
             _ if stored.as_ref().is_ok_and(|found| found.as_ref().is_some_and(|(key, _)| uses_object(key))) => {
                 ObjectUsage::Used
             }
             _ if stored.is_err() => ObjectUsage::InDoubt,
             // Another attempt of the same request has won.
             Ok(_) => ObjectUsage::Unused,
-            // These end a change only before a proposal, or after one that was certainly refused.
+            // These errors occur only before a proposal, or after a proposal that was certainly refused.
             Err(Error::InvalidRequest(_) | Error::Denied | Error::Unauthenticated(_)) => ObjectUsage::Unused,
             Err(Error::Unavailable(UnavailableReason::Contended)) => ObjectUsage::Unused,
             Err(Error::Unavailable(_) | Error::Internal(_)) => ObjectUsage::InDoubt,
@@ -222,8 +222,8 @@ impl Service {
             let tested = self.test_with_members(wanted.algorithm, self.new_material_id(), key).await?;
 
             let mark = decide::read_attachment_mark(&self.ledger.view());
-            // Message keys depend on their version's number. So a lost version can get its object back even if that was first
-            // attached under a wrong number.
+            // Message keys depend on their version's number. So an object that was first attached under a wrong number may be attached
+            // again, to the lost version that it belongs to.
             let may_renumber = wanted.algorithm == Algorithm::Aes256Gcm && wanted.version.is_some();
             // The decision refuses a sample that some version decrypts. Any other user of the object was attached by mistake.
             if wanted.sample.is_none() {
@@ -326,7 +326,7 @@ impl Service {
             self.commit_change(ctx, name.clone(), idempotency_key.clone(), |txn_ctx, permit, metadata, drbg| {
                 decide(&TxnContext { hsm_key: Some(tested), ..*txn_ctx }, permit, metadata, drbg)
             });
-        // The key has got another next version meanwhile.
+        // The key got a different next version in the meantime.
         commit.await.map_err(|error| if error == NEEDS_HSM_KEY { UnavailableReason::Contended.into() } else { error })
     }
 
@@ -435,7 +435,7 @@ impl Service {
     }
 }
 
-/// A device may answer no probe while it generates a key. Members that need their HSM must not take that for its loss.
+/// A device may not answer probes while it generates a key. Members that require their HSM must not mistake this for an HSM outage.
 async fn announce_generation_during<T>(work: impl Future<Output = T>, service: Weak<Service>) -> T {
     let announce = async {
         let request = peer::RootRequest { step: Some(root_request::Step::HsmGenerates(peer::HsmGenerates {})) };

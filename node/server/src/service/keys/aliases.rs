@@ -98,8 +98,8 @@ impl Service {
         Ok((decide::list_aliases(&txn_ctx, &permit, query)?, read_view.revision()))
     }
 
-    /// The key of an alias, by records as old as `[protocols] allow_stale_ms` allows. None in every case that needs
-    /// [`Service::resolve_alias`].
+    /// Returns the key of an alias, using records as old as `[protocols] allow_stale_ms` allows. Returns None whenever
+    /// [`Service::resolve_alias`] is needed.
     pub(crate) fn resolve_alias_from_stale_view(&self, caller: &Caller, name: &AliasName) -> Option<KeyName> {
         self.confirmed_round_start_within(Duration::from_millis(self.config.allow_stale_ms.into()))?;
 
@@ -112,9 +112,9 @@ impl Service {
         if is_destroyed { None } else { Some(key) }
     }
 
-    /// The key that `alias/NAME` means, and the options for the one call that then uses it. That call checks the caller's right,
-    /// and is audited. A caller without any right to the key does not learn its name. It learns whether the alias exists only
-    /// if one of its grants covers the alias's name. `on_denied` gets the hidden key, for the audit log.
+    /// Returns the key that `alias/NAME` refers to, and the read options for the one call that then uses the key. That call checks the
+    /// caller's right, and is audited. A caller without any right to the key does not learn the key's name. Such a caller learns whether
+    /// the alias exists only if one of its grants covers the alias's name. `on_denied` gets the hidden key, for the audit log.
     pub async fn resolve_alias(
         &self,
         caller: &Caller,
@@ -159,7 +159,7 @@ impl Service {
         let covers_name = visible.is_ok_and(|all| all.iter().any(|keys| keys.matches_text(name.alias.as_str())));
         match (same_name, covers_name) {
             (_, true) if is_hidden => Err(Error::Denied),
-            // The call on the key with that name finds it, or says that it is absent or denied.
+            // The following call looks up the key with that name, and reports if the key is absent or access is denied.
             (Some(key), _) => Ok((key, read)),
             (None, true) => Err(InvalidRequest::NotFound.into()),
             (None, false) => Err(Error::Denied),

@@ -78,7 +78,7 @@ pub struct KeyPage {
     /// Keys that are left out, because their records cannot be read.
     pub unreadable: u32,
     pub waiting_rotations: Vec<KeyName>,
-    /// Only of the keys whose older versions can sign.
+    /// Has entries only for keys whose older versions can sign.
     pub last_uses: BTreeMap<KeyName, LastUse>,
     /// The revision that it reflects.
     pub revision: Revision,
@@ -290,8 +290,8 @@ impl Service {
         self.inspect_key_locally(caller, name, |key| key.is_imported() || key.algorithm.is_transit()) == Ok(true)
     }
 
-    /// None if the key is absent or hidden from the caller. This authorizes nothing, so this node's own records are good enough if
-    /// they have the key.
+    /// Returns None if the key is absent or hidden from the caller. This function authorizes nothing, so it uses this node's local
+    /// records if they have the key.
     pub async fn inspect_key<T>(
         &self,
         ctx: &RequestContext,
@@ -360,7 +360,7 @@ impl Service {
     }
 }
 
-/// New labels replace all old ones. Setting an unrelated label must not drop one that changes what the key does.
+/// New labels replace all old labels. So setting an unrelated label must not remove a label that changes the key's behavior.
 fn check_keeps_transit_labels(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
     let Some((key, _)) = decide::read_key(txn_ctx, name)? else { return Ok(()) };
     let dropped_value = |label: &str| {

@@ -45,12 +45,12 @@ impl Service {
         .await
     }
 
-    /// From this node's own records, to choose a default. The change itself is checked against the current rules.
+    /// Reads this node's local records, to choose a default. The change itself is checked against the current rules.
     pub fn read_local_key_rules(&self, tenant: &Segment) -> Result<KeyRules, Error> {
         self.inspect_local_records(|txn_ctx| Ok(decide::read_key_rules(txn_ctx, tenant)?))
     }
 
-    /// From this node's own records, to choose a new key's format. The change itself is checked against the current state.
+    /// Reads this node's local records, to choose a new key's format. The change itself is checked against the current state.
     pub fn read_local_transit_move(&self, tenant: &Segment) -> Result<TransitMove, Error> {
         self.inspect_local_records(|txn_ctx| Ok(decide::read_tenant_policy(txn_ctx, tenant)?.transit_move))
     }

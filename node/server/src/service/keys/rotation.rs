@@ -13,11 +13,11 @@ use std::time::Duration;
 /// Half of the 30 seconds after which hvac gives up.
 const COPY_WAIT_MAX: Duration = Duration::from_secs(15);
 const POLL_EVERY: Duration = Duration::from_millis(200);
-/// A backup program polls once a second, so a shorter wait says nothing about it.
+/// A backup program polls once a second, so a shorter wait does not show whether the program is running.
 const TELLING_WAIT_MIN: Duration = Duration::from_secs(2);
 
 impl Service {
-    /// Succeeds only when a new version encrypts.
+    /// Succeeds only once the new version is used for encryption.
     pub async fn rotate_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
 

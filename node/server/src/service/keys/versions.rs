@@ -48,7 +48,7 @@ impl Service {
         self.schedule_destruction(ctx, req, VersionChange::Destroy).await
     }
 
-    /// For protocols that can only destroy a key version by version.
+    /// For protocols that can destroy a key only one version at a time.
     pub async fn destroy_key_version_including_last(
         &self,
         ctx: &RequestContext,

@@ -37,9 +37,9 @@ impl ReplayableResult for ObjectRecord {
 }
 
 impl Service {
-    /// Chooses the tenant for a protocol without tenants: the only tenant in which the caller has rights to objects, or
-    /// the one among several that `named` selects. A name that belongs to no tenant is ignored, because many clients
-    /// must send one. This authorizes nothing, so this node's local records are good enough if they give an answer.
+    /// Chooses the tenant for a protocol without tenants. If the caller has rights to objects in only one tenant, chooses that tenant. If
+    /// there are several, `named` selects one. A name that belongs to no tenant is ignored, because many clients must send a name. This
+    /// authorizes nothing, so this node's local records are good enough if they give an answer.
     pub async fn choose_object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
         self.check_seal_state_permits_operation(ctx.operation())?;
 
@@ -52,8 +52,8 @@ impl Service {
         }
     }
 
-    /// The object `id` in the tenant that [`Service::choose_object_tenant`] chooses. If the request may read stale records and they
-    /// have the object there, a name that belongs to no tenant costs no read index.
+    /// Returns the path of object `id` in the tenant that [`Service::choose_object_tenant`] chooses. A name that belongs to no tenant
+    /// needs no read index if the request allows stale reads and the local records have the object in the chosen tenant.
     pub async fn choose_object_path(
         &self,
         ctx: &RequestContext,
@@ -210,8 +210,8 @@ impl Service {
     ) -> ResultWithRevision<ObjectRecord> {
         ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-            // Takes the latest of these times, so that a slow clock cannot shorten the wait. The voters are not asked:
-            // that takes a second if one is silent.
+            // Take the latest of these times, so that a slow clock cannot shorten the wait. Do not ask the voters, because that takes a
+            // second if one of them does not respond.
             let from = txn_ctx.now.max(txn_ctx.clock).max(self.clock_watch.read_and_detect_jump().without_jumps);
             decide::destroy_object(txn_ctx, permit, from, metadata, drbg)
         })
@@ -247,8 +247,8 @@ impl Service {
         self.read_object(ctx, path, ReadOptions::default()).await
     }
 
-    /// As [`Service::get_object`], with the SHA-256 of the material. That is None if the object is destroyed, or if it would reveal
-    /// too much to a caller who may not export the object.
+    /// As [`Service::get_object`], with the SHA-256 of the material. The digest is None if the object is destroyed, or if the digest
+    /// would reveal too much to a caller who may not export the object.
     pub async fn get_object_with_digest(
         &self,
         ctx: &RequestContext,

@@ -1,5 +1,5 @@
-//! Limits how many costly calls one caller has in flight, so that other callers are still served. A limit counts for each
-//! key, and with a higher number for each SPIFFE ID: the pods of one workload have different keys.
+//! Limits how many costly calls one caller has in flight, so that other callers are still served. There is a limit per key, and a higher
+//! limit per SPIFFE ID, because the pods of one workload have different keys.
 
 use crate::service::{ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::error::{Error, UnavailableReason};
@@ -18,21 +18,22 @@ const STREAMS: CallsMax = CallsMax { per_key: 64, per_id: 224, node: 256 };
 const LONG_CALLS: CallsMax = CallsMax { per_key: 4, per_id: 64, node: Semaphore::MAX_PERMITS };
 /// Changes that wait for Raft. Another caller's change queues behind them, and every read waits until their batch is applied.
 const CHANGES: CallsMax = CallsMax { per_key: 128, per_id: 256, node: Semaphore::MAX_PERMITS };
-/// Cluster status calls that run at once. They need no right. Each asks every node, over the connections that the nodes also use for
-/// read index rounds, and a node takes 512 requests from one peer.
+/// Concurrent cluster status calls, which need no right. Each call asks every node, over the connections that also carry read index
+/// rounds. A node accepts up to 512 requests from one peer.
 const STATUS_CALLS: CallsMax = CallsMax { per_key: 32, per_id: 64, node: 128 };
 /// Audit log searches whose answers are not sent yet. Each keeps a thousand records in memory.
 const SEARCHES: CallsMax = CallsMax { per_key: 16, per_id: 64, node: Semaphore::MAX_PERMITS };
 /// Readers that follow a node's audit log with `ReadAudit`. Each reads every new record.
 const FOLLOWERS: CallsMax = CallsMax { per_key: 16, per_id: 224, node: 256 };
 
-/// Most calls of one kind at once.
+/// Maximum number of concurrent calls of one kind.
 #[derive(Clone, Copy)]
 pub(in crate::service) struct CallsMax {
-    /// With one certificate or credential.
+    /// The limit for one certificate or credential.
     pub per_key: usize,
     pub per_id: usize,
-    /// Where calls wait for their turn, only those of workloads count here, so that people never wait behind pods.
+    /// The limit for the whole node. If calls queue for admission, only workloads' calls count towards it, so that people never wait
+    /// behind pods.
     pub node: usize,
 }
 
@@ -83,7 +84,7 @@ impl CallerLimit {
     /// Admits a call or refuses it, without waiting. The only call of a key is always admitted.
     ///
     /// # Errors
-    /// `Overloaded` if the key has another call, and its limit, that of its ID or that of the node is reached.
+    /// `Overloaded` if the key already has a call in flight, and the limit of the key, of its ID or of the node is reached.
     pub(crate) fn try_admit(&self, caller: &Caller) -> Result<Admission, UnavailableReason> {
         let of_key = self.semaphore_of_key(caller);
         let is_only = of_key.available_permits() == self.max.per_key;
@@ -189,7 +190,8 @@ impl Service {
 
         let admission = self.admit_long_call(ctx, caller).await?;
 
-        // A call may compute without waiting for anything. All calls of one round would then run back to back, and never reach the limit.
+        // Yield, because a call may compute without ever awaiting. All calls of one round would then run one after another, and never
+        // reach the limit.
         runtime::yield_now().await;
         if !limit.has_half_of_max_age_left(self.boottime()) {
             limit = ctx.await_freshness(read).await?;

@@ -32,8 +32,8 @@ use tokio::sync::oneshot;
 /// most half of the caller's timeout. Our own client stops waiting 100 ms before the deadline that it sends.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 
-/// A request that has no answer yet. If it is dropped (the caller left, or its deadline passed), it is audited with the
-/// outcome `Deadline`; or, if it has proposed a change, with the outcome of that change.
+/// A request that has no answer yet. If it is dropped (the caller left, or its deadline passed), it is audited with the outcome
+/// `Deadline`. If it had proposed a change, it is audited with the outcome of that change instead.
 pub struct RequestContext {
     pub(in crate::service) service: Arc<Service>,
     operation: Operation,
@@ -154,7 +154,7 @@ impl<T> PendingResponse<T> {
 /// The last check before an answer is sent. Nothing may be awaited after it.
 pub(crate) struct FinalCheck {
     now: Duration,
-    /// Why the answer may not be sent, if so.
+    /// Set if the answer may not be sent.
     pub stale_reason: Option<UnavailableReason>,
 }
 
@@ -197,7 +197,7 @@ impl Service {
         RequestContext::new(self.clone(), origin.clone(), operation, Some(arrived_at))
     }
 
-    /// Begins a request, also of a caller that could not be authenticated.
+    /// Begins a request, even if its caller could not be authenticated.
     pub(crate) fn begin_request(self: &Arc<Self>, origin: Arc<CallOrigin>, operation: Operation) -> RequestContext {
         let origin = self.refuse_workload_below_teams_level(origin);
         RequestContext::new(self.clone(), origin, operation, Some(self.boottime()))
@@ -341,8 +341,8 @@ impl RequestContext {
         self.state.lock().is_cut_off
     }
 
-    /// Refuses callers that are not authenticated, and every request if the audit log cannot be written; sealing is never refused for that.
-    /// Also keeps programs out of the disk's reserve.
+    /// Refuses unauthenticated callers. Refuses every request except sealing if the audit log cannot be written. Also keeps programs from
+    /// using the disk's reserve.
     pub fn authenticated(&self) -> Result<&RequestContext, Error> {
         let caller = self.caller()?;
 
@@ -368,7 +368,7 @@ impl RequestContext {
         &self.origin
     }
 
-    /// For a call about keys: a message for a missing alias, or one for `AlreadyExists` that names the key.
+    /// For a call about keys, returns a message for a missing alias, or an `AlreadyExists` message that names the key.
     pub(crate) fn error_message_with_key_name(&self, refused: &InvalidRequest) -> Option<String> {
         let state = self.state.lock();
         match (refused, &state.keys.names.resource) {
@@ -441,7 +441,7 @@ impl RequestContext {
         self.stale_reason().is_none()
     }
 
-    /// True if such an answer will still be fresh after its audit record is written.
+    /// True if an answer from the newest read view will still be fresh after its audit record is written.
     pub(in crate::service) fn has_time_to_send(&self) -> bool {
         self.state.lock().age_limit.is_some_and(|limit| self.service.has_time_to_send(limit))
     }
@@ -470,7 +470,7 @@ impl RequestContext {
         state.used_keys = false;
     }
 
-    /// Why the answer may no longer be sent, if so.
+    /// Returns the reason if the answer may no longer be sent.
     fn stale_reason(&self) -> Option<UnavailableReason> {
         self.stale_reason_at(self.service.boottime())
     }

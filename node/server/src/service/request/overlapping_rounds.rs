@@ -1,8 +1,8 @@
 //! Keeps read views fresh on a slow disk while keys keep changing.
 //!
-//! A node can need more than two seconds to apply a committed entry. A view is then too old when its round ends, and a new round
-//! waits just as long for the next entry. But a round that began during the wait often needs the same entry, and ends at the same
-//! moment. It is as linearizable as the first, and gives a younger view.
+//! A node can need more than two seconds to apply a committed entry. A view is then too old when its read index round ends, and a new
+//! round waits just as long for the next entry. But a second round that began during the wait often needs the same entry, and ends at the
+//! same moment. The second round is also linearizable, and gives a fresher view.
 
 use claviger_env::runtime;
 use claviger_ledger::{AppliedPosition, LedgerUnavailable};

@@ -6,9 +6,10 @@ use claviger_core::policy::{AccessRule, AllowedCallers, Caller, Operation};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
-    /// A workload without grants, or a denied certificate. A sealed node reads no grants, so there this is every workload.
+    /// A workload without grants, or a denied certificate. A sealed node cannot read grants, so it puts every workload in this class.
     NoRights,
-    /// Also Claviger's own identities without rights: an issuer's refresher needs none, and a mesh cannot issue their names.
+    /// Includes Claviger's own identities without rights: an issuer's refresher needs no rights, and a service mesh cannot issue their
+    /// names.
     Normal,
     /// Must be able to seal and open the node during a flood.
     ClusterRole,
@@ -21,13 +22,14 @@ impl Service {
 
         let Some(rule) = AccessRule::for_operation(operation) else { return false };
         let uses_key = matches!(rule.callers, Users(_) | ReEncrypters | KeyUsers | ObjectUsers(_));
-        // These ask for the status, or come with a share. An issuer's refresher is a program that writes.
+        // These calls ask for the status, or come with a share. `SetIssuerKeys` is excluded, because an issuer's refresher is a program
+        // that writes.
         let is_for_anyone = rule.needs_no_right() && operation != Operation::SetIssuerKeys;
 
         !uses_key && (is_for_anyone || self.priority_of(caller) == Priority::ClusterRole)
     }
 
-    /// By this node's own records, so that it needs no quorum. This authorizes nothing.
+    /// Uses this node's local records, so it needs no quorum. This authorizes nothing.
     pub fn priority_of(&self, caller: &Caller) -> Priority {
         let view = self.ledger.view();
         let opened = self.seal.unsealed_keys().ok();

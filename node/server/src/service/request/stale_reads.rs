@@ -21,8 +21,8 @@ pub(crate) fn may_read_stale(operation: Operation) -> bool {
         || matches!(operation, BatchSign | GetPublicKey | EncryptRaw | DecryptRaw | MacRaw | ExportObject | GetObject)
 }
 
-/// Every use of a key, logins, and the reads that clients make before a use, so that they can restart beside a cut-off node. Leaves out
-/// re-encryption, for the reason above.
+/// True for every use of a key, for logins, and for the reads that clients make before a use, so that clients can restart while their
+/// node is cut off. False for re-encryption, because its callers rely on getting the newest version.
 pub(crate) fn continues_when_cut_off(operation: Operation) -> bool {
     use Operation::*;
     may_read_stale(operation)
@@ -49,7 +49,7 @@ impl ReadAttempts {
         ReadOptions { allow_stale_ms: self.requested.allow_stale_ms.max(self.allow_stale_ms), ..self.requested }
     }
 
-    /// True if newer records may lift one of these errors. The next attempt is then linearizable.
+    /// True if one of these errors may go away with newer records. The next attempt is then linearizable.
     pub(in crate::service) fn must_repeat<'a>(&mut self, errors: impl IntoIterator<Item = &'a Error>) -> bool {
         let is_refusal = |error: &Error| !matches!(error, Error::Unavailable(_) | Error::Internal(_));
         let must_repeat =

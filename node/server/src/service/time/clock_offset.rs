@@ -30,7 +30,7 @@ impl Service {
     }
 }
 
-/// The smaller of two middle values, so that a node that belongs to a majority of right clocks reports no offset.
+/// Of two middle values, picks the smaller, so that a node reports no offset if it belongs to a majority of correct clocks.
 fn choose_median_offset(mut offsets: Vec<i64>) -> Option<i64> {
     offsets.sort_unstable_by_key(|offset| offset.unsigned_abs());
     offsets.get(offsets.len().checked_sub(1)? / 2).copied()

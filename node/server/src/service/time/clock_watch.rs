@@ -1,6 +1,6 @@
-//! Detects jumps of this node's wall clock: it moves more, or less, than the time that has elapsed. One bad time source
-//! sets the clocks of all voters, so their agreement does not prove that they are right. The last jump is kept on the disk,
-//! because a node cannot tell a jump from the time for which it was down.
+//! Detects jumps of this node's wall clock. A jump means that the clock moved by more or less than the elapsed time. One bad time source
+//! can set the clocks of all voters, so their agreement does not prove that they are right. The last jump is stored on disk, because
+//! after a restart a node cannot distinguish a jump from its downtime.
 
 use claviger_core::codec::{Canonical, Malformed, Reader, Writer};
 use claviger_core::decide::AHEAD_MS_MAX;
@@ -71,7 +71,8 @@ impl Canonical for StoredJump {
 }
 
 impl StoredJump {
-    /// What a clock that shows `now` after a restart would show without its jumps. The operator may have corrected it meanwhile.
+    /// Returns what the clock would show without its jumps, given that it shows `now` after a restart. The operator may have corrected
+    /// the clock in the meantime.
     fn without_jumps_after_restart(&self, now: UnixMs) -> UnixMs {
         let was_set_forward_again = self.now < self.without_jumps && self.without_jumps <= now;
         if was_set_forward_again { now } else { self.without_jumps.plus_ms(now.ms_since(self.now)) }

@@ -1,6 +1,6 @@
-//! Advances cluster time, on which dates and the expiry of request ids, tickets and approvals depend. Cluster time never goes back, so
-//! it never passes the clocks of most voters. It advances only while an open node reaches a majority. After an outage it must catch up
-//! before anything is decided.
+//! Advances cluster time. Dates and the expiry of request ids, tickets and approvals depend on it. Cluster time cannot go back, so it is
+//! never advanced beyond the clocks of most voters. It advances only while an open node reaches a majority. After an outage it must catch
+//! up before anything is decided.
 
 use crate::service::Service;
 use claviger_core::decide::{AHEAD_MS_MAX, VoterClocks};
@@ -69,7 +69,7 @@ struct ReportedClock {
 }
 
 impl ClockReports {
-    /// The time that most clocks have reached, if a clock that has leapt counts only up to `trusted`.
+    /// Returns the time that most clocks have reached. A clock that has jumped counts only up to `trusted`.
     fn majority_time_without_leaps(&self, trusted: UnixMs) -> UnixMs {
         let times = self.clocks.iter().map(|clock| if clock.has_leapt { clock.time.min(trusted) } else { clock.time });
         VoterClocks::from_clocks(times.collect(), self.asked).map_or(UnixMs(0), |majority| majority.earliest)
@@ -90,8 +90,8 @@ impl Service {
         }
     }
 
-    /// If cluster time lags, advances it to the clocks of most voters. If it is ahead, it cannot go back: dates then follow this node's
-    /// clock, if most voters confirm that.
+    /// If cluster time lags, advances it to the clocks of most voters. If cluster time is ahead, it cannot go back. In that case dates
+    /// follow this node's clock, provided that most voters confirm the clock.
     pub(crate) async fn sync_cluster_time_with_voter_clocks(&self) {
         let mut compared_at = self.clocks_compared_at.lock().await;
         let before = self.ledger.applied_position().cluster_time;
@@ -131,7 +131,7 @@ impl Service {
         let ClusterTimeReading { time: before, age } = self.ledger.cluster_time_and_age();
         let clock = self.clock_watch.read_and_detect_jump();
 
-        // One bad time source sets all clocks, so clocks that have leapt count only for the time that has really passed.
+        // One bad time source can set all clocks, so a clock that has jumped counts only for the time that has really passed.
         let elapsed = before.plus_ms(age.as_millis().try_into().unwrap_or(u64::MAX));
         let trusted = if clock.since_jump.is_some() { elapsed.max(clock.without_jumps) } else { elapsed };
 

@@ -20,7 +20,8 @@ use std::time::Duration;
 const BEHIND: &str = "another node has reported changes that this node does not have: recover that other node, or restart this node if \
      the other one is lost";
 
-/// The same if other nodes stay. It never asks for a restart, which would seal nodes that programs depend on.
+/// The same message for a recovery in which other nodes stay. It never asks for a restart, which would seal nodes that programs depend
+/// on.
 const ALL_BEHIND: &str = "another node has reported changes that this node does not have: try again in ten seconds, or \
                           recover the node with the longest log";
 
@@ -89,7 +90,8 @@ impl Unsealer {
         result
     }
 
-    /// The state to recover from: a restored snapshot, otherwise this node's disk, if most voters are lost and no other survivor has more.
+    /// Returns the state to recover from. This is a restored snapshot if there is one. Otherwise it is this node's disk, provided that
+    /// most voters are lost and no other survivor has newer data.
     pub(super) async fn find_recoverable_state(&self, stay: &BTreeSet<NodeId>) -> Result<RecoverableState, Error> {
         if let Some(RestoredSnapshot { header, chain, configs, custodians, slots, audit_heads }) =
             self.restored_snapshot()
@@ -134,7 +136,8 @@ impl Unsealer {
         Ok(RecoverableState { source: RecoverySource::Survivor(end), chain, custodians, proof, snapshot: None })
     }
 
-    /// The remaining nodes may have heard of a config whose log entry was lost with the voters. They would remind each other of it for ever.
+    /// The remaining nodes may have heard of a config whose log entry was lost with the voters. Unless they forget it, they keep
+    /// reporting it to each other forever.
     async fn forget_configs_if_no_remaining_node_has_them(&self) {
         let others = self.service.ledger.other_nodes();
         let own_count = self.service.ledger.status().config_chain_length;
@@ -166,7 +169,7 @@ impl Unsealer {
         true
     }
 
-    /// Refuses if another node can be reached that continues with this config chain, or could.
+    /// Refuses if another reachable node continues this config chain, or could continue it.
     pub(super) async fn check_no_recovery_blocker(
         &self,
         chain: &ConfigChain,

@@ -10,7 +10,7 @@ use claviger_core::txn::{TxnBatch, TxnOutcome};
 use claviger_env::entropy;
 use std::time::Duration;
 
-/// Longest wait until the begin of the generation is applied on this node, the only voter.
+/// Maximum wait until this node, the only voter, has applied the start of the generation.
 const BEGIN_WAIT: Duration = Duration::from_secs(10);
 
 impl Unsealer {
@@ -25,7 +25,8 @@ impl Unsealer {
         self.check_no_recovery_blocker(&self.service.ledger.config_chain(), None, &mandate.stay).await
     }
 
-    /// Refuses if this node could not be opened after its generation has begun, because that cannot be undone. First applies the whole log.
+    /// Refuses if this node could not be opened once its generation has begun, because beginning a generation cannot be undone. Applies
+    /// the whole log first.
     async fn check_openable_after_recovery(&self) -> Result<(), Error> {
         self.service.ledger.wait_for_read_index(BEGIN_WAIT).await.map_err(crate::service::to_unavailable_error)?;
         if !self.service.ledger.is_state_trusted() {
@@ -34,9 +35,8 @@ impl Unsealer {
         self.audit.check_log_against_ledger_head(&self.service.ledger.view())
     }
 
-    /// Begins the generation of this node's mandate, if it has one, with the opened root key. No request is served
-    /// before. All members that the mandate does not name leave the cluster with this, so it checks once more for other
-    /// nodes.
+    /// If this node has a mandate, begins the mandate's generation with the opened root key. No request is served before that. This
+    /// removes from the cluster all members that the mandate does not name, so it first checks once more for other nodes.
     pub(crate) async fn begin_generation_if_mandate_pending(&self, root: &RootKey) -> Result<(), Error> {
         let Some(mandate) = self.service.ledger.pending_mandate() else { return Ok(()) };
         self.check_openable_after_recovery().await?;

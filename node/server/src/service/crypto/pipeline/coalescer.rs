@@ -16,10 +16,10 @@ const PREVIOUS_BATCH_AGE_MAX: Duration = Duration::from_millis(5);
 
 /// Delays the first items of a burst, so that they share a read index round with the rest.
 ///
-/// A caller with many items in flight sends a new one for each answer. Answers are sent together, and so are the new
-/// items, except the first: the caller's transport sends it while the caller still builds the others. On its own, that
-/// item would need a read index round, which costs as much as one round for all the others, and so would the item after
-/// it.
+/// A caller with many items in flight sends a new item for each answer. The answers are sent together, so the new items also arrive
+/// together. The exception is the first item: the caller's transport sends it while the caller is still building the others. Without a
+/// delay, that item would need its own read index round, which costs as much as one round for all the others. The same would then happen
+/// to the item after it.
 #[derive(Default)]
 pub(super) struct ItemCoalescer {
     /// The size of the previous batch, and when it began.

@@ -5,12 +5,12 @@ use claviger_core::policy::Caller;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Most items of one stream that the node holds at once.
+/// Maximum number of items of one stream that the node holds at once.
 pub const PIPELINE_ITEMS_MAX: usize = 256;
 /// Bytes of plaintexts, ciphertexts and contexts that one stream may hold in the node. At this size, no more items are accepted.
 pub const PIPELINE_BYTES_MAX: usize = 4 << 20;
-/// Bytes that all streams of one caller may hold in the node. At this size, each stream accepts one item at a time, so a stream whose
-/// answers are read continues, whatever the others hold.
+/// Bytes that all streams of one caller may hold in the node. At this limit, each stream accepts one item at a time. So a stream whose
+/// answers are being read still makes progress, however much the other streams hold.
 pub const PIPELINE_BYTES_PER_CALLER_MAX: usize = 32 << 20;
 /// The same for all certificates and credentials with one SPIFFE ID.
 const BYTES_PER_ID_MAX: usize = 256 << 20;

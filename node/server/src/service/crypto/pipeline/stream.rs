@@ -48,16 +48,16 @@ struct PipelineStream<S> {
     usage: PipelineUsage,
     /// Runs from when the caller last took an answer, while other answers wait.
     idle_timer: IdleTimer,
-    /// True if an answer was returned since gRPC last had to wait for one. gRPC takes all available answers before it sends them, so they
-    /// are sent once it waits again.
+    /// True if an answer was returned since gRPC last had to wait for one. gRPC collects all available answers, and sends them only when
+    /// it has to wait again.
     has_unflushed_answers: bool,
     stopping: BoxFuture<'static, ()>,
     final_error: Option<Error>,
 }
 
 impl Service {
-    /// Answers the items of a stream, in any order, until the caller sends no more, an item cannot be received, the caller loses the right
-    /// to use keys, leaves answers unread for too long, or the node stops.
+    /// Answers the items of a stream, in any order. Stops when the caller sends no more items, loses the right to use keys, or leaves
+    /// answers unread for too long. Also stops when an item cannot be received, or when the node stops.
     pub fn run_pipeline<S>(
         self: &Arc<Self>,
         pipeline: PipelinePermit,
@@ -154,7 +154,7 @@ where
         (read, QueuedItem { id, req, ctx, bytes, attempts })
     }
 
-    /// Items that ask for the same freshness share a read view; items refused without one do not wait.
+    /// Items that ask for the same freshness share a read view. Items that were refused without a read view do not wait.
     fn enqueue_item(&mut self, read: ReadOptions, item: QueuedItem, arrival: Arrival) {
         if let Err(error) = arrival.precheck_item(&item.ctx, &item.req) {
             return self.enqueue_refused_item(error, read, item);

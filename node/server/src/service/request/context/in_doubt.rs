@@ -14,7 +14,7 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl RequestContext {
-    /// Without this, the record `ok` would wait for the node's next start, which may be months away.
+    /// Without this, the `ok` record would be written only at the node's next start, which may be months away.
     pub(super) fn follow_in_doubt_txn(&self, txn: TxnId) {
         let records = self.build_records_of_accepted_change();
         let last_chance = self.service.ledger.view().applied_position().txn_count + OUTCOME_RETENTION_TXNS;

@@ -17,13 +17,13 @@ impl RequestContext {
         let record =
             self.service.build_audit_record(&AuditRecordFields { revision: Revision::ZERO, proposed: None, ..fields });
 
-        // The details are final only when the transaction is decided. So an intent takes no more than its tenant from them.
+        // The details are final only once the transaction is decided. So an intent takes only the tenant from them.
         let is_final = state.keys.names.destination.is_some() || self.operation == Operation::SetIssuerKeys;
         AuditRecord { destination: record.destination.filter(|_| is_final), ..record }
     }
 
-    /// All audit records of the request, which are also counted in the metrics. Those of its items come before its own: if one cannot be
-    /// written, there is no answer.
+    /// Builds all audit records of the request, and counts them in the metrics. The records of the items come before the request's own
+    /// record. If any record cannot be written, no answer is sent.
     ///
     /// A chunk stream that ended well has one record, which counts its chunks. One that failed has a record for the chunks that were sent,
     /// and one for the failure.
@@ -93,7 +93,7 @@ impl RequestContext {
     }
 
     fn build_main_audit_record(&self, state: &RequestState, outcome: OutcomeCode) -> AuditRecord {
-        // The first key of a denied batch stands for all, so that its tenant sees the attempt.
+        // The first key of a denied batch represents the whole batch, so that the key's tenant sees the attempt.
         let keys = state.items.first_with_key().filter(|_| outcome == OutcomeCode::Denied).unwrap_or(&state.keys);
         let mut record =
             self.service.build_audit_record(&AuditRecordFields { keys, ..self.audit_fields(state, outcome) });

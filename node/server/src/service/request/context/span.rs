@@ -14,7 +14,7 @@ impl RequestContext {
         work.instrument(if uses_key && !tracing::enabled!(Level::DEBUG) { Span::none() } else { self.span() })
     }
 
-    /// Has the highest level, so that no log level hides it. It names no key: key names are encrypted everywhere else.
+    /// The span has the highest level, so that no log level hides it. It names no key, because key names are encrypted everywhere else.
     pub(crate) fn span(&self) -> Span {
         tracing::error_span!(
             "request",
