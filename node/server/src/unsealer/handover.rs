@@ -69,8 +69,8 @@ impl ShareAge {
         ShareAge { first: Duration::ZERO, last: Duration::ZERO, moment }
     }
 
-    /// Adds a share. A share that another host has `passed_on` has the age that the other host reports. It is accepted only after a custodian
-    /// has offered a share here.
+    /// Adds a share. A share that another host has `passed_on` has the age that the other host reports. It is accepted only after a
+    /// custodian has offered a share here.
     pub(super) fn with_added_share(
         before: Option<ShareAge>,
         passed_on: Option<Duration>,
