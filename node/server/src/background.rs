@@ -147,7 +147,7 @@ async fn raise_feature_level_loop(membership: Weak<Membership>) {
         let _ = runtime::timeout(FEATURE_LEVEL_CHECK_EVERY, select(pin!(wanted.notified()), seal.changed())).await;
         let Some(membership) = membership.upgrade() else { return };
         if let Err(why) = membership.raise_feature_level_if_all_support_it().await {
-            tracing::debug!(%why, "a higher feature level waits");
+            tracing::debug!(%why, "cannot move to a higher feature level yet");
         }
     }
 }
@@ -307,7 +307,7 @@ async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
 
 fn is_ok_or_warn_of_leftover_intents(result: Result<(), Error>) -> bool {
     if let Err(why) = &result {
-        tracing::warn!(%why, "calls that a crash interrupted get their outcome in the audit log at the next opening");
+        tracing::warn!(%why, "cannot log the outcomes of calls that a crash interrupted; retrying when the node next opens");
     }
     result.is_ok()
 }

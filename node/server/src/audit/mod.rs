@@ -203,7 +203,7 @@ impl AuditLog {
         if written.is_ok() && (state.bytes >= FILE_BYTES_MAX || buggify!("an audit file is turned over early")) {
             let position = *state.writer.position();
             if let Err(why) = self.begin_next_file(&mut state, position) {
-                tracing::debug!(%why, "the audit log goes on in the same file");
+                tracing::debug!(%why, "cannot start a new audit file; the audit log continues in the current file");
             }
         }
         drop(state);
@@ -481,7 +481,7 @@ impl WriterState {
             Err(_) if self.sync_failure.is_some() => {}
             Err(why) => {
                 tracing::error!(%why, "the audit log cannot be written, so calls are refused: make room on the disk of the data \
-                    folder, and they are answered again");
+                    folder; the node then answers calls again");
                 self.outage = Some(Outage::new(why.clone(), records));
             }
         }

@@ -73,7 +73,7 @@ pub fn recover_log_end(disk: &dyn Disk, key: &SigningKey) -> Result<Option<Audit
         return Err(broken_log_error(files.back(), AuditLogErrorKind::TornInside));
     }
     for ScannedFile { name, file, .. } in after_cut.into_iter().rev() {
-        tracing::warn!(file = name, "removed an audit file, as a crash had cut off the one before it");
+        tracing::warn!(file = name, "removed an audit file, because a crash had truncated the previous file");
         // The file must be closed before it can be removed.
         drop(file);
         disk.remove_file(&name)?;

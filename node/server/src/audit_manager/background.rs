@@ -65,7 +65,7 @@ async fn flush_retry_and_restore_log_loop(service: Weak<Service>) {
             Ok(None) => {}
             Ok(Some(file)) => tracing::error!(
                 file,
-                "a file of the audit log was removed while this node writes it: it is written again, whole; find out what \
+                "a file of the audit log was removed while this node writes it: the node writes the whole file again; find out what \
                  removes files there, and keep it out of the data folder"
             ),
             Err(_) if last_logged == restored.as_ref().err().cloned() => {}
@@ -73,8 +73,8 @@ async fn flush_retry_and_restore_log_loop(service: Weak<Service>) {
                 file,
                 %why,
                 "a file of the audit log was replaced or changed while this node writes it: keep a copy of the folder, and find \
-                 out what changes files there; if another file has its name, move that away while this node runs: it then \
-                 writes its own again"
+                 out what changes files there; if another file has its name, move that file away while this node runs, and \
+                 the node will write its own file again"
             ),
         }
         last_logged = restored.err();
@@ -116,7 +116,7 @@ async fn sign_and_store_heads_loop(audit: Weak<AuditManager>) {
         let is_open = running.service.seal.is_open();
         let signed = running.sign_and_store_head().await;
         if let Err(why) = &signed {
-            tracing::debug!(%why, "the audit head waits");
+            tracing::debug!(%why, "cannot store the audit head yet");
         }
         drop(running);
 

@@ -53,7 +53,7 @@ pub(super) async fn adopt_intents_of_retired_nodes_loop(audit: Weak<AuditManager
                 waited = Duration::ZERO;
             }
             Err(why) => {
-                tracing::debug!(%why, "the audit records of retired nodes wait");
+                tracing::debug!(%why, "cannot log the audit records of retired nodes yet");
                 // Otherwise all members would act at once when a majority is back.
                 waited = Duration::ZERO;
             }

@@ -25,7 +25,7 @@ const NO_MAJORITY: &str = "after this change no majority of the voters could be 
                            first, or replace it";
 /// The error for a change after which most voters would answer too slowly for heartbeats.
 const VOTERS_TOO_SLOW: &str = "after this change most voters would answer too late to keep a leader: first set \
-     round_trip_ms in [raft] on every node, above their round-trip time";
+     round_trip_ms in [raft] on every node, to more than the round-trip time between the voters";
 /// Pause before a node that has not confirmed is asked again.
 const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
 

@@ -116,7 +116,7 @@ impl Membership {
         let problem = match status.member {
             _ if status.votes != Some(true) => "does not vote; choose a voter",
             Some(member) if member.disk.is_witness() => {
-                "is a witness, which would pass the lead on; choose another voter"
+                "is a witness, which would hand the leadership on to another node; choose another voter"
             }
             _ if status.report.is_none() => "does not answer; choose another voter",
             _ => return Ok(()),

@@ -231,7 +231,7 @@ impl Unsealer {
             Err(_) => Err(DISK_FAILED),
         };
         if let Err(why) = done {
-            tracing::debug!(%why, "what follows from an opening waits");
+            tracing::debug!(%why, "cannot finish the steps that follow an opening yet");
         }
     }
 

@@ -56,7 +56,7 @@ pub(crate) async fn maintain_barrier_terms_loop(unsealer: Weak<Unsealer>) {
                 None
             }
             Err(why) => {
-                tracing::debug!(%why, "records wait to follow the newest barrier term");
+                tracing::debug!(%why, "cannot re-encrypt records under the newest barrier term yet");
                 None
             }
         };

@@ -31,7 +31,7 @@ pub(crate) async fn merge_ceremonies_loop(unsealer: Weak<Unsealer>) {
             && has_some_but_not_enough_shares(&own)
             && let Err(why) = unsealer.forward_shares_to_preferred_ceremony(&own, stuck).await
         {
-            tracing::debug!(%why, "the shares that came stay here, and are passed on later");
+            tracing::debug!(%why, "cannot forward the received shares yet; they stay on this node until the next attempt");
         }
     }
 }

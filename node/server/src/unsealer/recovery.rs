@@ -377,8 +377,8 @@ fn has_signatures_for_other_staying_nodes(pending: &PendingRecovery, now: &Manda
     before.expires > clock && before.stay != now.stay && !pending.gathering.consent_tally().signed.is_empty()
 }
 
-const OTHERS_STAY: &str = "custodians are signing a mandate that names other nodes to stay: name the same after \
-                           --with, or start this node again to ask for another mandate";
+const OTHERS_STAY: &str = "custodians are signing a mandate that names other nodes to stay: name the same nodes \
+                           after --with, or start this node again to ask for another mandate";
 const NOT_WITH_A_SNAPSHOT: &str =
     "a node that continues from a snapshot continues alone: leave --with out, and let other nodes join afterwards";
 const OLD_RELEASES: &str = "some members may run a release that cannot read such a mandate: leave --with out, and let other nodes join \

@@ -101,7 +101,7 @@ impl Unsealer {
                     );
                 }
                 Err(why) => {
-                    tracing::debug!(%why, ceremony = %opening.ceremony_id(), "the transcript of an opening waits")
+                    tracing::debug!(%why, ceremony = %opening.ceremony_id(), "cannot store the transcript of an opening yet")
                 }
             }
 

@@ -253,7 +253,9 @@ fn member_probe_result_to_proto(member: &MemberAnswer) -> v1::MemberAnswer {
     let answer = match member.found {
         MemberProbeResult::Node(node) if node == member.node => "runs".to_owned(),
         MemberProbeResult::Node(other) => format!("node {other} answers there"),
-        MemberProbeResult::ForeignNode => "a node answers there that is empty, or of another cluster".to_owned(),
+        MemberProbeResult::ForeignNode => {
+            "the node that answers there is empty, or belongs to another cluster".to_owned()
+        }
         MemberProbeResult::NoAnswer(PortState::UnknownName) => {
             "its name does not resolve, so the node may still run".to_owned()
         }

@@ -64,7 +64,7 @@ pub(crate) async fn maintain_lease_loop(service: Weak<Service>) {
         runtime::sleep(CHECK_EVERY).await;
         let Some(service) = service.upgrade() else { return };
         if let Err(why) = service.renew_or_end_own_lease().await {
-            tracing::debug!(%why, "the lease of this node waits");
+            tracing::debug!(%why, "cannot update this node's lease yet");
         }
     }
 }

@@ -88,7 +88,7 @@ pub(crate) async fn check_hsm_keys_loop(service: Weak<Service>) {
             // The node may miss the test of a new key.
             service.hsm_inventory.state.lock().has_scanned = false;
         } else if let Err(why) = service.update_hsm_inventory().await {
-            tracing::debug!(%why, "the check of the keys in the HSM waits");
+            tracing::debug!(%why, "cannot check the keys in the HSM yet");
         }
     }
 }

@@ -119,6 +119,6 @@ fn is_unfinished_step(error: &Error) -> bool {
 fn warn_of_version_limit(key: &KeyRecord) {
     let versions = key.versions.iter().filter(|version| !version.state.is_destroyed()).count();
     if versions >= VERSIONS_MANY {
-        tracing::warn!(key = %key.id, versions, "a key has almost all versions that it may have, {VERSIONS_MAX}: destroy old ones");
+        tracing::warn!(key = %key.id, versions, "a key is close to the limit of {VERSIONS_MAX} versions: destroy old versions");
     }
 }

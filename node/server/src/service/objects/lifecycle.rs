@@ -94,7 +94,7 @@ impl Service {
                 )
             }
             ([only], _) => Ok(only.clone()),
-            _ => unmet("you have rights to objects in several tenants: send one of them as the user name"),
+            _ => unmet("you have rights to objects in several tenants: send one tenant's name as the user name"),
         }
     }
 

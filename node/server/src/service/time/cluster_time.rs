@@ -111,7 +111,7 @@ impl Service {
 
         // Nodes of 0.1.0 report 0 as their clock.
         if majority.earliest > UnixMs(0) && clock.now.ms_since(majority.earliest) > AHEAD_MS_MAX {
-            tracing::warn!(clock = %clock.now, others = %majority.earliest, "this node's clock is ahead of those of most voters: set it");
+            tracing::warn!(clock = %clock.now, others = %majority.earliest, "this node's clock is ahead of most voters' clocks: correct it");
         }
 
         match self.advance_cluster_time_to_voter_clocks(&reports).await {
