@@ -51,7 +51,7 @@ impl ClientConnection {
         ClientConnection { origin: origin.into(), send_tracker: self.send_tracker.clone() }
     }
 
-    /// None for a client that is not authenticated.
+    /// Returns None for a client that is not authenticated.
     pub fn caller(&self) -> Option<&Caller> {
         self.origin.caller.as_ref().ok()
     }

@@ -39,7 +39,7 @@ impl NodeHsm {
         with_hsm_timeout(ANSWER_WAIT + self.extra_wait, self.hsm.unlock(locked, context)).await
     }
 
-    /// None if the probe has no answer yet.
+    /// Returns None if the probe has no answer yet.
     pub(crate) async fn await_probe(&self, probe: &mut Probe) -> Option<Result<(), HsmFailed>> {
         runtime::timeout(PROBE_WAIT + self.extra_wait, probe).await.ok()
     }

@@ -251,7 +251,7 @@ fn find_schedule_required_by_rule(service: &Service, key: &KeyRecord) -> Option<
     service.inspect_local_records(|txn_ctx| Ok(decide::find_schedule_required_by_rule(txn_ctx, key)?)).ok().flatten()
 }
 
-/// True if rotations wait for a backup, according to this node's local records.
+/// Returns true if rotations wait for a backup, according to this node's local records.
 fn is_rule_on(service: &Service) -> bool {
     ClusterKeyPolicy::from_view(&service.ledger.view()).is_ok_and(|policy| policy.rotate_after_backup)
 }

@@ -71,7 +71,7 @@ impl fmt::Display for NodeStartFailed {
 impl std::error::Error for NodeStartFailed {}
 
 impl NodeStartFailed {
-    /// True if a restart fails in the same way until an operator has checked the disk.
+    /// Returns true if a restart fails in the same way until an operator has checked the disk.
     pub fn needs_operator(&self) -> bool {
         match self {
             NodeStartFailed::Ledger(why) => why.needs_operator(),
@@ -220,17 +220,17 @@ impl Node {
         self.service.audit_log.in_memory_records_from(from).iter().map(|record| AuditRecord::clone(record)).collect()
     }
 
-    /// True if more answers follow immediately, so that they can be written to a connection together.
+    /// Returns true if more answers follow immediately, so that they can be written to a connection together.
     pub fn has_pending_responses(&self) -> bool {
         self.service.audit_log.has_pending_responses()
     }
 
-    /// True if the audit log cannot be written. Requests are refused then, and the health check fails.
+    /// Returns true if the audit log cannot be written. Requests are refused then, and the health check fails.
     pub fn is_audit_log_unwritable(&self) -> bool {
         self.service.audit_log.is_unwritable()
     }
 
-    /// True if the audit log can only be written again after a restart.
+    /// Returns true if the audit log can only be written again after a restart.
     pub fn audit_log_needs_restart(&self) -> bool {
         self.service.audit_log.needs_restart()
     }
@@ -248,17 +248,17 @@ impl Node {
         self.service.audit_log.update_reserve(&usage, self.service.boottime());
     }
 
-    /// True if the node's keys are in memory.
+    /// Returns true if the node's keys are in memory.
     pub fn is_open(&self) -> bool {
         self.service.seal.is_open()
     }
 
-    /// True if the holder of this key has left the cluster: its connections must be closed.
+    /// Returns true if the holder of this key has left the cluster: its connections must be closed.
     pub fn is_key_of_retired_member(&self, key: &VerifyingKey) -> bool {
         self.service.ledger.is_retired_key(key)
     }
 
-    /// True if the caller's certificate or credential is denied: its connections must be closed.
+    /// Returns true if the caller's certificate or credential is denied: its connections must be closed.
     pub fn is_certificate_denied(&self, caller: &ClientConnection) -> bool {
         let denied = DeniedRecord::record_key(&KeyHash(caller.key_hash().0));
         self.service.ledger.view().record(&denied).is_some()

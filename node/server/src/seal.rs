@@ -256,8 +256,8 @@ impl Seal {
         Some((holding.root_number(), holding.prove(key)))
     }
 
-    /// True if a peer has proven that it has this node's root key or a recent earlier one: several may have been replaced while the peer
-    /// was away.
+    /// Returns true if a peer has proven that it has this node's root key or a recent earlier one: several may have been replaced while
+    /// the peer was away.
     pub(crate) fn is_valid_possession_proof(&self, key: &OneTimeKey, number: u32, proof: &[u8]) -> bool {
         let secrets = self.secrets.read();
         let present = secrets.opened.as_ref().map(|opened| RootKeyProver::new(&opened.root, &opened.lineage));
@@ -265,7 +265,7 @@ impl Seal {
         known.any(|holding| holding.root_number() == number && holding.verify_proof(key, proof))
     }
 
-    /// Keeps a candidate for the next root key. False if this node is sealed, or the key is not the next one.
+    /// Keeps a candidate for the next root key. Returns false if this node is sealed, or the key is not the next one.
     pub fn add_next_root_candidate(&self, from: NodeId, next: RootKey) -> bool {
         let mut secrets = self.secrets.write();
         let follows =
@@ -365,7 +365,7 @@ impl Seal {
         SealInProgress(self.secrets.read().wiped.clone())
     }
 
-    /// True if the node was opened in a seal epoch before `epoch`, or still has the proof for a root key from then.
+    /// Returns true if the node was opened in a seal epoch before `epoch`, or still has the proof for a root key from then.
     pub fn was_opened_before_seal_epoch(&self, epoch: u64) -> bool {
         let secrets = self.secrets.read();
         let seal_epoch = secrets

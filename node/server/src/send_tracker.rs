@@ -57,7 +57,7 @@ impl SendTracker {
         SendGuard { tracker: self.clone(), kind }
     }
 
-    /// True if data waits to be sent, and the client has read nothing for too long.
+    /// Returns true if data waits to be sent, and the client has read nothing for too long.
     pub fn is_client_stalled(&self) -> bool {
         let sends = self.0.lock();
         let limit = match (sends.responses, sends.stream_messages) {

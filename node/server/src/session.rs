@@ -112,7 +112,7 @@ impl Session {
         resolved.map_err(|error| if self.is_cut_off() { soften_refusal(error) } else { error })
     }
 
-    /// True while the node uses keys without a leader. During that time, a protocol must not give a final "not found" answer.
+    /// Returns true while the node uses keys without a leader. During that time, a protocol must not give a final "not found" answer.
     pub fn is_cut_off(&self) -> bool {
         self.service.cut_off_time_left().is_some()
     }
@@ -161,7 +161,7 @@ impl Session {
         }
     }
 
-    /// True if the node will stop within seconds.
+    /// Returns true if the node will stop within seconds.
     pub fn is_node_draining(&self) -> bool {
         self.service.is_draining()
     }

@@ -9,7 +9,7 @@ use claviger_core::keys::ciphertext::OVERHEAD_BYTES;
 use claviger_proto::v1;
 use prost::Message;
 
-/// Decodes and converts a request. None if it is refused.
+/// Decodes and converts a request. Returns None if it is refused.
 fn decode_and_convert<M: Message + Default + Clone, T>(
     bytes: &[u8],
     parse: fn(M) -> Result<T, Error>,
@@ -184,7 +184,7 @@ fn fuzz_chunk_frames(bytes: &[u8]) {
     }
 }
 
-/// True if the bytes are a valid request of one of the kinds among the fuzz seeds.
+/// Returns true if the bytes are a valid request of one of the kinds among the fuzz seeds.
 #[cfg(test)]
 pub(crate) fn parses_as_a_seeded_request_kind(bytes: &[u8]) -> bool {
     decode_and_convert(bytes, convert::parse_encrypt).is_some()

@@ -42,7 +42,7 @@ impl GroupCommit {
         PendingWrite { audit_log, group: current.clone() }
     }
 
-    /// True if a request waits for its group to be written.
+    /// Returns true if a request waits for its group to be written.
     pub fn has_pending_writes(&self) -> bool {
         self.pending.load(Ordering::Relaxed) > 0
     }

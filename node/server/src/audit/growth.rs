@@ -113,7 +113,7 @@ impl GrowthHistory {
 }
 
 impl GrowthRates {
-    /// The days until `room_bytes` are used. None if the growth stops before that.
+    /// The days until `room_bytes` are used. Returns None if the growth stops before that.
     pub fn days_until_full(self, room_bytes: u64, log_bytes: u64, retention: AuditRetention) -> Option<f64> {
         let bytes_of_days = |days: u64| self.audit_log * days as f64;
         let by_age = retention.keep_days.map_or(f64::INFINITY, bytes_of_days);

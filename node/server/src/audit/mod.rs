@@ -266,8 +266,7 @@ impl AuditLog {
         pending.write_group_unless_written()
     }
 
-    /// True if audit records wait in [`AuditLog::write_with_group_commit`]. Their responses follow right after the
-    /// write.
+    /// Returns true if audit records wait in [`AuditLog::write_with_group_commit`]. Their responses follow right after the write.
     pub fn has_pending_responses(&self) -> bool {
         self.group_commit.has_pending_writes()
     }
@@ -305,18 +304,18 @@ impl AuditLog {
         Ok(synced?)
     }
 
-    /// True if nothing can be written now.
+    /// Returns true if nothing can be written now.
     pub fn is_unwritable(&self) -> bool {
         let state = self.state.lock();
         state.sync_failure.is_some() || state.outage.is_some()
     }
 
-    /// True if nothing can be written until the node restarts.
+    /// Returns true if nothing can be written until the node restarts.
     pub fn needs_restart(&self) -> bool {
         self.state.lock().sync_failure.is_some()
     }
 
-    /// True if something was written since the last sync began.
+    /// Returns true if something was written since the last sync began.
     pub fn has_unsynced_writes(&self) -> bool {
         self.state.lock().dirty
     }
@@ -341,8 +340,8 @@ impl AuditLog {
         Ok(Some(head))
     }
 
-    /// True if the audit log has the audit record that `head` covers, with the same hash. The hash differs if the audit
-    /// log was replaced by a new one. Reads the files unless `head` is the newest head.
+    /// Returns true if the audit log has the audit record that `head` covers, with the same hash. The hash differs if the audit log was
+    /// replaced by a new one. Reads the files unless `head` is the newest head.
     pub fn contains_head(&self, head: &AuditLogHead, key: &SigningKey) -> Result<bool, AuditLogFailed> {
         let (newest, next) = {
             let state = self.state.lock();
@@ -537,7 +536,7 @@ fn file_name(file_number: u64) -> String {
     format!("{FILE_NAME_PREFIX}{file_number:010}")
 }
 
-/// The ten digits after the prefix. None if the name has another form.
+/// The ten digits after the prefix. Returns None if the name has another form.
 fn parse_file_number(prefix: &str, name: &str) -> Option<u64> {
     let digits = name.strip_prefix(prefix).filter(|rest| rest.len() == FILE_NUMBER_DIGITS)?;
     if digits.bytes().all(|b| b.is_ascii_digit()) { digits.parse().ok() } else { None }

@@ -116,7 +116,7 @@ impl<'a> ResultPage<'a> {
         true
     }
 
-    /// True if the page has room for 2,000 more merged records.
+    /// Returns true if the page has room for 2,000 more merged records.
     pub fn wants_another_file(&self) -> bool {
         !self.is_complete() && self.len() <= RECORDS_IN_MESSAGE_MAX / 5
     }

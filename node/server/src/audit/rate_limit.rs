@@ -108,8 +108,8 @@ fn allowance_of(record: &AuditRecord) -> Option<KeyHash> {
     }
 }
 
-/// True if the record is of a call that needs no right, or that was refused. A call that has proposed a transaction is
-/// never rate-limited: it may have taken effect.
+/// Returns true if the record is of a call that needs no right, or that was refused. A call that has proposed a transaction is never
+/// rate-limited: it may have taken effect.
 pub(super) fn is_refused_or_needs_no_right(record: &AuditRecord) -> bool {
     let rule = record.operation.and_then(AccessRule::for_operation);
     record.txn.is_none() && (record.outcome != OutcomeCode::Ok || rule.is_some_and(AccessRule::needs_no_right))

@@ -62,7 +62,7 @@ impl AuditLog {
         }
     }
 
-    /// None before the first sync since the node started.
+    /// Returns None before the first sync since the node started.
     pub(crate) fn readable_end(&self) -> Option<LogEnd> {
         if mutation!(UnsyncedRecordsSent) {
             return Some(self.state.lock().written_end());

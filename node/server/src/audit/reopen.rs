@@ -51,7 +51,7 @@ struct ScannedFile {
     intents: BTreeSet<Digest>,
 }
 
-/// Reads the end of the audit log. None if there is no audit log yet.
+/// Reads the end of the audit log. Returns None if there is no audit log yet.
 pub fn recover_log_end(disk: &dyn Disk, key: &SigningKey) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
     let mut files = VecDeque::new();
     let mut names = list_audit_file_names(disk)?;
@@ -94,7 +94,7 @@ pub fn list_audit_file_numbers(disk: &dyn Disk) -> Result<Vec<u64>, AuditLogFail
     Ok(list_audit_file_names(disk)?.iter().filter_map(|name| parse_file_number(FILE_NAME_PREFIX, name)).collect())
 }
 
-/// True if the files have the audit record that `head` covers, with the same hash, and all audit records after it.
+/// Returns true if the files have the audit record that `head` covers, with the same hash, and all audit records after it.
 pub fn files_contain_head(disk: &dyn Disk, key: &SigningKey, head: &AuditLogHead) -> Result<bool, AuditLogFailed> {
     let mut names = list_audit_file_names(disk)?;
     let mut after: Option<AuditLogPosition> = None;

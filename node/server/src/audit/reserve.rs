@@ -67,7 +67,7 @@ impl Reserve {
     }
 }
 
-/// True for records that a program cannot cause again and again while the reserve is in use.
+/// Returns true for records that a program cannot cause again and again while the reserve is in use.
 fn deserves_own_record(record: &AuditRecord) -> bool {
     let Some(rule) = record.operation.and_then(AccessRule::for_operation) else { return false };
 
@@ -80,7 +80,7 @@ fn deserves_own_record(record: &AuditRecord) -> bool {
 }
 
 impl AuditLog {
-    /// True while the disk has no free space besides the reserve.
+    /// Returns true while the disk has no free space besides the reserve.
     pub fn is_reserve_in_use(&self) -> bool {
         self.reserve.is_in_use.load(Ordering::Relaxed)
     }

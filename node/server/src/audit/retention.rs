@@ -144,7 +144,7 @@ impl AuditLog {
         Ok(())
     }
 
-    /// None if the file was removed.
+    /// Returns None if the file was removed.
     pub(super) fn open_existing_file(&self, number: u64) -> Result<Option<Arc<dyn AppendFile>>, AuditLogFailed> {
         if let Some(state) = Some(self.state.lock()).filter(|state| state.file_number == number) {
             return Ok(Some(state.file.clone()));
@@ -186,7 +186,7 @@ impl AuditLog {
         Ok(())
     }
 
-    /// None if the file has no record yet, or was removed.
+    /// Returns None if the file has no record yet, or was removed.
     pub(super) fn read_first_record(
         &self,
         number: u64,

@@ -105,7 +105,7 @@ async fn scan_range(
     Ok(ScanEnd { after, is_part_done, has_skipped_to_end: false })
 }
 
-/// The end of the file's start frame. None if the file is shorter than that frame.
+/// The end of the file's start frame. Returns None if the file is shorter than that frame.
 ///
 /// # Errors
 /// The frame is damaged, or does not continue the log at `previous`, which is the end of the file before.

@@ -22,7 +22,7 @@ pub struct SearchCursor {
 }
 
 impl SearchCursor {
-    /// True if this cursor can belong to the audit log of `node`.
+    /// Returns true if this cursor can belong to the audit log of `node`.
     pub fn may_belong_to_node(&self, node: NodeId) -> bool {
         self.position_in_file.is_none_or(|(at, _)| at.node == node)
     }

@@ -21,7 +21,7 @@ pub struct LeafCertificate {
     pub expires_at: UnixMs,
 }
 
-/// Parses a certificate in DER. None if it is malformed, or if bytes follow it.
+/// Parses a certificate in DER. Returns None if it is malformed, or if bytes follow it.
 pub fn parse_leaf_certificate(der: &[u8]) -> Option<LeafCertificate> {
     let fields = CertificateFields::from_der(der)?;
     Some(LeafCertificate {

@@ -51,12 +51,12 @@ impl CallerRights {
         self.rights.barred_reason()
     }
 
-    /// True if the caller has a role or rights to keys.
+    /// Returns true if the caller has a role or rights to keys.
     pub fn has_any_rights(&self) -> bool {
         self.rights.has_any_right()
     }
 
-    /// True if the caller has a cluster role, or is a founder of a cluster that is not initialized.
+    /// Returns true if the caller has a cluster role, or is a founder of a cluster that is not initialized.
     pub fn has_cluster_role(&self) -> bool {
         self.rights.has_cluster_role()
     }
@@ -136,7 +136,7 @@ impl Authorizer {
 }
 
 impl CachedRights {
-    /// True if the cached rights may be used: their records have not changed.
+    /// Returns true if the cached rights may be used: their records have not changed.
     fn is_usable(&self, view: &LedgerView) -> bool {
         self.is_current(view) && !buggify!("kept rights are read anew")
     }

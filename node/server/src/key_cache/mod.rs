@@ -242,7 +242,7 @@ impl<'a> KeyAccess<'a> {
         KeyAccess { on_worker: true, ..self }
     }
 
-    /// True if an operation was refused because it is slow. The caller repeats it on a worker thread.
+    /// Returns true if an operation was refused because it is slow. The caller repeats it on a worker thread.
     pub fn must_repeat_on_worker_thread(&self) -> bool {
         self.needs_worker.get()
     }

@@ -64,12 +64,12 @@ impl AgeLimit {
         self.is_cut_off
     }
 
-    /// True if the answer may still be sent at `now`, in boottime.
+    /// Returns true if the answer may still be sent at `now`, in boottime.
     pub(crate) fn is_fresh_at(&self, now: Duration) -> bool {
         now.saturating_sub(self.confirmed_at) <= self.max_age || mutation!(AnswerGrownOld)
     }
 
-    /// True if at least half of the time is left: enough to compute a long answer.
+    /// Returns true if at least half of the time is left: enough to compute a long answer.
     pub(crate) fn has_half_of_max_age_left(&self, now: Duration) -> bool {
         self.is_fresh_at(now + self.max_age / 2)
     }
@@ -183,12 +183,12 @@ impl Service {
         self.ledger.applied_position().revision >= revision || mutation!(RevisionNotAwaited)
     }
 
-    /// True if an answer may still be sent. Check this last.
+    /// Returns true if an answer may still be sent. Check this last.
     pub(crate) fn is_still_fresh(&self, limit: AgeLimit) -> bool {
         limit.is_fresh_at(self.boottime())
     }
 
-    /// True if an answer will still be fresh after its audit record is written. If not, compute it again with a newer view.
+    /// Returns true if an answer will still be fresh after its audit record is written. If not, compute it again with a newer view.
     pub(super) fn has_time_to_send(&self, limit: AgeLimit) -> bool {
         limit.is_fresh_at(self.boottime() + SEND_TIME)
     }

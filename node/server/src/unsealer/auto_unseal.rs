@@ -67,12 +67,12 @@ impl AutoUnseal {
         self.probe_history.lock().last.as_ref().map(Result::is_ok)
     }
 
-    /// True if the last probe failed in a way that waiting does not fix.
+    /// Returns true if the last probe failed in a way that waiting does not fix.
     pub(super) fn last_hsm_probe_needs_operator(&self) -> bool {
         matches!(self.probe_history.lock().last, Some(Err(HsmFailed::NeedsOperator(_))))
     }
 
-    /// True if only custodians may open the node. Survives a restart.
+    /// Returns true if only custodians may open the node. Survives a restart.
     pub fn requires_custodians(&self) -> bool {
         *self.requires_custodians.lock()
     }
@@ -210,13 +210,13 @@ impl Unsealer {
         }
     }
 
-    /// None unless the node needs its HSM.
+    /// Returns None unless the node needs its HSM.
     pub(super) fn required_hsm_probe_time(&self) -> Option<Duration> {
         let is_required = self.service.config.hsm.as_ref().is_some_and(|module| module.required);
         is_required.then(|| self.auto_unseal.probe_history.lock().last_duration)
     }
 
-    /// True if the node must stay sealed because its HSM does not answer.
+    /// Returns true if the node must stay sealed because its HSM does not answer.
     pub(crate) fn is_required_hsm_lost(&self) -> bool {
         self.service.config.hsm.as_ref().is_some_and(|module| module.required)
             && self.auto_unseal.has_too_many_failed_hsm_probes()

@@ -72,7 +72,7 @@ struct ReencryptionStep {
 }
 
 impl Unsealer {
-    /// True on the leader, or on the first open node while the leader is sealed.
+    /// Returns true on the leader, or on the first open node while the leader is sealed.
     async fn is_responsible_for_barrier_terms(&self) -> bool {
         let mut others: Vec<NodeId> = self.other_active_members().iter().map(|member| member.node).collect();
         let leader = self.service.ledger.status().leader;

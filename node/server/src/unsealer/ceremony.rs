@@ -97,7 +97,7 @@ impl HostedCeremony {
         self.ceremony.accepted_shares_with_proofs()
     }
 
-    /// True if the ceremony has expired or has enough shares.
+    /// Returns true if the ceremony has expired or has enough shares.
     pub fn is_expired_or_complete(&self, now: UnixMs) -> bool {
         self.is_expired(now) || self.ceremony.is_complete()
     }
@@ -107,7 +107,7 @@ impl HostedCeremony {
         self.share_age.map_or(Duration::ZERO, |share_age| share_age.first_share_age(now))
     }
 
-    /// True if this ceremony's last share was offered before the last share of `then`. The age in `then` may be too high by up to
+    /// Returns true if this ceremony's last share was offered before the last share of `then`. The age in `then` may be too high by up to
     /// [`HELLO_WAIT`].
     pub(super) fn last_share_is_older_than(&self, then: ShareAge, now: Duration) -> bool {
         self.share_age.is_some_and(|ours| ours.last_share_age(now) + HELLO_WAIT >= then.last_share_age(now))
@@ -118,8 +118,8 @@ impl HostedCeremony {
         (!self.is_expired_or_complete(now)).then(|| self.progress().accepted.len())
     }
 
-    /// True if the ceremony belongs to the current generation and seal epoch, and its custodians' shares are still valid. So a seal-all and
-    /// new shares end every earlier ceremony.
+    /// Returns true if the ceremony belongs to the current generation and seal epoch, and its custodians' shares are still valid. So a
+    /// seal-all and new shares end every earlier ceremony.
     pub fn is_valid_for_config(&self, config: &ClusterConfig) -> bool {
         let key = &self.signed_key.key;
         key.lineage == config.lineage

@@ -108,7 +108,7 @@ pub(super) enum TransferReason<'a> {
 }
 
 impl TransferReason<'_> {
-    /// True if the peer must prove that it had the present root key or an earlier one.
+    /// Returns true if the peer must prove that it had the present root key or an earlier one.
     fn requires_possession_proof(self) -> bool {
         matches!(self, TransferReason::NextRoot(_) | TransferReason::MissedRoot)
     }
@@ -157,7 +157,7 @@ impl SealHistory {
         self.requested = true;
     }
 
-    /// True if a seal was requested.
+    /// Returns true if a seal was requested.
     pub fn was_seal_requested(&self) -> bool {
         self.requested
     }
@@ -178,7 +178,7 @@ impl SealHistory {
         self.count
     }
 
-    /// True if this node alone was sealed after the first of these shares was offered, or started well after the last one.
+    /// Returns true if this node alone was sealed after the first of these shares was offered, or started well after the last one.
     pub(super) fn was_sealed_or_started_after_shares(&self, share_age: ShareAge, now: Duration) -> bool {
         let ago = |moment: Duration| now.saturating_sub(moment);
         self.last_node_seal.is_some_and(|last| ago(last) <= share_age.first_share_age(now))
@@ -323,7 +323,7 @@ impl Unsealer {
         }
     }
 
-    /// True if the member still belongs to the cluster with the same key.
+    /// Returns true if the member still belongs to the cluster with the same key.
     fn is_still_member(&self, member: &Member) -> bool {
         self.other_active_members().iter().any(|there| there.node == member.node && there.key == member.key)
     }

@@ -124,7 +124,7 @@ impl Unsealer {
         }
     }
 
-    /// True if the cluster can be opened and nothing on this node prevents it.
+    /// Returns true if the cluster can be opened and nothing on this node prevents it.
     async fn can_request_peer_unseal(&self) -> bool {
         if self.auto_unseal.requires_custodians() {
             self.auto_unseal.set_blocked_reason(BLOCKED_BY_MANUAL_SEAL.into());

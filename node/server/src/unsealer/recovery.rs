@@ -259,9 +259,8 @@ impl Unsealer {
         members.into_iter().flatten().filter(|node| self.service.ledger.peer_addresses(*node).is_empty()).collect()
     }
 
-    /// True if the custodians' shares were replaced since the mandate was signed: the log contained new shares that
-    /// this node had not applied yet. Such a mandate cannot begin a generation, so the present custodians must sign
-    /// another one.
+    /// Returns true if the custodians' shares were replaced since the mandate was signed: the log contained new shares that this node had
+    /// not applied yet. Such a mandate cannot begin a generation, so the present custodians must sign another one.
     fn is_mandate_from_replaced_custodians(&self, mandate: &SignedMandate) -> bool {
         let gave = sha256(&[&mandate.custodians.to_bytes()]);
         self.service
@@ -361,7 +360,7 @@ impl Unsealer {
     }
 }
 
-/// True if the pending mandate has not expired, and equals the one that would be requested now.
+/// Returns true if the pending mandate has not expired, and equals the one that would be requested now.
 fn is_pending_mandate_current(pending: &PendingRecovery, now: &Mandate, clock: UnixMs) -> bool {
     let before = pending.gathering.mandate();
     let nonce = before.nonce;
@@ -370,7 +369,7 @@ fn is_pending_mandate_current(pending: &PendingRecovery, now: &Mandate, clock: U
     before.expires > clock && Mandate { nonce, expires, opener, ..now.clone() } == *before
 }
 
-/// True if custodians are signing a mandate in which a different set of nodes stays. A new request would discard their
+/// Returns true if custodians are signing a mandate in which a different set of nodes stays. A new request would discard their
 /// signatures.
 fn has_signatures_for_other_staying_nodes(pending: &PendingRecovery, now: &Mandate, clock: UnixMs) -> bool {
     let before = pending.gathering.mandate();

@@ -174,7 +174,7 @@ impl Unsealer {
         .await
     }
 
-    /// True if all needed consents are there and this node could put the new shares into use.
+    /// Returns true if all needed consents are there and this node could put the new shares into use.
     pub(crate) fn has_agreed_shares_to_activate(&self) -> bool {
         let opened = self.service.seal.unsealed_keys().ok();
         let view = self.service.ledger.view();

@@ -223,7 +223,7 @@ impl Unsealer {
         sealing.wait_until_wiped()
     }
 
-    /// True if a seal was requested since this node started: then its static slot does not open it.
+    /// Returns true if a seal was requested since this node started: then its static slot does not open it.
     pub(crate) fn was_seal_requested(&self) -> bool {
         self.seal_history.lock().was_seal_requested()
     }
@@ -404,8 +404,8 @@ impl Unsealer {
     }
 }
 
-/// True if the ceremony is hosted by the member that reports it, is signed by that member's key, and belongs to the current generation and
-/// seal epoch.
+/// Returns true if the ceremony is hosted by the member that reports it, is signed by that member's key, and belongs to the current
+/// generation and seal epoch.
 fn is_authentic_ceremony(running_ceremony: &RunningCeremony, from: &PeerCertificate, view: &LedgerView) -> bool {
     let Some(SignedConfig { config, .. }) = view.newest_config() else { return false };
     let Some(member_list) = view.member_list() else { return false };
@@ -439,7 +439,7 @@ fn ceremony_to_proto(open: &HostedCeremony) -> peer::Found {
     peer::Found { presented, signed_key, host_key: Bytes::new() }
 }
 
-/// Parses the ceremony in an answer. None if there is none, or a listed custodian has not signed their presence.
+/// Parses the ceremony in an answer. Returns None if there is none, or a listed custodian has not signed their presence.
 fn ceremony_from_proto(found: &peer::Found, proof: &ClusterProof, custodians: &Custodians) -> Option<RunningCeremony> {
     let (key, signature) = found.signed_key.split_last_chunk::<64>()?;
     let key = claviger_core::custody::ceremony::CeremonyKey::from_bytes(key).ok()?;

@@ -75,7 +75,7 @@ pub(super) fn rule_dates_to_proto(dates: RuleDates) -> BTreeMap<String, prost_ty
     dates.by_name().map(|(name, date)| (name.to_owned(), timestamp_to_proto(date))).collect()
 }
 
-/// None if no rule is set.
+/// Returns None if no rule is set.
 pub(super) fn key_rules_to_proto(rules: KeyRules) -> Option<v1::KeyRules> {
     (rules != KeyRules::default()).then(|| v1::KeyRules {
         max_rotation_period: duration_to_proto(rules.rotation_period_max_ms),

@@ -81,7 +81,7 @@ fn parse_fixed_length_bytes<const N: usize>(bytes: &[u8], sentence: &'static str
     bytes.try_into().map_err(|_| bad_request(sentence))
 }
 
-/// None for the first page, which has no token.
+/// Returns None for the first page, which has no token.
 fn parse_page_token<const N: usize>(token: &[u8]) -> ConvertResult<Option<[u8; N]>> {
     if token.is_empty() {
         return Ok(None);
@@ -189,7 +189,7 @@ fn parse_duration_ms(field: &'static str, given: Option<prost_types::Duration>) 
     given.map(|given| ms(given).ok_or(bad_field(field, "must not be negative"))).transpose()
 }
 
-/// None for 0.
+/// Returns None for 0.
 fn duration_to_proto(ms: u64) -> Option<prost_types::Duration> {
     std::time::Duration::from_millis(ms).try_into().ok().filter(|_| ms > 0)
 }

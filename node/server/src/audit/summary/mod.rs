@@ -114,19 +114,19 @@ impl Summaries {
         bytes >= self.limits.file_bytes_min && number < self.backlog.lock().unfinished_file
     }
 
-    /// True if this adds the file to the backlog.
+    /// Returns true if this adds the file to the backlog.
     fn request(&self, number: u64, bytes: u64) -> bool {
         self.needs_summary(number, bytes) && self.backlog.lock().files.insert(number)
     }
 
-    /// True if summaries are missing, and no task builds them. The caller must then call [`Summaries::build_next`] until that returns
-    /// false.
+    /// Returns true if summaries are missing, and no task builds them. The caller must then call [`Summaries::build_next`] until that
+    /// returns false.
     pub(crate) fn claim_backlog(&self) -> bool {
         let mut backlog = self.backlog.lock();
         !backlog.files.is_empty() && !std::mem::replace(&mut backlog.is_being_worked_on, true)
     }
 
-    /// Builds the newest missing summary, because most searches ask about recent calls. False if none is missing.
+    /// Builds the newest missing summary, because most searches ask about recent calls. Returns false if none is missing.
     pub(crate) async fn build_next(&self, key: &SigningKey) -> bool {
         let number = {
             let mut backlog = self.backlog.lock();

@@ -69,7 +69,7 @@ fn read_merged_matches(summary: &mut SummaryFile, query: &RecordQuery<'_>) -> Re
     Ok(records.into_iter().filter_map(|record| query.select(record)).collect())
 }
 
-/// True if each merged record of the summary lies within one period of the query.
+/// Returns true if each merged record of the summary lies within one period of the query.
 fn fits_periods(query: &RecordQuery<'_>, Header { period_ms, times, .. }: &Header) -> bool {
     query.merge_period_ms.is_some_and(|wanted_ms| {
         wanted_ms.get().is_multiple_of(*period_ms) || times.earliest.0 / wanted_ms == times.latest.0 / wanted_ms

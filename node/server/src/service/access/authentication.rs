@@ -83,7 +83,7 @@ impl Service {
         Authenticator { cache: &opened.credentials, encrypted_records: opened.encrypted_record_reader(), view, now }
     }
 
-    /// True if this node has applied the deletion of the connection's credential.
+    /// Returns true if this node has applied the deletion of the connection's credential.
     pub fn is_credential_deleted(&self, connection: &ClientConnection) -> bool {
         connection.caller().is_some_and(|caller| caller.is_credential_deleted(&self.ledger.view()))
     }
@@ -143,7 +143,7 @@ impl Service {
     }
 }
 
-/// False for refusals that depend only on the token and the clock.
+/// Returns false for refusals that depend only on the token and the clock.
 fn may_pass_with_newer_records(error: &Error) -> bool {
     use TokenRefused::{Ambiguous, CredentialExpired, Invalid, OtherAudience, OtherClaims, TooOld, UnknownSubject};
     matches!(

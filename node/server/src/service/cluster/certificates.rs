@@ -55,7 +55,7 @@ impl Service {
         if is_cause { UnavailableReason::PeerCertificateExpired } else { reason }
     }
 
-    /// None if the node has no such setting.
+    /// Returns None if the node has no such setting.
     fn has_expired(&self, setting: &str) -> Option<bool> {
         let (_, period) = *self.certificate_status.lock().own.iter().find(|(name, _)| *name == setting)?;
         Some(period.expires_at < self.env.clock.now())

@@ -81,7 +81,7 @@ impl Service {
         was_cut_off && (is_reconnecting || self.ledger.time_since_leader_confirmed() < LEADER_SILENCE)
     }
 
-    /// None if the time is over, or if this node's state is in doubt. An answer may be sent two seconds after this check.
+    /// Returns None if the time is over, or if this node's state is in doubt. An answer may be sent two seconds after this check.
     fn time_left_without_leader(&self) -> Option<Duration> {
         let confirmed_at = self.ledger.last_confirmed_round_start()?;
         if mutation!(CutOffWithoutRule) || (self.holds_lease() && mutation!(CutOffNeverEnds)) {
@@ -125,7 +125,7 @@ impl Service {
         }
     }
 
-    /// None unless this node is cut off.
+    /// Returns None unless this node is cut off.
     fn cut_off_age_limit(&self, read: ReadOptions) -> Option<Result<AgeLimit, Error>> {
         let now = self.boottime();
         self.cut_off_time_left()?;

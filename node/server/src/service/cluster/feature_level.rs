@@ -53,7 +53,7 @@ impl FeatureLevelWatch {
         }
     }
 
-    /// True if audit records may have details, and may name workloads. An older release does not start on a log with either.
+    /// Returns true if audit records may have details, and may name workloads. An older release does not start on a log with either.
     pub(crate) fn has_teams_level(&self) -> bool {
         if self.reached_teams_level.load(Ordering::Relaxed) {
             return true;

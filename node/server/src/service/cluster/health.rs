@@ -78,8 +78,8 @@ impl ClusterProbe {
         ClusterProbe { ledger, clock, failure: Mutex::default() }
     }
 
-    /// Gets a read index and applies the log up to it, as every call does, unless a call has just done so. It also runs while the
-    /// node is sealed, so that the result is known when the node opens. True if it succeeded.
+    /// Gets a read index and applies the log up to it, as every call does, unless a call has just done so. It also runs while the node is
+    /// sealed, so that the result is known when the node opens. Returns true if it succeeded.
     pub(crate) async fn run_once(&self, seal: &Seal) -> bool {
         let failure = if self.has_read_index_confirmed_within(PROBE_EVERY) {
             None

@@ -107,7 +107,7 @@ impl Service {
         self.read_leases().into_iter().find(|lease| lease.node == node)
     }
 
-    /// True if this node has no vote, and is not about to get one.
+    /// Returns true if this node has no vote, and is not about to get one.
     pub(super) fn is_learner(&self) -> bool {
         let view = self.ledger.view();
         let role = view.member_list().and_then(|list| list.member(self.config.node)).map(|member| member.role);

@@ -51,7 +51,7 @@ impl NodeStatusView {
         self.member.as_ref().is_some_and(|member| member.disk.is_witness())
     }
 
-    /// True if the node answers and can take part in Raft. A voter with a wiped disk answers, but cannot vote.
+    /// Returns true if the node answers and can take part in Raft. A voter with a wiped disk answers, but cannot vote.
     pub(crate) fn is_reachable_and_not_wiped(&self) -> bool {
         // A node that has just joined has heard a leader, and so has a term.
         let wiped = |report: &peer::StatusResponse| {
@@ -67,7 +67,7 @@ impl Service {
         Custodians::from_bytes(&record.value).ok()
     }
 
-    /// True if this node never gets the root key.
+    /// Returns true if this node never gets the root key.
     pub(crate) fn is_witness(&self) -> bool {
         self.ledger.disk_id().is_witness()
     }
@@ -141,8 +141,8 @@ impl Service {
         self.env.network.dial_failure(&self.ledger.address_of_node(node)?)
     }
 
-    /// True if the node reports at any of its known addresses that it is open. All are asked, because an attacker with the node's key could
-    /// announce a false address.
+    /// Returns true if the node reports at any of its known addresses that it is open. All are asked, because an attacker with the node's
+    /// key could announce a false address.
     pub(crate) async fn is_peer_unsealed_at_any_address(&self, node: NodeId) -> bool {
         let addresses = self.ledger.peer_addresses(node);
         let queries = addresses
@@ -206,7 +206,7 @@ impl Service {
     }
 }
 
-/// True if a member has missed a change that this node has applied, or still serves a generation that this node has left.
+/// Returns true if a member has missed a change that this node has applied, or still serves a generation that this node has left.
 fn has_diverged(report: &peer::StatusResponse, own: ReplicaProgress, own_generation: u64) -> bool {
     let theirs = ReplicaProgress { index: report.applied_index, revision: report.revision };
     let serves_old_generation = report.serving() && report.revision < generation_base_revision(own_generation);

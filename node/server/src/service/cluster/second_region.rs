@@ -19,7 +19,7 @@ struct PlacedMember {
 }
 
 impl Service {
-    /// None if the cluster has only one region.
+    /// Returns None if the cluster has only one region.
     pub(crate) fn find_second_region(&self, statuses: &[NodeStatusView]) -> Option<SecondRegion> {
         let nodes = self.list_far_members();
         if nodes.is_empty() {

@@ -246,7 +246,7 @@ impl Service {
     }
 }
 
-/// True for the errors of a caller that has lost its rights, or whose token must be checked again.
+/// Returns true for the errors of a caller that has lost its rights, or whose token must be checked again.
 fn refuses_caller(error: &Error) -> bool {
     matches!(error, Error::Denied | Error::Unauthenticated(_) | Error::Unavailable(UnavailableReason::Contended))
 }

@@ -58,7 +58,7 @@ impl HsmInventory {
         self.state.lock().unchecked.insert(name.clone());
     }
 
-    /// True if this node has seen a key in the HSM since it opened.
+    /// Returns true if this node has seen a key in the HSM since it opened.
     pub(super) fn has_hsm_keys(&self) -> bool {
         self.state.lock().has_hsm_keys
     }
@@ -94,7 +94,7 @@ pub(crate) async fn check_hsm_keys_loop(service: Weak<Service>) {
 }
 
 impl Service {
-    /// None while the node is sealed, and until it has checked every key.
+    /// Returns None while the node is sealed, and until it has checked every key.
     pub(crate) fn count_missing_hsm_versions(&self) -> Option<u32> {
         let state = self.hsm_inventory.state.lock();
         let count = state.missing.values().map(|versions| versions.len() as u32).sum();

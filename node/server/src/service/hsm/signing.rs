@@ -70,7 +70,7 @@ impl Service {
         self.config.hsm.as_ref()?.hsm.signer()
     }
 
-    /// True while this node is serving and a call waits for an HSM signature. Another node would only ask the same HSM.
+    /// Returns true while this node is serving and a call waits for an HSM signature. Another node would only ask the same HSM.
     pub(crate) fn is_waiting_for_hsm(&self) -> bool {
         self.hsm_signing.waiting_calls.load(Ordering::Relaxed) > 0 && self.check_can_answer().is_ok()
     }

@@ -81,7 +81,7 @@ impl AutoUnsealState {
         }
     }
 
-    /// True if the HSM would do its part at the next start.
+    /// Returns true if the HSM would do its part at the next start.
     pub fn is_working(self) -> bool {
         matches!(self, AutoUnsealState::Ready | AutoUnsealState::WithCustodians)
     }

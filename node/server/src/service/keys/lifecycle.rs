@@ -268,12 +268,12 @@ impl Service {
         Ok(KeyDetails { key, key_revision, revision: read_view.revision(), last_use, annotations, attached })
     }
 
-    /// None if the key is absent or hidden from the caller: its use is then refused anyway. A key's algorithm never changes.
+    /// Returns None if the key is absent or hidden from the caller: its use is then refused anyway. A key's algorithm never changes.
     pub async fn key_algorithm(&self, ctx: &RequestContext, name: &KeyName) -> Result<Option<Algorithm>, Error> {
         self.inspect_key(ctx, name, |key| key.algorithm).await
     }
 
-    /// True if this node has no such key, and the caller may create it and encrypt with it. Only a hint: it authorizes nothing.
+    /// Returns true if this node has no such key, and the caller may create it and encrypt with it. Only a hint: it authorizes nothing.
     pub fn may_create_missing_key(&self, caller: &Caller, name: &KeyName) -> bool {
         let Ok(opened) = self.seal.unsealed_keys() else { return false };
         let view = self.ledger.view();
@@ -284,8 +284,8 @@ impl Service {
             && self.inspect_key_locally(caller, name, |_| ()) == Err(InvalidRequest::NotFound.into())
     }
 
-    /// True if this node has a key of this name that is imported or has Vault's format, and the caller may see it. Only a hint: it
-    /// authorizes nothing.
+    /// Returns true if this node has a key of this name that is imported or has Vault's format, and the caller may see it. Only a hint:
+    /// it authorizes nothing.
     pub fn has_imported_key(&self, caller: &Caller, name: &KeyName) -> bool {
         self.inspect_key_locally(caller, name, |key| key.is_imported() || key.algorithm.is_transit()) == Ok(true)
     }

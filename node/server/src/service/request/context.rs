@@ -336,7 +336,7 @@ impl RequestContext {
         }
     }
 
-    /// True if the call has read the records of a cut-off node.
+    /// Returns true if the call has read the records of a cut-off node.
     pub fn is_cut_off(&self) -> bool {
         self.state.lock().is_cut_off
     }
@@ -436,12 +436,12 @@ impl RequestContext {
         self.state.lock().chunks_sent += 1;
     }
 
-    /// True if an answer made from the newest read view may be sent now.
+    /// Returns true if an answer made from the newest read view may be sent now.
     pub(crate) fn is_answer_fresh_and_node_open(&self) -> bool {
         self.stale_reason().is_none()
     }
 
-    /// True if an answer from the newest read view will still be fresh after its audit record is written.
+    /// Returns true if an answer from the newest read view will still be fresh after its audit record is written.
     pub(in crate::service) fn has_time_to_send(&self) -> bool {
         self.state.lock().age_limit.is_some_and(|limit| self.service.has_time_to_send(limit))
     }

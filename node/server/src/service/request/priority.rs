@@ -16,7 +16,7 @@ pub enum Priority {
 }
 
 impl Service {
-    /// True if the call is served while the disk has only its reserve left. This authorizes nothing.
+    /// Returns true if the call is served while the disk has only its reserve left. This authorizes nothing.
     pub(super) fn may_use_disk_reserve(&self, caller: &Caller, operation: Operation) -> bool {
         use AllowedCallers::{KeyUsers, ObjectUsers, ReEncrypters, Users};
 

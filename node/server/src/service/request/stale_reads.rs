@@ -21,8 +21,8 @@ pub(crate) fn may_read_stale(operation: Operation) -> bool {
         || matches!(operation, BatchSign | GetPublicKey | EncryptRaw | DecryptRaw | MacRaw | ExportObject | GetObject)
 }
 
-/// True for every use of a key, for logins, and for the reads that clients make before a use, so that clients can restart while their
-/// node is cut off. False for re-encryption, because its callers rely on getting the newest version.
+/// Returns true for every use of a key, for logins, and for the reads that clients make before a use, so that clients can restart while
+/// their node is cut off. Returns false for re-encryption, because its callers rely on getting the newest version.
 pub(crate) fn continues_when_cut_off(operation: Operation) -> bool {
     use Operation::*;
     may_read_stale(operation)
@@ -49,7 +49,7 @@ impl ReadAttempts {
         ReadOptions { allow_stale_ms: self.requested.allow_stale_ms.max(self.allow_stale_ms), ..self.requested }
     }
 
-    /// True if one of these errors may go away with newer records. The next attempt is then linearizable.
+    /// Returns true if one of these errors may go away with newer records. The next attempt is then linearizable.
     pub(in crate::service) fn must_repeat<'a>(&mut self, errors: impl IntoIterator<Item = &'a Error>) -> bool {
         let is_refusal = |error: &Error| !matches!(error, Error::Unavailable(_) | Error::Internal(_));
         let must_repeat =

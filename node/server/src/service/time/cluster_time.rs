@@ -77,7 +77,7 @@ impl ClockReports {
 }
 
 impl Service {
-    /// True if cluster time differs from this node's clock, and the voters were not asked for their clocks recently.
+    /// Returns true if cluster time differs from this node's clock, and the voters were not asked for their clocks recently.
     pub(in crate::service) fn must_compare_clocks(&self, view: &LedgerView) -> bool {
         if !self.cluster_time_differs_from_own_clock(view.applied_position().cluster_time) {
             return false;
@@ -123,7 +123,7 @@ impl Service {
         }
     }
 
-    /// None if cluster time has already reached the clocks of most voters.
+    /// Returns None if cluster time has already reached the clocks of most voters.
     async fn advance_cluster_time_to_voter_clocks(
         &self,
         reports: &ClockReports,
@@ -158,7 +158,7 @@ impl Service {
         Ok(if time > UnixMs(0) { time } else { self.env.clock.now() })
     }
 
-    /// True if dates decided at this cluster time would be wrong.
+    /// Returns true if dates decided at this cluster time would be wrong.
     fn cluster_time_differs_from_own_clock(&self, cluster_time: UnixMs) -> bool {
         self.env.clock.now().0.abs_diff(cluster_time.0) > AHEAD_MS_MAX
     }
@@ -178,7 +178,7 @@ impl Service {
         Ok(if clock.since_jump.is_some() { majority.latest.max(clock.without_jumps) } else { majority.latest })
     }
 
-    /// Asks every voter now. None if most do not answer.
+    /// Asks every voter now. Returns None if most do not answer.
     pub(crate) async fn query_voter_clocks(&self) -> Option<VoterClocks> {
         self.query_clocks_of_voters().await.map(|reports| reports.majority)
     }
@@ -188,7 +188,7 @@ impl Service {
         self.query_clocks(members.into_iter().filter(|(_, votes)| *votes).map(|(node, _)| node).collect()).await
     }
 
-    /// None if most of the nodes do not answer.
+    /// Returns None if most of the nodes do not answer.
     async fn query_clocks(&self, nodes: Vec<NodeId>) -> Option<ClockReports> {
         let answers = join_all(nodes.iter().map(|node| self.query_node_status(*node))).await;
         let clocks: Vec<_> = answers

@@ -49,7 +49,7 @@ async fn restart_all(cluster: &TestCluster) {
     }
 }
 
-/// True if the node becomes open, or sealed, in time.
+/// Returns true if the node becomes open, or sealed, in time.
 async fn wait_for_seal_state(cluster: &TestCluster, n: u64, open: bool) -> bool {
     let mut seen = cluster.node(n).service().seal.subscribe();
     matches!(runtime::timeout(AUTO_UNSEAL_WAIT, seen.wait_for(|now| (*now == open).then_some(()))).await, Ok(Ok(())))

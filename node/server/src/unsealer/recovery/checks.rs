@@ -53,7 +53,7 @@ const HAS_LONGER_LOG: &str = "has a longer log: recover that one";
 /// How often the members that stay are asked again if they had a leader a moment ago.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// True if these nodes can decide: a majority of each set of voters. There are two sets while the membership changes.
+/// Returns true if these nodes can decide: a majority of each set of voters. There are two sets while the membership changes.
 pub(super) fn is_majority_of_every_voter_set(votes: &[BTreeSet<NodeId>], reached: &BTreeSet<NodeId>) -> bool {
     let most = |set: &BTreeSet<NodeId>| set.intersection(reached).count() > set.len() / 2;
     !votes.is_empty() && votes.iter().all(most)
@@ -156,7 +156,8 @@ impl Unsealer {
         join_all(others.into_iter().map(tell)).await;
     }
 
-    /// False if this node, or a member that it reaches, has had a leader recently. A seal-all is not forgotten: it seals this node.
+    /// Returns false if this node, or a member that it reaches, has had a leader recently. A seal-all is not forgotten: it seals this
+    /// node.
     pub(crate) async fn forget_lost_configs_if_leaderless(&self) -> bool {
         if self.service.ledger.time_without_leader() < LEADER_SILENCE {
             return false;

@@ -20,7 +20,7 @@ async fn rotate_root(cluster: &TestCluster, n: u64) -> Result<u64, Error> {
     node.unsealer().rotate_root(&ctx, None).await.map(|(root, _)| root)
 }
 
-/// True if the node becomes open in time.
+/// Returns true if the node becomes open in time.
 async fn wait_until_open(cluster: &TestCluster, n: u64) -> bool {
     let mut open = cluster.node(n).service().seal.subscribe();
     runtime::timeout(MISSED_ROOT_RETRY_WINDOW, open.wait_for(|open| open.then_some(()))).await.is_ok()

@@ -28,8 +28,8 @@ pub(super) struct ItemCoalescer {
 }
 
 impl ItemCoalescer {
-    /// True if the items should begin their read index round now. If false, call again when more have arrived or the
-    /// wait is over. `accepts_more`: true if the pipeline accepts more items at all.
+    /// Returns true if the items should begin their read index round now. If false, call again when more have arrived or the wait is
+    /// over. `accepts_more`: true if the pipeline accepts more items at all.
     pub fn poll_batch_ready(&mut self, arrived: usize, accepts_more: bool, cx: &mut Context<'_>) -> bool {
         if accepts_more && self.is_batch_too_small(arrived) && self.poll_coalescing_delay(cx).is_pending() {
             return false;

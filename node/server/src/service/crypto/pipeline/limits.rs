@@ -33,7 +33,7 @@ impl PipelineUsage {
         PipelineUsage { items: 0, bytes: 0, caller_bytes, id_bytes }
     }
 
-    /// True if no more items are accepted now.
+    /// Returns true if no more items are accepted now.
     pub fn is_full(&self) -> bool {
         let caller_is_at_limit = self.caller_bytes.load(Ordering::Relaxed) >= PIPELINE_BYTES_PER_CALLER_MAX
             || self.id_bytes.load(Ordering::Relaxed) >= BYTES_PER_ID_MAX;

@@ -182,7 +182,7 @@ where
         self.final_error.get_or_insert(error);
     }
 
-    /// Continues with the next group. False if no progress is possible now.
+    /// Continues with the next group. Returns false if no progress is possible now.
     fn poll_and_compute_next_group(&mut self, cx: &mut Context<'_>) -> bool {
         while let Poll::Ready(Some(group)) = self.awaiting_read_index.poll_next_unpin(cx) {
             self.ready.push_back(group);
