@@ -20,7 +20,7 @@ SHARED = source("Cargo.*", "proto", "host", "node/core")
 # The part of a node that the simulator runs.
 ENGINE = source(*SHARED, "node/env", "node/ledger", "node/server", "!node/server/src/api")
 NODE = source(*SHARED, "node/env", "node/ledger", "node/server", "node/rocks", "node/daemon")
-HSM: Files = "node/pkcs11/Cargo.toml", "node/pkcs11/src", "node/pkcs11/tests/device.c"
+HSM: Files = "node/hsm/Cargo.toml", "node/hsm/src", "node/hsm/tests/device.c"
 TRANSIT = source("node/transit")
 KMIP = source("node/kmip")
 CLOUD_APIS = source("node/aws", "node/google")
@@ -31,7 +31,7 @@ CLI = source(*LIBRARY, "client/cli")
 # The commands that change a cluster, without those that only report on it or plan it.
 OPERATOR_CLI = source(*CLI, *(f"!client/cli/src/commands/{name}*" for name in ("checks", "console", "doctor", "plan", "report")))
 BACKUP = source(*LIBRARY, "client/backup")
-MODULE = source(*LIBRARY, "client/pkcs11")
+MODULE = source(*LIBRARY, "client/pkcs11-module")
 PROGRAMS = source("Cargo.*", "proto", "host", "version", "node", "client", "!client/go", "!client/python")
 EVERYTHING: Files = (".",)
 
@@ -39,7 +39,10 @@ EVERYTHING: Files = (".",)
 HARNESS = source("tests/support/harness", "tests/support/nodes")
 PYTEST: Files = "tests/support/claviger_tests", "tests/support/isolate", "tools/pytest", "tests/protocols/setup", "tests/protocols/requirements.txt"
 UPGRADE: Files = "tests/upgrade", "tests/e2e/tests/e2e/upgrade*", "tools/build-old-release", "docs/members.md", "docs/migrating.md", "deploy/runbooks"
-LIBRARIES: Files = "tests/libraries", "client/README.md", "client/examples", "client/go", "client/python", "docs/vectors", "tests/*/library_driver.rs"
+LIBRARIES: Files = (
+    "tests/libraries", "client/README.md", "client/examples", "client/go", "client/python",
+    "client/java*", "client/typescript", "docs/vectors", "tests/*/library_driver.rs",
+)
 PRODUCTS: Files = "tests/products", "docs/protocols*", "docs/pkcs11.md", "docs/single-sign-on.md", "docs/tokens*.md", "docs/tour.sh"
 PRODUCTS_DEPLOYED: Files = "deploy/kubernetes", "deploy/claviger-issuer*", "deploy/package/pkcs11.sh"
 CHART: Files = "deploy/helm", "deploy/prometheus", "deploy/grafana", "deploy/clavigerd.example.toml", "docs/kubernetes*.md"
@@ -124,7 +127,7 @@ STEPS = {
     "sim-slow": step("test-sim test-slow", ENGINE, SIMULATOR),
     "sim": Step(simulate(cpu_minutes=30), simulate(cpu_minutes=140), (ENGINE, SIMULATOR)),
     **{f"mutants-{part}": mutants_step(part) for part in range(1, MUTANT_PARTS + 1)},
-    "fuzz": Step("fuzz MINUTES=1", "fuzz MINUTES=5", (NODE, *PROTOCOLS, ("client/pkcs11/src", "sim/fuzz"))),
+    "fuzz": Step("fuzz MINUTES=1", "fuzz MINUTES=5", (NODE, *PROTOCOLS, ("client/pkcs11-module/src", "sim/fuzz"))),
     "powercut": step("powercut", NODE, HARNESS, JEPSEN),
     "jepsen-planted": step("jepsen-planted", HARNESS, JEPSEN),
     "jepsen-restore": step(f"{SAFE_ROTATION} REGIONS=1 NEMESIS=partition-leader,kill-leader,disk-power-cut,recovery-backup", *UNDER_JEPSEN),

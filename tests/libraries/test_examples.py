@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from claviger_tests import TOP, Cluster, new_key_name, run
 
-pytestmark = pytest.mark.parametrize("language", ["java", "node"])
+pytestmark = pytest.mark.parametrize("language", ["java", "javascript-example"])
 
 
 def run_example(cluster: Cluster, language: str, key: str) -> str:

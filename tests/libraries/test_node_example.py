@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 from claviger_tests import TOP, Cluster, run
 
-SOURCE = (TOP / "client/node/example.js").read_text()
+SOURCE = (TOP / "client/javascript-example/example.js").read_text()
 
 
 def run_calls(calls: str, key: str, variables: dict[str, str]) -> str:
     program = SOURCE.partition("\ntry {")[0] + calls + "; client.close();"
-    folder = Path(os.environ["CLAVIGER_TEST_EXAMPLES"], "client/node")
+    folder = Path(os.environ["CLAVIGER_TEST_EXAMPLES"], "client/javascript-example")
     return run("node", "--input-type=module", "-", key, input=program, env=variables, cwd=folder)
 
 

@@ -28,7 +28,7 @@ def test_p11_kit_finds_the_installed_module(machine: Machine):
 
 
 def test_the_page_lists_every_setting():
-    fields = re.search(r"struct SettingsFile {(.*?)}", (TOP / "client/pkcs11/src/config.rs").read_text(), re.S)[1]
+    fields = re.search(r"struct SettingsFile {(.*?)}", (TOP / "client/pkcs11-module/src/config.rs").read_text(), re.S)[1]
     table = (TOP / "docs/pkcs11.md").read_text().split("## Settings")[1].split("\n## ")[0]
     listed = [name for cell in re.findall(r"^\|(.*?)\|", table, re.M) for name in re.findall(r"`(\w+)`", cell)]
     assert sorted(listed) == sorted(re.findall(r"(\w+): ", fields))

@@ -43,7 +43,7 @@ def test_the_first_try_of_the_protocols(tmp_path: Path) -> None:
         assert "vault:v1:Q0xBV" in shell(use)
 
 
-@pytest.mark.parametrize("folder, keys", [("client", 1), ("client/go", 2), ("client/java", 1), ("client/node", 1), ("client/python", 2)])
+@pytest.mark.parametrize("folder, keys", [("client", 1), ("client/go", 2), ("client/java", 1), ("client/javascript-example", 1), ("client/python", 2)])
 def test_a_library_page_creates_its_keys(node: Node, tenant: str, tmp_path: Path, folder: str, keys: int) -> None:
     """tests/libraries and tests/e2e build and run the programs of these pages."""
     (line,) = re.findall(r"^\. dev/env && .*", (TOP / folder / "README.md").read_text(), re.M)

@@ -1,4 +1,4 @@
-"""An HSM that is slow, shared, sometimes away, or without AES. The habits are those of node/pkcs11/tests/device.c."""
+"""An HSM that is slow, shared, sometimes away, or without AES. The habits are those of node/hsm/tests/device.c."""
 
 import re
 from concurrent.futures import ThreadPoolExecutor

@@ -25,7 +25,7 @@ class HsmMember(Member):
     cluster: "HsmCluster"
 
     def __init__(self, cluster: "HsmCluster", number: int, token: Token | None, device: str | None = None):
-        """`device`: a behaviour of node/pkcs11/tests/device.c. Without `token`, the node has no HSM."""
+        """`device`: a behaviour of node/hsm/tests/device.c. Without `token`, the node has no HSM."""
         super().__init__(cluster, number)
         self.token = token
         self.device = device
@@ -144,7 +144,7 @@ class HsmCluster(Cluster):
 
     def build_device(self) -> Path:
         if not (module := self.folder / "device.so").exists():
-            run("cc", "-shared", "-fPIC", "-o", module, TOP / "node/pkcs11/tests/device.c", "-ldl")
+            run("cc", "-shared", "-fPIC", "-o", module, TOP / "node/hsm/tests/device.c", "-ldl")
         return module
 
     def verify(self, public_key: str, signature: bytes, options: str = "-digest sha256") -> None:

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-const DEVICE_SOURCE: &str = include_str!("../../../node/pkcs11/tests/device.c");
+const DEVICE_SOURCE: &str = include_str!("../../../node/hsm/tests/device.c");
 /// Each key's name, algorithm and protection.
 const KEYS: [[&str; 3]; 3] = [
     ["hsm-rsa", "rsa_sign_pkcs1_2048_sha256", "hsm"],

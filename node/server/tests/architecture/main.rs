@@ -72,7 +72,7 @@ fn only_listed_files_expose_secrets() {
         // The static key is taken from the configuration to the key slot.
         "node/server/src/config.rs",
         // What an HSM encrypts and decrypts, and its PIN.
-        "node/pkcs11/",
+        "node/hsm/",
         "node/env/src/contract.rs",
         "node/env/src/fakes.rs",
         // Key files: read, written by a development node, and compared in tests.
