@@ -5,10 +5,10 @@ SHELL := /bin/bash
 # Cargo uses all CPUs by itself, and two set-ups cannot share apt.
 .NOTPARALLEL:
 
-# Tests and the demo are built by tools/cargo, which links the RocksDB that the set-up has provided. Programs for other machines contain
+# Tests and the demo are built by tools/build/cargo, which links the RocksDB that the set-up has provided. Programs for other machines contain
 # their own RocksDB.
-CARGO := tools/cargo
-RELEASE_CARGO := tools/with-ccache cargo
+CARGO := tools/build/cargo
+RELEASE_CARGO := tools/build/with-ccache cargo
 unexport ROCKSDB_LIB_DIR
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
@@ -23,7 +23,7 @@ BUILT := $(TARGET)/demo
 # With the examples, because cargo then takes features as it does for tests: programs alone would all be compiled twice.
 PROGRAMS = $(CARGO) build $(WORKSPACE) --lib --bins --examples $(PROFILE)
 # Most tests with real processes wait, so each CPU gets two slots; .config/nextest.toml gives the others more room.
-TEST = NEXTEST_TEST_THREADS=$(or $(NEXTEST_TEST_THREADS),$(shell echo $$((2 * $$(nproc))))) tools/test demo $(WORKSPACE)
+TEST = NEXTEST_TEST_THREADS=$(or $(NEXTEST_TEST_THREADS),$(shell echo $$((2 * $$(nproc))))) tools/testing/test demo $(WORKSPACE)
 
 # `make test-slow` runs these.
 SLOW_TESTS := interrupted::
@@ -37,7 +37,7 @@ OLD_COMMIT := c98cae2d
 OLD_BUILD := $(abspath $(TARGET))/release-$(OLD_COMMIT)
 
 $(OLD_BUILD)/clavigerd: | setup-demo
-	tools/build-old-release $(OLD_COMMIT) $(TARGET)
+	tools/testing/build-old-release $(OLD_COMMIT) $(TARGET)
 
 # Installs what one job needs. .ci/setup lists the jobs.
 setup-%:
@@ -70,7 +70,7 @@ drill-region: setup-drill-region ## Rehearse a cut link, a takeover and the retu
 
 .PHONY: help
 help: ## Show this list
-	@tools/make-help
+	@tools/build/make-help
 
 ##@ Develop
 
@@ -85,7 +85,7 @@ lint: setup-demo ## Check the formatting, and run clippy
 
 .PHONY: generate
 generate: setup-generate ## Write the reference pages, the stubs and the copies of the version
-	tools/copy-version
+	tools/build/copy-version
 	cp deploy/prometheus/claviger.rules.yml deploy/grafana/claviger.json deploy/helm/claviger/files/
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --test api_reference
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --bin claviger command_reference
@@ -119,7 +119,7 @@ deploy-check: setup-deploy-check ## Check alert rules, dashboard, compose file, 
 	$(PROMTOOL) check rules deploy/prometheus/claviger.rules.yml
 	$(PROMTOOL) test rules deploy/prometheus/*.test.yml
 	/usr/bin/python3 deploy/check.py $(PROMTOOL)
-	tools/copy-version --check
+	tools/build/copy-version --check
 	$(HELM) lint --strict deploy/helm/claviger --values tests/deploy/all-values.yaml
 	shellcheck $(SCRIPTS)
 	deploy/rolling-restart.test.sh
@@ -147,47 +147,47 @@ test-external: setup-external ## With a browser, an S3 server, rsyslog and other
 .PHONY: test-protocols
 test-protocols: setup-protocols ## With unmodified clients of KMIP, Transit, AWS, Google and Kubernetes
 	$(PROGRAMS)
-	$(if $(ONLY),tools/pytest protocols -k "$(ONLY)",tools/test-protocols)
+	$(if $(ONLY),tools/testing/pytest protocols -k "$(ONLY)",tools/testing/test-protocols)
 
 .PHONY: test-products
 test-products: setup-products ## With OpenTofu, Ansible, Ceph, Spring, MongoDB and more; installs 3.5 GB
 	tests/products/setup "$(TOOLS)/products"
 	$(PROGRAMS)
 	$(CARGO) $(MODULE) $(PROFILE)
-	tools/pytest products -k "$(ONLY)"
+	tools/testing/pytest products -k "$(ONLY)"
 
 .PHONY: test-libraries
 test-libraries: setup-libraries ## The five client libraries against three nodes
 	tests/libraries/setup-examples "$(TOOLS)/libraries/examples"
 	$(PROGRAMS)
-	tools/pytest libraries -k "$(ONLY)"
+	tools/testing/pytest libraries -k "$(ONLY)"
 
 .PHONY: test-deploy
 test-deploy: setup-deploy ## The Helm chart without pods, and nodes that a TPM or another KMS opens (root)
 	tests/deploy/setup "$(TOOLS)/deploy"
 	$(PROGRAMS)
-	tools/pytest deploy -k "$(ONLY)"
+	tools/testing/pytest deploy -k "$(ONLY)"
 
 .PHONY: test-kubernetes
 ## FROM and OLD=folders of release programs; KEEP=1 leaves the virtual machine running
 test-kubernetes: setup-kubernetes $(if $(FROM),,release) $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## The Helm chart on a real kubelet, in a virtual machine (root)
 	tests/deploy/setup "$(TOOLS)/deploy"
 	tests/kubernetes/setup "$(TOOLS)"
-	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(RELEASE_FOLDER)))" $(OLD_PROGRAMS) tools/pytest kubernetes -k "$(ONLY)"
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(RELEASE_FOLDER)))" $(OLD_PROGRAMS) tools/testing/pytest kubernetes -k "$(ONLY)"
 
 .PHONY: test-hosts
 ## FROM=folder of built programs
 test-hosts: setup-hosts $(if $(FROM),,setup-demo) ## The package under systemd, the image and the compose file (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
 	$(if $(FROM),,$(PROGRAMS))
-	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/pytest hosts -k "$(ONLY)"
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/testing/pytest hosts -k "$(ONLY)"
 
 .PHONY: test-years
 ## FROM=folder of built programs
 test-years: setup-hosts setup-demo ## Age a cluster by twelve years, and count the commands that people type (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
 	$(if $(FROM),,$(PROGRAMS))
-	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/pytest years -k "$(ONLY)"
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/testing/pytest years -k "$(ONLY)"
 
 SOAK_MINUTES = $(or $(MINUTES),60)
 
@@ -196,7 +196,7 @@ SOAK_MINUTES = $(or $(MINUTES),60)
 test-soak: setup-hosts $(if $(FROM),,release) ## Check that memory and disk use level off under an hour of load (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
 	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(RELEASE_FOLDER)))" CLAVIGER_TEST_SECONDS_MAX=$$((60 * $(SOAK_MINUTES) + 1200)) \
-		CLAVIGER_TEST_SOAK_MINUTES=$(SOAK_MINUTES) CLAVIGER_TEST_SOAK_SAMPLES="$(abspath $(TARGET))/soak.csv" tools/pytest soak
+		CLAVIGER_TEST_SOAK_MINUTES=$(SOAK_MINUTES) CLAVIGER_TEST_SOAK_SAMPLES="$(abspath $(TARGET))/soak.csv" tools/testing/pytest soak
 
 ##@ Simulator and fuzzer
 
@@ -232,11 +232,11 @@ mutants: sim-build ## Check that the simulator finds every planted bug
 .PHONY: test-sim
 ## ONLY=part of a test's name
 test-sim: setup-test-sim ## The simulator's tests of `make test`, optimized and with rare branches
-	tools/test sim $(SIM_BUILD) --tests -- $(or $(ONLY),--skip $(SLOW_TESTS))
+	tools/testing/test sim $(SIM_BUILD) --tests -- $(or $(ONLY),--skip $(SLOW_TESTS))
 
 .PHONY: test-slow
 test-slow: setup-test-sim ## Interrupt six changes of root key, shares or slots at every step; 7 minutes
-	tools/test sim $(SIM_BUILD) --tests $(SLOW_TESTS)
+	tools/testing/test sim $(SIM_BUILD) --tests $(SLOW_TESTS)
 
 .PHONY: sim-build
 sim-build: setup-sim
@@ -351,10 +351,10 @@ unusual-table: setup-demo ## What `claviger audit unusual` finds in invented usa
 
 ##@ Release
 
-RELEASE_COMMIT = $(or $(CLAVIGER_COMMIT),$(shell tools/release-commit))
+RELEASE_COMMIT = $(or $(CLAVIGER_COMMIT),$(shell tools/release/release-commit))
 
 # FOR=x86_64 or FOR=aarch64 builds for that CPU and for glibc 2.28, with a compiler from conda-forge.
-RELEASE_BUILD = CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(if $(FOR),tools/cross-cargo $(FOR)-unknown-linux-gnu build,$(RELEASE_CARGO) build --locked) --release
+RELEASE_BUILD = CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(if $(FOR),tools/build/cross-cargo $(FOR)-unknown-linux-gnu build,$(RELEASE_CARGO) build --locked) --release
 RELEASE_FOLDER = $(TARGET)/$(if $(FOR),cross/$(FOR)-unknown-linux-gnu/)release
 PACKAGES = $(TARGET)/package$(if $(FOR),-$(FOR))
 
@@ -389,7 +389,7 @@ OLD_PROGRAMS = CLAVIGER_TEST_OLD_PROGRAMS="$(abspath $(or $(OLD),$(OLD_BUILD)))"
 test-upgrade: setup-test setup-protocols $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## Build the last release, and upgrade from it under load
 	$(PROGRAMS)
 	$(OLD_PROGRAMS) $(TEST) --test e2e -- --ignored upgrade::
-	$(OLD_PROGRAMS) tools/pytest upgrade
+	$(OLD_PROGRAMS) tools/testing/pytest upgrade
 
 UNPACKED = $(abspath $(TARGET))/unpacked
 PACKAGED = $(UNPACKED)/$(if $(FOR),launchers,usr/bin)
@@ -402,7 +402,7 @@ WIPE_TEST = $(if $(filter aarch64,$(FOR)),,gone_when_it_is_sealed)
 test-kept-data: setup-test ## With the programs of `make package`: open each release's data, and search a sealed node's memory
 	rm -rf "$(UNPACKED)"
 	dpkg-deb --extract $(PACKAGES)/claviger_*.deb "$(UNPACKED)"
-	$(if $(FOR),tools/cross-launchers $(FOR) "$(UNPACKED)/usr/bin" "$(PACKAGED)" --softhsm)
+	$(if $(FOR),tools/build/cross-launchers $(FOR) "$(UNPACKED)/usr/bin" "$(PACKAGED)" --softhsm)
 	"$(PACKAGED)/clavigerd" --version
 	"$(PACKAGED)/claviger" --version
 	$(PROGRAMS) --tests
@@ -411,18 +411,18 @@ test-kept-data: setup-test ## With the programs of `make package`: open each rel
 .PHONY: test-arm
 test-arm: setup-protocols setup-portable ## Let the node of `make package FOR=aarch64` join two x86 nodes, under qemu (root)
 	$(PROGRAMS)
-	tools/pytest platforms -k test_arm
+	tools/testing/pytest platforms -k test_arm
 
 .PHONY: test-windows
 test-windows: setup-windows ## A custodian and a program under Wine; installs 2 GB (root)
-	tools/debian-root "$(TOOLS)/cross/wine" trixie --include=wine,wine64
-	tools/cross-cargo x86_64-pc-windows-gnu build --profile demo -p claviger-cli -p claviger-client --bin claviger --example file
+	tools/testing/debian-root "$(TOOLS)/cross/wine" trixie --include=wine,wine64
+	tools/build/cross-cargo x86_64-pc-windows-gnu build --profile demo -p claviger-cli -p claviger-client --bin claviger --example file
 	$(PROGRAMS)
-	tools/pytest platforms -k test_windows
+	tools/testing/pytest platforms -k test_windows
 
 .PHONY: test-install
 test-install: setup-protocols ## Install only the command line, with the README's command (root)
-	tools/pytest platforms -k test_install
+	tools/testing/pytest platforms -k test_install
 
 .PHONY: test-fresh
 ## KEEP=1 continues in the last run's root
@@ -432,4 +432,4 @@ test-fresh: ## Run `make demo` and `make test` as a user in a fresh Debian 13 (r
 .PHONY: release-check
 ## ONLY=step,step; SHOW=1 lists the open steps; LONG=1 repeats more, for 14 hours
 release-check: ## Run everything that a release must pass, or continue doing so (root)
-	@tools/release-check $(if $(SHOW),--show) $(if $(LONG),--long) $(subst $(COMMA), ,$(ONLY))
+	@tools/release/release-check $(if $(SHOW),--show) $(if $(LONG),--long) $(subst $(COMMA), ,$(ONLY))

@@ -34,6 +34,6 @@ done
 rpm --query --package --queryformat '%{POSTIN}' "$packages"/*.rpm | DPKG_ROOT=$work/rpm sh -s 2 > "$work/said" 2>&1 || fail "$(cat "$work/said")"
 [ "$(stat -c %a "$work/rpm/etc/claviger/tls")" = 700 ] || fail "the RPM does not create /etc/claviger/tls"
 
-"$here/../../tools/cross-launchers" "$cpu" "$work/rpm/usr/bin" "$work/launchers"
+"$here/../../tools/build/cross-launchers" "$cpu" "$work/rpm/usr/bin" "$work/launchers"
 env -i PATH="$work/launchers:$PATH" "$work/rpm/usr/share/doc/claviger/docs/tour.sh" > "$work/said" 2>&1 || fail "$(tail -n 40 "$work/said")"
 echo "package: the three kinds agree, and took the tour on glibc 2.28 for $cpu"

@@ -38,7 +38,7 @@ if [ -n "${FOR:-}" ]; then
   debian_cpu=$(dpkg-architecture --host-type "$cpu-linux-gnu" --query DEB_HOST_ARCH 2> /dev/null)
   tool_prefix=${CARGO_TARGET_DIR:-target}/tools/cross/gcc-$cpu/bin/$cpu-conda-linux-gnu-
   runnable=$work/launchers
-  tools/cross-launchers "$cpu" "$programs" "$runnable"
+  tools/build/cross-launchers "$cpu" "$programs" "$runnable"
 fi
 
 # copy_stripped FROM TO

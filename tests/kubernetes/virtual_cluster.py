@@ -57,7 +57,7 @@ class VirtualCluster:
 
     @contextlib.contextmanager
     def started(self) -> Iterator["VirtualCluster"]:
-        assert [name for _, name in socket.if_nameindex()] == ["lo"], "this suite needs a network namespace of its own; run it with tools/pytest"
+        assert [name for _, name in socket.if_nameindex()] == ["lo"], "this suite needs a network namespace of its own; run it with tools/testing/pytest"
         shutil.rmtree(self.folder, ignore_errors=True)
         self.folder.mkdir(parents=True)
         self.registry.push("pause", "1", dict(User="65535", Entrypoint=["/usr/bin/sleep", "infinity"]), BASE_IMAGE)

@@ -13,7 +13,7 @@ class ArmMember(Member):
     def program(self) -> tuple:
         folder = self.cluster.folder
         run("dpkg-deb", "--extract", next(PACKAGES.glob("claviger_*_arm64.deb")), folder / "arm")
-        run(TOP / "tools/cross-launchers", "aarch64", folder / "arm/usr/bin", folder / "launchers", env=dict(CARGO_TARGET_DIR=str(PACKAGES.parent)))
+        run(TOP / "tools/build/cross-launchers", "aarch64", folder / "arm/usr/bin", folder / "launchers", env=dict(CARGO_TARGET_DIR=str(PACKAGES.parent)))
         return (folder / "launchers/clavigerd",)
 
     def start(self, *flags: object, **options: object) -> None:

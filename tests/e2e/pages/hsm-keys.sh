@@ -12,7 +12,7 @@ repository=$TOP
 set_up_hsm() (
   cd "node$1" || exit
   awk '/^```/ { code = ($0 == "```toml"); next } code' "$repository/docs/hsm-keys.md" >> clavigerd.toml
-  sed -i "s|/usr/lib/softhsm/libsofthsm2.so|$("$repository/tools/softhsm-module")|" clavigerd.toml
+  sed -i "s|/usr/lib/softhsm/libsofthsm2.so|$("$repository/tools/testing/softhsm-module")|" clavigerd.toml
   (umask 077 && echo 271828 > hsm.pin)
   if [ "$1" = 1 ]; then TOP=$repository run_page docs/hsm-keys.md 'Set up the token'; fi
 )

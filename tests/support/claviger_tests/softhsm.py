@@ -12,7 +12,7 @@ from claviger_tests.programs import ENVIRONMENT, TOP, run
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-SOFTHSM = subprocess.check_output([TOP / "tools/softhsm-module"], text=True).strip()
+SOFTHSM = subprocess.check_output([TOP / "tools/testing/softhsm-module"], text=True).strip()
 LABEL, PIN = "claviger", "271828"
 # The curve's object identifier, in DER.
 P256_PARAMETERS = bytes.fromhex("06082a8648ce3d030107")

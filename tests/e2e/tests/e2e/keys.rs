@@ -373,7 +373,7 @@ fn keys_in_an_hsm_still_open_and_sign() {
     node.kill().unwrap();
     let script = r#"
         . node/env
-        export CLAVIGERD_HSM_MODULE=$("$TOP/tools/softhsm-module")
+        export CLAVIGERD_HSM_MODULE=$("$TOP/tools/testing/softhsm-module")
         SOFTHSM2_CONF=softhsm2.conf CLAVIGERD_LISTEN_CLIENTS=$CLAVIGER_ADDR "${PROGRAM}d" run --config node/clavigerd.toml > log 2>&1 &
         trap "kill $!; wait" EXIT
         for _ in {1..300}; do if admin key rotate attached; then break; else sleep 0.1; fi; done
@@ -401,7 +401,7 @@ fn aes_keys_in_an_hsm_still_open_and_decrypt() {
 
     let script = r#"
         . node/env
-        export CLAVIGERD_HSM_MODULE=$("$TOP/tools/softhsm-module")
+        export CLAVIGERD_HSM_MODULE=$("$TOP/tools/testing/softhsm-module")
         SOFTHSM2_CONF=softhsm2.conf CLAVIGERD_LISTEN_CLIENTS=$CLAVIGER_ADDR "${PROGRAM}d" run --config node/clavigerd.toml > log 2>&1 &
         trap "kill $!; wait" EXIT
         for _ in {1..300}; do if admin key confirm-backup cards --version 2; then break; else sleep 0.1; fi; done

@@ -21,7 +21,7 @@ pub fn skip(need: &str) {
     let line = format!("skipped: {test} needs {need}\n");
     std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
 
-    // nextest hides both, so `tools/test` prints this file.
+    // nextest hides both, so `tools/testing/test` prints this file.
     if let Some(path) = std::env::var_os("CLAVIGER_TEST_SKIPS") {
         let file = OpenOptions::new().append(true).create(true).open(path);
         file.and_then(|mut file| file.write_all(line.as_bytes())).expect("CLAVIGER_TEST_SKIPS names a writable file");
@@ -42,7 +42,7 @@ pub fn skip_without(program: &str) -> bool {
 
 /// The path of SoftHSM's PKCS #11 module on this machine.
 pub fn find_softhsm_module() -> Result<String, String> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tools/softhsm-module");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tools/testing/softhsm-module");
     let output = Command::new(script).output().map_err(|error| format!("{script}: {error}"))?;
 
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();

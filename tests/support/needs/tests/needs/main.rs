@@ -108,7 +108,7 @@ fn softhsm_is_found_where_other_distributions_keep_it() {
         fs::create_dir_all(machine.path(folder)).unwrap();
         fs::write(&module, "").unwrap();
 
-        assert_eq!(machine.run("tools/softhsm-module"), (true, format!("{}\n", module.display())));
+        assert_eq!(machine.run("tools/testing/softhsm-module"), (true, format!("{}\n", module.display())));
     }
 }
 
@@ -119,7 +119,7 @@ fn test_that_cannot_run_is_listed_and_fails_in_ci() {
     // Like nextest, this runner hides the test's output.
     machine.add_program("cargo", &format!(r#"[ "$2" = --version ] || {child} > /dev/null 2>&1"#));
 
-    for runner in [&child, "tools/test demo"] {
+    for runner in [&child, "tools/testing/test demo"] {
         let (passed, output) = machine.run(runner);
         assert!(passed, "{output}");
         assert!(output.contains("skipped: child_lacks_a_program needs the program absent\n"), "{output}");

@@ -37,8 +37,8 @@ EVERYTHING: Files = (".",)
 
 # The suites, with the pages whose commands they run.
 HARNESS = source("tests/support/harness", "tests/support/nodes")
-PYTEST: Files = "tests/support/claviger_tests", "tests/support/isolate", "tools/pytest", "tests/protocols/setup", "tests/protocols/requirements.txt"
-UPGRADE: Files = "tests/upgrade", "tests/e2e/tests/e2e/upgrade*", "tools/build-old-release", "docs/members.md", "docs/migrating.md", "deploy/runbooks"
+PYTEST: Files = "tests/support/claviger_tests", "tests/support/isolate", "tools/testing/pytest", "tests/protocols/setup", "tests/protocols/requirements.txt"
+UPGRADE: Files = "tests/upgrade", "tests/e2e/tests/e2e/upgrade*", "tools/testing/build-old-release", "docs/members.md", "docs/migrating.md", "deploy/runbooks"
 LIBRARIES: Files = (
     "tests/libraries", "client/README.md", "client/examples", "client/go", "client/python",
     "client/java*", "client/typescript", "docs/vectors", "tests/*/library_driver.rs",
@@ -46,7 +46,7 @@ LIBRARIES: Files = (
 PRODUCTS: Files = "tests/products", "docs/protocols*", "docs/pkcs11.md", "docs/single-sign-on.md", "docs/tokens*.md", "docs/tour.sh"
 PRODUCTS_DEPLOYED: Files = "deploy/kubernetes", "deploy/claviger-issuer*", "deploy/package/pkcs11.sh"
 CHART: Files = "deploy/helm", "deploy/prometheus", "deploy/grafana", "deploy/clavigerd.example.toml", "docs/kubernetes*.md"
-KUBERNETES: Files = "tests/kubernetes", "deploy/rolling-restart.sh", "tools/build-old-release"
+KUBERNETES: Files = "tests/kubernetes", "deploy/rolling-restart.sh", "tools/testing/build-old-release"
 BOOTED_HOSTS: Files = *PYTEST, "tests/hosts/setup", "deploy/*.service", "deploy/*.timer", "deploy/package", "docs/plan.md"
 HOSTS: Files = "tests/hosts", "deploy", "!deploy/helm", "docs/tokens-ci.md"
 YEARS: Files = "tests/years", "jepsen/src/nemesis/clock.c", "deploy/runbooks/yearly-appointment.md", "docs/tokens.md"
@@ -54,15 +54,15 @@ SOAK: Files = "tests/soak", "client/python/src"
 SIMULATOR: Files = "sim", "!sim/fuzz", "!*.md"
 JEPSEN: Files = "jepsen", "sim/checker", "deploy/prometheus", "!*.md", "!*.svg"
 BENCH = source("tools/bench", *HARNESS)
-SET_UP: Files = "Cargo.*", "Makefile", ".ci", "tools/cargo", "tools/rocksdb-*", "tools/test", "tests/fresh-machine", "tests/support/needs"
-PACKAGING: Files = "deploy", "docs/tour.*", "tests/compat", "tests/e2e/tests/e2e/memory.rs", "tools/cross-*"
+SET_UP: Files = "Cargo.*", "Makefile", ".ci", "tools/build/cargo", "tools/build/rocksdb-*", "tools/testing/test", "tests/fresh-machine", "tests/support/needs"
+PACKAGING: Files = "deploy", "docs/tour.*", "tests/compat", "tests/e2e/tests/e2e/memory.rs", "tools/build/cross-*"
 
 # The programs that we publish. The runner builds them before a step that names them.
 FROM_RELEASE = "FROM=target/cross/x86_64-unknown-linux-gnu/release"
 
 MUTANT_PARTS = 4
 # The planted bugs test the simulator rather than the product, so each release takes the next part.
-VERSION: str = tomllib.loads((Path(__file__).parent.parent / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+VERSION: str = tomllib.loads((Path(__file__).resolve().parents[2] / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 MUTANT_PART = int(VERSION.split(".")[1]) % MUTANT_PARTS + 1
 
 # The seeds are random. Assertions can turn a wrong state into a clean crash, so the runs with release programs have none.
@@ -121,7 +121,7 @@ STEPS = {
     "kubernetes": step(f"test-kubernetes {FROM_RELEASE}", NODE, TRANSIT, CLI, BACKUP, PYTEST, CHART, KUBERNETES),
     "years": Step(f"test-years ONLY=twelve {FROM_RELEASE}", f"test-years {FROM_RELEASE}", (NODE, TRANSIT, CLI, BACKUP, BOOTED_HOSTS, YEARS)),
     "soak": Step(f"test-soak {FROM_RELEASE}", f"test-soak MINUTES=120 {FROM_RELEASE}", (NODE, *PROTOCOLS, BACKUP, BOOTED_HOSTS, SOAK)),
-    "windows": step("test-windows", SHARED, CLI, PYTEST, ("tests/platforms", "tools/cross-cargo")),
+    "windows": step("test-windows", SHARED, CLI, PYTEST, ("tests/platforms", "tools/build/cross-cargo")),
     "install": step("test-install", SHARED, CLI, ("tests/platforms/test_install.py", "README.md")),
     "wiping": step("test-wiping", SHARED, ("node/core/src/*stack_tests.rs",)),
     "sim-slow": step("test-sim test-slow", ENGINE, SIMULATOR),

@@ -29,11 +29,11 @@ STEPS = {
 class Repository:
     def __init__(self, top):
         self.top = top
-        (top / "tools").mkdir()
-        shutil.copy(RUNNER, top / "tools")
+        (top / "tools/release").mkdir(parents=True)
+        shutil.copy(RUNNER, top / "tools/release")
         self.git("init")
         self.commit({
-            "tools/release_steps.py": STEPS,
+            "tools/release/release_steps.py": STEPS,
             ".gitignore": "target",
             "Makefile": "first second third:\n\techo $@$(TIMES) >> target/runs\n\tsh $@.sh\n",
             "first.sh": "echo '== 3 passed in 0.1s =='",
@@ -52,7 +52,7 @@ class Repository:
 
     def check(self, *options):
         environment = dict(PATH=os.environ["PATH"])
-        return subprocess.run([self.top / "tools/release-check", *options], env=environment, capture_output=True, text=True)
+        return subprocess.run([self.top / "tools/release/release-check", *options], env=environment, capture_output=True, text=True)
 
     def read(self, name):
         return (self.top / name).read_text()
@@ -114,7 +114,7 @@ def test_stopping_a_background_job_stops_its_step(repository):
     repository.commit({"first.sh": "echo > target/started; exec sleep 60"})
 
     # A script starts its background jobs like this.
-    command = ["sh", "-c", "trap '' INT; exec tools/release-check"]
+    command = ["sh", "-c", "trap '' INT; exec tools/release/release-check"]
     with subprocess.Popen(command, cwd=repository.top, env=dict(PATH=os.environ["PATH"]), stderr=subprocess.PIPE, text=True) as job:
         started.read_text()
         job.terminate()
