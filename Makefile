@@ -112,17 +112,17 @@ check-libraries: setup-check-libraries ## Lint and unit-test the Go, Python, Jav
 # Those that .ci/setup has installed, or else from the path.
 HELM = $(or $(wildcard $(TOOLS)/helm/bin/helm),helm)
 PROMTOOL = $(or $(wildcard $(TOOLS)/promtool),promtool)
-SCRIPTS = $(shell git grep -l '^.!/usr/bin/env bash' -- ':!*.sh' ':!*.md') deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh client/*/generate.sh
+SCRIPTS = $(shell git grep -l '^.!/usr/bin/env bash' -- ':!*.sh' ':!*.md') deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh tests/{deploy-check,package}/*.sh client/*/generate.sh
 
 .PHONY: deploy-check
 deploy-check: setup-deploy-check ## Check alert rules, dashboard, compose file, chart and shell scripts
 	$(PROMTOOL) check rules deploy/prometheus/claviger.rules.yml
-	$(PROMTOOL) test rules deploy/prometheus/*.test.yml
-	/usr/bin/python3 deploy/check.py $(PROMTOOL)
+	$(PROMTOOL) test rules tests/deploy-check/*.test.yml
+	/usr/bin/python3 tests/deploy-check/check.py $(PROMTOOL)
 	tools/build/copy-version --check
 	$(HELM) lint --strict deploy/helm/claviger --values tests/deploy/all-values.yaml
 	shellcheck $(SCRIPTS)
-	deploy/rolling-restart.test.sh
+	tests/deploy-check/rolling-restart.test.sh
 
 .PHONY: ci
 ci: setup-ci ## Run every check that a commit must pass
@@ -376,10 +376,10 @@ package: setup-package $(if $(FOR),setup-portable) $(if $(FROM),,release) ## Bui
 ## FROM=folder of built programs; FOR=x86_64|aarch64 checks the files of `make package`
 package-check: setup-package-check $(if $(FOR),setup-portable,$(if $(FROM),,setup-demo)) ## Install the package into an empty root, and take the tour (root)
 ifdef FOR
-	deploy/package/check-portable.sh $(FOR) $(PACKAGES)
+	tests/package/check-portable.sh $(FOR) $(PACKAGES)
 else
 	$(if $(FROM),,$(PROGRAMS))
-	deploy/package/check.sh $(or $(FROM),$(BUILT))
+	tests/package/check.sh $(or $(FROM),$(BUILT))
 endif
 
 OLD_PROGRAMS = CLAVIGER_TEST_OLD_PROGRAMS="$(abspath $(or $(OLD),$(OLD_BUILD)))"

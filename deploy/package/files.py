@@ -2,7 +2,7 @@
 """Prints the source files that the package holds, for `tar --null`. Reads files and folders from standard input, one on each line.
 
 People follow the manual inside the source tree, so private keys, shares and tokens may lie in these folders. In a git checkout, only
-tracked files are packed. Elsewhere, only the kinds of files that the project has there. deploy/check.py checks that both give the same list.
+tracked files are packed. Elsewhere, only the kinds of files that the project has there. tests/deploy-check/check.py checks that both give the same list.
 """
 
 import os

@@ -55,7 +55,7 @@ SIMULATOR: Files = "sim", "!sim/fuzz", "!*.md"
 JEPSEN: Files = "jepsen", "sim/checker", "deploy/prometheus", "!*.md", "!*.svg"
 BENCH = source("tools/bench", *HARNESS)
 SET_UP: Files = "Cargo.*", "Makefile", ".ci", "tools/build/cargo", "tools/build/rocksdb-*", "tools/testing/test", "tests/fresh-machine", "tests/support/needs"
-PACKAGING: Files = "deploy", "docs/tour.*", "tests/compat", "tests/e2e/tests/e2e/memory.rs", "tools/build/cross-*"
+PACKAGING: Files = "deploy", "tests/package", "docs/tour.*", "tests/compat", "tests/e2e/tests/e2e/memory.rs", "tools/build/cross-*"
 
 # The programs that we publish. The runner builds them before a step that names them.
 FROM_RELEASE = "FROM=target/cross/x86_64-unknown-linux-gnu/release"

@@ -6,7 +6,7 @@
 # Groups are evaluated in any order: an alert may see what another group recorded a minute later.
 
 rule_files:
-  - claviger.rules.yml
+  - ../../deploy/prometheus/claviger.rules.yml
 
 evaluation_interval: 1m
 

@@ -3,7 +3,7 @@
 # Each fault begins after one minute. A series that just ends is a host that was lost with its agent; `stale` is a failed scrape.
 
 rule_files:
-  - claviger.rules.yml
+  - ../../deploy/prometheus/claviger.rules.yml
 
 evaluation_interval: 15s
 

@@ -13,7 +13,7 @@ import tempfile
 
 import yaml
 
-TOP = pathlib.Path(__file__).resolve().parent.parent
+TOP = pathlib.Path(__file__).resolve().parents[2]
 # What Prometheus says of a scrape itself.
 PROMETHEUS_OWN = {"up", "scrape_duration_seconds", "ALERTS"}
 # The alerts that fire only while the cluster cannot answer.
@@ -215,10 +215,10 @@ def main(promtool):
     known = metrics | PROMETHEUS_OWN | {rule["record"] for rule in rules if "record" in rule}
     named = [(rule.get("alert") or rule["record"], rule["expr"]) for rule in rules]
     check_queries("deploy/prometheus/claviger.rules.yml", named, known, outcomes)
-    tests = text("deploy/prometheus/claviger.rules.test.yml") + text("deploy/prometheus/claviger.availability.test.yml")
+    tests = text("tests/deploy-check/claviger.rules.test.yml") + text("tests/deploy-check/claviger.availability.test.yml")
     for alert in (rule for rule in rules if "alert" in rule):
         if alert["alert"] not in tests:
-            wrong("deploy/prometheus/claviger.rules.test.yml", f"{alert['alert']} is not seen firing")
+            wrong("tests/deploy-check/claviger.rules.test.yml", f"{alert['alert']} is not seen firing")
         if (alert["labels"]["severity"] == "critical") != (alert["alert"] in OUTAGE_ALERTS):
             wrong("deploy/prometheus/claviger.rules.yml", f"{alert['alert']}: an alert is critical exactly if it means an outage")
 

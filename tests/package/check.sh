@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
 # Installs each Debian package into an empty root, loads the PKCS #11 module, and takes the tour with the programs and pages. Wants root.
 #
-#   deploy/package/check.sh PROGRAMS      the folder with clavigerd, claviger, claviger-backup, claviger-kms-plugin and the module
+#   tests/package/check.sh PROGRAMS      the folder with clavigerd, claviger, claviger-backup, claviger-kms-plugin and the module
 set -euo pipefail
 
-here=$(dirname "$0")
+packaging=$(dirname "$0")/../../deploy/package
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/root
 
 main() {
   # Little compression: these files are not kept. Programs that were built for tests may link conda-forge's RocksDB.
-  FOR_THIS_MACHINE=1 DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 "$here/build.sh" "$1" "$work/out" > /dev/null
+  FOR_THIS_MACHINE=1 DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 "$packaging/build.sh" "$1" "$work/out" > /dev/null
   [ "$(cd "$work/out" && sha256sum --check SHA256SUMS | grep -c ': OK$')" = 4 ] || fail "SHA256SUMS does not cover the four files"
   grep -q '"purl": "pkg:cargo/openraft@' "$work"/out/*.cdx.json || fail "the SBOM does not list the libraries"
   mkdir -p "$root/var/lib/dpkg"
@@ -68,7 +68,7 @@ module_installs_alone() {
 refuses_workspace_module() {
   nm --demangle "$1/libclaviger_pkcs11_module.so" > "$work/symbols"
   grep -q 'tokio::runtime::signal::' "$work/symbols" || return 0
-  ! FOR_THIS_MACHINE='' "$here/pkcs11.sh" "$1" "$work/refused" > "$work/said" 2>&1 || fail "pkcs11.sh packs a module with a signal driver"
+  ! FOR_THIS_MACHINE='' "$packaging/pkcs11.sh" "$1" "$work/refused" > "$work/said" 2>&1 || fail "pkcs11.sh packs a module with a signal driver"
   grep -q 'signal driver.*make release' "$work/said" || fail "pkcs11.sh fails for another reason: $(cat "$work/said")"
 }
 
@@ -78,7 +78,7 @@ refuses_rpath_and_new_symbols() {
   echo 'int close_range(); int f(void) { return close_range(); }' | cc -x c -shared -o "$work/newer.so" -
 
   for name in rpath newer; do
-    ! "$here/check-symbols.sh" "$work/$name.so" 2> "$work/said" || fail "check-symbols.sh accepts $name.so"
+    ! "$packaging/check-symbols.sh" "$work/$name.so" 2> "$work/said" || fail "check-symbols.sh accepts $name.so"
     grep -qE 'has an RPATH|needs GLIBC_2.34' "$work/said" || fail "check-symbols.sh fails for another reason: $(cat "$work/said")"
   done
 }

@@ -3,7 +3,7 @@
 # tests/e2e/tests/e2e/rolling_restart.rs runs the script against real nodes, and tests/kubernetes against real pods.
 set -euo pipefail
 
-script=$(realpath "$(dirname "$0")")/rolling-restart.sh
+script=$(realpath "$(dirname "$0")/../../deploy")/rolling-restart.sh
 stage=$(mktemp -d "${TMPDIR:-/tmp}/claviger-rolling-XXXXXX")
 trap 'rm -rf "$stage"' EXIT
 failed=0
