@@ -24,7 +24,7 @@ pub const PART_BYTES: usize = 8 << 20;
 const PARTS_AT_ONCE: usize = 2;
 /// A partial file that has not changed for this long was left by a crash. Another program may still be writing a newer file.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
-/// If an error contains one of these lower-case words, a service other than Amazon's has refused an upload because of its checksum.
+/// Some S3-compatible services refuse checksums. If an error contains one of these lower-case words, the upload is retried without one.
 const CHECKSUM_REFUSALS: &[&str] = &["checksum", "notimplemented", "not implemented", "invalidargument", "invalidpart"];
 /// A file beside the backups with the addresses of the nodes: a restore needs them, and a snapshot does not contain
 /// them.

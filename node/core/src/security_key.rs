@@ -16,7 +16,7 @@ use crate::time::UnixMs;
 /// The maximum number of security keys in a cluster, and per administrator.
 pub const SECURITY_KEYS_MAX: usize = 1_024;
 pub const SECURITY_KEYS_PER_HOLDER_MAX: usize = 8;
-/// The most keys that a release of feature level 6 reads.
+/// Releases at feature level 6 can read up to this many security keys.
 pub(crate) const SECURITY_KEYS_BEFORE_TEAMS_MAX: usize = 256;
 /// Largest difference between the time in a statement and the node's, in milliseconds.
 pub const CONFIRMATION_MS_MAX: u64 = 5 * 60 * 1_000;

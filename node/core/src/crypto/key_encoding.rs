@@ -55,8 +55,8 @@ fn decode_by_family(algorithm: Algorithm, bytes: &[u8]) -> Result<SecretBytes, &
     }
 }
 
-/// Checks that the public or expanded key in the file matches the seed. Only the seed is stored here, but another tool may have
-/// used the other parts of the same file.
+/// Checks that the public key and the expanded key, if present, both match the seed. Only the seed is stored here, but another tool
+/// may have used the other parts of the same file.
 fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<bool> {
     let info = PrivateKeyInfoRef::from_der(der).ok()?;
     let expanded =

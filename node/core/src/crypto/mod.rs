@@ -73,7 +73,7 @@ pub fn sha256(parts: &[&[u8]]) -> Digest {
     Digest((DEFAULT.sha256)(parts))
 }
 
-/// Like [`sha256`], for input that contains a secret. The hash function leaves its last block on the stack, which must be wiped.
+/// Like [`sha256`], for input that contains a secret. Wipes the stack afterwards, because the hash function leaves its last block there.
 pub fn sha256_of_secret(parts: &[&[u8]]) -> Digest {
     with_wiped_stack(StackUse::Small, || sha256(parts))
 }

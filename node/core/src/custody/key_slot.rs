@@ -1,4 +1,4 @@
-//! Key slots. Each slot holds the root key R in locked form, and has its own KEM key pair. The private key (the secret half) is
+//! Key slots. Each slot holds the root key R in locked form, and has its own KEM key pair. The private key (the private key) is
 //! locked by a slot KEK L, and R is sealed to the public key. So a new R can be put into every slot without a ceremony.
 
 mod halves;
@@ -24,7 +24,7 @@ const KIND_CUSTODIANS: u8 = 1;
 const KIND_STATIC: u8 = 2;
 const KIND_HSM: u8 = 3;
 const LOCKED_BYTES: usize = 32 + SU_BYTES;
-/// Longest secret half that an HSM has encrypted, in bytes. HSMs add a nonce and a tag, or a digest and padding.
+/// Longest private key that an HSM has encrypted, in bytes. HSMs add a nonce and a tag, or a digest and padding.
 pub const HSM_LOCKED_BYTES_MAX: usize = 512;
 
 /// The root key R and its number r.
@@ -116,7 +116,7 @@ impl Canonical for SlotKind {
     }
 }
 
-/// The slot KEK L: locks and unlocks the secret half of one slot.
+/// The slot KEK L: locks and unlocks the private key of one slot.
 pub struct SlotKek(Secret32);
 
 impl SlotKek {
@@ -141,7 +141,7 @@ pub struct KeySlot {
     pub kind: SlotKind,
     /// The public half of its KEM pair. To seal a new R, use the copy in the keyring, not this one.
     pub public: KemPublic,
-    /// The secret half: SU under L, or encrypted by the HSM.
+    /// The private key: SU under L, or encrypted by the HSM.
     locked_seed: Vec<u8>,
     /// Number r of the root key inside.
     pub root: u32,
@@ -151,7 +151,7 @@ pub struct KeySlot {
     sealed: SealedBox,
 }
 
-/// An unfinished slot: its KEM pair is generated, but the secret half is not locked yet.
+/// An unfinished slot: its KEM pair is generated, but the private key is not locked yet.
 pub struct UnfinishedSlot {
     number: u32,
     kind: SlotKind,
@@ -163,7 +163,7 @@ impl UnfinishedSlot {
         UnfinishedSlot { number, kind, pair: KemSecret::from_seed(Secret32::from_fresh(drbg.fresh())) }
     }
 
-    /// The secret half, which must be locked.
+    /// The private key, which must be locked.
     pub fn seed(&self) -> &Secret32 {
         self.pair.seed()
     }
@@ -173,7 +173,7 @@ impl UnfinishedSlot {
         self.seed_lock_kdf_context(lineage).as_slice().to_vec()
     }
 
-    /// The finished slot, with this locked secret half, and with R inside.
+    /// The finished slot, with this locked private key, and with R inside.
     pub fn into_key_slot(self, locked_seed: Vec<u8>, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> KeySlot {
         let number = self.number;
         let kind = self.kind;
@@ -259,13 +259,13 @@ impl KeySlot {
         kdf::open_with_single_use_key(&slot_kek.0, label::SLOT_LOCK, &ctx, &self.locked_seed)
     }
 
-    /// The locked secret half for an HSM to unlock, and the context that it is bound to.
+    /// The locked private key for an HSM to unlock, and the context that it is bound to.
     pub fn locked_seed_and_context(&self, lineage: &Lineage) -> (Vec<u8>, Vec<u8>) {
         let ctx = seed_lock_kdf_context(lineage, self.number, self.kind, &self.public);
         (self.locked_seed.clone(), ctx.as_slice().to_vec())
     }
 
-    /// True if `seed` is the secret half.
+    /// True if `seed` is the private key.
     pub fn is_unlocked_by(&self, seed: &[u8]) -> bool {
         Secret32::copy_from(seed).is_some_and(|seed| KemSecret::from_seed(seed).public_key() == self.public)
     }

@@ -297,7 +297,7 @@ impl TranscriptFile {
     }
 
     /// Returns the custodians that the config chain names for this share epoch in cluster `lineage`, with the digest and proof key
-    /// of each share. Returns None if the file does not contain them, or if its config chain is invalid.
+    /// of each share. Returns None if the file does not contain them, or if its config chain is invalid or of another cluster.
     pub fn verified_custodians_of_epoch(&self, lineage: &Lineage, epoch: u32) -> Option<&Custodians> {
         self.verify_chain(lineage)?;
 

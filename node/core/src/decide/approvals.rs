@@ -33,7 +33,7 @@ use crate::txn::{Precondition, Txn, WRITES_MAX};
 
 /// How long a call waits for approvals, in milliseconds of cluster time.
 pub const APPROVAL_MS: u64 = 24 * 60 * 60 * 1_000;
-/// How long an approved call is kept after its execution, in milliseconds of cluster time, and how many such calls are kept.
+/// How long an approved call is kept after its execution, in milliseconds of cluster time, and the maximum number of such calls.
 const DONE_MS: u64 = 90 * APPROVAL_MS;
 const DONE_MAX: usize = 256;
 /// Maximum number of calls that wait for approval at the same time.

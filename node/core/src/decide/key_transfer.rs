@@ -69,7 +69,7 @@ fn derive_key_id(name: &KeyName) -> KeyId {
     KeyId(*digest_of_name(name).first_chunk().expect("a digest is longer than an id"))
 }
 
-/// The ID does not help an attacker to guess the secret any more than the commitment in each ciphertext does.
+/// An attacker can test a guess of the secret against this ID. That adds no risk: the commitment in each ciphertext allows the same test.
 fn derive_material_id(key: KeyId, secret: &SecretBytes) -> MaterialId {
     let digest = sha256_of_secret(&[b"claviger/v1/imported-material\0", &key.0, secret.expose()]);
     MaterialId(*digest.0.first_chunk().expect("a digest is longer than an id"))

@@ -431,7 +431,7 @@ impl SnapshotContents {
             Table::AuditHead if self.audit_heads.len() < MEMBERS_MAX => {
                 self.audit_heads.extend(SignedHead::from_bytes(value).ok());
             }
-            _ => (), // not needed here, or sealed
+            _ => (), // The other tables are encrypted, or are not needed here.
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
 /// Returns the end of standard error as one line. Omits words that could be a key or a token, because `sh -x` prints such values.
 pub fn summarize_stderr(stderr: &SecretBytes) -> String {
     let Ok(text) = std::str::from_utf8(stderr.expose()) else { return "(not text)".into() };
-    // Shells and Python print raw bytes with a backslash before most of them.
+    // A line with many backslashes may hold a key, because shells and Python print raw bytes as backslash escapes.
     let text = Zeroizing::new(text.lines().filter(|line| line.matches('\\').count() < 4).collect::<Vec<_>>().join(" "));
 
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/=_-".contains(c);

@@ -54,7 +54,7 @@ impl Unsealer {
                 Some(false) => !has_fitting_slot && age >= if is_own { RETRY_AFTER } else { RETRY_FOREIGN_AFTER },
             };
 
-            // A seed reveals the root key, so a sealed node unlocks a seed only in order to open.
+            // Test slots only while the node is open. The test unlocks the slot's seed, which reveals the root key.
             if is_due && self.service.seal.is_open() && self.unlock_slot(module, slot, &lineage).await.is_err() {
                 return;
             }

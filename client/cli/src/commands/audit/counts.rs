@@ -30,7 +30,7 @@ struct CallCount {
     calls: u64,
     refused: u64,
     last_time: UnixMs,
-    /// The certificate expiry of the last call whose record has an expiry.
+    /// When the caller's certificate expires, from the last record that has this field.
     certificate_expire_time: Option<UnixMs>,
 }
 

@@ -173,7 +173,7 @@ fn read_expected_key(path: &Path, algorithm: Algorithm) -> Result<String, Failur
     ))
 }
 
-/// Reminds the user to back up the HSM. Every command that adds a version calls this.
+/// Reminds the user to back up the HSM. Call this after adding a version to a key in an HSM.
 pub fn warn_to_back_up(key: Option<&v1::Key>) {
     let Some(key) = key.filter(|key| is_in_hsm(key)) else { return };
     let next_step = match confirm_backup_command(key) {

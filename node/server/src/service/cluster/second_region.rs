@@ -65,8 +65,8 @@ impl Service {
 }
 
 /// Chooses the members that count as far, that is, in the second region. A learner is far unless it is known to share a voter's location.
-/// If no learner is far and one location has a majority of the voters, the voters outside it are far, because that location commits
-/// changes alone.
+/// If no learner is far and one location has a majority of the voters, the members known to be outside it are far, because that
+/// location commits changes alone.
 fn choose_far_members(members: &[PlacedMember]) -> Vec<NodeId> {
     let voters = || members.iter().filter(|member| member.votes);
     let count_voters_beside = |member: &PlacedMember| {

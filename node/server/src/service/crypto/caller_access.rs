@@ -16,7 +16,7 @@ pub struct CallerAccess<'a> {
 }
 
 impl<'a> CallerAccess<'a> {
-    /// If the node is sealed, each use of a key returns that error.
+    /// Succeeds even on a sealed node. Each use of a key then fails with the error `Sealed`.
     pub(in crate::service) fn new(
         service: &'a Service,
         caller: &Caller,
