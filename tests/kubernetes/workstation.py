@@ -46,6 +46,9 @@ class Workstation:
         self.namespaces: dict[int, str] = {}
         self.env = dict(KUBECONFIG=str(cluster.kubeconfig), HOME=str(folder), CLAVIGER_DEADLINE_MS="30000")
         self.env |= S3_VARIABLES | dict(AWS_ENDPOINT_URL=f"http://127.0.0.1:{S3_PORT}")
+        if cluster.is_emulated():
+            # For rolling-restart.sh. One look at three emulated nodes can take as long as its default waits.
+            self.env |= dict(WAIT_LEAD_S="300", WAIT_BUDGET_S="300")
         (folder / "deploy").symlink_to(TOP / "deploy")
 
     @contextlib.contextmanager

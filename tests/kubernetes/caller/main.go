@@ -21,7 +21,7 @@ const (
 	// A call that hangs must fail, but a call that emulation has slowed down must not.
 	timeout = 20 * time.Second
 	// Emulated nodes manage only a few calls per second.
-	pause = 400 * time.Millisecond
+	pause = 1500 * time.Millisecond
 	// A connection without TLS costs little, so it can find a shorter gap in the Service than a call can.
 	connectPause = 150 * time.Millisecond
 	// The Service picks a node for each connection. With this many, most nodes hold a kept connection when they stop.
