@@ -507,7 +507,7 @@ fn read_audit_context(r: &mut ConfigReader) -> Option<Vec<String>> {
         r.reject_value("audit", "context", "can list up to 8 names, with up to 128 bytes in total");
     }
     if names.iter().any(|name| name.is_empty() || name.contains(char::is_control)) {
-        r.reject_value("audit", "context", "must not contain an empty name or a name with control characters");
+        r.reject_value("audit", "context", "must list names that are not empty, and have no control characters");
     }
     Some(names)
 }

@@ -364,7 +364,7 @@ fn a_stopping_node_ends_a_stream() {
         test_node.node.end_streams();
         assert_eq!(
             open_stream.receive_and_describe_next_answer().await,
-            "Unavailable: unavailable: the node is stopping; ask another"
+            "Unavailable: unavailable: the node is stopping; ask another node"
         );
     });
 }

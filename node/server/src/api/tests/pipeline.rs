@@ -223,7 +223,7 @@ fn stopping_node_answers_accepted_items_and_ends_stream() {
         pipeline.send(2, Ask::Encrypt(encrypt_request("a", b"x"))).await;
         assert_eq!(
             pipeline.receive_and_describe_next_answer().await,
-            "Unavailable: unavailable: the node is stopping; ask another"
+            "Unavailable: unavailable: the node is stopping; ask another node"
         );
     });
 }
