@@ -18,7 +18,7 @@ OTHER_SOURCES = """
     Dockerfile Dockerfile.dockerignore docker/compose.yml kubernetes/issuer-refresh.yml kms/encryption.yml kms/plugin.yml
     clavigerd.example.toml three-hosts/clavigerd.toml three-hosts/node-[123].env package/*.conf package/post* package/prerm
     docs/*.png vectors/v*.json requirements.txt expected-failures.txt pom.xml package.json package-lock.json setup isolate
-    pages/run all-values.yaml
+    pages/run all-values.yaml kubernetes/Corefile guest/containerd.toml guest/init guest/kubelet.yaml guest/pods.conflist
 """.split()
 SKIPPED_FOLDERS = {"pki", "people", "shares", "tls", "target", "node_modules"}
 # A private key in PEM, also in Base64 as in a Kubernetes Secret; a share; a custodian's key; a join ticket; a token. Only test vectors may hold one.
