@@ -40,7 +40,7 @@ def test_a_refused_rekey_names_the_reason_and_keeps_the_old_key(database: ProxyK
 
 def test_only_a_cluster_administrator_suspends_the_refusal(member: Member, database: ProxyKmipClient, master_key: str):
     assert refusal(member.app, "key", "policy", "--allow-kmip-without-backup", "1h").startswith("denied")
-    assert "up to 7 days" in refusal(member.admin, "key", "policy", "--allow-kmip-without-backup", 8)
+    assert "7 days or less" in refusal(member.admin, "key", "policy", "--allow-kmip-without-backup", 8)
 
     assert member.admin("key", "policy", "--allow-kmip-without-backup", "1h")["allow_kmip_without_backup_until"]
     new_key = database.rekey(master_key)
