@@ -84,7 +84,10 @@ class Driver:
         self.process.stdin.flush()
 
     def receive(self) -> dict[str, Any]:
-        assert select.select([self.process.stdout], [], [], WAIT_SECONDS)[0], f"no answer after {WAIT_SECONDS} s"
+        # `select` fails above 1,024 descriptors, which a long cut can reach.
+        poll = select.poll()
+        poll.register(self.process.stdout, select.POLLIN)
+        assert poll.poll(1000 * WAIT_SECONDS), f"no answer after {WAIT_SECONDS} s"
         line = self.process.stdout.readline()
         assert line, "the driver has ended"
         return json.loads(line, object_hook=decode_bytes_fields)
