@@ -152,7 +152,7 @@ pub fn list_auditable_names(
 }
 
 /// Returns a key that sorts before all records of a table, because no tag is all zeroes. In the material table, the key skips all
-/// records except those of objects.
+/// records that do not belong to an object.
 fn table_start_key(table: Table) -> RecordKey {
     if table == Table::Material { RecordKey::from_hash(table, [0xff; 32]) } else { RecordKey::singleton(table) }
 }
