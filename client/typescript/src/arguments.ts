@@ -4,6 +4,7 @@ import { types } from "node:util";
 import type { CallOptions } from "./types.js";
 
 export const DEADLINE_MS_MAX = 600_000;
+export const UINT32_MAX = 2 ** 32 - 1;
 const CALL_OPTIONS = ["signal", "timeoutMs", "traceId"];
 
 /** The checked options of a call. `deadline` is on the clock of `performance.now()`. */

@@ -1,12 +1,10 @@
 // Splits a batch of any length into requests that a node accepts.
 
-import { types } from "node:util";
-import type { Type } from "protobufjs/light";
 import { type Limits, wrongType } from "./arguments.js";
 import type { Cluster } from "./cluster.js";
 import { type ClavigerError, classify, RefusedError, unreadableAnswer } from "./errors.js";
 import type { ItemError } from "./generated/v1.js";
-import { type Method, toWire, type Wire } from "./messages.js";
+import type { Method, Wire } from "./messages.js";
 
 const BATCH_ITEMS_MAX = 100;
 const BATCH_BYTES_MAX = 3 << 20;
@@ -25,7 +23,11 @@ function estimateBytes(value: unknown): number {
   if (ArrayBuffer.isView(value)) return FIELD_BYTES_MAX + value.byteLength;
 
   let bytes = FIELD_BYTES_MAX;
-  for (const inner of Object.values(value as Wire)) bytes += estimateBytes(inner);
+  if (Array.isArray(value)) {
+    for (const inner of value) bytes += estimateBytes(inner);
+  } else if (typeof value === "object") {
+    for (const name in value) bytes += estimateBytes((value as Wire)[name]);
+  }
   return bytes;
 }
 
@@ -38,7 +40,7 @@ class ByteCopier {
   copyFields(request: Wire): Wire {
     for (const name in request) {
       const value = request[name];
-      if (types.isUint8Array(value)) request[name] = this.#copy(value);
+      if (ArrayBuffer.isView(value)) request[name] = this.#copy(value as Uint8Array);
     }
     return request;
   }
@@ -56,21 +58,20 @@ class ByteCopier {
   }
 }
 
-/** Checks all items before it sends the first one. */
+/** Converts all items before it sends the first one. `toRequest` must check every field, because protobuf.js checks none. */
 export async function callBatch<Item, Response>(
   cluster: Cluster,
   method: Method,
   items: Iterable<Item>,
-  toRequest: (item: Item) => object,
+  toRequest: (item: Item) => Wire,
   limits: Limits,
 ): Promise<(Response | ClavigerError)[]> {
   if (typeof items !== "object" || typeof items?.[Symbol.iterator] !== "function") throw wrongType("the items", "an array", items);
-  const itemType = method.request.fields.requests?.resolvedType as Type;
 
   const parts: Part[] = [];
   const copier = new ByteCopier();
   for (const item of items) {
-    const request = copier.copyFields(toWire(itemType, toRequest(item)));
+    const request = copier.copyFields(toRequest(item));
     const bytes = estimateBytes(request);
     let part = parts.at(-1);
     if (!part || part.requests.length === BATCH_ITEMS_MAX || part.bytes + bytes > BATCH_BYTES_MAX) {

@@ -3,14 +3,14 @@
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { checkBigInt, checkBoolean, checkBytes, checkInteger, checkNames, checkOptions, checkRecord, checkString } from "./arguments.js";
-import type { Limits } from "./arguments.js";
+import { type Limits, UINT32_MAX } from "./arguments.js";
 import { callBatch } from "./batches.js";
 import { Cluster } from "./cluster.js";
 import { checkConfig, type Config, configFromEnv } from "./config.js";
 import { ClavigerError, hasReason, unreadableAnswer } from "./errors.js";
 import type * as v1 from "./generated/v1.js";
 import { checkHeaders, encodeHeader, encodePart } from "./jwt.js";
-import { type MethodName, METHODS, toWire } from "./messages.js";
+import { type MethodName, METHODS, toWire, type Wire } from "./messages.js";
 import { decryptChunks, encryptChunks, HEADER_BYTES, readHeaderOrMessage, transform, transformFile } from "./streams.js";
 import type { CallOptions, ChangeOptions, Context, ContextOptions, CreateKeyOptions, Destination, Source } from "./types.js";
 import type { DecryptItem, EncryptItem, ReEncryptItem, SignItem, VersionOptions } from "./types.js";
@@ -25,8 +25,15 @@ type Options<Item> = CallOptions & Omit<Item, "name" | "ciphertext" | "data">;
 const fullTenantName = (tenant: string) => `tenants/${checkString("tenant", tenant).replace(/^tenants\//, "")}`;
 
 function toPairs(context: Context = {}): v1.ContextPair[] {
-  const entries = Object.entries(checkRecord("context", context));
-  return entries.map(([name, value]) => ({ name, value: checkString(`the context's value for "${name}"`, value) }));
+  const values = checkRecord("context", context);
+  return Object.keys(values).map((name) => ({
+    name: checkString("a name in the context", name),
+    value: checkString(`the context's value for "${name}"`, values[name]),
+  }));
+}
+
+function checkVersion(version: unknown): number | undefined {
+  return version === undefined ? undefined : checkInteger("version", version, 0, UINT32_MAX);
 }
 
 /**
@@ -130,7 +137,8 @@ export class Client {
 
   /** Signs any number of items, or computes their HMACs. A failed item has its error in its place. */
   async signBatch(items: Iterable<SignItem>, options: CallOptions = {}): Promise<(v1.SignResponse | ClavigerError)[]> {
-    return this.#callBatch("Crypto/BatchSign", items, (item) => this.#toSignRequest(item), options);
+    const toRequest = (item: SignItem) => toWire(METHODS["Crypto/Sign"].request, this.#toSignRequest(item));
+    return this.#callBatch("Crypto/BatchSign", items, toRequest, options);
   }
 
   /** Signs a JWT with exactly these claims. `headers` adds to the JWT's header, and the value null leaves a field out. */
@@ -291,7 +299,7 @@ export class Client {
     return key;
   }
 
-  #callBatch<Item, Response>(name: MethodName, items: Iterable<Item>, toRequest: (item: Item) => object, options: CallOptions) {
+  #callBatch<Item, Response>(name: MethodName, items: Iterable<Item>, toRequest: (item: Item) => Wire, options: CallOptions) {
     return callBatch<Item, Response>(this.#cluster, METHODS[name], items, toRequest, checkOptions(options));
   }
 
@@ -307,7 +315,7 @@ export class Client {
   #toDecryptRequest(item: DecryptItem) {
     checkNames("an item", item, ["name", "ciphertext", "context", "version"]);
     const ciphertext = checkBytes("ciphertext", item.ciphertext);
-    return { name: this.#fullName(item.name), ciphertext, context: toPairs(item.context), version: item.version };
+    return { name: this.#fullName(item.name), ciphertext, context: toPairs(item.context), version: checkVersion(item.version) };
   }
 
   #toReEncryptRequest(item: ReEncryptItem) {
@@ -316,7 +324,7 @@ export class Client {
       name: this.#fullName(item.name),
       ciphertext: checkBytes("ciphertext", item.ciphertext),
       context: toPairs(item.context),
-      sourceVersion: item.version,
+      sourceVersion: checkVersion(item.version),
       destination: item.destination === undefined ? undefined : this.#fullName(item.destination),
       // An empty context differs from an absent one.
       newContext: item.newContext === undefined ? undefined : { pairs: toPairs(item.newContext) },

@@ -1,7 +1,7 @@
 // Converts between the API's messages and protobuf.js, which by itself would send a wrong type as an empty value.
 
 import { Enum, type Field, type Long, MapField, Root, Type } from "protobufjs/light";
-import { checkBigInt, checkBoolean, checkBytes, checkInteger, checkRecord, checkString, wrongType } from "./arguments.js";
+import { checkBigInt, checkBoolean, checkBytes, checkInteger, checkRecord, checkString, UINT32_MAX, wrongType } from "./arguments.js";
 import { methods, types } from "./generated/schema.js";
 
 /** A checked message, in the form that protobuf.js encodes. */
@@ -98,7 +98,7 @@ function valueToWire({ name, type, resolvedType }: Field, value: unknown): unkno
     case "bool":
       return checkBoolean(name, value);
     case "uint32":
-      return checkInteger(name, value, 0, 2 ** 32 - 1);
+      return checkInteger(name, value, 0, UINT32_MAX);
     case "int32":
       return checkInteger(name, value, -(2 ** 31), 2 ** 31 - 1);
     case "uint64":
@@ -126,7 +126,7 @@ function toJSON(this: Wire): Wire {
 }
 
 function fromWire(type: Type, wire: Wire): Wire {
-  const message: Wire = Object.defineProperty({}, "toJSON", { value: toJSON });
+  const message: Wire = {};
   for (const field of type.fieldsArray) {
     const value = wire[field.name];
     if (value === null || (field.partOf && !Object.hasOwn(wire, field.name))) continue;
@@ -141,6 +141,9 @@ function fromWire(type: Type, wire: Wire): Wire {
       message[field.name] = valueFromWire(field, value);
     }
   }
+
+  // Only where it is needed, because it costs as much as the rest of this function.
+  if (type.fieldsArray.some((field) => field.long)) Object.defineProperty(message, "toJSON", { value: toJSON });
   return message;
 }
 
