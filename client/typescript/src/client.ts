@@ -10,7 +10,7 @@ import { checkConfig, type Config, configFromEnv } from "./config.js";
 import { ClavigerError, hasReason, unreadableAnswer } from "./errors.js";
 import type * as v1 from "./generated/v1.js";
 import { checkHeaders, encodeHeader, encodePart } from "./jwt.js";
-import { type MethodName, METHODS, toWire, type Wire } from "./messages.js";
+import { findType, type MethodName, METHODS, toWire, type Wire } from "./messages.js";
 import { decryptChunks, encryptChunks, HEADER_BYTES, readHeaderOrMessage, transform, transformFile } from "./streams.js";
 import type { CallOptions, ChangeOptions, Context, ContextOptions, CreateKeyOptions, Destination, Source } from "./types.js";
 import type { DecryptItem, EncryptItem, ReEncryptItem, SignItem, VersionOptions } from "./types.js";
@@ -137,7 +137,7 @@ export class Client {
 
   /** Signs any number of items, or computes their HMACs. A failed item has its error in its place. */
   async signBatch(items: Iterable<SignItem>, options: CallOptions = {}): Promise<(v1.SignResponse | ClavigerError)[]> {
-    const toRequest = (item: SignItem) => toWire(METHODS["Crypto/Sign"].request, this.#toSignRequest(item));
+    const toRequest = (item: SignItem) => toWire(findType("SignVersionRequest"), this.#toSignRequest(item));
     return this.#callBatch("Crypto/BatchSign", items, toRequest, options);
   }
 
