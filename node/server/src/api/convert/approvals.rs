@@ -77,7 +77,7 @@ pub(in crate::api) fn parse_withdraw_request(
 ) -> ConvertResult<(RequestId, OptionalIdempotencyKey)> {
     let id = RequestId(parse_fixed_length_bytes(
         &req.withdrawn_id,
-        "approved_id must be the 16-byte number of the request",
+        "withdrawn_id must be the 16-byte number of the request",
     )?);
     Ok((id, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
