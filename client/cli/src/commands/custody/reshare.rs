@@ -87,7 +87,7 @@ pub struct DiscardArgs {
 #[derive(Args)]
 pub struct RefreshArgs {
     #[command(flatten)]
-    anew: DiscardArgs,
+    discard_args: DiscardArgs,
     /// The directory for the new share files. It is created if needed.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -97,7 +97,7 @@ pub struct RefreshArgs {
 #[derive(Args)]
 pub struct RekeyArgs {
     #[command(flatten)]
-    anew: DiscardArgs,
+    discard_args: DiscardArgs,
     /// The new number of shares needed to open the cluster, from 2 to the number of custodians.
     #[arg(long, value_name = "N")]
     threshold: u32,
@@ -143,7 +143,7 @@ pub async fn deal_new_shares_to_same_holders(
     settings: &CliSettings,
 ) -> Result<CommandReport, Failure> {
     dealt_shares::prepare_output_folder(&args.out, &[])?;
-    begin_resharing(v1::BeginResharingRequest::default(), args.anew, &args.out, settings).await
+    begin_resharing(v1::BeginResharingRequest::default(), args.discard_args, &args.out, settings).await
 }
 
 /// Deals new shares to the custodians that the user names.
@@ -158,7 +158,7 @@ pub async fn deal_shares_to_named_custodians(
 
     let request =
         v1::BeginResharingRequest { threshold: args.threshold, custodians, few_spares: args.spares.few_spares };
-    begin_resharing(request, args.anew, &args.out, settings).await
+    begin_resharing(request, args.discard_args, &args.out, settings).await
 }
 
 async fn begin_resharing(
