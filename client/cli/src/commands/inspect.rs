@@ -40,7 +40,7 @@ struct CiphertextInfo {
     suite: Suite,
     header: CiphertextHeader,
     plaintext_bytes: u64,
-    /// Only a CiphertextBlob of the AWS API names its key.
+    /// The name of the key. Only a CiphertextBlob from the AWS API contains this name.
     key_name: Option<KeyName>,
 }
 
@@ -105,7 +105,7 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
     Ok(CiphertextInfo { suite: Suite::Stream, header, plaintext_bytes: plaintext_bytes.ok_or_else(cut)?, key_name })
 }
 
-/// Length of the plaintext in this many bytes of encrypted chunks; None if the last chunk is incomplete.
+/// Returns the length of the plaintext in `bytes` bytes of encrypted chunks. Returns None if the last chunk is incomplete.
 fn plaintext_len_of_chunks(bytes: u64) -> Option<u64> {
     let tag = TAG_BYTES as u64;
     let chunks = bytes.div_ceil(SEALED_CHUNK_BYTES as u64);

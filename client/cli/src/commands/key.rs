@@ -234,13 +234,14 @@ fn collect_unique_labels(pairs: Vec<(String, String)>) -> Result<BTreeMap<String
     Ok(map)
 }
 
-/// True only if the cluster says that the key does not exist. Other refusals return false, because not every caller may look up keys.
+/// Returns true only if the cluster says that the key does not exist. Any other refusal returns false: the key may exist, because not
+/// every caller is allowed to look up keys.
 pub async fn is_key_missing(client: &Client, name: &str) -> bool {
     matches!(client.get_key(name).await, Err(Error::Refused { reason, .. }) if reason == "not_found")
 }
 
-/// Warns about each of `names` that is not a key of the tenant. Lists the keys first, because `GetKey` leaves a refusal in the
-/// audit log for a missing key.
+/// Warns about each of `names` that is not a key of the tenant. Tries `ListKeys` before `GetKey`, because calling `GetKey` for a missing
+/// key would add a refusal to the audit log.
 pub async fn warn_about_missing_keys(client: &Client, tenant: &str, names: BTreeSet<&str>) {
     if names.is_empty() {
         return;
@@ -299,7 +300,7 @@ async fn show(client: &Client, name: &str) -> Result<CommandReport, Failure> {
     Ok(annotations::add_to_report(report, answer.annotations))
 }
 
-/// Nodes ignore the region in the ARN, but SDKs require a region that they know.
+/// Returns the key's AWS ARN. Its region is always us-east-1: nodes ignore the region, but AWS SDKs require a region that they know.
 fn format_aws_arn(name: &str) -> Option<String> {
     let name: KeyName = name.parse().ok()?;
     let account = aws::account_of(&name.tenant);
@@ -388,7 +389,7 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
     key_report(answer.key, answer.revision)
 }
 
-/// Detects nodes of older releases, which ignore the policy fields and omit them from their responses.
+/// Fails if the node has ignored the requested policy fields. A node of an older release ignores them and omits them from its response.
 fn check_node_applied_key_policy(key: &Option<v1::Key>, is_requested: bool) -> Result<(), Failure> {
     if is_requested && key.as_ref().is_some_and(|key| key.destroy_scheduled_duration.is_none()) {
         let message = "the key was saved without rotation, protection or export: the node's release does not support these settings";

@@ -308,8 +308,8 @@ async fn promote_and_wait(
     wait.poll_until(client, &format!("node {node} is not a voter yet"), |s| is_voter(s, node) && !s.moving).await
 }
 
-/// Refuses to replace one voter with another: the cluster would lose a voter and gain none. If `other` is no longer a
-/// voter, an earlier run of this command has demoted it, and this run continues.
+/// Handles the case that `node` is already a voter. Fails if `other` is a voter too, because the cluster would lose a voter and gain
+/// none. If `other` is not a voter, an earlier run of this command has demoted it, so this run may continue.
 fn refuse_replacing_voter_with_voter(
     status: &v1::GetClusterStatusResponse,
     node: u64,
@@ -327,7 +327,7 @@ fn refuse_replacing_voter_with_voter(
     ))
 }
 
-/// Retires a node for ever.
+/// Retires a node permanently.
 pub async fn confirm_and_retire_node(
     args: &RemoveNodeArgs,
     settings: &CliSettings,
@@ -471,7 +471,7 @@ pub async fn replace_node(
     Ok(report)
 }
 
-/// Refuses a new node that cannot replace the old node, because retiring the old node cannot be undone.
+/// Fails if node `new` cannot replace node `old`. This is checked in advance, because retiring the old node cannot be undone.
 fn check_can_replace(status: &v1::GetClusterStatusResponse, old: u64, new: u64) -> Result<(), Failure> {
     find_member(status, old)?;
     if old == new {

@@ -1,5 +1,5 @@
-//! One module for each command, or group of commands. The modules outside this folder import none of them, except to parse and
-//! dispatch the command line.
+//! Contains one module for each command or group of commands. Modules outside this folder import these modules only to parse and dispatch
+//! the command line.
 
 pub mod access;
 pub mod approval;

@@ -108,7 +108,8 @@ fn full_tenant_name(settings: &CliSettings) -> Result<String, Failure> {
 }
 
 impl ObjectNameArgs {
-    /// Never looks up an id as a name, because a client could name one object after the id of another object.
+    /// Resolves the argument to the object's path. An ID is never looked up as a name, because a client could use one object's ID as the
+    /// name of another object.
     async fn resolve_path(&self, client: &Client, settings: &CliSettings) -> Result<String, Failure> {
         let parent = full_tenant_name(settings)?;
         let named = self.name.clone();
@@ -206,7 +207,7 @@ async fn create(client: &Client, name: String, settings: &CliSettings) -> Result
 pub struct TenantObjects {
     /// Oldest first.
     pub objects: Vec<v1::Object>,
-    /// Objects that are left out, because the node cannot decrypt their records.
+    /// The number of objects that are missing from the list, because the node cannot decrypt their records.
     pub unreadable: u64,
 }
 
@@ -245,7 +246,7 @@ async fn list(client: &Client, tenant: &str) -> Result<CommandReport, Failure> {
     Ok(CommandReport::new(json!({ "objects": objects, "unreadable_objects": unreadable }), text))
 }
 
-/// Sorted by the time of deletion, earliest first.
+/// Returns the destroyed objects that can still be restored, sorted by their time of deletion, earliest first.
 pub async fn fetch_restorable_objects(client: &Client, parent: &str) -> Result<Vec<(v1::Object, UnixMs)>, Failure> {
     let mut request = v1::ListRestorableObjectsRequest { parent: parent.into(), ..Default::default() };
     let mut all = Vec::new();

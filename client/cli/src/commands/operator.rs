@@ -260,7 +260,7 @@ async fn begin_unseal_or_offer_share(
     }
 
     let found = offer_share::verify_ceremony(offer_share::begin_ceremony(&client).await?, None, clock::now())?;
-    // If the list cannot be read, the ceremony goes on, and no missing holder is marked.
+    // The share list is used only to annotate the missing holders in the output, so continue without it if it cannot be read.
     let shares = client.shares().await.map(|response| response.shares).unwrap_or_default();
     let missing = prove_share::missing_holders_text(&found.ceremony.missing, &shares);
 
@@ -317,7 +317,7 @@ async fn transfer_leader(successor: Option<u64>, settings: &CliSettings) -> Resu
                 ));
             }
             Err(error) if should_try_next_node(&error) => {
-                // One of these nodes may be the leader, so report the errors of all.
+                // Any node that failed may be the leader, so report the errors of all these nodes, not only the last error.
                 let one = with_endpoint(&endpoint, error.into());
                 messages.push(one.message.clone());
                 last = Failure { message: messages.join("; "), ..one };

@@ -56,8 +56,8 @@ Examples:
 const LAST_PLAN: &str = ".last-plan.toml";
 /// `init.sh` writes this copy after it has initialized the cluster.
 const INITIAL_PLAN: &str = ".initial-plan.toml";
-/// This file is written only into a new directory. If it exists, `configure.sh` sets the key policy and deletes the file. So
-/// the script never changes the policy of an older cluster, or overrides an administrator's later choice.
+/// A marker file that is created only in a new output directory. If it exists, `configure.sh` sets the key policy and deletes the marker.
+/// So the script never changes the policy of an existing cluster, and never overrides an administrator's later choice.
 const PENDING_KEY_POLICY: &str = ".pending-key-policy";
 /// Marks the directory of a node whose settings have changed, until `deploy.sh` has installed them.
 const RESTART_NEEDED: &str = ".restart-needed";
@@ -142,7 +142,7 @@ fn apply_plan(args: &PlanArgs, plan: &ClusterPlan, out: &Path) -> Result<Command
     Ok(build_report(plan, warnings, &folders, &steps))
 }
 
-/// The first run only writes a script. That script fetches the hosts' files, and starts the second run.
+/// Runs `--take-over` in two passes. The first pass only writes a script, which fetches the hosts' files and starts the second pass.
 fn take_over(plan: &ClusterPlan, out: &Path) -> Result<CommandReport, Failure> {
     takeover::write_fetch_script(plan, out)?;
     if !takeover::has_fetched_all(plan, out) {

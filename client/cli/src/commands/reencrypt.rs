@@ -107,8 +107,8 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
     Ok(report)
 }
 
-/// Users re-encrypt in order to retire a version, so warn about cut-off learners. The cheap `caller` call comes first, so that most
-/// clusters can skip the status call.
+/// Warns about cut-off learners, because they may still encrypt with the key version that the user wants to retire. Makes the cheap
+/// `caller` call first, because on most clusters its response shows that the status call is not needed.
 async fn warn_about_cut_off_learners(client: &Client) {
     if client.identity().is_empty() || !client.caller().await.is_ok_and(|caller| caller.cut_off_time_left.is_some()) {
         return;
@@ -244,7 +244,7 @@ impl ReEncryptProgress {
     }
 }
 
-/// A file that only its owner can read stays private.
+/// Replaces the file with `ciphertext`. If only the owner could read the old file, only the owner can read the new file.
 fn replace_file_keeping_it_private(path: &Path, ciphertext: &[u8]) -> Result<(), Failure> {
     let is_private = claviger_host::os::is_owner_only(path).map_err(|e| files::file_error(path, e))?;
     let readers = if is_private { ReadableBy::Owner } else { ReadableBy::Anyone };

@@ -92,7 +92,7 @@ pub async fn run(args: &ReportArgs, settings: &CliSettings, out: &Printer) -> Re
 }
 
 impl EvidenceReport {
-    /// Also returns whether the audit records of all members were read.
+    /// Collects the report. The second return value is an error if the audit records of some member could not be read.
     pub async fn gather(
         client: &Client,
         since: &str,

@@ -294,7 +294,8 @@ async fn allow(args: &KeyHashArgs, settings: &CliSettings) -> Result<CommandRepo
     Ok(CommandReport::new(json!({ "revision": answer.revision }), text))
 }
 
-/// A shell expands an unquoted `*` to file names. If a usage error of `claviger role` is about such a name, adds a hint.
+/// Adds a hint about quoting if a usage error of `claviger role` is about an argument that names an existing file. This happens when the
+/// shell expands an unquoted `*` to file names.
 pub fn add_quote_hint(mut usage: clap::Error) -> clap::Error {
     let is_file =
         matches!(usage.get(ContextKind::InvalidArg), Some(ContextValue::String(word)) if Path::new(word).exists());
@@ -308,7 +309,7 @@ fn describe_denied(args: &KeyHashArgs, hash: KeyHash) -> String {
     args.credential_id().map_or_else(|| format!("certificates with the key {hash}"), |id| format!("the tokens of {id}"))
 }
 
-/// Returns URIs only if the argument is a certificate file.
+/// Returns the key hash that the arguments name. If they name a certificate file, also returns the certificate's URIs.
 fn read_key_hash_and_uris(args: &KeyHashArgs, verb: &str) -> Result<(KeyHash, Vec<String>), Failure> {
     if let Some(id) = args.credential_id() {
         return Ok((id.key_hash(), Vec::new()));

@@ -137,7 +137,7 @@ pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<Comman
             };
 
             let report = registered(&holder, &key, revision, "a security key");
-            // A public key does not say whether its device asks for the PIN.
+            // Suggest a test, because the public key does not show whether the device asks for a PIN.
             Ok(CommandReport {
                 text: report.text + "\nits holder checks it with `claviger security-key test --security-key FILE`",
                 ..report
@@ -190,7 +190,7 @@ fn read_public_key(path: &Path) -> Result<SshPublicKey, Failure> {
     Ok(key)
 }
 
-/// Splits a line of `authorized_keys` or `allowed_signers` in front of the key's type. Options may have spaces in quotes.
+/// Splits a line of `authorized_keys` or `allowed_signers` just before the key type. Options may contain quoted spaces.
 fn split_authorized_keys_options(line: &str) -> (&str, &str) {
     let is_type = |word: &str| ["sk-ssh-", "sk-ecdsa-", "ssh-", "ecdsa-"].iter().any(|start| word.starts_with(start));
     let is_quoted = |before: &str| (before.matches('"').count() - before.matches("\\\"").count()) % 2 == 1;
@@ -249,10 +249,10 @@ async fn remove(client: &Client, fingerprint: &str) -> Result<CommandReport, Fai
 }
 
 async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    // No real confirmation begins with this text.
+    // No real confirmation message begins with this text, so the test signature cannot confirm a real call.
     const MESSAGE: &str = "claviger/v1/security-key-test\n";
 
-    // A tenant administrator may not list the registered keys.
+    // A tenant administrator is not allowed to list the registered keys, so read the public key from the local `.pub` file.
     let unlisted = match settings.security_key_path() {
         Some(path) if OwnRights::fetch(client).await?.reads_only_own_tenants() => {
             Some(read_public_key(Path::new(&format!("{}.pub", path.display())))?)
@@ -297,7 +297,7 @@ async fn set_required(client: &Client, required: bool) -> Result<CommandReport, 
         return Ok(CommandReport::new(json, "security keys are not required"));
     }
 
-    // Show the registered keys: before this call, anyone with an administrator's certificate could add a key.
+    // Show the registered keys for review. Until now, anyone with an administrator's certificate could have added a key.
     let keys = list(client).await?.text;
     let check = "Check each key with its holder. An administrator without a key cannot make dangerous calls.";
     Ok(CommandReport::new(json, format!("{keys}\n\n{check}")))

@@ -123,11 +123,11 @@ pub struct DecapsulateArgs {
 /// Bytes read at a time while a file is hashed.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The hint uses `<` to keep the file's path out of the output. The path may be different where the signature is verified.
+/// The hint uses `<` so that `sha256sum` does not print the file's path. The verifier may have the file under a different path.
 const HASH_AS_DATA_HINT: &str =
     "sign and verify the output of `sha256sum < FILE` as the data, or use an ECDSA or RSA key";
 
-/// `given` is the digest itself, or names a file with it.
+/// Reads a digest. `given` is either the digest itself, or the name of a file that contains the digest.
 async fn read_digest_from_arg_or_file(
     given: &str,
     algorithm: Algorithm,
@@ -270,7 +270,8 @@ pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result
     };
     let answer = send(request.clone()).await;
     if matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "bad_signature") {
-        // The signature file must not choose the version: an attacker who stole an older version may have written it.
+        // The version in the signature file is used only to explain the error, never to accept the signature. An attacker who has stolen
+        // an older key version could have written that file.
         if let Some(version) = signature.version
             && send(v1::VerifyRequest { version, ..request.clone() }).await.is_ok()
         {
@@ -314,7 +315,7 @@ async fn diagnose_rsa_padding_failure(
     )
 }
 
-/// With the wrong version, decapsulation gives another secret and no error. So the version is never guessed.
+/// Fails if the key has several versions. Never guess the version: decapsulating with the wrong version silently gives a wrong secret.
 async fn require_single_key_version(client: &Client, name: &str) -> Result<u32, Failure> {
     let key = client.get_key(name).await?.key.unwrap_or_default();
     let decapsulates =

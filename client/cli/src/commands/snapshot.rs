@@ -1,4 +1,5 @@
-//! `claviger operator snapshot`: the cluster's state in an encrypted file. The shares of the same epoch open it.
+//! `claviger operator snapshot`: saves the cluster's state in an encrypted file. Opening the file needs the shares of the epoch in which
+//! it was saved.
 
 use crate::backup_status::rotates_after_backup;
 use crate::display::name_node;
@@ -146,8 +147,8 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
     Ok(saved)
 }
 
-/// Returns the end of a line in the report. `Ok` says what the confirmation unblocks. `Err` says why the cluster did not receive the
-/// confirmation.
+/// Tells the cluster that the snapshot is stored, and returns text for the command's output. `Ok` says what this confirmation unblocks.
+/// `Err` says why the cluster did not receive it.
 async fn confirm_saved_file(client: &Client, path: &Path, snapshot: &VerifiedSnapshotFile) -> Result<String, String> {
     if let Some(folder) = find_data_folder_above(path) {
         warn(&format!(
@@ -182,7 +183,7 @@ pub fn can_confirm_snapshots(members: &[v1::NodeStatus]) -> bool {
     present.all(|node| node.feature_level >= FeatureLevel::SNAPSHOT_CONFIRMATIONS.0)
 }
 
-/// What the report and the console say about a snapshot that was asked for, and not confirmed.
+/// Explains why a requested snapshot was never confirmed as stored. The report and the console show this text.
 pub fn why_snapshot_is_unconfirmed(members: &[v1::NodeStatus]) -> &'static str {
     if can_confirm_snapshots(members) {
         "It did not confirm that it stored the snapshot: the backup failed or is still running, or the program or a \
@@ -200,8 +201,8 @@ fn inspect(args: &SnapshotInspectArgs) -> Result<CommandReport, Failure> {
     Ok(snapshot_report(&args.file, &inspected))
 }
 
-/// Reads the file twice. The first pass checks the file locally, so that the error for a bad file gives the reason before the node
-/// refuses the file.
+/// Sends a snapshot file to a new node. Checks the file locally first, and so reads it twice. For a bad file, the local check gives the
+/// reason before the node refuses the file.
 async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.new_client()?.each();
     let [(endpoint, node)] = &nodes[..] else {
@@ -235,7 +236,7 @@ async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<C
     Ok(CommandReport::new(json, text))
 }
 
-/// The bytes of a file. A read error ends the stream, like a broken connection.
+/// Streams the bytes of a file. A read error ends the stream, as a broken connection would.
 fn stream_file(
     file: std::fs::File,
 ) -> impl futures_util::Stream<Item = std::io::Result<bytes::Bytes>> + Send + 'static {

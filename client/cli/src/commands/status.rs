@@ -46,14 +46,14 @@ impl GatheredStatus {
     pub async fn gather(client: &Client) -> Result<Self, Failure> {
         let views = async {
             let views = client.ask_each(OTHERS_WAIT, |node| async move { node.cluster_status().await }).await;
-            // A missing view is not an error: each node's answer about itself is enough.
+            // Ignore nodes that return no cluster status. Each node's own seal status is enough for the report.
             Ok(views.into_iter().filter_map(|(_, view)| view.ok()).collect())
         };
         let (status, views) = tokio::try_join!(GatheredStatus::gather_seal_statuses(client), views)?;
         Ok(GatheredStatus { views, ..status })
     }
 
-    /// Asks all nodes only about themselves, so that none waits for its peers. Fails only if none answers.
+    /// Asks each node only for its own seal status, so that no node has to wait for its peers. Fails only if no node answers.
     pub async fn gather_seal_statuses(client: &Client) -> Result<Self, Failure> {
         let mut nodes = Vec::new();
         let mut silent = None;
@@ -68,7 +68,8 @@ impl GatheredStatus {
         }
     }
 
-    /// A sealed node affects the exit code only if it was asked directly. Reports about it from other nodes do not count.
+    /// Builds the report and its exit code. A sealed node affects the exit code only if it was asked directly, and not if another node
+    /// reports it as sealed.
     pub fn to_report_with_exit_code(&self) -> Result<CommandReport, Failure> {
         let is_open =
             |status: &v1::GetSealStatusResponse| status.state() == v1::SealState::Open || is_working_witness(status);
@@ -105,7 +106,8 @@ impl GatheredStatus {
             .collect()
     }
 
-    /// Lists the sealed nodes that were not asked. Only `--wait` counts these nodes, so its output begins with this text.
+    /// Lists the sealed nodes that were not asked directly. Only `--wait` takes these nodes into account, so only the output of `--wait`
+    /// begins with this text.
     fn unasked_sealed_nodes_text(&self) -> String {
         let sentence = |node: &v1::NodeStatus| {
             let number = node.node;
@@ -123,13 +125,13 @@ impl GatheredStatus {
         self.views.iter().max_by_key(|view| (view.roster_epoch, view.revision, reached(view)))
     }
 
-    /// None if the node was not asked, or runs 0.4.0 or older.
+    /// Returns the node's disk budget. Returns None if the node was not asked, or runs release 0.4.0 or older.
     pub fn disk_budget_of(&self, node: u64) -> Option<&v1::DiskBudget> {
         self.views.iter().find(|view| view.node == node)?.disk_budget.as_ref()
     }
 
-    /// A node with a full disk still serves callers that have a cluster role. A node that cannot write at all would not have sent its
-    /// status.
+    /// Returns true if some node serves callers that have a cluster role. A node with a full disk still serves these callers. A node that
+    /// cannot write at all needs no check here, because it would not have sent its status.
     pub fn is_serving_cluster_roles(&self) -> bool {
         self.is_serving() || self.seal_statuses().any(|status| status.not_serving_reason == "book_full")
     }
@@ -257,7 +259,7 @@ fn cluster_heading(status: &v1::GetSealStatusResponse) -> String {
 
 /// The members, as one node sees them.
 fn cluster_text(cluster: &v1::GetClusterStatusResponse) -> String {
-    // Nodes of 0.1.0 do not send their level.
+    // Nodes of release 0.1.0 do not send a feature level, so treat 0 as level 1.
     let level = cluster.feature_level.max(1);
     let mut text =
         format!("\n\nas node {} sees it: {}, feature level {level}\n", cluster.node, describe_leader(cluster));

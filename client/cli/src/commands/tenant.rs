@@ -145,7 +145,7 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
     Ok(CommandReport::new(json!({ "tenant": json, "revision": revision }), text))
 }
 
-/// The object quota is updated with a separate call.
+/// Updates the tenant's settings. The object quota needs a separate call from the other settings.
 async fn update_policy(
     client: &Client,
     name: String,

@@ -20,7 +20,7 @@ Examples:
   claviger whoami
   claviger whoami --tls-cert app.crt --tls-key app.key --output json";
 
-/// Shows the certificate even if the cluster cannot be asked, or refuses the certificate. The error follows below it.
+/// Shows the certificate even if the cluster is unreachable or refuses the certificate. In that case, also prints the error.
 pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
     if let Some(file) = settings.token_path()? {
         return describe_token_holder(&settings.new_client()?, file).await;
@@ -42,7 +42,7 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
     }
 
     let client = settings.new_client()?;
-    // Every accepted certificate may make this call.
+    // Test whether the cluster accepts the certificate. This call needs no role, so any accepted certificate may make it.
     if let Err(error) = client.seal_status().await {
         let failure = Failure::from(error);
         failure.print(settings.output);

@@ -1,4 +1,4 @@
-//! `claviger key alias`: second names of keys, for the AWS KMS API.
+//! `claviger key alias`: manages aliases, which are additional key names for the AWS KMS API.
 
 use super::PAGE_SIZE;
 use crate::display::format_timestamp;
@@ -56,7 +56,8 @@ pub struct AliasTargetArgs {
     key: String,
 }
 
-/// Reads shop/orders, alias/shop/orders or tenants/acme/aliases/shop/orders. `tenant` applies to a short name.
+/// Parses an alias in the form `shop/orders`, `alias/shop/orders` or `tenants/acme/aliases/shop/orders`. The first two forms name no
+/// tenant, so they use `tenant`.
 pub fn parse_alias_name(text: &str, tenant: Segment) -> Result<AliasName, BadName> {
     if text.starts_with("tenants/") {
         return text.parse();
@@ -64,7 +65,7 @@ pub fn parse_alias_name(text: &str, tenant: Segment) -> Result<AliasName, BadNam
     Ok(AliasName { tenant, alias: text.strip_prefix("alias/").unwrap_or(text).parse()? })
 }
 
-/// The short names of a tenant's aliases, by the full name of their key.
+/// Maps the full name of each key in a tenant to the short names of the key's aliases.
 #[derive(Default)]
 pub struct TenantAliases(BTreeMap<String, Vec<String>>);
 
@@ -94,7 +95,7 @@ impl TenantAliases {
 }
 
 impl AliasNameArgs {
-    /// `tenant` applies to a short name.
+    /// Returns the full name of the alias. Uses `tenant` if the user gave only a short name.
     fn to_full_name(&self, tenant: Segment) -> Result<String, Failure> {
         let name = parse_alias_name(&self.alias, tenant).map_err(|bad| Failure::new(format!("the alias: {bad}")))?;
         Ok(name.to_string())
@@ -140,7 +141,7 @@ pub async fn run(verb: AliasVerb, settings: &CliSettings) -> Result<CommandRepor
     Ok(if takes_away { crate::revocation::await_all_nodes(&client, report).await } else { report })
 }
 
-/// Sorted by name.
+/// Returns all aliases of the tenant, sorted by name.
 pub async fn list_all_aliases(client: &Client, tenant: &str) -> Result<Vec<v1::Alias>, Error> {
     let mut request = message!(v1::ListAliasesRequest { parent: format!("tenants/{tenant}"), page_size: PAGE_SIZE });
     let mut all = Vec::new();

@@ -32,7 +32,7 @@ impl AnnotationArgs {
     }
 }
 
-/// Escapes control characters, because other callers wrote these texts.
+/// Adds the annotations to the report. Escapes control characters, because other callers wrote these texts.
 pub fn add_to_report(mut report: CommandReport, annotations: Option<v1::KeyAnnotations>) -> CommandReport {
     let v1::KeyAnnotations { description, tags, aliases } = annotations.unwrap_or_default();
     let mut lines = Vec::from_iter((!description.is_empty()).then(|| format!("description  {description:?}")));

@@ -17,7 +17,7 @@ const RSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1
 const SHA_256: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.101.3.4.2.1");
 const SHA_512: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.101.3.4.2.3");
 
-/// The identifier of a curve or an algorithm, a name for its keys, and whether Claviger has such keys.
+/// Known key types. Each entry holds the OID of a curve or algorithm, a description of the key, and whether Claviger supports it.
 const KINDS: &[(&str, &str, bool)] = &[
     ("1.2.840.10045.3.1.7", "a P-256 key", true),
     ("1.3.132.0.34", "a P-384 key", true),
@@ -40,11 +40,11 @@ const KINDS: &[(&str, &str, bool)] = &[
 pub enum DerStructure {
     /// PKCS #8, PKCS #1 or SEC 1.
     PrivateKey,
-    /// PKCS #8 under a passphrase.
+    /// A PKCS #8 private key that is encrypted with a passphrase.
     Encrypted,
     /// A SubjectPublicKeyInfo.
     PublicKey,
-    /// PKCS #1.
+    /// An RSA public key in PKCS #1 format.
     RsaPublicKey,
     Certificate,
     Pkcs12,
@@ -55,7 +55,7 @@ pub enum DerStructure {
 pub fn detect_structure(bytes: &[u8]) -> DerStructure {
     use Tag::{BitString, Integer, OctetString, Sequence};
     match (bytes, &parse_sequence(bytes).iter().map(Tagged::tag).collect::<Vec<_>>()[..]) {
-        // Version 3. PKCS #12 may be in BER, without a length.
+        // A PKCS #12 file starts with the version number 3. It may be BER-encoded with an indefinite length (0x80).
         ([0x30, 0x80, 2, 1, 3, 0x30, ..] | [0x30, 0x82, _, _, 2, 1, 3, 0x30, ..], _) => DerStructure::Pkcs12,
         ([0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, ..] | [0xce, 0xce, 0xce, 0xce, 0, 0, 0, ..], _) => {
             DerStructure::JavaKeyStore
@@ -114,7 +114,7 @@ pub fn describe_key(der: &[u8]) -> Option<String> {
             key_type_name_and_support(oid).map_or(format!("a key of the type {oid}"), |(name, _)| name.into()),
         );
     }
-    // A private key has its version in front of the modulus.
+    // The modulus is the first integer of a public key. In a private key it is the second, after the version number.
     let numbers = parse_sequence(key);
     let modulus = numbers.get(usize::from(numbers.len() > 2))?.decode_as::<UintRef<'_>>().ok()?.as_bytes();
     let bits = modulus.len() * 8 - modulus.first()?.leading_zeros() as usize;
@@ -154,7 +154,7 @@ pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fai
 
     let (oid, digest_bytes) = if hash == HashAlgorithm::Sha512 { (SHA_512, 64) } else { (SHA_256, 32) };
     let names_hash = |field: &AnyRef<'_>| field.value().windows(oid.as_bytes().len()).any(|at| at == oid.as_bytes());
-    // If the hash is absent, it defaults to SHA-1. The salt length is a minimum.
+    // The key's parameters must name the hash, because the default is SHA-1. Their salt length is a minimum, not an exact length.
     let allows = |limits: AnyRef<'_>| match &sequence_elements(limits)[..] {
         [hash, mask, salt @ ..] => {
             let is_short =
@@ -182,7 +182,7 @@ pub fn encode_integer_sequence<const N: usize>(numbers: [&[u8]; N]) -> Option<Wi
     encode(&<[UintRef<'_>; N]>::try_from(numbers).ok()?)
 }
 
-/// The SubjectPublicKeyInfo of a public key in PKCS #1.
+/// Converts a PKCS #1 public key to a SubjectPublicKeyInfo.
 pub fn rsa_public_key_info(key: &[u8]) -> Option<Vec<u8>> {
     let algorithm = AlgorithmIdentifierRef { oid: RSA, parameters: Some(AnyRef::NULL) };
     let info = SubjectPublicKeyInfoRef { algorithm, subject_public_key: BitStringRef::from_bytes(key).ok()? };

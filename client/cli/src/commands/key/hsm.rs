@@ -88,7 +88,7 @@ pub struct ConfirmBackupArgs {
     yes: bool,
 }
 
-/// Also accepts the forms that p11tool (`0a:1b`) and PKCS #11 URIs (`%0a%1b`) use.
+/// Parses a hex-encoded object ID. Also accepts the forms that p11tool (`0a:1b`) and PKCS #11 URIs (`%0a%1b`) use.
 fn parse_object_id(text: &str) -> Result<Vec<u8>, &'static str> {
     let id = hex::decode(text.trim().replace([':', '%'], "")).ok().filter(|id| !id.is_empty());
     id.ok_or("write two hexadecimal digits for each byte, as `pkcs11-tool --list-objects` shows the ID")
@@ -99,7 +99,7 @@ pub async fn attach(args: KeyAttachArgs, settings: &CliSettings) -> Result<Comma
     let name = full_key_name(&args.key, settings)?;
     let public_key = args.public_key.map(|path| read_expected_key(&path, args.algorithm)).transpose()?;
     let sample = args.sample.read(args.algorithm).await?.unwrap_or_default();
-    // The ID of an object that the cluster generated is its material ID.
+    // If the cluster generated the HSM object, the object's ID equals the material ID in the header of the sample ciphertext.
     let generated_id = CiphertextSample::parse(&sample).ok().map(|sample| sample.header.material.0.to_vec());
 
     let request = message!(v1::AttachKeyRequest {
@@ -150,7 +150,7 @@ pub async fn confirm_backup(args: ConfirmBackupArgs, settings: &CliSettings) -> 
     Ok(report)
 }
 
-/// Returns None if neither the primary version nor the next version is waiting for a backup.
+/// Returns the `key confirm-backup` command to run. Returns None if neither the primary nor the next version is waiting for a backup.
 pub fn confirm_backup_command(key: &v1::Key) -> Option<String> {
     let is_enabled =
         |number| key.versions.iter().any(|one| one.number == number && one.state() == v1::KeyVersionState::Enabled);
@@ -183,7 +183,7 @@ pub fn warn_to_back_up(key: Option<&v1::Key>) {
     warn(&format!("back up the HSM now: snapshots do not hold this key. {next_step}"));
 }
 
-/// The objects of a key's versions, for `key get`. Empty for other keys.
+/// Describes the HSM object of each key version, for `key get`. Returns an empty string if the key is not in an HSM.
 pub fn objects_text(key: &v1::Key) -> String {
     if !is_in_hsm(key) {
         return String::new();

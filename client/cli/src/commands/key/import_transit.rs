@@ -58,10 +58,10 @@ Examples:
   claviger key import-transit transit --rsa-sign releases --rsa-decrypt sops --yes
   claviger key import-transit teams/shop orders invoices --tenant shop --yes";
 
-/// The old server lists this folder among the keys, once a caller has read `wrapping_key`.
+/// This folder appears in the old server's key list after any client has read the Transit path `wrapping_key`.
 const WRAPPING_KEY_FOLDER: &str = "import/";
 const CONCURRENT_KEYS: usize = 8;
-/// Without a terminal, a line of progress is printed after this many keys.
+/// If there is no terminal for a progress bar, a progress line is printed each time this many keys have been processed.
 const KEYS_PER_PROGRESS_LINE: u64 = 100;
 
 /// Which keys to copy.
@@ -113,7 +113,7 @@ pub async fn run(args: ImportTransitArgs, settings: &CliSettings) -> Result<Comm
     let server = OldServer::from_environment(mount)?;
     let client = settings.client_for_slow_calls()?;
 
-    // A caller with only the right `manage` may not read the tenant.
+    // `GetTenant` is denied to a caller that has only the `manage` right. The import then continues without the tenant's settings.
     let policy = match client.get_tenant(&format!("tenants/{tenant}")).await {
         Err(Error::Denied { .. }) => None,
         answer => answer?.tenant,
@@ -162,7 +162,8 @@ pub async fn run(args: ImportTransitArgs, settings: &CliSettings) -> Result<Comm
     Ok(report::build_report(&report))
 }
 
-/// Fetches the rules, so that the plan can show in advance what the nodes will refuse. Making a key exportable cannot be undone.
+/// Fetches the key policy rules, so that the plan can show which keys the nodes will refuse. The user needs to know this before making a
+/// key exportable on the old server, because that cannot be undone.
 async fn fetch_rules(client: &Client, tenant: Option<&v1::Tenant>) -> Result<KeyRules, Failure> {
     let Some(status) = client.backup_status().await? else {
         return Err(Failure::new("Transit keys need a higher feature level")
@@ -204,7 +205,7 @@ fn collect_rsa_uses<'a>(
     Ok(uses)
 }
 
-/// Reads only metadata.
+/// Plans the import of each key. It reads only metadata from the old server, and no secrets.
 struct KeyPlanner<'a> {
     server: &'a OldServer,
     tenant: &'a Segment,

@@ -7,7 +7,7 @@ use claviger_core::algorithm::Algorithm;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-/// A key, or a set of keys. The members are borrowed, so that no copy of a secret is left in memory.
+/// A JSON Web Key, or a set of such keys. The fields borrow from the input, so that no copy of a secret is left in memory.
 #[derive(Deserialize)]
 pub struct Jwk<'a> {
     #[serde(borrow)]
@@ -28,9 +28,9 @@ pub struct Jwk<'a> {
 }
 
 impl<'a> Jwk<'a> {
-    /// Also accepts a key set that contains a single key.
+    /// Parses a JWK. Also accepts a key set that contains a single key.
     pub fn parse(json: &'a str) -> Result<Jwk<'a>, Failure> {
-        // The parser's own error could quote the key.
+        // Do not report the JSON parser's error, because it could contain key material.
         let other = || Failure::new("is JSON, but not a JWK");
         let mut jwk: Jwk<'a> = serde_json::from_str(json).map_err(|_| other())?;
         if let Some(keys) = jwk.keys.take() {
@@ -87,7 +87,7 @@ impl<'a> Jwk<'a> {
         )
     }
 
-    /// A SubjectPublicKeyInfo for RSA; the raw key for the curves of ECDH.
+    /// Returns a SubjectPublicKeyInfo for an RSA key, and the raw public key for an ECDH key.
     pub fn to_public_key_bytes(&self) -> Result<Vec<u8>, Failure> {
         match (self.kty, self.crv) {
             (Some("RSA"), _) => der::encode_integer_sequence([
@@ -125,7 +125,7 @@ fn decode_base64url_field(name: &str, value: Option<&str>) -> Result<WipedBytes,
         .ok_or_else(|| Failure::new(format!("is a JWK without \"{name}\" in Base64url")))
 }
 
-/// Some libraries leave out the leading zeros of a number.
+/// Pads `number` with leading zeros to `width` bytes. This is needed because some libraries omit leading zeros.
 fn left_pad(number: &[u8], width: usize) -> WipedBytes {
     Zeroizing::new([&vec![0; width.saturating_sub(number.len())][..], number].concat())
 }

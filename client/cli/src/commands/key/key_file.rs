@@ -47,7 +47,7 @@ pub fn read_rsa_key_of_export_recipient(path: &Path) -> Result<Vec<u8>, Failure>
     }
 }
 
-/// A SubjectPublicKeyInfo, or bytes without a structure: a point of a curve, or an encapsulation.
+/// Reads a public key file. Returns a SubjectPublicKeyInfo, or raw bytes if the file holds a curve point or a KEM encapsulation.
 pub fn read_public_key(path: &Path) -> Result<Vec<u8>, Failure> {
     parse_public_key(&files::read_file_up_to(path, FILE_BYTES_MAX)?).map_err(|failure| with_file_name(path, failure))
 }
@@ -56,7 +56,7 @@ fn with_file_name(path: &Path, failure: Failure) -> Failure {
     Failure { next: failure.next, ..files::file_error(path, failure.message) }
 }
 
-/// If `may_be_bare` is true, unstructured bytes are read as the seed or the scalar.
+/// Parses a private key. If `may_be_bare` is true, also accepts raw bytes, which are read as the key's seed or scalar.
 pub(super) fn parse_private_key(
     content: &[u8],
     algorithm: Algorithm,
@@ -92,7 +92,7 @@ pub(super) fn parse_private_key(
             let found = format!("holds {} bytes that are not a whole private key in PEM, DER or JWK", bytes.len());
             match bare {
                 Some(der) if may_be_bare => return Ok(der),
-                // A bare public key looks the same as a bare private key, so the user must name the format.
+                // A raw public key looks the same as a raw private key, so the user must confirm with --format that the key is private.
                 Some(_) => Failure::new(found).with_next_step(
                     "if they are the bare private key, say so with --format raw, --format hex or --format base64",
                 ),
@@ -102,7 +102,8 @@ pub(super) fn parse_private_key(
     })
 }
 
-/// Parses a seed followed by its public key, as Go and OpenBao store them. The halves must match, so no --format is needed.
+/// Parses an Ed25519 seed followed by its public key, as Go and OpenBao store them. This form needs no --format, because it is accepted
+/// only if the public key matches the seed.
 fn parse_ed25519_pair(bytes: &[u8]) -> Option<SecretBytes> {
     let (seed, public) = bytes.split_first_chunk::<32>()?;
     let key = PrivateKey::parse(Algorithm::EcSignEd25519, &SecretBytes::from_vec(seed.to_vec()))?;
@@ -148,7 +149,7 @@ enum KeyFileContent {
     Json(Zeroizing<String>),
 }
 
-/// Removes PEM, Base64 or hexadecimal from around a key. `wanted` is the end of its PEM label.
+/// Decodes a key that is encoded as PEM, Base64 or hex. For PEM, uses the block whose label ends with `wanted`.
 fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, Failure> {
     let text = text_encoding::keep_only_ascii_chars(content);
     let start = text.trim_start();
@@ -177,15 +178,16 @@ fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, F
 
     match text_encoding::to_text_if_ascii(content).map(|text| text_encoding::from_hex_or_base64(&text)) {
         None => Ok(KeyFileContent::Bytes(Zeroizing::new(content.to_vec()))),
-        // A secret of Kubernetes has Base64 around PEM.
+        // A Kubernetes Secret holds Base64-encoded PEM, so the decoded text may need decoding again.
         Some(Some(inner)) => strip_text_encoding(&inner, wanted),
         Some(None) => Err(Failure::new("is text, but not PEM, a JWK, Base64 or hexadecimal, or it is cut off")),
     }
 }
 
-/// The content of the one block whose label ends with `wanted`. A certificate stands in for a public key.
+/// Decodes the single PEM block whose label ends with `wanted`. A certificate is accepted in place of a public key.
 ///
-/// The crate `pem` leaves copies of a key in memory, and does not read the `\n` of a key in JSON or in a variable.
+/// This does not use the `pem` crate, which leaves copies of the key in memory. That crate also cannot read line breaks that are written
+/// as `\n`, as they are in JSON or in a variable.
 fn decode_pem_block(text: &str, wanted: &str) -> Result<WipedBytes, Failure> {
     const LABEL_BYTES_MAX: usize = 40;
 
@@ -226,7 +228,7 @@ fn decode_pem_block(text: &str, wanted: &str) -> Result<WipedBytes, Failure> {
 
     let lines = body.lines().flat_map(|line| line.split("\\n")).map(|line| line.trim_end_matches("\\r"));
     let mut letters = Zeroizing::new(String::with_capacity(body.len()));
-    // Lines with a colon are headers. JSON may escape a slash.
+    // Skip the PEM headers, which are the lines with a colon. Drop backslashes, because JSON may write `/` as `\/`.
     letters.extend(lines.filter(|line| !line.contains(':')).flat_map(|line| line.split('\\')));
     text_encoding::from_base64(&letters).ok_or_else(damaged)
 }

@@ -15,7 +15,7 @@ pub struct TenantKeys {
     /// Sorted by name.
     pub keys: Vec<v1::Key>,
     pub aliases: TenantAliases,
-    /// Keys that are left out, because the node cannot decrypt their records.
+    /// The number of keys that are missing from the list, because the node cannot decrypt their records.
     pub unreadable: u64,
     /// The revision of the last page.
     revision: u64,

@@ -1,4 +1,5 @@
-//! Reads Ed25519 keys in the format of OpenSSH (its `PROTOCOL.key`). `ssh-keygen` converts the other types, but not these.
+//! Reads Ed25519 keys in the OpenSSH format (see `PROTOCOL.key` in OpenSSH). `ssh-keygen` can convert other key types to PKCS #8, but not
+//! Ed25519 keys.
 
 use super::der;
 use crate::failure::Failure;
@@ -11,7 +12,7 @@ const SEED_BYTES: usize = 32;
 const CONVERT_HINT: &str =
     "convert a copy, import it, and delete it: `cp FILE FILE.copy && ssh-keygen -p -N '' -m PKCS8 -f FILE.copy`";
 
-/// The key in PKCS #8.
+/// Converts an OpenSSH private key to PKCS #8.
 pub fn to_pkcs8(bytes: &[u8]) -> Result<WipedBytes, Failure> {
     parse_ed25519_to_pkcs8(bytes).unwrap_or_else(|_| Err(Failure::new("is a key of OpenSSH, but damaged or cut off")))
 }

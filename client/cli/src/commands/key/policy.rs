@@ -100,7 +100,7 @@ impl KeyPolicyArgs {
     }
 }
 
-/// `any` gives the empty set, which removes the rule.
+/// Parses a list of algorithms. The word `any` returns the empty set, which removes the rule.
 fn parse_algorithm_list(text: &str) -> Result<AlgorithmSet, String> {
     if text == "any" {
         return Ok(AlgorithmSet::default());
@@ -181,7 +181,7 @@ async fn check_may_change_move(client: &Client, tenant: Option<&str>, is_shared:
     confirm_only_if_interactive(&warning, "finish the move")
 }
 
-/// Waits for the learners' leases. The rule protects a learner only after that learner has stored its lease.
+/// Waits until the learners have their leases. The rule `serve_cut_off` applies to a learner only after it has stored its lease.
 async fn await_leases(client: &Client) -> Result<(), Failure> {
     let started = Instant::now();
     loop {

@@ -1,4 +1,5 @@
-//! `claviger key public`: prints the public key as PEM or as a JSON Web Key, or prints all versions that verify as a key set.
+//! `claviger key public`: prints a public key as PEM or as a JSON Web Key. It can also print a JWK Set with all versions that can verify
+//! signatures.
 
 use super::{KeyNameArgs, full_key_name};
 use crate::display;

@@ -38,7 +38,7 @@ Examples:
   claviger key public tokens --format jwks > jwks.json
   claviger key update tokens --rotate-every 30";
 
-/// Verifiers commonly keep a key set for up to this long, in milliseconds.
+/// How long verifiers commonly cache a JWK Set, at most, in milliseconds.
 const KEY_SET_CACHED_MS: u64 = 3_600_000;
 
 /// How long to wait for a running backup program before warning that no backup contains a rotation.
@@ -93,8 +93,8 @@ pub async fn rotate(args: &KeyRotateArgs, settings: &CliSettings) -> Result<Comm
     key_report(answer.key, answer.revision)
 }
 
-/// The rule `rotate_after_backup` cannot check what the HSMs contain, so this function does. Returns an empty list if the caller may
-/// not read the cluster's status.
+/// Describes each node whose HSM is missing keys. The rule `rotate_after_backup` cannot check the HSMs, so the CLI checks them. Returns
+/// an empty list if the caller may not read the cluster's status.
 async fn list_hsms_with_missing_keys(client: &Client) -> Vec<String> {
     let nodes = client.cluster_status().await.map(|status| status.nodes).unwrap_or_default();
     nodes.iter().filter_map(describe_missing_hsm_keys).collect()
@@ -109,7 +109,7 @@ fn suggest_override(failure: Failure, name: &str) -> Failure {
     ))
 }
 
-/// A warning if a restore or a takeover would lose the rotation at `revision`. `status` is from before that rotation.
+/// Returns a warning if a restore or a takeover would lose the rotation at `revision`. `status` was read before that rotation.
 async fn find_missing_copies(
     client: &Client,
     status: v1::GetBackupStatusResponse,
@@ -147,8 +147,8 @@ pub async fn prepare_next_signing_version(
     Ok(report)
 }
 
-/// Returns a warning after a signing key was rotated, if its primary version has not changed or if verifiers may not know the primary
-/// version yet.
+/// Checks a signing key after a rotation. Returns a warning if the primary version did not change, or if it is so new that verifiers may
+/// not know it yet.
 fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
     Algorithm::from_number(key.algorithm).filter(|known| !known.is_transit())?.check_purpose(Purpose::Sign).ok()?;
     let primary = primary_version(key)?;

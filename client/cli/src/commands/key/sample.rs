@@ -26,7 +26,7 @@ pub struct SampleArgs {
 }
 
 impl SampleArgs {
-    /// The sample as the API takes it. None without `--sample`.
+    /// Reads the sample ciphertext and encodes it for the API. Returns None if `--sample` was not given.
     pub async fn read(&self, algorithm: Algorithm) -> Result<Option<Vec<u8>>, Failure> {
         let Some(path) = &self.sample else { return Ok(None) };
         if algorithm != Algorithm::Aes256Gcm {
@@ -60,7 +60,7 @@ async fn read_ciphertext_start(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(head)
 }
 
-/// `text` may end anywhere, so this decodes only whole groups of four characters.
+/// Decodes the start of a Base64 text. `text` may be truncated anywhere, so only whole groups of four characters are decoded.
 fn decode_base64_start(text: &[u8]) -> Vec<u8> {
     let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
     let from_url_alphabet = |byte: &u8| match byte {

@@ -19,7 +19,7 @@ pub enum SecretFormat {
     Raw,
 }
 
-/// An error message is worded to follow the file's name.
+/// Parses an AES or HMAC key. The error messages have no subject, because the caller puts the file name in front of them.
 pub fn parse_secret_key(
     content: &[u8],
     algorithm: Algorithm,

@@ -146,7 +146,7 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
     import_report(answer)
 }
 
-/// The sample travels in the field `version_id`, so the node's message names that field.
+/// Explains a refused `--sample`. The request carries the sample in its `version_id` field, so the node's error names that field.
 fn explain_refused_sample(failure: Failure) -> Failure {
     if !matches!(failure.detail(), Some(Detail::BadVersionId | Detail::OtherKeyMaterial)) {
         return failure;
@@ -159,7 +159,7 @@ fn explain_refused_sample(failure: Failure) -> Failure {
 async fn choose_version_id(client: &Client, name: &KeyName, number: u32) -> Result<VersionId, Failure> {
     let mut id = VersionId::from_number(name, number);
     match client.get_key(&name.to_string()).await {
-        // A key that was first imported without a number has a random id.
+        // Use the ID of the existing key. If that key was first imported without a version number, its ID is random, not derived.
         Ok(found) => id.key = KeyId::from_bytes(&found.key.unwrap_or_default().id).unwrap_or(id.key),
         Err(Error::Refused { reason, .. }) if reason == "not_found" => {}
         Err(error) => return Err(error.into()),
@@ -181,7 +181,8 @@ fn import_report(answer: v1::ImportKeyResponse) -> Result<CommandReport, Failure
     Ok(report)
 }
 
-/// Accepts only a wrapping key. If an ordinary RSA key were used, the users of that key could unwrap the result.
+/// Fetches the public key of `wrapping_key`, and fails if it is not a wrapping key. With an ordinary RSA key, any user of that key could
+/// decrypt the wrapped key.
 pub(super) async fn fetch_wrapping_key(client: &Client, wrapping_key: &str) -> Result<WrapRecipient, Failure> {
     let unfit = || {
         Failure::new(format!("{wrapping_key} is not a wrapping key"))

@@ -104,7 +104,7 @@ pub async fn enable(args: KeyEnableArgs, settings: &CliSettings) -> Result<Comma
 
     if let Some(problem) = editor.explain_unusable_versions() {
         let has_usable_version = editor.key.versions.iter().any(|version| version_state_label(version) == "enabled");
-        // Only warn if the key was disabled before: a script may enable the versions next.
+        // If the key was disabled before this command, warn instead of failing: a script may enable the versions next.
         if !has_usable_version && !was_disabled {
             return Err(problem);
         }
@@ -263,7 +263,7 @@ impl KeyEditor {
         .with_next_step(format!("to keep them, run {restore}")))
     }
 
-    /// The commands that undo the destruction of the selected versions. A version that is disabled now stays disabled.
+    /// Returns the commands that undo the destruction of the selected versions. They do not enable a version that is disabled now.
     fn describe_undo(&self, selection: &str, ranges: Option<&VersionRanges>) -> String {
         if self.find_versions(VersionCall::Enable, ranges).is_empty() {
             return self.format_command("restore", &format!("{selection} --enable"));
@@ -296,14 +296,15 @@ impl KeyEditor {
         let newest = self.key.versions.last().map_or(0, |version| version.number);
         let last_selected = self.select(Some(ranges)).last().map(|version| version.number);
         if ranges.as_single().is_some() || numbers.is_empty() || ranges.highest() > newest {
-            // Send one call, and let the node report any error. A range may end in a gap in the version numbers, left by a recovery.
+            // Send a single call, and let the node report any error. Use the last existing version in the range, because the range may
+            // end on a version number that a recovery has skipped.
             let number = last_selected.filter(|_| ranges.highest() <= newest).unwrap_or(ranges.highest());
             return Ok(self.send(call, Some(number)).await?);
         }
         self.change_each(call, &numbers).await
     }
 
-    /// Continues after a call that waits for approval, so that custodians can approve all versions at once.
+    /// Sends one call per version. If a call needs approval, continues with the next, so that custodians can approve all calls at once.
     async fn change_each(&mut self, call: VersionCall, numbers: &[u32]) -> Result<(), Failure> {
         let mut changed = Vec::new();
         let mut problems = Vec::new();
@@ -328,7 +329,7 @@ impl KeyEditor {
         Err(Failure { message: problems.join("\n  "), ..failure })
     }
 
-    /// Without a number, `Destroy` and `Restore` change all versions in one call.
+    /// Sends `call` for version `number`. If `number` is None, `Destroy` and `Restore` change all versions in one call.
     async fn send(&mut self, call: VersionCall, number: Option<u32>) -> Result<(), Error> {
         let client = &self.client;
         let name = self.key.name.clone();

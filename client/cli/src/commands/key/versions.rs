@@ -7,7 +7,7 @@ use crate::output::{CommandReport, format_table};
 use crate::period;
 use claviger_client::v1;
 
-/// A key with its policy and its versions, from `GetKey`.
+/// Builds the report for a `GetKey` response: the key with its policy and its versions.
 pub fn detailed_key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
     let mut report = key_report(key.clone(), revision)?;
     let key = key.unwrap_or_default();
@@ -29,14 +29,14 @@ pub fn detailed_key_report(key: Option<v1::Key>, revision: u64) -> Result<Comman
     Ok(report)
 }
 
-/// Leaves out the column `last use`: the response to a change does not contain it.
+/// Builds the report after versions were changed. Omits the column `last use`, because the node's response does not contain it.
 pub fn version_change_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
     let text =
         key.as_ref().map(|key| version_table(key, &VERSION_COLUMNS[..VERSION_COLUMNS.len() - 1])).unwrap_or_default();
     Ok(CommandReport { text, ..key_report(key, revision)? })
 }
 
-/// The version that `key prepare` has added to a signing key: it signs after the next rotation.
+/// Returns the version that `key prepare` has added to a signing key. That version starts signing after the next rotation.
 fn prepared_next_version(key: &v1::Key) -> Option<u32> {
     key.versions.last().map(|newest| newest.number).filter(|number| *number > key.primary_version)
 }

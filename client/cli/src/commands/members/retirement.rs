@@ -5,7 +5,7 @@ use crate::display::seal_state_label;
 use crate::failure::Failure;
 use claviger_client::v1::{GetClusterStatusResponse, MemberRole, NodeStatus, SealState};
 
-/// Asks for confirmation before a node that answers is retired for ever: its number may be a typo.
+/// Asks for confirmation if the node to retire still answers. The user may have mistyped its number, and retirement is permanent.
 pub(super) fn confirm_if_node_answers(
     status: &GetClusterStatusResponse,
     node: u64,
@@ -36,12 +36,12 @@ fn describe_answering_node(status: &GetClusterStatusResponse, node: u64) -> Opti
     Some(format!("node {node} is {} and answers{meant}", seal_state_label(one.state)))
 }
 
-/// A member with an empty disk answers, but its data is lost.
+/// Returns true if the node answers and still has its data. A member with an empty disk also answers, but its data is lost.
 fn has_its_data(node: &NodeStatus) -> bool {
     node.reachable && matches!(node.state(), SealState::Open | SealState::Sealed)
 }
 
-/// Warns if, without this node's vote, the loss of one more node would stop the cluster.
+/// Returns a warning if so few voters remain without `node` that one more failure would stop the cluster.
 pub(super) fn remaining_voters_warning(status: &GetClusterStatusResponse, node: u64) -> Option<String> {
     let voters = status.nodes.iter().filter(|one| one.node != node && one.wanted() == MemberRole::Voter);
     let voters: Vec<u64> = voters.map(|one| one.node).collect();
@@ -54,7 +54,7 @@ pub(super) fn remaining_voters_warning(status: &GetClusterStatusResponse, node: 
     }
 }
 
-/// A warning if there are fewer than three voters, or an even number of them.
+/// Returns a warning if there are fewer than three voters, or an even number of voters.
 pub(super) fn voter_count_warning(voters: usize) -> Option<String> {
     match voters {
         1 => Some("One node votes: if its disk fails, the cluster stops and keys may be lost".into()),
@@ -78,7 +78,7 @@ pub(super) fn check_not_last_open_node(status: &GetClusterStatusResponse, node: 
     Ok(())
 }
 
-/// The result of a retirement, with the members that have not confirmed it.
+/// Formats the result of retiring `node`, and lists the members that have not confirmed the retirement.
 pub(super) fn retirement_text(node: u64, unconfirmed: &[u64]) -> String {
     if unconfirmed.is_empty() {
         return format!("node {node} is retired; every node has confirmed it");

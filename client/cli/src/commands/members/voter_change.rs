@@ -1,4 +1,5 @@
-//! `claviger operator demote`, and `promote` with several nodes: changes all voters in one step, to move to another region for example.
+//! `claviger operator demote`, and `promote` with several nodes. These commands change the set of voters in one step, for example to move
+//! the cluster to another region.
 
 use super::retirement::voter_count_warning;
 use super::{POLL_INTERVAL, WaitArgs, find_member, has_caught_up, is_voter};
@@ -54,7 +55,7 @@ pub(super) async fn set_voters(
     VoterChange { promoted: &promoted, demoted: &demoted }.apply_and_wait(client, yes, wait, out).await
 }
 
-/// A line for each location that has exactly half of the voters.
+/// Returns a warning line for each location that has exactly half of the voters. Losing such a location would stop the cluster.
 pub(super) fn describe_fragile_locations(status: &GetClusterStatusResponse) -> String {
     let losses = list_losses(&place_members(&status.nodes), 0);
     let fragile = losses.iter().filter(|loss| loss.effect == LossEffect::StopsTheOthers);
@@ -243,7 +244,7 @@ fn may_run_old_release(status: &GetClusterStatusResponse) -> bool {
     status.feature_level < FEATURE_LEVEL
 }
 
-/// Longest time until every node knows the address of a node that has just joined. Each node asks one other node per second.
+/// Maximum time until every node knows the address of a newly joined node. Each node polls one other node per second for addresses.
 const REACHABLE_WITHIN: Duration = Duration::from_secs(10);
 /// From this feature level on, every node can change several voters at once.
 const FEATURE_LEVEL: u32 = 2;
@@ -251,7 +252,7 @@ const FEATURE_LEVEL: u32 = 2;
 const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 const NAME_OTHERS_HINT: &str = "promote only learners that answer, and list only voters after --in-place-of; `claviger operator members` shows them";
 
-/// "node 4", "nodes 4 and 5", "nodes 4, 5 and 6".
+/// Formats node numbers as "node 4", "nodes 4 and 5" or "nodes 4, 5 and 6".
 fn format_nodes(nodes: &[u64]) -> String {
     let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
     match &names[..] {

@@ -72,7 +72,7 @@ pub struct InitArgs {
     pub(super) abandon: bool,
 }
 
-/// Clears the genesis of an unfinished initialization on every node that has one.
+/// Abandons an unfinished initialization: each node deletes the genesis that it has stored for the new cluster.
 pub(super) async fn abandon_init(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     let mut cleared = Vec::new();
@@ -128,7 +128,7 @@ pub(super) async fn init_cluster_and_write_shares(
         None => Vec::new(),
     };
 
-    // Custodians may offer their shares to any node as soon as this command ends.
+    // Wait until all nodes are initialized, because custodians may offer their shares to any node as soon as this command ends.
     for endpoint in status::wait_for_nodes_to_initialize(&client).await {
         warn(&format!(
             "the node at {endpoint} has not joined the new cluster yet; check that [peers] names it, and read its log"
@@ -155,7 +155,8 @@ pub(super) async fn init_cluster_and_write_shares(
     ))
 }
 
-/// Initializes the cluster. If the response is lost, only the node that initialized the cluster can send it again.
+/// Initializes the cluster. If the response is lost, retries on each sealed node, because only the node that initialized the cluster
+/// can send the response again.
 async fn initialize_with_retry(
     client: &Client,
     request: v1::InitializeRequest,
@@ -187,14 +188,15 @@ fn parse_administrators(args: &InitArgs) -> Result<Vec<String>, Failure> {
     args.administrators.iter().map(|text| text.parse::<Identity>().map(|i| i.to_string()).map_err(bad)).collect()
 }
 
-/// A typo in the only administrator's name would make a cluster in which no caller ever has rights.
+/// Builds the error for a caller who is not among the administrators. This catches a typo in the only administrator's name, which would
+/// create a cluster in which no caller can ever get rights.
 fn caller_not_administrator_error(caller: &str) -> Failure {
     Failure::new(format!("you are not among the administrators: your certificate names {caller}")).with_next_step(format!(
         "look for a typo, or add --administrator {caller}; if only others should be administrators, add --without-me"
     ))
 }
 
-/// The initialization may have happened although its answer was lost, so the error says how to find out.
+/// Builds the error for a failed initialization. It may have succeeded and only lost its response, so the error says how to check.
 fn init_failure(error: Error) -> Failure {
     if is_already_initialized(&error) {
         return Failure::from(error).with_next_step(

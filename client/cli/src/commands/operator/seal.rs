@@ -70,7 +70,7 @@ async fn is_any_node_open(client: &Client) -> bool {
     GatheredStatus::gather_seal_statuses(client).await.is_ok_and(|status| !status.open_nodes().is_empty())
 }
 
-/// Without a majority the cluster cannot be sealed as a whole, but each node that answers can.
+/// Seals each node that answers, one call per node. This is the fallback when there is no majority to seal the whole cluster.
 async fn seal_each_node_without_majority(client: &Client) -> CommandReport {
     let mut text = "No majority of the nodes can be reached, so each node was sealed individually.\n".to_owned();
     let mut sealed = Vec::new();
@@ -112,7 +112,7 @@ pub(super) async fn seal_one_node(settings: &CliSettings) -> Result<CommandRepor
     };
     let sealed = node.seal_node().await?.node;
 
-    // The address may belong to a load balancer, with other nodes still serving behind it.
+    // Check which other nodes are still open. If the address belongs to a load balancer, they may still serve calls behind it.
     let status = node.cluster_status().await.ok();
     let mut text = format!("{} is sealed (reached at {endpoint})", name_node(sealed));
     let mut json = json!({ "sealed": endpoint.to_string(), "node": NonZeroU64::new(sealed), "open_nodes": null, "unreachable_nodes": null });

@@ -13,7 +13,7 @@ use std::path::Path;
 /// Refuses a plan for another cluster, and a node whose certificate does not fit the plan.
 pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out: &Path) -> Result<(), Failure> {
     let Some(last) = last else {
-        // The directory may come from `cert bootstrap`, for example, which keeps the nodes' keys in other places.
+        // Refuse a non-empty directory that has no saved plan. It may come from `cert bootstrap`, which uses other paths for node keys.
         return match std::fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_some()) {
             true => Err(file_error(out, format!("is not empty, and has no {} from a finished run", super::LAST_PLAN))
                 .with_next_step("for a new cluster, name a new directory with --out")),
@@ -61,7 +61,7 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
     check_certificates(plan, out)
 }
 
-/// Detects a CA that was changed by hand, before the CAs in this directory overwrite the files of hosts and callers.
+/// Fails if a CA was changed by hand. This check runs before the CAs in this directory overwrite the files of hosts and callers.
 fn check_certificates(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     let [callers, peers] = AuthorityFolders::both(out);
     if let Some(key) = [&callers, &peers].map(|ca| ca.signer().join("ca.key")).iter().find(|key| !key.exists()) {

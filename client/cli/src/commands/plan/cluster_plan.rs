@@ -29,7 +29,7 @@ pub const CLIENTS_PORT: u16 = 7001;
 pub const PEERS_PORT: u16 = 7002;
 const NOTIFY_EXAMPLE: &str = "notify = \"mail -s Claviger ops@example.org\"";
 const BUCKET_SCHEMES: [&str; 3] = ["s3://", "gs://", "az://"];
-/// `claviger-backup.service` cannot see these directories, or they do not survive a reboot.
+/// Backups must not go into these directories: `claviger-backup.service` cannot access them, or they do not survive a reboot.
 const UNUSABLE_BACKUP_FOLDERS: [&str; 6] = ["/home", "/root", "/run", "/tmp", "/var/tmp", "/dev"];
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -137,7 +137,7 @@ impl BackupPlan {
     }
 }
 
-/// The nodes' `[hsm]` section, and what their unit must allow for it.
+/// The nodes' `[hsm]` section, and the systemd unit settings that the nodes need in order to use the HSM.
 #[derive(Deserialize, serde::Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct HsmPlan {
@@ -184,7 +184,7 @@ impl ClusterPlan {
     pub fn locate(&self, offset: usize, message: impl Display) -> String {
         let line = toml_file::line_at(self.text(), offset);
 
-        // Do not name the hidden copy that renew.sh reads: people must edit their own file.
+        // Do not name the hidden copy of the plan that renew.sh reads. Users must edit their original plan file, not that copy.
         if self.source.0.ends_with(super::LAST_PLAN) {
             return format!("line {line} of your plan: {message}");
         }
@@ -382,7 +382,7 @@ impl ClusterPlan {
         )
     }
 
-    /// By default a majority of the custodians, or fewer if that leaves too few spare shares.
+    /// Returns the share threshold. The default is a majority of the custodians, lowered if a majority would leave too few spare shares.
     pub fn threshold(&self) -> usize {
         let count = self.custodians.get_ref().len();
         let default = (count / 2 + 1).min(count.saturating_sub(SPARES_MIN)).max(2);
@@ -436,7 +436,7 @@ impl ClusterPlan {
             .collect()
     }
 
-    /// The URIs of these names.
+    /// Returns the identity URI for each of `names`.
     pub fn uris(&self, kind: IdentityKind, names: &PlanNames) -> Vec<String> {
         names.iter().map(|name| self.identity(kind, &name.value).to_string()).collect()
     }

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 pub struct PlannedFolder {
     pub path: PathBuf,
     pub owner: String,
-    /// None if the directory was moved away.
+    /// The state of the certificate. None if the directory was moved away after an earlier run.
     pub certificate: Option<CertificateState>,
     pub certificate_expiry: Option<UnixMs>,
     has_changed: bool,
@@ -107,7 +107,8 @@ pub fn write_callers(
 
 /// `config.toml` lists the voters first. Each region gets an additional file that lists the region's own nodes first.
 fn render_caller_configs(plan: &ClusterPlan, caller: &PlannedCaller<'_>, folder: &Path) -> Vec<(String, String)> {
-    // Do not add these settings to an older file: that custodian may run 0.5.0, which refuses them.
+    // Do not add `share_file` and `private_file` to an existing config.toml that lacks them. That custodian may still run release 0.5.0,
+    // which refuses these settings.
     let knows_files = fs::read_to_string(folder.join("config.toml")).map_or(true, |old| old.contains("share_file"));
     let files = match caller.kind {
         IdentityKind::Custodian if knows_files => {

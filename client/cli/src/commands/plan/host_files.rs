@@ -9,7 +9,8 @@ use claviger_core::name::IdentityKind;
 use std::net::IpAddr;
 
 const HEADER: &str = "# Written by `claviger plan`.";
-/// The highest value that nodes accept. With a lower value, some calls would still wait for the voters.
+/// How stale a node's answer may be. This is the highest value that nodes accept. With a lower value, some calls would still wait for the
+/// voters.
 const ALLOW_STALE_MS: u64 = 2_000;
 const INSTALL_COMMON: &str = include_str!("scripts/install-common.sh");
 
@@ -115,7 +116,7 @@ CLAVIGER_BACKUP_TO={to}
     };
     let parts = [INSTALL_COMMON, include_str!("scripts/install-backup.sh")];
 
-    // The command has a file of its own, so neither systemd nor the installer expands its quotes, `$` and `%`.
+    // Store the notify command in its own file, so that neither systemd nor the installer expands the quotes, `$` and `%` in it.
     let notify = plan.notify.as_ref().map(|command| format!("{}\n", command.value));
     let option = if notify.is_some() { " --notify \"sh /etc/claviger-backup/notify\"" } else { "" };
     let service = |description: &str, check: &str| {

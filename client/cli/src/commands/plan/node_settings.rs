@@ -10,14 +10,14 @@ use serde::{Deserialize, Deserializer, de};
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// This file holds the limits for a plan without `[audit]`. Directories written by 0.4.0 lack the file, so an upgrade never
-/// starts deleting records.
+/// The file with the default audit log limits, which apply if the plan has no `[audit]`. Directories written by release 0.4.0 do not have
+/// this file, so an upgrade never makes the nodes start deleting audit records.
 const DEFAULT_AUDIT_LIMITS: &str = ".audit-limits.toml";
 const LIMITS_FILE_BYTES_MAX: usize = 4 << 10;
 const KEEP_BYTES_MIN: u64 = 1 << 20;
 const KEEP_DAYS_MAX: u16 = 36_500;
 const METRICS_PORT: u16 = 7003;
-/// The node's unit has no capability to listen on lower ports.
+/// The lowest port that a plan may use. The node's systemd unit lacks the capability to listen on lower ports.
 const PORT_MIN: u16 = 1024;
 
 #[derive(Default, Deserialize)]
@@ -114,7 +114,8 @@ fn list_addresses(plan: &ClusterPlan) -> impl Iterator<Item = &Located<SocketAdd
     kmip.chain(transit).chain(plan.tokens.addresses().map(|(_, address)| address))
 }
 
-/// gRPC is excluded because a gRPC caller can request local (possibly stale) answers itself.
+/// Returns true if the nodes serve a protocol other than gRPC. gRPC does not count, because a gRPC caller can itself request local
+/// (possibly stale) answers.
 pub fn has_protocol_besides_grpc(plan: &ClusterPlan) -> bool {
     let TokensPlan { transit, aws, .. } = &plan.tokens;
     let has_transit_port = plan.transit.as_ref().is_some_and(|transit| transit.listen.is_some());

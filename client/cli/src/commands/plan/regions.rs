@@ -13,13 +13,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use toml::Spanned;
 
-/// Nodes accept up to 1,000 ms, and their setting is the plan's value plus 25%.
+/// The highest round-trip time that a plan may set. Nodes are configured with this time plus 25%, and accept up to 1,000 ms.
 const ROUND_TRIP_MS_MAX: u64 = 800;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegionPlan {
-    /// Optional, so that a misspelled section gets a message that names the region.
+    /// Every region needs hosts. The field is an `Option` so that, if the section is misspelled, our own error can name the region.
     hosts: Option<HostList>,
     backup: Option<BackupPlan>,
     #[serde(default)]
@@ -72,7 +72,8 @@ pub struct PlannedBackup<'a> {
 }
 
 impl PlannedBackup<'_> {
-    /// Each backup host has its own identity, because the backup program looks for its own earlier backups in the audit log.
+    /// Returns the service name of this backup host. Each backup host needs its own identity, because the backup program searches the
+    /// audit log for the backups that it made earlier.
     pub fn service_name(&self) -> Segment {
         let name = self.region.map_or(BACKUP_NAME.into(), |region| format!("{REGIONAL_BACKUP_PREFIX}{region}"));
         name.parse().expect("check_regions has checked the length")
@@ -165,7 +166,7 @@ impl ClusterPlan {
         self.hosts.iter().map(|hosts| hosts.span().start).chain(regions).min().unwrap_or(0)
     }
 
-    /// Empty for a plan without regions.
+    /// Returns what would happen if each region were lost. Returns an empty list for a plan without regions.
     pub fn list_losses(&self) -> Vec<LocationLoss<'_>> {
         let mut placed = Vec::new();
         for node in self.planned_nodes() {
@@ -196,7 +197,7 @@ impl ClusterPlan {
         warnings
     }
 
-    /// Returns no advice if the plan has accepted this risk with `serve_cut_off = 0`.
+    /// Returns advice on how to survive `loss`. Returns an empty string if the plan accepts the risk with `serve_cut_off = 0`.
     fn advise_on(&self, loss: &LocationLoss<'_>) -> &'static str {
         match loss.effect {
             LossEffect::OnlyBackupsRemain => " Add a region that is not a witness",

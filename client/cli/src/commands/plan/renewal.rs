@@ -15,7 +15,8 @@ use claviger_core::time::DAY_MS;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// If a CA has less time left than this, the certificates of next year's renewal would get a shorter lifetime.
+/// A CA should be changed when it has fewer days left than this. Otherwise, next year's renewal could not issue certificates with their
+/// full lifetime.
 const CA_CHANGE_DUE_DAYS: u64 = RENEWED_DAYS_MAX + 365;
 
 fn change_command(out: &Path, step: CaChangeStep) -> String {
@@ -58,7 +59,7 @@ pub fn check_no_folder_is_missing(plan: &ClusterPlan, out: &Path) -> Result<(), 
     )))
 }
 
-/// Returns a renewal step if a certificate expires before next year's renewal, as the 90-day certificates of version 0.4.0 do.
+/// Returns a renewal step if a certificate expires before next year's renewal. This applies to the 90-day certificates of release 0.4.0.
 pub fn overdue_renewal_step(out: &Path, folders: &[PlannedFolder]) -> Option<PlanStep> {
     let first_expiry = folders.iter().filter_map(|folder| folder.certificate_expiry).min()?;
     let days = first_expiry.ms_since(clock::now()) / DAY_MS;
@@ -101,7 +102,8 @@ pub fn list_warnings(out: &Path, folders: &[PlannedFolder], renews: bool) -> Res
     Ok(warnings)
 }
 
-/// Lists the manual steps that an existing directory needs before an appliance sees only RSA keys. A run never replaces a key itself.
+/// Lists the manual steps that switch an existing directory to RSA keys, for appliances that accept only RSA. The steps are manual
+/// because `claviger plan` never replaces a key.
 pub fn list_rsa_warnings(plan: &ClusterPlan, out: &Path) -> Result<Vec<String>, Failure> {
     let callers = AuthorityFolders::callers(out);
     if plan.callers_ca != Some(CallersCa::Rsa3072) || callers.pending_step().is_some() {

@@ -13,7 +13,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub const SCRIPT: &str = "take-over.sh";
-/// Holds a copy of the plan, and a folder for each node with its files from /etc/claviger.
+/// The folder for the fetched files. It holds a copy of the plan, and a subfolder for each node with its files from /etc/claviger.
 const FETCHED: &str = "fetched";
 
 fn fetched_path(out: &Path, number: u32, name: &str) -> PathBuf {

@@ -55,7 +55,7 @@ fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let mut prefixes = 0;
     for role in &facts.roles {
         for (resource, uses) in role.grants() {
-            // `administer` is always for a whole tenant, and uses no key.
+            // Ignore `administer`: it always applies to a whole tenant, and it is not a right to use a key.
             let uses: Vec<&str> =
                 uses.into_iter().filter(|usage| *usage != GrantUse::Administer).map(GrantUse::as_str).collect();
             if resource.ends_with("/keys/*") && !uses.is_empty() {

@@ -17,7 +17,7 @@ pub struct AuditActivity {
     pub changed_grantees: BTreeSet<String>,
     /// The successful changes of rights. A call that changes several rights has one record per right.
     pub rights: Vec<v1::AuditPage>,
-    /// By caller and outcome.
+    /// The refused calls, grouped by caller and outcome.
     pub refusals: BTreeMap<(String, String), RefusalCount>,
     pub backups: BackupHistory,
 }
@@ -29,7 +29,7 @@ pub struct RefusalCount {
 }
 
 impl AuditActivity {
-    /// True if the grantee's rights were changed, or if it made a call. For a pattern, any workload below it counts.
+    /// Returns true if the grantee made a call, or if its rights were changed. For a pattern, a call by any matching workload counts.
     pub fn is_active(&self, grantee: &str) -> bool {
         // In sorted order, the workloads that match a pattern come directly after the pattern's prefix (its text without the `*`).
         let next_caller = self.callers.range(grantee.trim_end_matches('*').to_owned()..).next();

@@ -54,7 +54,7 @@ fn split_root_key_evidence(facts: &ClusterFacts) -> EvidenceLine {
         ),
     };
 
-    // The cluster cannot prove this: a single person may be able to run the program that opens a slot.
+    // If a program can open a slot without custodians, the cluster cannot prove this line: one person may be able to run the program.
     if count("program") > 0 && !together { EvidenceLine { status: EvidenceStatus::NotFromHere, ..line } } else { line }
 }
 

@@ -3,8 +3,8 @@
 use claviger_core::time::UnixMs;
 use serde_json::{Map, Value, json};
 
-/// The JSON name and the title of each standard. `docs/report.md` lists the copies of the standards that the control numbers
-/// were checked against.
+/// The JSON name and the title of each standard. The control numbers were checked against the copies of the standards that are listed in
+/// `docs/report.md`.
 pub const STANDARDS: [(&str, &str); 5] = [
     ("pci_dss", "PCI DSS 4.0.1"),
     ("iso_27001", "ISO/IEC 27001:2022"),
@@ -26,7 +26,7 @@ pub struct Controls {
 impl Controls {
     pub const NONE: Controls = Controls { pci_dss: "", iso_27001: "", soc_2: "", hipaa: "", gdpr: "" };
 
-    /// In the order of [`STANDARDS`].
+    /// Returns the control numbers in the order of [`STANDARDS`].
     pub fn to_array(self) -> [&'static str; STANDARDS.len()] {
         [self.pci_dss, self.iso_27001, self.soc_2, self.hipaa, self.gdpr]
     }
@@ -34,9 +34,9 @@ impl Controls {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvidenceStatus {
-    /// The cluster shows what the title says.
+    /// The cluster's data confirms the statement in the line's title.
     Shown,
-    /// The cluster does not show what the title says.
+    /// The cluster's data does not confirm the statement in the line's title.
     Missing,
     /// No key store can provide this evidence.
     NotFromHere,

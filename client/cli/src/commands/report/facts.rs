@@ -43,10 +43,10 @@ pub struct ClusterFacts {
     /// The members, without retired ones.
     pub members: Vec<v1::NodeStatus>,
     pub roles: Vec<GranteeRights>,
-    /// False below feature level 7.
+    /// True if the cluster supports the calls for credentials, which need feature level 7.
     pub has_credential_calls: bool,
     pub credentials: Vec<v1::Credential>,
-    /// Empty if there are no credentials.
+    /// The denied certificates. This list is left empty if the cluster has no credentials.
     pub denied: Vec<v1::DeniedCertificate>,
     pub issuers: Vec<v1::Issuer>,
     pub security_keys: v1::ListSecurityKeysResponse,
@@ -149,14 +149,16 @@ impl ClusterFacts {
         self.tenants.iter().flat_map(|tenant| &tenant.keys.keys)
     }
 
-    /// The start of the period, or later if the cluster is younger or a node has removed old records.
+    /// Returns the time from which the audit logs are complete. This is the start of the report's period, or a later time if the cluster
+    /// was created after that or a node has removed old records.
     pub fn start_of_log_coverage(&self) -> UnixMs {
         let cut = self.oldest.iter().filter(|record| record.number > 1).map(|record| to_unix_ms(record.time.as_ref()));
         let began = self.oldest.iter().map(|record| to_unix_ms(record.time.as_ref())).min();
         cut.chain(began).fold(self.since, UnixMs::max)
     }
 
-    /// Adds the log coverage to a line that is based on the audit logs. The line is never `shown` if records of a member are missing.
+    /// Adds notes about gaps in the audit logs to a line that is based on those logs. If a member's records are missing, the line's
+    /// status is never `shown`.
     pub fn add_log_coverage_to_line(&self, mut line: EvidenceLine) -> EvidenceLine {
         if !self.gaps.missing.is_empty() {
             line.status = EvidenceStatus::Missing;
@@ -186,7 +188,7 @@ async fn read_audit_logs(
         LogQuery::from(v1::AuditSearch { since, until, ..Default::default() }).merged_within(Duration::from_hours(1))
     };
 
-    // Two searches, so that no merged record spans the start of the period.
+    // Search before and after the start of the period separately. Otherwise one merged record could combine calls from both sides.
     let mut logs = MergedLogs::open(client, query(history_start(since), since), progress).await?;
     while let Some(record) = logs.next_record().await {
         history.add_merged_record(&record);

@@ -41,7 +41,7 @@ fn list_commands<'a>(noun: &str, tenants: impl Iterator<Item = &'a TenantInvento
     ["claviger tenant list".to_owned()].into_iter().chain(tenants.take(COMMANDS_MAX).map(list)).collect()
 }
 
-/// If any record is unreadable, a line that makes a statement about all keys must not be `shown`.
+/// Marks `lines` as missing if any record is unreadable. These lines make statements about all keys, so they must not be `shown`.
 fn mark_incomplete_lines(lines: &mut [EvidenceLine], tenants: &[TenantInventory], members: &[v1::NodeStatus]) {
     let mut gaps = String::new();
     for tenant in tenants {
@@ -63,14 +63,14 @@ fn all_objects(tenants: &[TenantInventory]) -> impl Iterator<Item = &v1::Object>
     tenants.iter().flat_map(|tenant| &tenant.objects.objects)
 }
 
-/// Each key with its aliases, separated by spaces.
+/// Returns each key together with a space-separated list of its aliases.
 fn keys_with_aliases(tenants: &[TenantInventory]) -> impl Iterator<Item = (&v1::Key, String)> {
     tenants.iter().flat_map(|TenantInventory { keys, .. }| {
         keys.keys.iter().map(|key| (key, keys.aliases.of_key(&key.name).join(" ")))
     })
 }
 
-/// None if the cluster has no objects.
+/// Builds the evidence line about KMIP objects. Returns None if the cluster has no objects.
 fn objects_evidence(tenants: &[TenantInventory], now: UnixMs) -> Option<EvidenceLine> {
     let age_days = |object: &v1::Object| object_age_ms(object, now) / DAY_MS;
     let mut objects = Vec::from_iter(all_objects(tenants));
@@ -95,7 +95,7 @@ fn objects_evidence(tenants: &[TenantInventory], now: UnixMs) -> Option<Evidence
     Some(EvidenceLine { commands: list_commands("object", owners), ..line })
 }
 
-/// Empty unless the cluster has keys in an HSM.
+/// Builds the evidence lines about keys in an HSM. Returns an empty list if the cluster has no such keys.
 fn hsm_evidence(keys: &[&v1::Key], members: &[v1::NodeStatus]) -> Vec<EvidenceLine> {
     if keys.is_empty() {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! What auditors also ask for, and no key store can show.
+//! Evidence that auditors also ask for, but that the organisation must supply because no key store can provide it.
 
 use super::evidence_line::{Controls, EvidenceLine};
 

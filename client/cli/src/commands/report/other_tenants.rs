@@ -1,6 +1,6 @@
-//! Lists the other tenants in which a program with a token can decrypt. This matters because AWS's `Decrypt` without `KeyId`
-//! takes the key from the ciphertext. So another team can grant the program that right without being asked, and then make the
-//! program accept a plaintext that the team chose.
+//! Lists the other tenants in which a program with a token can decrypt. This matters because AWS's `Decrypt` without `KeyId` takes the
+//! key from the ciphertext. Another team could grant the program the right to decrypt with that team's key, without being asked to. The
+//! team could then make the program accept a plaintext that the team chose.
 
 use super::evidence_line::{Controls, EvidenceLine};
 use crate::display::pluralize_with_is_or_are;

@@ -45,7 +45,8 @@ fn is_appointment(caller: &OwnRights, rights: &RightSet) -> bool {
     caller.is_custodian() && !caller.may_change_roles() && rights.iter().eq([&ADMINISTRATOR])
 }
 
-/// Custodians cannot read roles, so the node adds the role to those that the identity has.
+/// Lets a custodian appoint an administrator. Custodians cannot read roles, so the request names only the new role, and the node adds
+/// that role to the identity's existing roles.
 async fn appoint_administrator(client: &Client, grantee: &Grantee) -> Result<CommandReport, Failure> {
     let rights =
         GranteeRights { rights: [ADMINISTRATOR].into(), ..GranteeRights::without_rights(&grantee.to_string()) };
@@ -106,7 +107,7 @@ pub async fn replace_rights(
     RightsChange { replaces_all: true, ..change }.commit(wanted).await
 }
 
-/// As [`replace_rights`], with no rights.
+/// Removes the grantee's rights. Works like [`replace_rights`] with an empty set of rights.
 pub async fn delete_rights(grantee: &Grantee, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let (client, caller, tenants) = connect_to_replace(grantee, &RightSet::new(), settings).await?;
     if tenants.is_none() && grantee.as_identity().is_some() {
@@ -162,7 +163,8 @@ async fn connect_to_replace(
     Ok((client, caller, tenants))
 }
 
-/// A node would refuse these rights too, but possibly after an earlier call of the same command has changed something.
+/// Fails if the grantee cannot hold `rights`. A node would refuse them too, but by then an earlier call of the same command may already
+/// have changed something.
 fn check_grantee_can_hold(grantee: &Grantee, rights: &RightSet) -> Result<(), Failure> {
     let is_for_people = |right: &&Right| right.resource().is_none() || right.is_administer();
     if let Some(right) = rights.iter().find(is_for_people).filter(|_| grantee.as_identity().is_none()) {
@@ -190,7 +192,7 @@ fn check_grantee_can_hold(grantee: &Grantee, rights: &RightSet) -> Result<(), Fa
     Ok(())
 }
 
-/// A node of an older release would call these names malformed.
+/// Fails if the grantee or a right needs a higher feature level. A node of an older release would only report a malformed name.
 pub fn check_feature_level(caller: &OwnRights, grantee: &Grantee, rights: &RightSet) -> Result<(), Failure> {
     let is_prefix = |resource: &str| resource.ends_with('*') && !resource.ends_with("/*");
     let is_new = |right: &&Right| !right.fits_in_role_message() || right.resource().is_some_and(is_prefix);
@@ -208,7 +210,7 @@ fn needs_upgrade_error(what: &str) -> Failure {
         .with_next_step("`claviger operator status` says what the level waits for")
 }
 
-/// A change of one grantee's rights, after they were read.
+/// A pending change to one grantee's rights. It holds the rights that were read before the change.
 struct RightsChange {
     client: Client,
     before: RightsWithPatterns,
@@ -217,7 +219,7 @@ struct RightsChange {
     choice: CallChoice,
     /// True if the wanted rights do not depend on the rights that were read, so a concurrent change does not matter.
     replaces_all: bool,
-    /// False for a tenant administrator, who cannot have mistyped the tenant's name.
+    /// Whether to warn about tenant names that may be typos. False for a tenant administrator, who cannot have mistyped the name.
     checks_tenant_names: bool,
 }
 
@@ -243,7 +245,8 @@ impl RightsChange {
         RightsChange::begin(client, caller, grantee, tenants, choice, grant_call).await
     }
 
-    /// If the caller may not read the rights in `tenants`, the error names `grant_call`.
+    /// Reads the grantee's current rights. If the caller may not read the rights in `tenants`, the error says that `grant_call` was
+    /// denied.
     async fn begin(
         client: Client,
         caller: &OwnRights,
@@ -303,7 +306,7 @@ impl RightsChange {
 
         let shares = match self.client.shares().await {
             Ok(answer) => answer.shares,
-            // This cluster is opened without custodians.
+            // The cluster has no custodians, so there are no share holders to protect.
             Err(Error::Refused { .. }) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
@@ -343,7 +346,7 @@ impl RightsChange {
 
         warn_about_dangerous_rights(&own.rights, wanted);
         self.warn_about_possible_typos(&added).await;
-        // `role set` may replace a right by a wider or a narrower one: that needs no warning.
+        // Exclude the added rights from the warning. `role set` may replace a right with a wider or narrower right on purpose.
         let kept = GranteeRights { rights: wanted - &added, ..after.clone() };
         let still_granted = warn_about_remaining_rights(&kept, &self.before.patterns, &removed);
 
@@ -361,8 +364,8 @@ impl RightsChange {
         text.extend(describe_difference(&own.rights, wanted).iter().map(|line| format!("\n{line}")));
 
         let report = CommandReport::new(json, text);
-        // Wait for all nodes even if a repeated `role set` changed nothing. Otherwise it would wrongly suggest that every node has
-        // the change.
+        // Wait for all nodes even if a repeated `role set` changed nothing. Otherwise the command's success would wrongly suggest that
+        // every node already has the change.
         let may_take_away = self.replaces_all || !removed.is_empty();
         Ok(if may_take_away { revocation::await_all_nodes(&self.client, report).await } else { report })
     }
@@ -420,7 +423,7 @@ impl RightsChange {
         done.map_err(|error| explain_refusal(call, error))
     }
 
-    /// Only warns about rights to keys and tenants that do not exist, because they can be created later.
+    /// Warns about rights to keys and tenants that do not exist. This is not an error, because they can be created later.
     async fn warn_about_possible_typos(&self, added: &RightSet) {
         if let Some(doubt) = describe_unlikely_grantee(&self.before.own.grantee).filter(|_| !added.is_empty()) {
             warn(&doubt);
@@ -463,7 +466,7 @@ fn explain_refusal(call: &RightsCall, error: Error) -> Failure {
     }
 }
 
-/// Returns the revision. The check is needed because a node of 0.1.0 ignores rights that it does not know.
+/// Returns the revision, or fails if the node did not save all `wanted` rights. A node of release 0.1.0 ignores unknown rights.
 fn check_role_was_saved_whole(wanted: &RightSet, answer: v1::SetRoleResponse) -> Result<u64, Failure> {
     let dropped = wanted - &GranteeRights::from_role(answer.role.unwrap_or_default()).rights;
     if dropped.is_empty() {
@@ -483,7 +486,7 @@ fn describe_difference(before: &RightSet, after: &RightSet) -> Vec<String> {
         .collect()
 }
 
-/// The rights of `holders` that overlap one of `rights`, each with its holder.
+/// Returns each right of `holders` that overlaps a right in `rights`, together with the name of its holder.
 fn find_overlapping<'a>(
     holders: impl Iterator<Item = &'a GranteeRights>,
     rights: &RightSet,

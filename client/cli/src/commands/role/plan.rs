@@ -6,20 +6,20 @@ use claviger_client::v1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RightsCall {
-    /// An empty set is sent as a `DeleteRole` with a revision. That call keeps the same rights that `SetRole` would keep.
+    /// Sets the role. An empty set is sent as `DeleteRole` with a revision, which leaves the same rights in place as `SetRole` would.
     SetRole(RightSet),
-    /// The string is the tenant.
+    /// Adds rights in one tenant. The string is the tenant's name.
     AddGrants(String, RightSet),
     RemoveGrants(String, RightSet),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallChoice {
-    /// Only `AddGrants` and `RemoveGrants`: the command has not read the rights in other tenants.
+    /// Use only `AddGrants` and `RemoveGrants`, because the command has not read the grantee's rights in other tenants.
     OnlyGrants,
-    /// A single `AddGrants` or `RemoveGrants`, if that is enough.
+    /// Use a single `AddGrants` or `RemoveGrants` call if that call can make the whole change.
     Fewest,
-    /// `SetRole` for all rights that `SetRole` supports.
+    /// Use `SetRole` for all rights that it supports.
     PreferRole,
 }
 
@@ -35,8 +35,8 @@ impl RightsCall {
     }
 }
 
-/// The calls that lead from `has` to `wanted`, in order. Planning again after any of them yields the remaining calls, so a
-/// command that waits for approvals can be run again.
+/// Returns the calls that change the rights from `has` to `wanted`, in order. If only some of the calls have been made, planning again
+/// returns the remaining calls. So a command that waits for approvals can be run again.
 pub fn plan_calls(has: &RightSet, wanted: &RightSet, choice: CallChoice) -> Vec<RightsCall> {
     let changed = has ^ wanted;
     let role = filter_rights(wanted, Right::fits_in_role_message);
@@ -48,7 +48,8 @@ pub fn plan_calls(has: &RightSet, wanted: &RightSet, choice: CallChoice) -> Vec<
         CallChoice::PreferRole => changes_role || (changed.is_empty() && !role.is_empty()),
     };
 
-    // A `DeleteRole` stays first. It adds no rights that need an earlier removal, and an earlier call would make its revision stale.
+    // Keep a `DeleteRole` call in first place, because any earlier call would make its revision stale. It adds no rights, so no removal
+    // has to come before it.
     let front = usize::from(needs_role_call && role.is_empty());
     let role_call = RightsCall::SetRole(role);
     let then = if needs_role_call { role_call.apply_to(has) } else { has.clone() };

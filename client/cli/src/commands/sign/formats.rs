@@ -38,7 +38,7 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
 
     let json: Value = serde_json::from_str(&whole).unwrap_or_default();
     let text = JSON_POINTERS.iter().find_map(|at| json.pointer(at)?.as_str()).unwrap_or(&whole).trim();
-    // The value may have a label (`sha256=`, `vault:v1:`, `SHA2-256(FILE)= `), or the name of a file behind it.
+    // The value may be preceded by a label (`sha256=`, `vault:v1:`, `SHA2-256(FILE)= `), or followed by a file name.
     let pieces = [Some(text), text.trim_end_matches(['=', '"']).rsplit(['=', ':']).next(), text.split(' ').next()];
     let values: Vec<_> = pieces.into_iter().flatten().filter_map(text_encoding::from_hex_or_base64).collect();
     if let Some(bytes) = values.iter().find_map(|value| normalize_der_or_jws_signature(algorithm, value)) {
@@ -79,7 +79,7 @@ fn normalize_der_or_jws_signature(algorithm: Algorithm, bytes: &[u8]) -> Option<
     if fits { Some(bytes.to_vec()) } else { jose::signature_from_jws(algorithm, bytes) }
 }
 
-/// For ECDSA, the length of r and s together. 0 for algorithms that do not sign.
+/// Returns the signature length in bytes. For ECDSA, this is the combined length of r and s. Returns 0 if the algorithm does not sign.
 fn signature_len(algorithm: Algorithm) -> usize {
     match algorithm.family() {
         Family::Hmac(hash) => digest_len(hash),
@@ -99,12 +99,12 @@ pub fn digest_len(hash: HashAlgorithm) -> usize {
     hash.start_incremental_hash().algorithm().output_len()
 }
 
-/// The hash as `openssl` names it.
+/// Returns the name that `openssl` uses for the hash.
 pub fn hash_name(hash: HashAlgorithm) -> String {
     format!("sha{}", 8 * digest_len(hash))
 }
 
-/// A digest in hexadecimal or Base64: alone, after `sha256:`, or in one line of `sha256sum` or `openssl dgst`.
+/// Parses a hex or Base64 digest. It may stand alone, follow `sha256:`, or be in an output line of `sha256sum` or `openssl dgst`.
 pub fn parse_digest(line: &str) -> Option<Vec<u8>> {
     let line = Some(line.trim()).filter(|line| line.lines().count() == 1)?;
 

@@ -42,7 +42,7 @@ enum SaltLengthArg {
 }
 
 impl SchemeArgs {
-    /// None if the algorithm signs the data itself.
+    /// Returns the hash to sign with. Returns None if the algorithm signs the data itself instead of a digest.
     pub fn hash_for(&self, algorithm: Algorithm) -> Option<HashAlgorithm> {
         algorithm.prehash_algorithm().map(|own| match self.hash {
             None => own,

@@ -1,4 +1,4 @@
-//! Says in words whether nodes could open themselves with their HSMs or programs.
+//! Describes whether each node could unseal itself with its HSM or unwrap program.
 
 use crate::display::format_nodes;
 use claviger_client::v1::{NodeStatus, SealState};
@@ -8,7 +8,7 @@ pub fn opens_itself(auto_unseal: &str) -> Option<bool> {
     (!auto_unseal.is_empty()).then(|| auto_unseal == "ready")
 }
 
-/// What is wrong, and what to do about it. None if nothing is known to be wrong.
+/// Says why the node cannot open itself, and how to fix that. Returns None if no problem is known.
 pub fn describe_auto_unseal_problem(node: &NodeStatus) -> Option<String> {
     let first = if node.state() == SealState::Open { "" } else { "let custodians open it, and then " };
     let add = format!("{first}run `claviger operator slot add` with its address in --addr");
@@ -22,7 +22,7 @@ pub fn describe_auto_unseal_problem(node: &NodeStatus) -> Option<String> {
     Some(format!("Node {} cannot open itself: {why}.", node.node))
 }
 
-/// Empty for a cluster without HSMs.
+/// Returns sentences about which members can open themselves. Returns an empty list for a cluster without HSMs.
 pub fn describe_auto_unseal(members: &[&NodeStatus]) -> Vec<String> {
     let list = |(state, title): (&str, &str)| {
         let nodes: Vec<u64> = members.iter().filter(|node| node.auto_unseal == state).map(|node| node.node).collect();

@@ -6,7 +6,7 @@ use crate::display::format_nodes;
 use claviger_client::v1::{self, MemberRole, SealState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Other nodes report this reason, because the member itself may not know that it has diverged.
+/// The reason code for a member whose state has diverged. Other nodes report it, because the member itself may not know.
 const DIVERGED: &str = "diverged";
 
 /// Returns why the node cannot answer, or None if it can. A node before 0.3.0 does not report this, and counts as serving while it is
@@ -62,7 +62,7 @@ impl GatheredStatus {
         self.seal_statuses().any(|status| status.node == node)
     }
 
-    /// What the asked nodes report about the nodes that they reach.
+    /// Returns the status of each node that an asked node can reach, as that asked node reports it.
     fn nodes_reached_by_peers(&self) -> impl Iterator<Item = &v1::NodeStatus> {
         self.views.iter().flat_map(|view| &view.nodes).filter(|node| node.reachable)
     }
@@ -72,8 +72,8 @@ impl GatheredStatus {
         self.members().filter(|node| node.not_serving_reason == DIVERGED).map(|node| node.node).collect()
     }
 
-    /// For each known member, why it cannot answer; None if it can. A node's own report overrides the reports of other
-    /// nodes, unless it has diverged.
+    /// Maps each known member to the reason why it cannot answer, or to None if it can answer. A member's own report overrides the
+    /// reports of other nodes, unless the member has diverged.
     fn not_serving_reasons(&self) -> BTreeMap<u64, Option<&str>> {
         let others = self
             .nodes_reached_by_peers()
@@ -110,7 +110,7 @@ impl GatheredStatus {
     /// Returns the number of lost voters and the number of all voters, if no majority is left. A voter is lost if it has lost its
     /// data, or if neither this program nor any asked node can reach it.
     pub fn voter_counts_if_majority_lost(&self) -> Option<(usize, usize)> {
-        // A serving leader that was not asked may reach voters that the asked nodes do not.
+        // If the leader is serving but was not asked, assume that it has a majority. It may reach voters that the asked nodes cannot.
         let leader = self.newest_cluster_status()?.leader;
         if !self.has_answered(leader)
             && self.nodes_reached_by_peers().any(|node| node.node == leader && node.serving == Some(true))
@@ -154,7 +154,7 @@ impl GatheredStatus {
         explained.map(|node| format!("Node {}: {}.", node.node, node.unreachable_cause)).collect()
     }
 
-    /// The next step for voters that answer, but have no data. None if there are none.
+    /// Returns the next step for voters that answer but have no data. Returns None if there are no such voters.
     pub(super) fn describe_empty_disks(&self) -> Option<String> {
         let empty = self.members().filter(|node| member_state_label(node) == NO_DATA_LABEL);
         let empty: Vec<u64> = empty.map(|node| node.node).collect();
@@ -174,7 +174,7 @@ impl GatheredStatus {
         self.newest_cluster_status().is_some() && self.members().all(|member| self.has_answered(member.node))
     }
 
-    /// Members that were not asked, and that others report as not open.
+    /// Returns the members that were not asked directly, and that other nodes report as not open.
     pub(super) fn unasked_members_not_open(&self) -> impl Iterator<Item = &v1::NodeStatus> {
         let can_open = self.members().filter(|node| node.reachable && !node.witness);
         can_open.filter(|node| node.state() != SealState::Open && !self.has_answered(node.node))

@@ -3,7 +3,8 @@
 use claviger_client::v1::{GetClusterStatusResponse, MemberRole, NodeStatus, SealState};
 use claviger_core::feature_level::FeatureLevel;
 
-/// None if no member supports a higher level, or if the level is about to rise.
+/// Says what must happen before the feature level rises. Returns None if no member supports a higher level, or if the level is about to
+/// rise.
 pub fn describe_feature_level_wait(cluster: &GetClusterStatusResponse) -> Option<String> {
     let level = cluster.feature_level;
     let members = || cluster.nodes.iter().filter(|node| node.wanted() != MemberRole::Retired);

@@ -12,7 +12,7 @@ pub struct TakeoverStep {
 }
 
 impl GatheredStatus {
-    /// None while the cluster needs no takeover.
+    /// Returns the next step of the takeover, or None if the cluster needs no takeover.
     pub fn next_takeover_step(&self) -> Option<TakeoverStep> {
         if let Some(node) = self.node_that_asks_for_mandate() {
             let situation =
@@ -43,7 +43,7 @@ impl GatheredStatus {
         self.seal_statuses().find(|seal| seal.has_recovery == Some(true) && !self.is_serving()).map(|seal| seal.node)
     }
 
-    /// The members that use keys without a leader.
+    /// Returns the members that are cut off from the leader, but still serve calls that use keys.
     pub fn cut_off_members(&self) -> impl Iterator<Item = &NodeStatus> {
         let says_so =
             |node: u64| self.seal_statuses().any(|seal| seal.node == node && seal.not_serving_reason == "cut_off");

@@ -17,7 +17,7 @@ pub struct KeyComparer<'a> {
     pub is_whole_mount: bool,
 }
 
-/// `keys` holds one tenant's keys, sorted by name. `name` is a short name.
+/// Finds the key with the short name `name`. `keys` must hold the keys of one tenant, sorted by name.
 pub fn find_key<'a>(keys: &'a [v1::Key], name: &str) -> Option<&'a v1::Key> {
     keys.binary_search_by_key(&name, short_name).ok().map(|at| &keys[at])
 }
@@ -37,7 +37,8 @@ impl KeyComparer<'_> {
         }
 
         let old = &outcome.old;
-        // Any other key in the tenant is unrelated and only has the same name. The import skips it because of that name conflict.
+        // Compare only with a key that was imported, or that both servers already share. Any other key with this name is unrelated, and
+        // the import skips the old key because of the name conflict.
         let here = here.filter(|key| has_imported_version(key) || outcome.state == KeyState::Unchanged);
         let found = match here {
             Some(here) => {
@@ -55,7 +56,8 @@ impl KeyComparer<'_> {
         Ok(outcome)
     }
 
-    /// False for a first import, and for an import that copies only selected keys of the mount.
+    /// Returns true if the tenant should already have every key of the mount. That is not the case for a first import, or for an import
+    /// of selected keys.
     fn expects_all_keys(&self) -> bool {
         self.is_whole_mount && find_earlier_import(self.keys).is_some()
     }
@@ -103,7 +105,7 @@ impl KeyComparer<'_> {
                 Ok(answer) => {
                     matches.extend(decode_public_key(&answer.pem).map(|der| (number, der.ends_with(&there))));
                 }
-                // This happens, for example, if the version is waiting for a backup. It is then compared by its date and origin.
+                // The node refuses, for example, if the version is waiting for a backup. Such a version is compared by date and origin.
                 Err(Error::Refused { .. } | Error::Denied { .. }) => {}
                 Err(error) => return Err(error.into()),
             }

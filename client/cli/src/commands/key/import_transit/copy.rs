@@ -1,4 +1,4 @@
-//! Imports the versions and settings of one key. Each call can be repeated, and custodians see a repeat as the same call.
+//! Imports the versions and settings of one key. Each call is safe to repeat, and a repeated call matches the same approval request.
 
 use super::KeyError;
 use super::drift::{MaterialMatches, creation_seconds, describe_conflict, is_destroyed, name_versions};
@@ -51,7 +51,7 @@ impl<'a> KeyImporter<'a> {
         Ok(KeyImporter { client, wrapping_key, recipient })
     }
 
-    /// Adds to `matches` each version that the nodes have compared.
+    /// Imports one key. Also records in `matches` the result for each version whose secret the nodes have compared.
     pub async fn import_key(
         &self,
         plan: &KeyPlan,
@@ -123,7 +123,8 @@ impl<'a> KeyImporter<'a> {
     }
 }
 
-/// If the old server shows no date for a version, uses the date of the next higher version, which was imported earlier.
+/// Returns the creation time for version `number`. If the old server shows none, uses the time of the next higher version in this
+/// cluster. Higher versions are imported first.
 fn choose_creation_seconds(old: &OldKey, here: &v1::Key, number: u32) -> Option<u64> {
     let next_higher = || here.versions.iter().find(|version| version.number > number);
     old.creation_seconds(number).or_else(|| next_higher().map(creation_seconds))

@@ -9,7 +9,7 @@ use claviger_core::name::Segment;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// What `tune` shows for a mount without its own TTLs, unless the server's configuration changes it: 32 days.
+/// The default TTL of a mount: 32 days. Vault's `tune` path shows this value unless the mount or the server configures another TTL.
 const USUAL_TTL_SECONDS: u64 = 2_764_800;
 const NAMES_SHOWN_MAX: usize = 5;
 
@@ -20,14 +20,14 @@ const ALWAYS: [&str; 4] = [
     "the export of secret keys, response wrapping, and the paths hash, trim, backup and restore",
 ];
 
-/// The settings of the mount. A setting that the old server lacks or hides has its default.
+/// The settings of the mount. If the old server does not have a setting or does not show it, the field holds the default value.
 pub struct MountSettings {
     keys: KeysConfig,
     cache: CacheConfig,
     tuning: Tuning,
     /// The paths that the old server did not show.
     pub unread: Vec<String>,
-    /// True once a caller has read `wrapping_key`.
+    /// True if the mount has a wrapping key. The old server creates that key when a client first reads the path `wrapping_key`.
     has_wrapping_key: bool,
 }
 
@@ -56,7 +56,7 @@ struct Tuning {
 }
 
 impl MountSettings {
-    /// Never fails: the import does not need these settings.
+    /// Reads the mount's settings. This never fails, because the import can continue without them.
     pub async fn read(server: &OldServer, has_wrapping_key: bool) -> MountSettings {
         let mount = server.mount();
         let mut unread = Vec::new();

@@ -23,12 +23,12 @@ pub enum DriftKind {
     DestroyedHere,
 }
 
-/// One way in which the servers answer differently.
+/// One difference in how the old server and this cluster handle the same key.
 #[derive(Debug)]
 pub struct Drift {
     pub kind: DriftKind,
     pub versions: Vec<u32>,
-    /// Says what to do.
+    /// Describes the difference, and tells the user how to fix it.
     pub message: String,
 }
 
@@ -41,7 +41,7 @@ impl DriftKind {
         matches!(self, DriftKind::MissingHere | DriftKind::RetiredThere)
     }
 
-    /// Scripts rely on the names.
+    /// Returns the name of this kind of drift. Do not change the names: scripts rely on them.
     fn label(self) -> &'static str {
         match self {
             DriftKind::MissingHere => "missing_here",
@@ -68,7 +68,7 @@ impl Drift {
     }
 }
 
-/// The versions that work on the old server, and were never copied.
+/// Returns the versions that are usable on the old server, but were never copied to this cluster.
 pub fn list_missing_versions(old: &OldKey, here: Option<&v1::Key>) -> Vec<u32> {
     let mut missing = old.list_usable_versions();
     missing.retain(|number| here.is_none_or(|key| key.versions.iter().all(|version| version.number != *number)));
@@ -128,7 +128,8 @@ pub fn compare_key(old: &OldKey, here: &v1::Key, matches: &MaterialMatches) -> V
     found.into_iter().flatten().collect()
 }
 
-/// True if custodians have restored the version on the old server. Such a backup keeps each version's date.
+/// Returns true if custodians have restored this version on the old server from a backup. The creation dates must match, because such a
+/// backup preserves them.
 pub fn is_taken_back(old: &OldKey, version: &v1::KeyVersion) -> bool {
     let is_in_backup = old.restore_info.as_ref().is_some_and(|restored| version.number <= restored.version);
     is_in_backup && old.creation_seconds(version.number).is_none_or(|there| there == creation_seconds(version))
@@ -155,7 +156,8 @@ pub fn describe_conflict(versions: &str, is_imported: bool) -> String {
 fn find_other_material(old: &OldKey, here: &v1::Key, matches: &MaterialMatches) -> Option<Drift> {
     let differs = |version: &&v1::KeyVersion| match matches.get(&version.number) {
         Some(is_same) => !is_same,
-        // Release 0.5.0 gave an imported version the date of the import, which is later than the date on the old server.
+        // An imported version differs only if it is newer on the old server. A later date in this cluster is normal: release 0.5.0 gave
+        // each imported version the date of the import.
         None if version.imported => {
             old.creation_seconds(version.number).is_some_and(|there| there > creation_seconds(version))
         }
@@ -218,7 +220,8 @@ fn find_versions_retired_there(old: &OldKey, here: &v1::Key) -> Option<Drift> {
     })
 }
 
-/// Skips the versions that no longer decrypt on the old server, because they are already reported as retired.
+/// Finds versions that can encrypt in this cluster, but are below the old server's `min_encryption_version`. Skips the versions that no
+/// longer decrypt on the old server, because they are already reported as retired.
 fn find_raised_encryption_minimum(old: &OldKey, here: &v1::Key) -> Option<Drift> {
     let lowest_here: u32 = here.labels.get(MIN_ENCRYPTION_LABEL).and_then(|value| value.parse().ok()).unwrap_or(0);
     let refused = lowest_here.max(old.min_decryption_version)..old.min_encryption_version;

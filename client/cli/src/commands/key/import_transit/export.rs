@@ -17,15 +17,16 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use zeroize::Zeroizing;
 
-/// The plaintext, the context and the signed message of all probes.
+/// The test data for all probes, which compare results with the old server. It is the plaintext, the context and the message to sign.
 const PROBE: &[u8] = b"claviger key import-transit: a test of this key's format";
 
 pub struct ExportedKey {
     /// The secret of each version, in the form that `ImportKey` accepts.
     pub secrets: BTreeMap<u32, SecretBytes>,
-    /// True if the token does not allow using the key on the old server.
+    /// True if the key could not be tested, because the token does not allow using the key on the old server.
     pub is_unchecked: bool,
-    /// Vault before 0.6.2 created no HMAC keys, and Vault adds a missing HMAC key only to a key's latest version.
+    /// The versions that have no HMAC key on the old server. Vault before 0.6.2 created no HMAC keys, and newer releases add a missing
+    /// HMAC key only to a key's latest version.
     pub versions_without_hmac_key: Vec<u32>,
 }
 
@@ -53,7 +54,7 @@ pub async fn export_and_check(server: &OldServer, plan: &KeyPlan, old: &OldKey) 
         let stored = key_encoding::decode(plan.algorithm, secret).ok();
         let key =
             stored.and_then(|stored| PrivateKey::parse(plan.algorithm, &stored)).ok_or_else(|| malformed(version))?;
-        // The old server would refuse the probe.
+        // Do not test a version below `min_encryption_version`: the old server would refuse to use it.
         if version < old.min_encryption_version {
             continue;
         }
@@ -69,11 +70,12 @@ pub async fn export_and_check(server: &OldServer, plan: &KeyPlan, old: &OldKey) 
                         "version {version} has an unknown format: a test of `{path}` failed here"
                     )));
                 }
-                // Vault before 1.14 exports the wrong key for the type `hmac`, which only the probe reveals.
+                // If the token forbids the test, import the key untested, unless its type is `hmac`. Vault before 1.14 exports the wrong
+                // key for that type, and only the test detects this.
                 Err(OldServerError::Forbidden(_)) if plan.algorithm != Algorithm::TransitHmac => {
                     exported.is_unchecked = true
                 }
-                // This confirms that the version has never made an HMAC.
+                // This refusal is expected. It confirms that the version has no HMAC key, and so has never produced an HMAC.
                 Err(OldServerError::Refused { .. }) if lacks_hmac_key && matches!(route, ProbeRoute::Hmac) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -164,7 +166,7 @@ impl ProbeRoute {
     }
 }
 
-/// One version, as the old server and this program hold it.
+/// A test that one key version gives the same results on the old server and in this program.
 struct Probe<'a> {
     server: &'a OldServer,
     plan: &'a KeyPlan,

@@ -8,23 +8,23 @@ use claviger_core::name::Segment;
 use serde_json::{Value, json};
 
 pub const WRAPPING_KEY: &str = "claviger-import";
-/// An import that marks its tenant puts this label on its wrapping key. While the mark waits for approval, only this label
-/// distinguishes the tenant from a tenant that was imported by 0.5.0.
+/// An import puts this label on its wrapping key if it also marks the tenant as shared. While that mark waits for approval, the tenant is
+/// still unmarked, like a tenant imported by release 0.5.0. Only this label tells the two cases apart.
 pub const MARKS_TENANT_LABEL: &str = "marks-tenant";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum TenantMark {
-    /// The first run that copies a key sets the mark.
+    /// The tenant is not marked yet. The first run that copies a key will mark it.
     Planned,
     /// This run has set the mark.
     Set,
-    /// The mark waits for approval. Holds the request number, or None if the caller has too many requests.
+    /// Marking the tenant needs approval. Holds the approval request's number, or None if the caller has too many open requests.
     Waiting(Option<String>),
     Shared,
     Finished,
-    /// An earlier import did not set the mark, and that migration may have finished long ago.
+    /// An earlier import did not mark the tenant. The command only suggests marking it, because that migration may be long finished.
     Suggested,
-    /// The feature level is too low.
+    /// The cluster's feature level is too low to mark a tenant.
     Unavailable,
     /// The caller may not read the tenant.
     Unknown,
@@ -38,7 +38,7 @@ pub fn has_imported_version(key: &v1::Key) -> bool {
     key.versions.iter().any(|version| version.imported)
 }
 
-/// The wrapping key of an earlier run, if that run has copied a key. `keys` holds one tenant's keys.
+/// Returns the wrapping key that an earlier import created, if the tenant also has an imported key. `keys` holds one tenant's keys.
 pub fn find_earlier_import(keys: &[v1::Key]) -> Option<&v1::Key> {
     keys.iter().find(|key| is_import_wrapping_key(key)).filter(|_| keys.iter().any(has_imported_version))
 }

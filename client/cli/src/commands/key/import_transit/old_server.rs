@@ -21,9 +21,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 const ERROR_CHARS_MAX: usize = 200;
-/// A standby node redirects to the active one.
+/// Maximum number of redirects to follow. A standby Vault node redirects requests to the active node.
 const REDIRECTS_MAX: usize = 3;
-/// How often a request is repeated while a rate limit refuses it, and the pause before each attempt.
+/// Maximum number of retries for a rate-limited request. The client waits for `RATE_LIMIT_PAUSE` before each retry.
 const RATE_LIMIT_RETRIES_MAX: usize = 120;
 const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -34,7 +34,7 @@ pub struct OldServer {
     namespace: Option<String>,
 }
 
-/// The strings are the path of the request, below `/v1/`.
+/// An error from the old server. Each path in a variant is the path of the failed request, relative to `/v1/`.
 pub enum OldServerError {
     Forbidden(String),
     /// The mount has no such item.
@@ -63,7 +63,7 @@ struct KeyList {
     keys: BTreeSet<String>,
 }
 
-/// The value of `BAO_<name>`, or else of `VAULT_<name>`.
+/// Reads the environment variable `BAO_<name>`, and falls back to `VAULT_<name>`.
 pub(super) fn read_variable(name: &str) -> Option<String> {
     ["BAO", "VAULT"]
         .iter()
@@ -114,7 +114,7 @@ impl OldServer {
         if std::env::var_os("BAO_ADDR").is_some_and(|value| !value.is_empty()) { "bao" } else { "vault" }
     }
 
-    /// Also lists the folders of the engine's own keys, whose names end with a slash.
+    /// Lists the keys of the mount. The list also contains the folders for Transit's internal keys. Folder names end with a slash.
     pub async fn list_keys(&self) -> Result<BTreeSet<String>, Failure> {
         let mut url = self.url_of(&["keys"]);
         url.set_query(Some("list=true"));
@@ -136,7 +136,7 @@ impl OldServer {
             .with_next_step(format!("check the mount and the namespace: `{} secrets list`", self.program_name()))
     }
 
-    /// The field `data` of the answer. `path` is relative to the mount.
+    /// Reads `path`, which is relative to the mount, and returns the `data` field of the response.
     pub async fn read<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T, OldServerError> {
         self.call(Method::GET, self.url_of(path), None).await
     }
@@ -146,7 +146,7 @@ impl OldServer {
         self.call(Method::GET, self.url_below_root(path.split('/')), None).await
     }
 
-    /// As [`OldServer::read`], with a body.
+    /// Like [`OldServer::read`], but sends a POST request with `body`.
     pub async fn post(&self, path: &[&str], body: &Value) -> Result<Value, OldServerError> {
         self.call(Method::POST, self.url_of(path), Some(body)).await
     }
@@ -173,7 +173,7 @@ impl OldServer {
         let (status, answer) = self.exchange(method, url, body).await.map_err(OldServerError::Unavailable)?;
 
         match status.as_u16() {
-            // The parser's error is dropped, because it can quote a key.
+            // Do not report the JSON parser's error, because it could contain key material from the response.
             200 => match serde_json::from_slice::<Answer<T>>(&answer) {
                 Ok(answer) => Ok(answer.data),
                 Err(_) => {

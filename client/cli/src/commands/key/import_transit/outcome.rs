@@ -15,7 +15,7 @@ pub struct KeyOutcome {
     /// None if the metadata shows that the key cannot move.
     pub plan: Option<KeyPlan>,
     pub state: KeyState,
-    /// True if the token did not allow the probes.
+    /// True if the key could not be tested, because the token does not allow using the key on the old server.
     pub is_unchecked: bool,
     pub needs_exportable: bool,
     pub algorithm: Option<Algorithm>,
@@ -33,7 +33,7 @@ pub enum KeyState {
     Unchanged,
     /// The servers differ in a way that an import does not fix.
     Drifted,
-    /// Holds the numbers of the key's approval requests.
+    /// The import of the key is waiting for approval. Holds the numbers of the approval requests.
     Waiting(Vec<String>),
     Skipped(String),
 }
@@ -101,7 +101,7 @@ impl KeyOutcome {
         !self.old.key_type.is_empty()
     }
 
-    /// Also true if the user must first make the key exportable, or choose its use.
+    /// Returns true if the key can be imported, even if the user must first make it exportable or choose its use (for an RSA key).
     pub fn can_move(&self) -> bool {
         self.algorithm.is_some() || self.old.is_rsa()
     }

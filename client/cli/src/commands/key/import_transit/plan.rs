@@ -18,7 +18,7 @@ use std::ops::RangeInclusive;
 
 const NAME_TAKEN: &str = "another key has this name here; copy it into another --tenant";
 
-/// The answer to `keys/KEY`.
+/// A key's metadata, as the old server returns it for the path `keys/KEY`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct OldKey {
@@ -27,7 +27,7 @@ pub struct OldKey {
     pub derived: bool,
     kdf: String,
     pub convergent_encryption: bool,
-    /// -1 for keys that were created with version 3.
+    /// The version of the convergent encryption scheme. The old server reports -1 for keys that were created with version 3.
     convergent_encryption_version: i32,
     exportable: bool,
     pub allow_plaintext_backup: bool,
@@ -43,9 +43,10 @@ pub struct OldKey {
     /// In seconds.
     pub auto_rotate_period: u64,
     pub key_size: u32,
-    /// By version: a date in seconds for a cipher, and an object for an asymmetric key. Absent for the type `hmac`.
+    /// Maps each version number to its metadata: the creation time in seconds for a symmetric key, or a JSON object for an asymmetric
+    /// key. Keys of the type `hmac` do not have this field.
     keys: Option<BTreeMap<u32, Value>>,
-    /// Only Claviger sends this.
+    /// Only Claviger sends this field. If it is present, the "old server" is in fact a Claviger node.
     protection_level: Option<IgnoredAny>,
 }
 
@@ -74,7 +75,8 @@ pub struct KeyPlan {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Obstacle {
     pub reason: String,
-    /// True if the key must be made exportable. False if the key could not move even then, because that setting cannot be undone.
+    /// True if the user must make the key exportable. That setting cannot be undone, so this is false if the key could not be imported
+    /// even as an exportable key.
     pub needs_exportable: bool,
     /// The algorithm that the key will have here once it is exportable. None if that is not known.
     pub algorithm: Option<Algorithm>,
@@ -102,12 +104,12 @@ impl OldKey {
         self.protection_level.is_some()
     }
 
-    /// The old server exports no version below this range.
+    /// Returns the range of versions that still decrypt. The old server does not export versions below this range.
     pub fn usable_versions(&self) -> RangeInclusive<u32> {
         self.min_decryption_version.max(1)..=self.latest_version
     }
 
-    /// The version numbers of a restored key can have gaps.
+    /// Returns true if the version is in the usable range and exists. A restored key can have gaps in its version numbers.
     pub fn has_usable_version(&self, number: u32) -> bool {
         self.usable_versions().contains(&number) && self.keys.as_ref().is_none_or(|keys| keys.contains_key(&number))
     }
@@ -256,7 +258,7 @@ impl KeyPlan {
 
         let is_use_open = old.is_rsa() && rsa_use.is_none();
         if existing.is_none() {
-            // The algorithm of an RSA key depends on its use.
+            // The algorithm of an RSA key depends on its use. Until the user chooses a use, skip the rule that limits algorithms.
             let rules = if is_use_open { KeyRules { algorithms: None, ..rules } } else { rules };
             check_policy_allows(algorithm, rules).map_err(lasting)?;
         }
@@ -273,7 +275,7 @@ impl KeyPlan {
             });
         }
 
-        // A key that `key import` created without a number has a random id.
+        // Prefer the ID of the existing key. If `key import` created that key without a version number, its ID is random, not derived.
         let id =
             existing.and_then(|key| KeyId::from_bytes(&key.id).ok()).unwrap_or(VersionId::from_number(&name, 1).key);
         Ok(KeyPlan { name, algorithm, id, existing: existing.cloned() })
@@ -293,7 +295,7 @@ fn check_policy_allows(algorithm: Algorithm, rules: KeyRules) -> Result<(), Stri
     }
 }
 
-/// Two keys can be proven to be the same only by importing a version that both keys have.
+/// Fails if `existing` cannot be shown to be the same key as `old`. The only proof is to import a version that both keys have.
 fn check_may_be_same_key(existing: &v1::Key, algorithm: Algorithm, old: &OldKey) -> Result<(), String> {
     if !has_imported_version(existing) {
         return Err(NAME_TAKEN.into());

@@ -20,7 +20,7 @@ pub struct ImportReport<'a> {
     pub settings: MountSettings,
     pub mark: TenantMark,
     pub outcomes: Vec<KeyOutcome>,
-    /// False for a plan.
+    /// False if this run only shows the plan and copies nothing.
     pub has_copied: bool,
 }
 
@@ -91,7 +91,7 @@ fn key_json(key: &KeyOutcome) -> Value {
     })
 }
 
-/// Leaves out a message that the report already shows as the reason for skipping the key.
+/// Lists the key's drift messages. Omits a message that the report already shows as the reason for skipping the key.
 fn list_drift_messages(key: &KeyOutcome) -> Vec<String> {
     let messages = key.drift.iter().map(|drift| drift.message.clone());
     messages.filter(|message| Some(message.as_str()) != key.skip_reason()).collect()

@@ -19,7 +19,8 @@ const PEM_BYTES_MAX: usize = 2 << 20;
 struct OldServerVerifier {
     /// None if this machine has no CAs.
     chain_verifier: Option<Arc<dyn ServerCertVerifier>>,
-    /// Many servers present the self-signed CA certificate itself. Go accepts that, and webpki does not.
+    /// Certificates that are trusted directly. Many servers present their self-signed CA certificate as the server certificate. Go's TLS
+    /// library accepts that, but webpki does not.
     trusted: Vec<CertificateDer<'static>>,
     server_name: Option<ServerName<'static>>,
     provider: Arc<CryptoProvider>,
