@@ -86,7 +86,7 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
     let unknown = |_| bad("was made by a newer release, or is damaged");
     if key_name.is_some() || Suite::detect(&head) != Some(Suite::Stream) {
         if read_bytes > CIPHERTEXT_BYTES_MAX {
-            return Err(bad("is too long for its kind of ciphertext: other data follows it"));
+            return Err(bad("is too long for its kind of ciphertext: the file has extra data after the ciphertext"));
         }
         let header = *Ciphertext::parse(&head).map_err(unknown)?.header();
         return Ok(CiphertextInfo {

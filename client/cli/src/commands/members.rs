@@ -210,7 +210,7 @@ fn stalled_change_hint(status: &v1::GetClusterStatusResponse) -> String {
 
 pub async fn create_join_ticket_file(args: &JoinArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     files::refuse_existing(&[&args.file], false)
-        .map_err(|error| error.with_next_step("choose another place, or remove it"))?;
+        .map_err(|error| error.with_next_step("choose another path for the ticket, or remove that file"))?;
 
     let request = TicketRequest { node: args.node, hours: args.hours, is_for_witness: args.witness };
     let expires_ms = write_join_ticket(&settings.new_client()?, request, &args.file).await?;
@@ -264,7 +264,7 @@ fn has_valid_ticket(file: &Path, node: u64, now: UnixMs) -> Result<bool, Failure
     Ok(now < ticket.expires)
 }
 
-const OTHER_FILE_HINT: &str = "name another file with --ticket, or remove this one";
+const OTHER_FILE_HINT: &str = "name another file with --ticket, or remove this file";
 
 /// Promotes learners to voters, and waits until the promotion is complete.
 pub async fn promote(args: &PromoteArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {

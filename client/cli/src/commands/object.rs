@@ -167,8 +167,8 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
             exported.object
         }
         ObjectVerb::Revoke(args) => {
-            let warning = "Nodes will never encrypt with this object again. Clients that fetch it, as Ceph does, go on using it until it is \
-                           destroyed, or they lose the right `export`.";
+            let warning = "Nodes will never encrypt with this object again. Clients that fetch it, as Ceph does, keep using it \
+                until it is destroyed, or until they lose the right `export`.";
             let name = args.confirmed.resolve_and_confirm(&client, settings, warning, "revoke").await?;
             let request = v1::RevokeObjectRequest { name, compromised: args.compromised, ..Default::default() };
             client.revoke_object(request).await?.object

@@ -326,7 +326,8 @@ async fn transfer_leader(successor: Option<u64>, settings: &CliSettings) -> Resu
         }
     }
 
-    Err(last.with_next_step("name all nodes in --addr, not a load balancer: only the leader can hand over"))
+    Err(last
+        .with_next_step("name all nodes in --addr, not a load balancer: only the leader can hand over the leadership"))
 }
 
 fn should_try_next_node(error: &Error) -> bool {

@@ -127,8 +127,9 @@ pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<Comman
         SecurityKeyVerb::List => list(&client).await,
         SecurityKeyVerb::Add(args) => {
             let (holder, key) = args.read_holder_and_key(&client)?;
-            let ask =
-                format!("an administrator of the cluster runs `claviger security-key add FILE.pub --for {holder}`");
+            let ask = format!(
+                "ask an administrator of the cluster to run `claviger security-key add FILE.pub --for {holder}`"
+            );
             let revision = match client.add_security_key(&holder, &key.to_string()).await {
                 Err(error) if error.detail() == Some(Detail::MissingRight) => {
                     return Err(Failure::from(error).with_next_step(ask));
@@ -271,7 +272,7 @@ async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<Co
                 Failure::new(error.message()).with_next_step("`claviger security-key add FILE.pub`")
             }
             ConfirmationRefused::Unreadable => {
-                Failure::new("this is not the key of a security key").with_next_step(MAKE_KEY_HINT)
+                Failure::new("this key does not belong to a security key").with_next_step(MAKE_KEY_HINT)
             }
             _ => Failure::new(error.message()),
         },

@@ -277,7 +277,7 @@ pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result
         {
             return Err(files::file_error(
                 &args.signature,
-                format!("was signed by version {version} of the key, and not by the one that was tried"),
+                format!("was signed by version {version} of the key, and not by the version that this command checked"),
             )
             .with_next_step(format!("if you trust that version, give --version {version}")));
         }
@@ -321,8 +321,10 @@ async fn require_single_key_version(client: &Client, name: &str) -> Result<u32, 
     let decapsulates =
         Algorithm::from_number(key.algorithm).is_none_or(|known| known.check_purpose(Purpose::Decapsulate).is_ok());
     if decapsulates && key.versions.len() > 1 {
-        let message =
-            format!("{name} has {} versions, and the wrong one would give a wrong secret", key.versions.len());
+        let message = format!(
+            "{name} has {} versions, and decapsulating with the wrong version would give a wrong secret",
+            key.versions.len()
+        );
         return Err(Failure::new(message).with_next_step(format!(
             "name the version whose public key the other party has used: --version N; the primary one is {}",
             key.primary_version

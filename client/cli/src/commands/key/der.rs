@@ -168,7 +168,7 @@ pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fai
         return Ok(info.private_key.as_bytes());
     }
     Err(Failure::new(
-        "holds an RSA-PSS key that is limited to a hash, MGF1 hash or salt length that this algorithm does not use",
+        "holds an RSA-PSS key that is limited to a hash, MGF1 hash or salt length, and this algorithm does not meet those limits",
     )
     .with_next_step(
         "verifiers that know these limits will refuse the signatures; \

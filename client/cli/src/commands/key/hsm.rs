@@ -178,7 +178,7 @@ pub fn warn_to_back_up(key: Option<&v1::Key>) {
     let Some(key) = key.filter(|key| is_in_hsm(key)) else { return };
     let next_step = match confirm_backup_command(key) {
         Some(command) => format!("The new version encrypts only after you have made the backup and run `{command}`"),
-        None => "`claviger operator status` shows the nodes whose HSM lacks it".to_owned(),
+        None => "`claviger operator status` shows the nodes whose HSM does not have the new version".to_owned(),
     };
     warn(&format!("back up the HSM now: snapshots do not hold this key. {next_step}"));
 }

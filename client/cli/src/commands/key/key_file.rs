@@ -94,7 +94,7 @@ pub(super) fn parse_private_key(
                 Some(der) if may_be_bare => return Ok(der),
                 // A raw public key looks the same as a raw private key, so the user must confirm with --format that the key is private.
                 Some(_) => Failure::new(found).with_next_step(
-                    "if they are the bare private key, say so with --format raw, --format hex or --format base64",
+                    "if these bytes are the bare private key, add --format raw, --format hex or --format base64",
                 ),
                 None => Failure::new(found),
             }
@@ -162,7 +162,7 @@ fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, F
     }
 
     if ["ssh-rsa ", "ssh-ed25519 ", "ecdsa-sha2-", "---- BEGIN SSH2 PUBLIC"].iter().any(|ssh| start.starts_with(ssh)) {
-        return Err(Failure::new("is a public key of OpenSSH").with_next_step(match wanted {
+        return Err(Failure::new("is an OpenSSH public key").with_next_step(match wanted {
             PRIVATE => "name the private key: the file without .pub",
             _ if start.starts_with("ssh-ed25519") => "name another key: one of Ed25519 only verifies signatures",
             _ if start.starts_with('-') => "give it as <(ssh-keygen -e -m PKCS8 -f <(ssh-keygen -i -f FILE))",
@@ -170,7 +170,7 @@ fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, F
         }));
     }
     if start.starts_with("PuTTY-User-Key-File") {
-        return Err(Failure::new("is a key file of PuTTY").with_next_step("export it from PuTTYgen as an OpenSSH key"));
+        return Err(Failure::new("is a PuTTY key file").with_next_step("export it from PuTTYgen as an OpenSSH key"));
     }
     if content.is_empty() {
         return Err(Failure::new("is empty"));

@@ -14,7 +14,7 @@ const CONVERT_HINT: &str =
 
 /// Converts an OpenSSH private key to PKCS #8.
 pub fn to_pkcs8(bytes: &[u8]) -> Result<WipedBytes, Failure> {
-    parse_ed25519_to_pkcs8(bytes).unwrap_or_else(|_| Err(Failure::new("is a key of OpenSSH, but damaged or cut off")))
+    parse_ed25519_to_pkcs8(bytes).unwrap_or_else(|_| Err(Failure::new("is an OpenSSH key, but is damaged or cut off")))
 }
 
 fn parse_ed25519_to_pkcs8(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, Malformed> {
@@ -31,7 +31,9 @@ fn parse_ed25519_to_pkcs8(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, M
         return Ok(Err(Failure::new("belongs to a security key: the private key never leaves that device")));
     }
     if cipher != "none" {
-        return Ok(Err(Failure::new("is a key of OpenSSH, encrypted with a passphrase").with_next_step(CONVERT_HINT)));
+        return Ok(Err(
+            Failure::new("is an OpenSSH key that is encrypted with a passphrase").with_next_step(CONVERT_HINT)
+        ));
     }
     if kind != "ssh-ed25519" {
         return Ok(Err(

@@ -175,8 +175,9 @@ async fn check_may_change_move(client: &Client, tenant: Option<&str>, is_shared:
         return Ok(());
     }
     let warning = format!(
-        "Programs can then create and rotate keys in {tenant}, which the old server cannot read. First block the old server's mount, \
-         and repeat `claviger key import-transit`: a key that is missing here would be created again, with other material."
+        "Programs can then create and rotate keys in {tenant}, and the old server cannot read their values. First block the old \
+         server's mount, and repeat `claviger key import-transit`: otherwise a program could create a missing key again, \
+         with different key material."
     );
     confirm_only_if_interactive(&warning, "finish the move")
 }

@@ -56,7 +56,7 @@ pub async fn run(args: PublicKeyArgs, settings: &CliSettings) -> Result<CommandR
         (KeyFormat::Jwk | KeyFormat::Jwks, Some(jwk)) => jwk.to_string(),
         (KeyFormat::Jwk | KeyFormat::Jwks, None) => {
             return Err(
-                Failure::new(format!("claviger writes no JWK for {algorithm}")).with_next_step("use --format pem")
+                Failure::new(format!("claviger cannot write a JWK for {algorithm}")).with_next_step("use --format pem")
             );
         }
     };
@@ -75,7 +75,7 @@ fn to_jwk(name: &KeyName, key: &v1::GetPublicKeyResponse) -> Option<Value> {
 
 async fn key_set_report(args: &PublicKeyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     if args.version.is_some() {
-        return Err(Failure::new("a key set holds all versions that verify")
+        return Err(Failure::new("a key set holds all versions that verify, so you cannot choose one version")
             .with_next_step("leave out --version, or use --format jwk"));
     }
     let set = settings.new_client()?.get_public_key_set(&full_key_name(&args.key, settings)?).await?;

@@ -156,8 +156,8 @@ fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
 
     if key.versions.iter().filter(|version| version.number > primary.number).count() > 1 {
         return Some(format!(
-            "version {} is still the primary one, because the next version was not enabled. Version {newest} is the next one now: \
-             publish it, then rotate again",
+            "version {} is still the primary one, because the next version was not enabled. Version {newest} is now the next \
+             version: publish its public key, then rotate again",
             primary.number
         ));
     }

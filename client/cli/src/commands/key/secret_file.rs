@@ -45,7 +45,7 @@ pub fn parse_secret_key(
             );
         }
         (None, _) if letters.is_some() => {
-            return Err(Failure::new("holds text, and its characters may be an encoding of the key").with_next_step(
+            return Err(Failure::new("holds text, which could be either an encoded key or the key itself").with_next_step(
                 "say how to read it: --format hex or --format base64; or --format raw, if the text itself is the key, with its line end",
             ));
         }

@@ -152,7 +152,7 @@ fn explain_refused_sample(failure: Failure) -> Failure {
         return failure;
     }
     Failure { message: failure.message.replace("version_id", "--sample"), ..failure }.with_next_step(
-        "import to a new name, which decrypts the same ciphertexts; nodes before 0.6.0 accept no sample",
+        "import to a new name: the new key decrypts the same ciphertexts. Nodes before 0.6.0 do not accept --sample",
     )
 }
 

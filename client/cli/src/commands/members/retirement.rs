@@ -60,7 +60,7 @@ pub(super) fn voter_count_warning(voters: usize) -> Option<String> {
         1 => Some("One node votes: if its disk fails, the cluster stops and keys may be lost".into()),
         2 => Some("Two nodes vote: if one of them fails, the cluster stops".into()),
         even if even % 2 == 0 => {
-            Some(format!("{even} nodes vote: they tolerate the loss of no more nodes than {} would", even - 1))
+            Some(format!("{even} nodes vote: they tolerate only as many failures as {} nodes would", even - 1))
         }
         _ => None,
     }

@@ -149,7 +149,7 @@ impl VoterChange<'_> {
         }
 
         let promoted = format_nodes(self.promoted);
-        out.print_progress(&format!("waiting for {promoted} to catch up; nothing changes before"))?;
+        out.print_progress(&format!("waiting for {promoted} to catch up; nothing changes before that"))?;
         let near = |status: &GetClusterStatusResponse| self.promoted.iter().all(|node| has_caught_up(status, *node));
         wait.poll_until(client, &format!("still waiting for {promoted} to catch up"), near).await?;
 
@@ -176,7 +176,8 @@ impl VoterChange<'_> {
     /// True if an earlier run of the command has set the roles. Fails if a named node has the wrong role or does not answer.
     fn validate_and_check_if_applied(&self, status: &GetClusterStatusResponse) -> Result<bool, Failure> {
         if may_run_old_release(status) {
-            let old = Failure::new("some nodes run a release that cannot move several votes: nothing was changed");
+            let old =
+                Failure::new("some nodes run a release that cannot change several voters at once: nothing was changed");
             return Err(old
                 .with_next_step("install this release on every node; `claviger operator status` shows who is behind"));
         }
@@ -236,7 +237,7 @@ pub(super) fn unchanged_note(demoted: &[u64]) -> String {
         [] => String::new(),
         demoted => format!(". If you meant to give the votes to {}, exchange the two lists", format_nodes(demoted)),
     };
-    format!("\nnothing was changed: the votes were like this already{hint}")
+    format!("\nnothing was changed: the voters were already as requested{hint}")
 }
 
 /// True if a node may run a release that cannot change several voters at once.

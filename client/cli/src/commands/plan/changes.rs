@@ -40,7 +40,7 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
             let problem =
                 format!("node {number} is installed, and a node can neither become a witness nor stop being one");
             return Err(Failure::new(plan.locate(host.offset, problem))
-                .with_next_step("give this host a number that no node has had"));
+                .with_next_step("give this host a node number that was never used"));
         }
 
         let file = out.join(format!("host-{number}/tls/server.pem"));
@@ -52,8 +52,8 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
             let problem =
                 format!("the certificate of node {number} is for {}, not for {}", certified.join(", "), name.value);
             return Err(Failure::new(plan.locate(name.offset, problem)).with_next_step(format!(
-                "give a new machine a number that no node has had. If only the name is new, delete {} and any server.key \
-                 beside it, and run this command again",
+                "if this is a new machine, give it a node number that was never used. If only its name has changed, delete {} and \
+                 any server.key beside it, and run this command again",
                 file.display()
             )));
         }

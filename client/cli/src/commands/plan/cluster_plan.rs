@@ -262,12 +262,14 @@ impl ClusterPlan {
                 self.hsm.is_none() || is_token,
                 "when custodians open the nodes, [hsm] is only for HSM keys: set module, token, key and pin_file, and no program",
             ),
-            OpenBy::Hsm => {
-                (is_token, "this needs an [hsm] section with module, token, key and pin_file, and without program")
-            }
+            OpenBy::Hsm => (
+                is_token,
+                "this value of open_by needs an [hsm] section with module, token, key and pin_file, and without program",
+            ),
             OpenBy::Program => (
                 program.is_some_and(|words| !words.is_empty()) && pkcs11.is_empty(),
-                "this needs an [hsm] section with program = [\"NAME\", \"ARGUMENT\"], and without the settings of a PKCS #11 token",
+                "this value of open_by needs an [hsm] section with program = [\"NAME\", \"ARGUMENT\"], and without the settings of \
+                 a PKCS #11 token",
             ),
         };
         if !fits {
@@ -314,8 +316,9 @@ impl ClusterPlan {
         let hosts_offset = self.hosts_offset();
         let hosts = if self.has_learners() { "hosts in the voting region" } else { "hosts" };
         let too_few = format!("the cluster stops if one host fails. Use three or five {hosts}");
-        let even =
-            format!("an even number of hosts survives no more failures than one host fewer. Use three or five {hosts}");
+        let even = format!(
+            "an even number of hosts tolerates only as many failures as the next lower odd number. Use three or five {hosts}"
+        );
 
         let all = [
             (
@@ -333,8 +336,8 @@ impl ClusterPlan {
             (
                 voters > 5 && !self.has_regions(),
                 hosts_offset,
-                "all these hosts vote. If some are in another region, describe the regions (docs/regions.md), or the loss of that \
-                 region can stop the cluster",
+                "all these hosts vote. If some are in another region, describe the regions (docs/regions.md). Otherwise the loss of \
+                 that region can stop the cluster",
             ),
         ];
         let mut found = Vec::from_iter(
@@ -354,7 +357,9 @@ impl ClusterPlan {
             Vec::from_iter(found.into_iter().map(|(offset, text)| self.locate(offset, format!("warning: {text}"))));
 
         if self.notify.is_none() {
-            let text = format!("warning: the daily check cannot reach a person. Add a line such as {NOTIFY_EXAMPLE}");
+            let text = format!(
+                "warning: the daily check cannot notify anyone of a problem. Add a line such as {NOTIFY_EXAMPLE}"
+            );
             warnings.push(self.locate(0, text));
         }
         warnings

@@ -138,7 +138,13 @@ pub fn check_node_settings(plan: &ClusterPlan) -> Result<(), PlanProblem> {
             ));
         }
         if !address.ip().is_unspecified() && !address.ip().is_loopback() {
-            return Err((*offset, format!("all nodes get this address: write \"0.0.0.0:{port}\" or \"[::]:{port}\"")));
+            return Err((
+                *offset,
+                format!(
+                    "all nodes get this address, so it must be a wildcard address: write \"0.0.0.0:{port}\" or \
+                \"[::]:{port}\""
+                ),
+            ));
         }
         used.push(port);
     }

@@ -185,7 +185,7 @@ impl ClusterPlan {
         let mut warnings = Vec::new();
         for (name, loss) in self.regions.keys().zip(self.list_losses()) {
             if loss.stops_programs() {
-                let text = format!("this plan does not survive the loss of every region. {}", loss.describe());
+                let text = format!("this plan does not survive the loss of some regions. {}", loss.describe());
                 warnings.push((name.offset, text + self.advise_on(&loss)));
             }
             if self.regions.len() > 1 && self.backups().iter().all(|backup| backup.region == Some(loss.location)) {
@@ -266,7 +266,7 @@ fn check_regions(plan: &ClusterPlan) -> Result<(), PlanProblem> {
         None if plan.regions.len() == 1 => Ok(()),
         None => Err((
             0,
-            "state the longest round trip between two regions above the first [section], as in round_trip_ms = 80"
+            "set the longest round trip between two regions. Put the setting above the first [section], as in round_trip_ms = 80"
                 .into(),
         )),
         Some(ms) if (1..=ROUND_TRIP_MS_MAX).contains(ms.get_ref()) => Ok(()),
@@ -301,7 +301,7 @@ fn check_voting(plan: &ClusterPlan) -> Result<(), PlanProblem> {
     match (&plan.voting_region, witness) {
         (Some(_), Some(witness)) => Err((
             witness.offset,
-            "a witness is useful only if all regions vote: remove voting_region, or this region".into(),
+            "a witness is useful only if all regions vote: remove voting_region, or remove this region".into(),
         )),
         (Some(voting), None) if !is_region(&voting.value) => {
             let names = Vec::from_iter(plan.serving_regions()).join(", ");
@@ -318,8 +318,8 @@ fn check_voting(plan: &ClusterPlan) -> Result<(), PlanProblem> {
 
 fn check_cut_off_rule(plan: &ClusterPlan) -> Result<(), PlanProblem> {
     let Some(setting) = &plan.serve_cut_off else {
-        let choice = "decide what the other regions do when they lose this one. With serve_cut_off = 12, they keep using keys for \
-                      12 hours, but get no revocation meanwhile. With serve_cut_off = 0, they stop";
+        let choice = "decide what the other regions do when they cannot reach the voting region. With serve_cut_off = 12, they keep \
+                      using keys for 12 hours, but get no revocation meanwhile. With serve_cut_off = 0, they stop";
         let voting = plan.voting_region.as_ref().filter(|_| plan.has_learners());
         return voting.map_or(Ok(()), |voting| Err((voting.offset, choice.into())));
     };

@@ -65,7 +65,7 @@ pub fn overdue_renewal_step(out: &Path, folders: &[PlannedFolder]) -> Option<Pla
     let days = first_expiry.ms_since(clock::now()) / DAY_MS;
 
     let text = format!(
-        "Renew the certificates now, and follow the script's steps. The first one has {} left.",
+        "Renew the certificates now, and follow the script's steps. The first certificate to expire has {} left.",
         pluralize(days, "day")
     );
     (days < 365).then(|| new_step(text, [script_command(out, "renew.sh")]))
@@ -94,7 +94,7 @@ pub fn list_warnings(out: &Path, folders: &[PlannedFolder], renews: bool) -> Res
     let days = callers.read_expiry()?.min(peers.read_expiry()?).ms_since(clock::now()) / DAY_MS;
     if days < CA_CHANGE_DUE_DAYS && callers.pending_step().is_none() {
         warnings.push(format!(
-            "warning: a CA has {} left, and no certificate outlasts its CA. Start to change the CAs with `{}`",
+            "warning: a CA has {} left, and a certificate cannot be valid for longer than its CA. Start to change the CAs with `{}`",
             pluralize(days, "day"),
             change_command(out, CaChangeStep::Trust)
         ));

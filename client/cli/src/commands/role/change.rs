@@ -168,7 +168,9 @@ async fn connect_to_replace(
 fn check_grantee_can_hold(grantee: &Grantee, rights: &RightSet) -> Result<(), Failure> {
     let is_for_people = |right: &&Right| right.resource().is_none() || right.is_administer();
     if let Some(right) = rights.iter().find(is_for_people).filter(|_| grantee.as_identity().is_none()) {
-        let message = format!("workloads and patterns hold only rights to keys and objects, and not: {right}");
+        let message = format!(
+            "workloads and patterns hold only rights to keys and objects, so they cannot have this right: {right}"
+        );
         return Err(Failure::new(message)
             .with_reason("bad_request")
             .with_next_step("give it to a name of the form spiffe://DOMAIN/claviger/KIND/NAME"));
@@ -513,7 +515,7 @@ fn warn_about_dangerous_rights(before: &RightSet, after: &RightSet) {
                 "`export` gives out {all} in clear: a copy cannot be disabled, revoked or destroyed from here"
             )),
             Right::Key(GrantUse::DestroyObjects, all) => warn(&format!(
-                "`destroy` ends any of {all} at once, without approvals; an administrator can restore it only during \
+                "`destroy` can destroy any of {all} at once, without approvals; an administrator can restore an object only during \
                  its tenant's waiting period"
             )),
             Right::Key(GrantUse::Manage, keys) => {

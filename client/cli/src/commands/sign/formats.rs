@@ -60,7 +60,8 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
         Some(value) => format!("is text for {} bytes", value.len()),
         None => "is text in an unknown form".into(),
     };
-    let der = if matches!(algorithm.family(), Family::Ecdsa(_)) { " as r and s, or is in DER" } else { "" };
+    let der =
+        if matches!(algorithm.family(), Family::Ecdsa(_)) { " (r and s together), or is DER-encoded" } else { "" };
     let name = display::algorithm_label(algorithm as i32);
     let length = signature_len(algorithm);
     Err(files::file_error(path, format!("{found}, but a signature of {name} has {length} bytes{der}")).with_next_step(

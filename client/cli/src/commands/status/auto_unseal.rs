@@ -16,7 +16,8 @@ pub fn describe_auto_unseal_problem(node: &NodeStatus) -> Option<String> {
         "hsm_away" => "its HSM or program cannot be used. The node's log says why".to_owned(),
         "no_slot" => format!("its key fits no slot. To add one, {add}"),
         "wrong_key" => format!("its key fits no slot. Put its old key back, or {add}"),
-        "no_hsm" => "it has a slot, but no [hsm] in its configuration. Put that back, or remove the slot".to_owned(),
+        "no_hsm" => "it has a slot, but no [hsm] in its configuration. Put the [hsm] section back, or remove the slot"
+            .to_owned(),
         _ => return None,
     };
     Some(format!("Node {} cannot open itself: {why}.", node.node))

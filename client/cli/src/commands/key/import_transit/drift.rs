@@ -98,8 +98,8 @@ pub fn find_key_only_here(here: &v1::Key) -> Option<Drift> {
 
     DriftKind::OnlyHere.for_versions(stored, |_| {
         format!(
-            "the key exists only here, so the old server cannot read its values; keep its programs on Claviger, and name the \
-             other keys to compare only those, or run `claviger key disable {name}`"
+            "the key exists only here, so the old server cannot read its values; keep its programs on Claviger and list only the \
+             other keys in this command, or run `claviger key disable {name}`"
         )
     })
     .filter(|_| is_enabled_key(here))
@@ -143,7 +143,7 @@ pub fn creation_seconds(version: &v1::KeyVersion) -> u64 {
 pub fn describe_conflict(versions: &str, is_imported: bool) -> String {
     if is_imported {
         return format!(
-            "another key has this name here: the secret of {versions} differs, as if the old server had created the key again; \
+            "another key has this name here: the secret of {versions} differs, so the old server may have created the key again; \
              copy it into another --tenant"
         );
     }
@@ -261,7 +261,7 @@ fn find_disabled_versions(old: &OldKey, here: &v1::Key) -> Option<Drift> {
     DriftKind::DisabledHere.for_versions(disabled, |versions| {
         format!(
             "Claviger has disabled {versions}, which the old server still serves; run `claviger key enable {}{option}`, or stop \
-             that use there too",
+             using the same versions on the old server",
             shell_quote(&here.name)
         )
     })

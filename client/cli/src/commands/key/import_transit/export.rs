@@ -47,7 +47,7 @@ impl<'de> Deserialize<'de> for ExportedText {
 pub async fn export_and_check(server: &OldServer, plan: &KeyPlan, old: &OldKey) -> Result<ExportedKey, KeyError> {
     let mut exported = export_secrets(server, plan, old).await?;
     if exported.secrets.last_key_value().is_none_or(|(newest, _)| *newest != old.latest_version) {
-        return Err(KeyError::Skipped("the old server has just rotated it; run the command again".into()));
+        return Err(KeyError::Skipped("the old server has just rotated this key; run the command again".into()));
     }
 
     for (&version, secret) in &exported.secrets {
@@ -136,7 +136,7 @@ fn decode_secret(algorithm: Algorithm, version: u32, parts: &[&[u8]]) -> Result<
 }
 
 fn malformed(version: u32) -> KeyError {
-    KeyError::Skipped(format!("the export of version {version} is not a whole key of its type"))
+    KeyError::Skipped(format!("the export of version {version} is incomplete, or is not a valid key of this type"))
 }
 
 #[derive(Clone, Copy)]

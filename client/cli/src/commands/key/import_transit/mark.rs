@@ -132,7 +132,9 @@ impl TenantMark {
                 FeatureLevel::TRANSIT_MOVE.0
             ),
             TenantMark::Unknown => {
-                format!("You may not read whether the tenant {tenant} is marked as shared with the old server.")
+                format!(
+                    "You do not have the right to check whether the tenant {tenant} is marked as shared with the old server."
+                )
             }
         }
     }

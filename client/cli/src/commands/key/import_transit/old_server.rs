@@ -176,9 +176,10 @@ impl OldServer {
             // Do not report the JSON parser's error, because it could contain key material from the response.
             200 => match serde_json::from_slice::<Answer<T>>(&answer) {
                 Ok(answer) => Ok(answer.data),
-                Err(_) => {
-                    Err(OldServerError::Refused { path, reason: "its answer does not have Transit's format".into() })
-                }
+                Err(_) => Err(OldServerError::Refused {
+                    path,
+                    reason: "its response is not in the format of the Transit API".into(),
+                }),
             },
             403 => Err(OldServerError::Forbidden(path)),
             404 if has_empty_errors(&answer) => Err(OldServerError::NotFound(path)),

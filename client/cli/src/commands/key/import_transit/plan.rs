@@ -245,7 +245,7 @@ impl KeyPlan {
     ) -> Result<KeyPlan, Obstacle> {
         let lasting = |reason: String| Obstacle { reason, needs_exportable: false, algorithm: None };
         if let Some(rsa_use) = rsa_use.filter(|_| !old.is_rsa()) {
-            return Err(lasting(format!("{} names it, but it is not an RSA key", rsa_use.flag())));
+            return Err(lasting(format!("{} names this key, but it is not an RSA key", rsa_use.flag())));
         }
 
         let existing_algorithm = existing.and_then(|key| Algorithm::from_number(key.algorithm));
@@ -264,7 +264,10 @@ impl KeyPlan {
         }
 
         if is_use_open {
-            let reason = format!("choose its only use here: --rsa-sign {0} or --rsa-decrypt {0}", name.key);
+            let reason = format!(
+                "an RSA key has only one use in Claviger, so choose one: --rsa-sign {0} or --rsa-decrypt {0}",
+                name.key
+            );
             return Err(Obstacle { reason, needs_exportable: !old.exportable, algorithm: None });
         }
         if !old.exportable {
@@ -311,7 +314,8 @@ fn check_may_be_same_key(existing: &v1::Key, algorithm: Algorithm, old: &OldKey)
         |version: &v1::KeyVersion| old.usable_versions().contains(&version.number) && !is_destroyed(version);
     if !existing.versions.iter().any(is_shared) {
         return Err(
-            "it shares no version with the key here; if it is the same key, lower its min_decryption_version".into()
+            "it shares no version with Claviger's key of the same name; if they are the same key, lower its min_decryption_version \
+             on the old server".into()
         );
     }
     Ok(())

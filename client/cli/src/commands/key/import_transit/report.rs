@@ -44,7 +44,7 @@ pub fn build_report(report: &ImportReport<'_>) -> CommandReport {
         Some(format_table(&COLUMNS, &Vec::from_iter(outcomes.iter().map(key_row)))),
         format_section("What does not move:", &differences),
         format_section(
-            "More may not move. The old server did not show these settings, so check that your token may read them:",
+            "The old server did not show these settings, so they may not move either. Check that your token may read them:",
             &Vec::from_iter(settings.unread.iter().map(|path| quote_unless_plain(path))),
         ),
         format_section("Warnings:", &per_key(KeyOutcome::warnings)),
@@ -120,8 +120,8 @@ fn describe_approvals(mark: &TenantMark, outcomes: &[KeyOutcome]) -> Option<Stri
         text.extend(key.requests().iter().map(|request| format!("\n  {request}  {}", key.name)));
     }
     if waiting.iter().any(|key| key.requests().is_empty()) {
-        text += "\nMore will follow, because only 256 of your requests can wait at once. `claviger approval list` shows them. For many \
-                 keys, take ImportKey and UpdateKey out of `claviger approval policy` during the import.";
+        text += "\nMore requests will follow, because only 256 of your requests can wait at once. `claviger approval list` shows \
+                  them. For many keys, take ImportKey and UpdateKey out of `claviger approval policy` during the import.";
     }
     Some(text)
 }
