@@ -124,12 +124,12 @@ async fn diff(args: &AccessFileArgs, settings: &CliSettings) -> Result<CommandRe
 
 async fn apply(args: &AccessApplyArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let files = file::read_all(&args.files.paths, settings.tenant_option())?;
-    // Creating an RSA key, or a key in an HSM, takes seconds.
+    // Use the client for slow calls, because it takes seconds to create an RSA key or a key in an HSM.
     let client = settings.client_for_slow_calls()?;
     let caller = OwnRights::fetch(&client).await?;
     check_caller_may_apply(&caller, &files)?;
 
-    // `apply` accepts a directory that has files for only some tenants. Only `diff` counts the tenants without a file.
+    // `apply` accepts a directory that has files for only some tenants. Only `diff` reports a tenant without a file as a difference.
     let plan = fetch_plan(&client, &caller, None, &files, settings).await?;
     apply::refuse_to_revoke_own_rights(&plan.steps, client.identity())?;
     if plan.steps.is_empty() {

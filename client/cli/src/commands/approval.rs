@@ -78,7 +78,8 @@ Examples:
   claviger approval policy --approvals 2 --operation CreateJoinTicket --without CreateCredential
   claviger approval policy --none";
 
-/// Feature level 7 adds these operations to the policy. Older scripts do not list them, and must not remove them by accident.
+/// Feature level 7 adds these operations to the approval policy. Scripts that were written earlier do not list them, so a policy
+/// change must not remove them by accident.
 const KEPT_OPERATIONS: [Operation; 2] = [Operation::CreateCredential, Operation::SetIssuer];
 
 /// Longest description of a call in the list, in characters.
@@ -195,7 +196,7 @@ async fn show(id: &RequestId, settings: &CliSettings) -> Result<CommandReport, F
     Ok(CommandReport::new(json, format!("{text}\nsignatures   {signatures}")))
 }
 
-/// A call that waits for approvals, or was carried out.
+/// A call that needs the custodians' approval. The call is either still waiting or already executed.
 pub struct ParsedApprovalRequest {
     pub pending: PendingApproval,
     pub approvals: Vec<v1::Approval>,
@@ -250,13 +251,14 @@ impl ParsedApprovalRequest {
         })
     }
 
-    /// For a pending `SetIssuer`, describes the subjects that the issuer has now.
+    /// For a pending `SetIssuer` call that replaces an issuer, describes the existing subjects of that issuer.
     fn describe_replaced_issuer(&self) -> Option<String> {
         let sent = v1::SetIssuerRequest::decode(&self.pending.body[..]).ok()?.issuer?;
         Some(credential::issuer::describe_handover(self.replaced_issuer.as_ref()?, &sent))
     }
 
-    /// The first field that is set, such as `node: 4`, or a grantee. It distinguishes calls of the same kind in the list.
+    /// Returns the first field of the request that is set, such as `node: 4` or a grantee. The list shows this summary so that
+    /// readers can tell calls of the same kind apart.
     fn first_field_summary(&self) -> String {
         let all = format_request_body(self.pending.operation, &self.pending.body).unwrap_or_default();
         all.lines()
@@ -268,7 +270,7 @@ impl ParsedApprovalRequest {
             .collect()
     }
 
-    /// Returns an empty string until the call has all approvals.
+    /// Returns a hint that the requester must run the command again. The hint is empty until the call has all approvals.
     pub fn next_step_hint(&self) -> String {
         let enough = self.done_time.is_none()
             && self.required_approvals > 0
@@ -280,7 +282,8 @@ impl ParsedApprovalRequest {
         format!("\nThe call has all approvals. Tell {} to run the command again.", self.pending.requester)
     }
 
-    /// For `AllowCertificate`, says which credential the hash belongs to, if the caller may list credentials.
+    /// For an `AllowCertificate` call, returns a line that names the credential with the key hash in the request. The line is empty
+    /// if the caller may not list credentials.
     async fn fetch_credential_line(&self, settings: &CliSettings) -> Result<String, Failure> {
         if self.pending.operation != Operation::AllowCertificate {
             return Ok(String::new());
@@ -318,9 +321,9 @@ impl ParsedApprovalRequest {
     }
 }
 
-/// All calls that wait or were carried out, with the approval policy and the proof of the cluster's state.
+/// All waiting and executed calls, together with the approval policy and the proof of the cluster's state.
 pub struct ApprovalRequestList {
-    /// Waiting calls first, then the newest.
+    /// The calls that are waiting come first. The other calls follow, newest first.
     pub calls: Vec<ParsedApprovalRequest>,
     last_page: v1::ListApprovalsResponse,
 }
@@ -352,13 +355,13 @@ impl ApprovalRequestList {
         self.last_page.proof.as_ref()
     }
 
-    /// The custodians whose signatures on this call are valid.
+    /// Returns the custodians whose signatures on this call are valid.
     pub fn verified_approvers(&self, call: &ParsedApprovalRequest) -> Vec<String> {
         verified_approvers(&call.pending, &call.approvals, &self.last_page)
     }
 }
 
-/// These calls need approvals whatever the policy says.
+/// The commands that always need approval, regardless of the approval policy.
 const ALWAYS_REQUIRED_TEXT: &str = "`key export`, `operator slot require`, `operator resharing --without`, `security-key replace`, \
                       `security-key require --off`, loosening the key policy, and removing one of the last slots, always need approvals";
 
@@ -435,7 +438,8 @@ fn verified_approvers(
         cluster.and_then(|cluster| cluster.custodians_with_digest(pending.custodians, &response.custodians));
     let holders = custodians.map_or_else(Vec::new, |all| all.holders);
 
-    // Nodes store the requester's own signature only when custodians appoint an administrator.
+    // The requester's own signature counts only for `SetRole`. Nodes store such a signature only when custodians appoint an
+    // administrator.
     let verify = if pending.operation == Operation::SetRole { Approval::is_signed_by } else { Approval::is_valid_for };
     let good = |one: &&v1::Approval| {
         let Ok(custodian) = one.custodian.parse() else { return false };
@@ -469,7 +473,7 @@ async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<Command
         operations.extend(unnamed.map(|one| one.as_str().to_owned()).filter(|name| adds_both || before.contains(name)));
     }
 
-    // The API requires a number even if the policy lists no calls.
+    // The API requires a number of approvals even if the policy lists no operations.
     store_policy(v1::ApprovalPolicy { approvals: args.approvals.unwrap_or(1), operations }, &client).await
 }
 

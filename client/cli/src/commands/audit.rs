@@ -135,7 +135,7 @@ fn head_from_snapshot(path: &Path, signer: &VerifyingKey) -> Result<AuditLogHead
     })
 }
 
-/// Checks that the log files contain `known`, the newest record according to the snapshot.
+/// Checks that the log files contain the record `known`, which is the newest signed record in the snapshot.
 fn check_contains_head(summary: &AuditLogSummary, known: &AuditLogHead) -> Result<(), Failure> {
     let number = known.number;
     let last = summary.first + summary.records.saturating_sub(1);
@@ -161,21 +161,21 @@ fn check_contains_head(summary: &AuditLogSummary, known: &AuditLogHead) -> Resul
     }
 }
 
-/// A record that reports a removal of old records.
+/// An audit record in which the node reports that it has removed old records.
 struct Removal {
     record_number: u64,
-    /// How many records had been removed by then, in total.
+    /// The total number of records that the node had removed when it wrote this record.
     removed_count: u64,
 }
 
-/// Records that a signed head covers.
+/// Says which records are covered by a signed head of the log.
 struct SignedCoverage {
     head: SignedHead,
-    /// Records that the node has removed itself, according to its log.
+    /// The number of records that the node itself has removed, according to its log.
     removed: u64,
-    /// Records in these files that the head covers.
+    /// The number of records in these files that the signed head covers.
     records: u64,
-    /// Records after the head. They are not proven, because anyone can compute the hash chain.
+    /// The number of records after the signed head. These records are not proven, because anyone can compute the hash chain.
     uncovered: u64,
 }
 

@@ -1,7 +1,7 @@
-//! `claviger cert`: authorities, and certificates for nodes and callers. For clusters that have no PKI of their own.
+//! `claviger cert`: creates CAs, and issues certificates for nodes and callers. It is for clusters that have no PKI of their own.
 //!
-//! Callers and peers need separate authorities: run `create-ca` twice. Keys are Ed25519, or P-256 or RSA for callers whose
-//! TLS libraries require it.
+//! Callers and peers need separate CAs, so run `create-ca` twice. Keys are Ed25519. They can also be P-256 or RSA, for callers whose
+//! TLS libraries require that.
 
 pub mod authority;
 pub mod bootstrap;
@@ -80,13 +80,13 @@ const SHOW_EXAMPLES: &str =
 const PEERS_ONLY_NOTE: &str = "\nThis CA is for the connections between nodes. For callers, create another CA with --algorithm p256: some of \
                           their TLS libraries do not support ed25519.";
 
-/// A new certificate is valid immediately on hosts whose clocks differ by up to this many seconds.
+/// New certificates are backdated by this many seconds, so that they are valid at once on a host whose clock is behind.
 const SKEW_S: u64 = 300;
 const DAY_S: u64 = 86_400;
 /// Default validity of a certificate, in days.
 const ISSUE_DAYS: u64 = 90;
-/// Default validity of a custodian's certificate, in days. It is longer than the year between two rehearsals, because there is no
-/// time to renew a certificate in an emergency.
+/// Default validity of a custodian's certificate, in days. Rehearsals are a year apart, and the certificate must last from one to the
+/// next, because there is no time to renew it in an emergency.
 const CUSTODIAN_DAYS: u64 = 400;
 
 /// What to do with certificates.
@@ -196,8 +196,8 @@ pub struct CertShowArgs {
 }
 
 impl CreateCaArgs {
-    /// The authority's name. By default it contains the name of the folder, so that certificates of the two authorities
-    /// show different issuers.
+    /// Returns the name of the CA. The default name contains the name of the output folder, so that the callers' CA and the peers' CA
+    /// appear as different issuers in certificates.
     fn authority_name(&self) -> String {
         let folder = || self.out.file_name().map_or_else(String::new, |name| format!(" {}", name.to_string_lossy()));
         self.name.clone().unwrap_or_else(|| format!("Claviger CA{}", folder()))
@@ -257,7 +257,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
 
     let identity = identity_from_args(args)?;
     let replaced = x509::read_certificates(&certificate_file).ok().map(|mut all| all.swap_remove(0));
-    // A node's key is its identity in the cluster: the node cannot start with a different key.
+    // Keep a node's existing key. The key is the node's identity in the cluster, so the node cannot start with a different key.
     let is_same_node = kind_of(&identity) == Some(IdentityKind::Node)
         && replaced.as_ref().is_none_or(|old| old.uris == [identity.to_string()]);
     let keeps_key = is_same_node && !brings_key && key_file.exists() && !args.new_key;
@@ -301,7 +301,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         files::create_private_dir(folder)?;
     }
     if let Some(key) = &made_key {
-        // Skip the backup only when a caller replaces its own key, which callers do after the key has leaked.
+        // Back up the old key, unless a caller is replacing its own key. Callers do that after their key has leaked.
         if is_same_node || replaced.as_ref().is_some_and(|old| old.uris != [identity.to_string()]) {
             back_up_key_and_certificate(&certificate_file, &key_file)?;
         }
@@ -318,7 +318,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
     let shown_key_file = (made_key.is_some() || keeps_key).then_some(&key_file);
     let mut report = certificate_report(&certificate_file, shown_key_file, &der)?;
     if request.is_some() {
-        // The requester chose this text, so print it with JSON quoting to keep control characters away from the terminal.
+        // The subject comes from the signing request. Print it with JSON quoting, so that no control characters reach the terminal.
         report.text += &format!("subject      {}\n", report.json["subject"]);
     }
     Ok(report)
@@ -331,7 +331,7 @@ fn certificate_to_pem(der: &[u8]) -> String {
     )
 }
 
-/// Copies a key that is about to be replaced, and its certificate, to unused file names.
+/// Backs up a key that is about to be replaced, together with its certificate. The copies get file names that are not in use yet.
 fn back_up_key_and_certificate(certificate_file: &Path, key_file: &Path) -> Result<(), Failure> {
     if !key_file.exists() {
         return Ok(());
@@ -374,7 +374,7 @@ fn identity_from_args(args: &IssueArgs) -> Result<SpiffeId, Failure> {
     }
 }
 
-/// Returns None for a workload.
+/// Returns the kind of a Claviger identity, or None for a workload identity.
 fn kind_of(owner: &SpiffeId) -> Option<IdentityKind> {
     match owner {
         SpiffeId::Claviger(identity) => Some(identity.kind),
@@ -407,14 +407,14 @@ fn leaf_params(identity: &SpiffeId, hosts: &[Host], until_s: u64) -> Result<Cert
     Ok(params)
 }
 
-/// The common part of all certificates: a name, a random serial number (RFC 5280 §4.1.2.2), a validity.
+/// Returns the parameters that all certificates have: a name, a random serial number (RFC 5280 §4.1.2.2) and a validity period.
 fn base_params(name: &str, until_s: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
 
     let mut serial = random::fresh_random_bytes::<16>().into_bytes();
-    serial[0] = serial[0] & 0x7f | 0x40; // positive, and always of 16 bytes
+    serial[0] = serial[0] & 0x7f | 0x40; // make the number positive and exactly 16 bytes long
     params.serial_number = Some(SerialNumber::from_slice(&serial));
 
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -448,7 +448,7 @@ fn compute_not_after_s(days: Option<u64>, default_s: u64, authority: &Certificat
     }
 }
 
-/// Reads the authority in a folder, and checks that its key and its certificate match.
+/// Reads the CA in `folder`, and checks that its key and its certificate match.
 fn load_certificate_authority(folder: &Path) -> Result<(rcgen::Issuer<'static, KeyPair>, CertificateFacts), Failure> {
     let certificate_file = folder.join("ca.crt");
     let key_file = folder.join("ca.key");
@@ -507,7 +507,7 @@ fn now_s() -> u64 {
     clock::now().0 / 1_000
 }
 
-/// `pki/node.1` and `crt` make `pki/node.1.crt`: `.1` is part of the name, not an extension to replace.
+/// Appends an extension without replacing an existing one. For example, `pki/node.1` and `crt` give `pki/node.1.crt`.
 fn append_extension(prefix: &Path, extension: &str) -> PathBuf {
     let mut name = prefix.as_os_str().to_owned();
     name.push(".");

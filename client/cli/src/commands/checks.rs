@@ -1,4 +1,5 @@
-//! The checks of a running cluster. `doctor` and the console show their findings, and the report applies their rules to its own period.
+//! The checks of a running cluster. `doctor` and the console show the findings. `claviger report` applies the same rules to the
+//! period that it covers.
 
 pub mod access;
 #[cfg(test)]
@@ -71,7 +72,7 @@ pub async fn run_checks(
         CheckKind::Clocks => clocks::check_clocks(client).await,
         CheckKind::Versions => Ok(nodes::check_versions(&members, status.newest_cluster_status())),
         CheckKind::Restarts => {
-            // Nodes hide `auto_unseal` from callers without a role.
+            // Require a role, because nodes do not report `auto_unseal` to callers without one.
             if rights.is_ok() {
                 require(OwnRights::has_cluster_role)?;
             }

@@ -48,8 +48,8 @@ Examples:
 
 /// Maximum number of concurrent connections. Further connections wait.
 const CONNECTIONS_MAX: usize = 64;
-/// Limits for the request headers: their size in bytes, and the time to send them. The headers also contain the cookies of
-/// other local programs.
+/// Limits for the request headers: their size in bytes, and the time to send them. The size must leave room for the cookies of other
+/// local programs, which the browser sends too.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HTML: &str = "text/html; charset=utf-8";
@@ -75,7 +75,8 @@ struct ConsoleServer<'a> {
 
 pub async fn run(args: &ConsoleArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
-    // Report a wrong address or certificate here, and not in the browser. Sealed nodes answer this call, too.
+    // Call the cluster once now, so that a wrong address or certificate is reported in the terminal instead of the browser. Sealed
+    // nodes answer this call too.
     let cluster = client.seal_status().await?.cluster;
 
     let bind_error = |error| {
@@ -136,7 +137,7 @@ impl ConsoleServer<'_> {
             LoginDecision::LoggedIn { cookie, home } => {
                 let url = self.login.one_time_login_url();
                 let text = format!("A browser has connected. For another one:\n{url}");
-                let _ = self.out.print(&CommandReport::new(json!({ "url": url }), text)); // ignored: this browser is served anyway
+                let _ = self.out.print(&CommandReport::new(json!({ "url": url }), text)); // serve the browser even if printing fails
 
                 let mut response = build_response(StatusCode::SEE_OTHER, HTML, String::new());
                 for (name, value) in [(header::SET_COOKIE, cookie), (header::LOCATION, home)] {
@@ -177,7 +178,8 @@ impl ConsoleServer<'_> {
     }
 }
 
-/// The report reads all audit records of its period, so it is generated only on request.
+/// Renders the report page. The report is generated only after the viewer has chosen a period, because it reads all audit records of
+/// that period.
 async fn report_page(client: &Client, query: &Query) -> Markup {
     let since = query.non_empty_value("since");
     let body = match since {

@@ -156,7 +156,7 @@ fn parse_login_lifetime(text: &str) -> Result<std::time::Duration, String> {
     Ok(std::time::Duration::from_millis(lifetime_ms))
 }
 
-/// `what` names the argument in the error.
+/// Parses a SPIFFE ID. `what` is the name of the argument, for use in the error message.
 fn parse_identity(what: &str, text: &str) -> Result<SpiffeId, Failure> {
     let identity = text.parse().map_err(|bad| Failure::new(format!("{what}: {bad}")))?;
     warn_if_claviger_is_mistyped(text);
@@ -219,7 +219,7 @@ async fn create(args: &CredentialCreateArgs, settings: &CliSettings) -> Result<C
 
     let creator = match args.login_lifetime {
         Some(lifetime) => {
-            // An older node would ignore the header.
+            // Check the feature level first, because an older node would ignore the header that carries the login lifetime.
             require_feature_level(&client, FeatureLevel::LOGIN_LIFETIMES, "--login-lifetime").await?;
             client.with_login_lifetime(lifetime)
         }
@@ -256,7 +256,8 @@ fn explain_failed_creation(error: Error) -> Failure {
     }
 }
 
-/// Writes the secret directly instead of returning it in a report, because printing a report ignores a closed pipe.
+/// Outputs the new secret. This function writes the secret itself instead of returning it in a report, because printing a report
+/// ignores a closed pipe, and the secret would be lost unnoticed.
 fn deliver_secret(
     new: &NewCredential,
     file: Option<ReservedTokenFile>,
@@ -299,20 +300,20 @@ fn describe_new_credential(credential: &v1::Credential) -> String {
     format!("{what} {until}{}{account}", describe_login_lifetime(credential))
 }
 
-/// Returns an empty string for the default lifetime.
+/// Returns a phrase that gives the credential's login lifetime. Returns an empty string if the lifetime is the default.
 fn describe_login_lifetime(credential: &v1::Credential) -> String {
     let describe = |lifetime| format!(", with logins of {}", period::to_text(lifetime));
     credential.login_lifetime.map(describe).unwrap_or_default()
 }
 
-/// A best-effort check that runs after a subject's credential was created.
+/// Warns if the cluster may refuse JWTs that should match the new credential of a subject. This check is best effort.
 async fn warn_if_jwts_may_be_refused(client: &Client, new: &v1::Credential) {
     if !new.has_nested_claims && new.subject.as_ref().is_some_and(|subject| !subject.claims.is_empty()) {
         warn("the cluster is below feature level 8, so this credential will never match a claim that is a list");
     }
 
-    // The id is derived from the subject, and a denial remains after its credential is deleted. So a new credential can already be
-    // denied.
+    // A new credential can already be denied. Its id is derived from the subject, so a deleted credential may have had the same id,
+    // and a denial outlives the credential.
     if fetch_denied_certificates(client).await.is_ok_and(|(denied, _)| is_denied(new, &denied)) {
         let id = &new.id;
         warn(&format!(
@@ -328,7 +329,8 @@ async fn warn_if_jwts_may_be_refused(client: &Client, new: &v1::Credential) {
     }
 }
 
-/// A best-effort check. Without it, a typo in the identity would be noticed only when a program is denied access.
+/// Warns if the identity has no rights. This check is best effort. Without it, a typo in the identity would be noticed only when a
+/// program is denied access.
 async fn warn_if_identity_has_no_rights(client: &Client, identity: SpiffeId) {
     let grantee = Grantee::One(identity);
     let Ok(caller) = OwnRights::fetch(client).await else { return };
@@ -340,8 +342,8 @@ async fn warn_if_identity_has_no_rights(client: &Client, identity: SpiffeId) {
     }
 }
 
-/// A best-effort check that runs after an identity has lost its rights. If the identity is granted rights later, its remaining
-/// credentials get those rights too.
+/// Warns if an identity that has lost its rights still has credentials. If the identity is granted rights later, these credentials
+/// get the rights too. This check is best effort.
 pub async fn warn_of_remaining_credentials(client: &Client, grantee: &Grantee) {
     let Ok((all, _)) = fetch_all(client).await else { return };
 
@@ -356,14 +358,16 @@ pub async fn warn_of_remaining_credentials(client: &Client, grantee: &Grantee) {
     }
 }
 
-/// A best-effort check that runs after a denial, because the cluster also accepts the hash of a mistyped id.
+/// Warns if no credential has this id. This best-effort check runs after a credential is denied, because the cluster accepts the hash
+/// of any id, even a mistyped one.
 pub async fn warn_if_unknown(client: &Client, id: &CredentialId) {
     if fetch_all(client).await.is_ok_and(|(all, _)| all.iter().all(|one| one.id != id.to_string())) {
         warn(&format!("there is no credential {id}: compare the id with `claviger credential list`"));
     }
 }
 
-/// Best effort. Skips the call if it would leave a refusal in the audit log.
+/// Returns all credentials, or None on any error. If the caller may not list credentials, returns None without trying, because the
+/// call would leave a refusal in the audit log.
 pub async fn fetch_all_if_permitted(client: &Client) -> Option<Vec<v1::Credential>> {
     OwnRights::fetch(client).await.ok().filter(|caller| caller.has_grant_calls() && caller.may_read_cluster())?;
 
@@ -416,7 +420,7 @@ async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
     Ok(CommandReport::new(json, format_table(&COLUMNS, &rows)))
 }
 
-/// Never echoes the argument: it may be the whole token.
+/// Parses a credential id. The error never repeats the argument, because the user may have passed the whole secret token.
 pub fn parse_id(typed: &str) -> Result<CredentialId, Failure> {
     typed.parse().map_err(|_| {
         Failure::new("the id of a credential is CLAV and 16 capitals or digits")
@@ -428,7 +432,8 @@ async fn delete(typed: &str, settings: &CliSettings) -> Result<CommandReport, Fa
     let id = parse_id(typed)?;
     let client = settings.new_client()?;
 
-    // The warning below is not worth delaying the deletion of a leaked credential.
+    // The list is needed only for the warning below. Use a timeout, so that listing does not delay the deletion of a leaked
+    // credential.
     let listed = tokio::time::timeout(LIST_BEFORE_DELETE_MAX, fetch_all(&client)).await;
     let (all, _) = listed.ok().and_then(Result::ok).unwrap_or_default();
 
@@ -456,7 +461,7 @@ fn hint_if_not_found(error: Error, next: &str) -> Failure {
     if &*failure.reason == "not_found" { failure.with_next_step(next) } else { failure }
 }
 
-/// `prod: system:serviceaccount:shop:app, environment=release`.
+/// Returns a text such as `prod: system:serviceaccount:shop:app, environment=release`.
 pub fn describe_subject(subject: &v1::Subject) -> String {
     let claim =
         |(name, value): (&String, &String)| format!(", {}={}", quote_unless_plain(name), quote_unless_plain(value));
@@ -464,7 +469,7 @@ pub fn describe_subject(subject: &v1::Subject) -> String {
     format!("{}: {}{claims}", subject.issuer, quote_unless_plain(&subject.value))
 }
 
-/// `CLAV… (prod: 42, environment=release), which acts as spiffe://…`.
+/// Returns a text such as `CLAV… (prod: 42, environment=release), which acts as spiffe://…`.
 fn describe_credential(credential: &v1::Credential) -> String {
     let subject = credential.subject.as_ref().map(describe_subject).unwrap_or_default();
     format!("{} ({subject}), which acts as {}", credential.id, credential.identity)
@@ -478,7 +483,7 @@ fn is_denied(credential: &v1::Credential, denied: &[v1::DeniedCertificate]) -> b
     denied.iter().any(|one| one.key_hash == credential.key_hash)
 }
 
-/// The day, in UTC.
+/// Returns the date on which the credential was last used, in UTC.
 fn last_use_date(credential: &v1::Credential) -> Option<String> {
     Some(format_timestamp(Some(&credential.last_use_time?)).split_once('T')?.0.to_owned())
 }

@@ -111,8 +111,9 @@ pub struct CryptArgs {
 }
 
 impl CryptArgs {
-    /// Fails if the output is redirected to the input file, because the shell has already emptied that file. At a terminal, asks
-    /// before replacing a file, unless that file is the input and `in_place` is true.
+    /// Protects existing files from being overwritten. Fails if standard output is redirected to the input file, because the shell
+    /// has already emptied that file. On a terminal, asks before replacing a file. Does not ask if that file is the input and
+    /// `in_place` is true.
     pub fn check_output_overwrite(&self, in_place: bool) -> Result<(), Failure> {
         let Some(path) = self.output_path() else { return check_stdout_is_not_input(self.file.as_deref()) };
         if self.force || !path.is_file() || (in_place && is_input_file(self.file.as_deref(), FileId::of_path(path))) {
@@ -127,7 +128,7 @@ impl CryptArgs {
         self.out.as_deref().filter(|path| *path != Path::new("-"))
     }
 
-    /// The key's full name.
+    /// Returns the key's full name.
     pub fn key_name(&self, settings: &CliSettings) -> Result<String, Failure> {
         settings.full_key_name_or_default(self.key.as_deref())
     }
@@ -151,8 +152,8 @@ impl CryptArgs {
         Ok((source, head))
     }
 
-    /// Returns the key that is named by the settings or by a CiphertextBlob. If both name a key, it must be the same key: a blob must
-    /// not select a key that the caller does not expect.
+    /// Returns the key to use, which is named either by the settings or by an AWS CiphertextBlob. Fails if the two name different
+    /// keys, because a blob must not select a key that the caller does not expect.
     fn choose_key(&self, settings: &CliSettings, of_blob: Option<KeyName>) -> Result<String, Failure> {
         let Some(of_blob) = of_blob.map(|key| key.to_string()) else { return self.key_name(settings) };
         let named = if self.names_key(settings) { self.key_name(settings)? } else { of_blob.clone() };
@@ -176,13 +177,14 @@ impl CryptArgs {
     ) -> Result<(), Failure> {
         let Err(unknown) = check_is_ciphertext(&source.name, head) else { return Ok(()) };
 
-        // A Transit key's ciphertext has no header and any length, so it looks like a wrong file. Ask a node only with --version.
+        // A Transit key's ciphertext has no header and can have any length, so it cannot be told apart from an unrelated file. Ask a
+        // node whether the key is a Transit key, but only if the user gave --version.
         let may_be_transit = version.is_some() && !head.starts_with(b"vault:v");
         if may_be_transit && matches!(fetch_algorithm(client, key).await?.family(), Family::Transit(..)) {
             return Ok(());
         }
 
-        // A ciphertext of RSA has no header, and is as long as the modulus.
+        // An RSA ciphertext has no header, and is as long as the key's modulus.
         let decoded = text_encoding::to_text_if_ascii(head).and_then(|text| text_encoding::from_base64(&text));
         let length = decoded.as_ref().map_or(head.len(), |decoded| decoded.len());
         let rsa = if RSA_CIPHERTEXT_BYTES.contains(&length) { oaep_parameters(client, key).await } else { None };
@@ -242,7 +244,8 @@ async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, HashAlgor
     }
 }
 
-/// The node must not say which of these causes applies: that would give callers a decryption oracle.
+/// Returns an error that lists the possible causes of a failed RSA decryption. The node must not reveal the actual cause, because
+/// that would give callers a decryption oracle.
 fn rsa_decryption_error(version: Option<u32>, hash: HashAlgorithm) -> Failure {
     let version = version.map_or("the primary version".into(), |n| format!("version {n}"));
     let hash = hash_name(hash);
@@ -274,7 +277,7 @@ pub async fn encrypt(args: EncryptArgs, settings: &CliSettings) -> Result<Comman
     job.write_ciphertext(&answer.ciphertext)
 }
 
-/// RSA and Transit keys make ciphertexts without a header.
+/// Warns if the ciphertext does not record its key version. This applies to RSA and Transit keys, whose ciphertexts have no header.
 pub fn warn_if_version_is_not_named(ciphertext: &[u8], version: u32) {
     if check_is_ciphertext("", ciphertext).is_err() {
         output::warn(&format!("this ciphertext does not name its key version; decrypt it with --version {version}"));

@@ -1,4 +1,4 @@
-//! `claviger datakey` and `claviger random`: bytes for encryption outside of the cluster.
+//! `claviger datakey` and `claviger random`: return data keys and random bytes, for encryption outside the cluster.
 
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table};

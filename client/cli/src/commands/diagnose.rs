@@ -1,4 +1,5 @@
-//! `claviger operator diagnose`: how well the system protects the keys in a node's memory from other programs on its host.
+//! `claviger operator diagnose`: checks how well the operating system protects the keys in a node's memory from other programs on the
+//! same host.
 
 use crate::failure::{EXIT_FAILED, Failure};
 use crate::output::{CommandReport, format_table};
@@ -14,16 +15,16 @@ Examples:
   claviger operator diagnose
   claviger operator diagnose --output json";
 
-/// What the system says about a process and its host.
+/// What the operating system reports about a process and its host.
 struct ProcessInfo {
     pid: u32,
-    /// /proc/PID/status.
+    /// The content of /proc/PID/status.
     status: String,
-    /// /proc/PID/limits.
+    /// The content of /proc/PID/limits.
     limits: String,
-    /// Owner of the files in /proc/PID. The owner is root if other processes of the same user cannot read this process.
+    /// The user id that owns the files in /proc/PID. The owner is root if other processes of the same user cannot read this process.
     owner: u32,
-    /// Number of devices and files to swap to.
+    /// The number of swap devices and swap files.
     swaps: usize,
 }
 
@@ -32,7 +33,7 @@ struct ProcessInfo {
 struct HardeningMeasure {
     name: &'static str,
     state: String,
-    /// None if this user cannot find out.
+    /// Whether the measure is in effect. None if the current user cannot find that out.
     good: Option<bool>,
 }
 
@@ -82,7 +83,7 @@ fn clavigerd_pids() -> Result<Vec<u32>, Failure> {
 }
 
 impl ProcessInfo {
-    /// None if the process has ended in the meantime.
+    /// Reads the information about a process from /proc. Returns None if the process has exited in the meantime.
     fn from_proc(pid: u32) -> Option<ProcessInfo> {
         let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
         let owner = claviger_host::os::owner_id(&fs::metadata(format!("/proc/{pid}/status")).ok()?)?;
@@ -102,7 +103,8 @@ impl ProcessInfo {
             either("memory, for others of its user", self.owner == 0, "shut", "debuggers can read it")
         };
 
-        // A library may have locked a few pages only.
+        // Count the memory as locked only if the locked size covers the whole resident size. A library may have locked just a few
+        // pages.
         let kib = |name| self.status_field(name, 0).parse::<u64>().unwrap_or_default();
         let locked = kib("VmLck:") > 0 && kib("VmLck:") >= kib("VmRSS:");
         let swap = match (locked, self.swaps) {
@@ -128,7 +130,7 @@ impl ProcessInfo {
         ]
     }
 
-    /// Returns the word at position `at` after `name` in the status.
+    /// Finds the line of /proc/PID/status that starts with `name`, and returns the word at index `at` in the rest of that line.
     fn status_field(&self, name: &str, at: usize) -> &str {
         let line = self.status.lines().find_map(|line| line.strip_prefix(name));
         line.and_then(|line| line.split_whitespace().nth(at)).unwrap_or_default()

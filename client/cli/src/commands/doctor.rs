@@ -1,4 +1,4 @@
-//! `claviger doctor`: the findings of all checks as one list, worst first.
+//! `claviger doctor`: runs all checks and shows their findings in one list, most severe first.
 
 mod known_problems;
 mod notify;
@@ -32,10 +32,10 @@ Examples:
   claviger doctor --skip versions    # during an upgrade";
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
-/// The most findings that are shown per check and severity. The JSON output has all findings.
+/// The maximum number of findings that are shown per check and severity. The JSON output has all findings.
 const FINDINGS_SHOWN_MAX: usize = 5;
-/// The limit for new problems. It is higher, because new problems that are omitted now would not appear in the next notification
-/// either.
+/// The maximum number of new problems that are shown. This limit is higher, because a new problem that is omitted now would not
+/// appear in the next notification either.
 const NEW_FINDINGS_SHOWN_MAX: usize = 100;
 
 /// Which checks to make.
@@ -66,7 +66,7 @@ pub async fn run(args: &DoctorArgs, settings: &CliSettings) -> Result<CommandRep
     args.notify.deliver(report, settings.output, save_known)
 }
 
-/// With `--notify`, sets `known` to the problems in the report.
+/// Runs the checks and builds the report. With `--notify`, also sets `known` to the problems in the report.
 async fn examine_cluster(
     args: &DoctorArgs,
     settings: &CliSettings,

@@ -10,9 +10,9 @@ use claviger_core::error::InvalidRequestKind;
 
 pub enum Outcome {
     Done,
-    /// Holds the number of the request that custodians must approve.
+    /// The step waits for custodians to approve it. Holds the number of the approval request.
     Waiting(String),
-    /// An earlier step is not done.
+    /// The step was skipped, because an earlier step that it needs is not done.
     HeldBack,
     NeedsClusterAdministrator,
     Conflict,
@@ -33,7 +33,7 @@ pub fn refuse_to_revoke_own_rights(steps: &[Step], caller: &str) -> Result<(), F
     .with_next_step("keep the right in the file, or let a cluster administrator apply it"))
 }
 
-/// One outcome for each step.
+/// Runs the steps in order, and returns one outcome for each step.
 pub async fn run_steps(
     steps: &[Step],
     is_cluster_administrator: bool,
@@ -66,8 +66,8 @@ pub async fn run_steps(
         };
 
         is_cluster_away |= matches!(&outcome, Outcome::Failed(failure) if failure.is_transient);
-        // A grant can fail for lack of a security key, but a revocation needs none. Record the failure: otherwise a file that moves a
-        // right to another identity would revoke the right without granting it.
+        // Remember if a grant failed because the caller has no security key. A revocation needs no security key, so it would still
+        // succeed. A file that moves a right to another identity would then revoke the old right without granting the new one.
         lacks_security_key |= matches!((&step.change, &outcome), (Change::Grant(_), Outcome::Failed(failure)) if needs_security_key(failure));
         if !matches!(outcome, Outcome::Done) {
             unfinished.push(step);

@@ -14,17 +14,17 @@ use claviger_core::keys::rules::KeyRules;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Calls that arrive together share one sync of the audit log.
+/// The number of tenants that are fetched concurrently. Concurrent calls are faster, because they share one sync of the audit log.
 const TENANTS_AT_ONCE: usize = 8;
 
 #[derive(Default)]
 pub struct ClusterState {
     /// The tenants that were asked for.
     pub tenants: BTreeMap<String, TenantState>,
-    /// All tenants with keys, objects or grants that the caller may read.
+    /// The grants of each tenant that the caller may read. Includes every such tenant that has keys, objects or grants.
     pub grants_by_tenant: BTreeMap<String, TenantGrants>,
     pub rules: KeyRules,
-    /// The credentials that are JWT subjects. None for a tenant administrator, who may not list them.
+    /// The credentials of JWT subjects. None if the caller is a tenant administrator, who may not list credentials.
     pub subjects: Option<Vec<v1::Credential>>,
     pub issuers: Vec<v1::Issuer>,
 }
@@ -38,7 +38,7 @@ pub struct TenantState {
 }
 
 impl ClusterState {
-    /// If `wanted` is None, fetches all tenants that the caller may read.
+    /// Fetches the state of the `wanted` tenants. If `wanted` is None, fetches all tenants that the caller may read.
     pub async fn fetch(
         client: &Client,
         caller: &OwnRights,
@@ -73,7 +73,8 @@ impl ClusterState {
         Ok(ClusterState { tenants, ..state })
     }
 
-    /// Returns the unexpired subjects whose identity has one of these grants, or whose default tenant for the AWS API is `tenant`.
+    /// Returns the unexpired JWT subjects that belong to `tenant`. A subject belongs to it if the subject's identity has one of
+    /// `grants`, or if `tenant` is the subject's default tenant for the AWS API.
     pub fn list_subjects(&self, tenant: &str, grants: &TenantGrants) -> Vec<&v1::Credential> {
         let patterns = Vec::from_iter(grants.keys().filter(|grantee| grantee.ends_with('*')));
         let has_grant = |identity: &str| {
@@ -85,7 +86,8 @@ impl ClusterState {
     }
 }
 
-/// Checks the caller's rights first, because a denied call would leave a refusal in the audit log.
+/// Fails if the caller may not read the wanted tenants. This is checked in advance, because a denied call would leave a refusal in
+/// the audit log.
 fn check_caller_may_read(caller: &OwnRights, wanted: Option<&BTreeSet<String>>) -> Result<(), Failure> {
     if !caller.has_grant_calls() {
         return Err(Failure::new("this command needs feature level 7, which the cluster has not reached")

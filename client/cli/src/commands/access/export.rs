@@ -64,7 +64,8 @@ pub async fn run(args: &AccessExportArgs, settings: &CliSettings) -> Result<Comm
     Ok(CommandReport::new(json!({ "files": names }), text))
 }
 
-/// Each key and each grant has one line, so that a deleted line cannot change the meaning of the next one.
+/// Formats a tenant's access file. Each key and each grant is on a single line, so that deleting a line cannot change the meaning of
+/// the next line.
 pub fn format_file(name: &str, tenant: &TenantState, state: &ClusterState) -> String {
     let administrators = tenant.grants.iter().filter(|(_, rights)| rights.iter().any(Right::is_administer));
     let administrators = Vec::from_iter(administrators.map(|(grantee, _)| grantee.clone()));
@@ -89,7 +90,7 @@ pub fn format_file(name: &str, tenant: &TenantState, state: &ClusterState) -> St
         }
     }
 
-    // Leave out temporary subjects: a subject that is listed in a file is permanent.
+    // Leave out subjects that expire, because an access file can describe only permanent subjects.
     let mut subjects = state.list_subjects(name, &tenant.grants);
     subjects.retain(|credential| credential.expire_time.is_none());
     let mut subjects = Vec::from_iter(subjects.into_iter().map(format_subject));
@@ -114,7 +115,7 @@ pub fn format_grants(rights: &RightSet) -> Vec<String> {
     grants.collect()
 }
 
-/// The settings that have a value, by their names in the file.
+/// Returns the policy settings that have a value. Each setting is paired with its name in the access file.
 pub fn list_policy_settings(policy: &v1::Tenant) -> Vec<(&'static str, Value)> {
     let rules = key_rules::from_proto(policy.key_rules.as_ref());
     let duration = |ms| (ms > 0).then(|| period::to_toml(ms));

@@ -25,11 +25,11 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use toml::Spanned;
 
-/// Enough for 100,000 keys, the highest quota.
+/// The maximum size of an access file. It is enough for 100,000 keys, which is the highest key quota.
 const FILE_BYTES_MAX: usize = 32 << 20;
 const HELP_HINT: &str = "`claviger access --help` shows a complete file";
 
-/// The rights of each grantee in one tenant. No set is empty.
+/// The rights of each grantee in one tenant. Every grantee in the map has at least one right.
 pub type TenantGrants = BTreeMap<String, RightSet>;
 
 type GrantsTable = BTreeMap<Located<Grantee>, Vec<Located<String>>>;
@@ -48,7 +48,7 @@ pub struct AccessFile {
     pub keys: BTreeMap<String, Located<KeyEntry>>,
     /// The grants, including the administrators' rights.
     pub grants: TenantGrants,
-    /// Where the file names each grantee.
+    /// The offset in the file at which each grantee is named.
     grantee_offsets: BTreeMap<String, usize>,
     administrators_offset: usize,
     grants_offset: usize,
@@ -68,7 +68,7 @@ struct RawFile {
     subjects: Vec<SubjectEntry>,
 }
 
-/// A field that is None leaves its setting unchanged.
+/// A tenant's policy as the file describes it. If a field is None, `apply` leaves that setting unchanged.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyEntry {
@@ -84,7 +84,7 @@ pub struct PolicyEntry {
     min_destroy_wait: Option<PeriodSetting>,
 }
 
-/// A field that is None leaves the setting of an existing key unchanged. A new key gets the default.
+/// A key as the file describes it. If a field is None, an existing key keeps its setting, and a new key gets the default.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyEntry {
@@ -206,7 +206,8 @@ fn list_files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     if files.is_empty() { Err(file_error(path, "has no files named *.toml")) } else { Ok(files) }
 }
 
-/// Checks that the files agree on subjects. If an identity has rights in several tenants, its subjects appear in several files.
+/// Checks that all files describe each subject in the same way. A subject appears in several files if its identity has rights in
+/// several tenants.
 fn check_subjects_agree(files: &[AccessFile]) -> Result<(), Failure> {
     let mut seen = BTreeMap::new();
     for file in files {
@@ -246,7 +247,7 @@ impl AccessFile {
 
     fn check(path: &Path, text: &str, raw: RawFile) -> Result<AccessFile, Problem> {
         let tenant = raw.tenant.value.to_string();
-        // A file that was cut short must not revoke everything.
+        // Require the [grants] table. Otherwise, applying a truncated file would revoke all grants.
         let missing = "the file has no [grants]; to revoke all grants, keep that line and leave the table empty";
         let grants = raw.grants.ok_or((text.len().saturating_sub(1), missing.to_owned()))?;
 
@@ -315,12 +316,13 @@ impl AccessFile {
         format!("{}:{}", self.path.display(), self.line_starts.partition_point(|start| *start <= offset) + 1)
     }
 
-    /// The line that names the tenant.
+    /// Returns the `file:line` at which the file names its tenant.
     pub fn start(&self) -> String {
         self.locate(self.tenant_offset)
     }
 
-    /// Returns the line that lists these rights of the grantee. If no line lists them, returns the line of the list they belong in.
+    /// Returns the `file:line` that lists these rights of the grantee. If the file does not list them, returns the location of the
+    /// list to which they would be added.
     pub fn locate_grants(&self, grantee: &str, rights: &RightSet) -> String {
         if rights.iter().any(Right::is_administer) {
             return self.locate(self.administrators_offset);
@@ -329,7 +331,8 @@ impl AccessFile {
     }
 }
 
-/// Checks the ranges early. The nodes would refuse bad values too, but only after `apply` has made other changes.
+/// Checks that the values in the file are within their allowed ranges. The nodes would refuse a bad value too, but by then `apply`
+/// would already have made other changes.
 fn check_ranges(
     policy: Option<&Spanned<PolicyEntry>>,
     keys: &BTreeMap<Located<ShortKeyName>, KeyEntry>,
@@ -372,7 +375,7 @@ fn refuse_repeats<T: Ord + Display>(entries: impl Iterator<Item = (usize, T)>) -
     Ok(())
 }
 
-/// Reads `orders=encrypt,decrypt`, `orders-*=sign` or `objects/*=create`.
+/// Parses a grant such as `orders=encrypt,decrypt`, `orders-*=sign` or `objects/*=create`.
 fn parse_grant(tenant: &str, text: &str) -> Result<RightSet, &'static str> {
     let (keys, words) = text.split_once('=').ok_or("write KEY=RIGHTS, as in orders=encrypt,decrypt")?;
     let is_for_objects = keys.trim() == "objects/*";

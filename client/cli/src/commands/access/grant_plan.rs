@@ -1,12 +1,13 @@
-//! Orders the grants and revocations of one tenant, so that no caller loses a right that it has before and after.
+//! Orders the grants and revocations of one tenant. If a caller has a right both before and after `apply`, the order ensures that the
+//! caller also has the right in between.
 
 use super::file::TenantGrants;
 use super::step::{Change, GranteeChange, is_excluded};
 use crate::rights::RightSet;
 use std::collections::BTreeMap;
 
-/// An administrator of a tenant cannot use its keys. So an identity that changes from administrator to key user, or the reverse, must
-/// lose its old rights first.
+/// The phases in which grants and revocations run. A tenant's administrator cannot use the tenant's keys. So if an identity changes
+/// from administrator to key user, or the reverse, its old rights must be revoked before the new rights are granted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Grant,
@@ -15,9 +16,9 @@ enum Phase {
     Revoke,
 }
 
-/// Groups the rights that are sent in one call. `administer` gets a separate call, because it needs a cluster administrator. A right
-/// that a grant replaces also gets a separate call: its revocation may have to wait for custodians, and must not delay the other
-/// revocations.
+/// Identifies a group of rights that are sent in one call. `administer` gets its own call, because only a cluster administrator may
+/// change it. A right that is replaced by a new grant also gets its own call: revoking that right may have to wait for custodians,
+/// and the other revocations must not be delayed.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Call<'a> {
     phase: Phase,

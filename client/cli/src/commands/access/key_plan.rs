@@ -10,8 +10,8 @@ use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::error::BrokenRule;
 use claviger_core::keys::rules::{KeyProperties, KeyRules};
 
-/// True for a key that a file should list. False for a wrapping key, which is only used for imports, and for a deleted key, of which
-/// only the name remains.
+/// Returns true if an access file should list this key. Files do not list wrapping keys, which are used only for imports. They also
+/// do not list deleted keys, which have nothing left but a name.
 pub fn is_listable(key: &v1::Key) -> bool {
     !is_deleted(key) && !Algorithm::from_number(key.algorithm).is_some_and(Algorithm::is_wrapping_key)
 }
@@ -25,8 +25,8 @@ pub fn is_imported(key: &v1::Key) -> bool {
     key.versions.iter().any(|version| version.imported) || key.hsm_objects.iter().any(|object| object.attached)
 }
 
-/// Returns the changes with their descriptions. `name` is the key's full name. An error is a clause that says why `apply` cannot make
-/// the key match the entry.
+/// Returns the changes that make the key match `entry`, each with a description. `name` is the key's full name. If `apply` cannot
+/// make the key match, the error is a clause that gives the reason.
 pub fn plan_key(
     name: &str,
     entry: &KeyEntry,
@@ -47,7 +47,7 @@ pub fn plan_key(
 
     if let Some(key) = current {
         check_fixed_settings(key, entry)?;
-        // Check the period even if it is unchanged: the nodes would soon replace a period that breaks the rule.
+        // Check the rotation period even if it is unchanged. If the period breaks the key policy, the nodes would soon replace it.
         if let Some(period) = entry.rotate_every.filter(|_| is_rotated_by_rule(key)) {
             rules.check_rotation_period(period.ms).map_err(|rule| rule.to_string())?;
         }
@@ -57,7 +57,7 @@ pub fn plan_key(
     } else {
         check_new_key(entry, algorithm, rules)?;
         let mut request = build_creation(name, entry, algorithm);
-        // A signing key gets its period only once it has a next version.
+        // A signing key can get a rotation period only after it has a next version. So set the period in a later update.
         if is_signing_key {
             update.rotation_period = request.rotation_period.take().filter(|period| period.seconds > 0);
         }
@@ -116,7 +116,8 @@ fn check_fixed_settings(key: &v1::Key, entry: &KeyEntry) -> Result<(), String> {
     Err(format!("it has {actual}, which cannot change; correct the file, or add a key with another name"))
 }
 
-/// The nodes check the key policy again. This check lets `diff` show the refusal before the file is merged.
+/// Checks that `apply` can create the key, and that the key policy allows the key. The nodes check the policy too, but this check
+/// lets `diff` show the refusal before the change to the file is merged.
 fn check_new_key(entry: &KeyEntry, algorithm: Algorithm, rules: KeyRules) -> Result<(), String> {
     if entry.imported == Some(true) || algorithm.is_transit() {
         return Err("it does not exist, and `apply` cannot import it; see `claviger key import`".into());

@@ -29,7 +29,7 @@ pub struct AccessPlan {
 pub struct Unlisted {
     /// `tenant`, `setting`, `key` or `subject`.
     pub kind: &'static str,
-    /// Empty for a tenant.
+    /// The tenant that the item belongs to. Empty if the item is itself a tenant.
     pub tenant: String,
     pub name: String,
 }
@@ -50,8 +50,8 @@ impl AccessPlan {
         plan
     }
 
-    /// Adds the tenants that have no file in `directory`, which is expected to cover all tenants. Otherwise a tenant whose file was
-    /// deleted would keep its rights unnoticed.
+    /// Adds to the plan the tenants that have no file in `directory`. The directory is expected to have a file for every tenant.
+    /// Without this check, a tenant whose file was deleted would keep its grants, and no one would notice.
     pub fn add_unlisted_tenants(&mut self, state: &ClusterState, directory: Option<&Path>) {
         for (name, grants) in state.grants_by_tenant.iter().filter(|(name, _)| !state.tenants.contains_key(*name)) {
             self.unlisted.push(Unlisted { kind: "tenant", tenant: String::new(), name: name.clone() });
@@ -75,7 +75,7 @@ impl AccessPlan {
         self.unlisted.push(Unlisted { kind, tenant: file.tenant.clone(), name });
     }
 
-    /// Returns the tenant's own rules after these steps.
+    /// Adds the steps that change the tenant's policy. Returns the key rules that the tenant itself will have after these steps.
     fn add_policy(&mut self, file: &AccessFile, current: &v1::Tenant, cluster_rules: KeyRules) -> KeyRules {
         let empty = PolicyEntry::default();
         let wanted = file.policy.as_ref().map_or(&empty, |policy| policy.get_ref());
@@ -186,13 +186,14 @@ impl AccessPlan {
         }
     }
 
-    /// A subject that is in no file counts as a difference if its identity keeps a right. `apply` never deletes a credential.
+    /// Adds the subjects that exist in the cluster but are not listed in `file`. If no file lists a subject and its identity keeps a
+    /// right, the subject counts as a difference. `apply` never deletes a credential.
     fn add_unlisted_subjects(&mut self, file: &AccessFile, all_files: &[AccessFile], state: &ClusterState) {
         let lists = |file: &AccessFile, credential: &v1::Credential| {
             file.subjects.iter().any(|entry| entry.value.subject == credential.subject)
         };
 
-        // Include the current grants, so that the plan also names the subjects of identities whose rights it revokes.
+        // Include the current grants, so that the plan also lists the subjects of identities that are about to lose their rights.
         let current = state.tenants.get(&file.tenant).map(|tenant| tenant.grants.clone()).unwrap_or_default();
         let grants = current.into_iter().chain(file.grants.clone()).collect();
 
@@ -202,7 +203,7 @@ impl AccessPlan {
 
             let keeps_right =
                 file.grants.iter().any(|(grantee, rights)| !rights.is_empty() && resource_covers(grantee, identity));
-            // A file cannot describe a subject that expires.
+            // A subject that expires is not a difference, because a file cannot describe such a subject.
             let is_permanent = credential.expire_time.is_none();
             if keeps_right && is_permanent && !all_files.iter().any(|other| lists(other, credential)) {
                 let subject = describe_subject(&credential.subject.clone().unwrap_or_default());
@@ -254,7 +255,8 @@ impl AccessPlan {
                 (false, false) => format!("revoke {} from {grantee}", format_grants(rights).join(" ")),
             };
 
-            // Without this check, a typo in a key's name would be noticed only when the program is denied access.
+            // Warn about grants for unknown keys. Otherwise, a typo in a key name would be noticed only when a program is denied
+            // access.
             let named = rights.iter().filter_map(|right| right.resource()?.rsplit('/').next());
             for name in BTreeSet::from_iter(named.filter(|name| is_grant && !name.ends_with('*'))) {
                 if !file.keys.contains_key(name) && !tenant.keys.contains_key(name) {

@@ -12,13 +12,13 @@ pub struct Step {
     pub change: Change,
 }
 
-/// Each change is a single call, so that an interruption cannot leave a change half done.
+/// A change to the cluster. Each change is a single call, so that an interruption cannot leave a change half done.
 pub enum Change {
     SetRules(KeyRulesChange),
     UpdateTenant(v1::UpdateTenantRequest),
     SetObjectQuota(u32),
     CreateKey(v1::CreateKeyRequest, v1::ProtectionLevel),
-    /// Holds the key's full name.
+    /// Gives a signing key a next version. Holds the key's full name.
     PrepareKey(String),
     UpdateKey(v1::UpdateKeyRequest),
     AddSubject(v1::CreateCredentialRequest),
@@ -36,7 +36,7 @@ pub struct GranteeChange {
 }
 
 impl Change {
-    /// The name in JSON.
+    /// Returns the name of this change in the JSON output.
     pub fn action(&self) -> &'static str {
         match self {
             Change::SetRules(_) | Change::UpdateTenant(_) | Change::SetObjectQuota(_) => "set_policy",
@@ -87,14 +87,15 @@ impl Change {
 }
 
 impl GranteeChange {
-    /// True if these rights overlap `right` of `grantee`: both allow the same caller the same action.
+    /// Returns true if these rights overlap `right` of `grantee`. Two rights overlap if both allow the same action to the same
+    /// caller.
     pub fn replaces(&self, grantee: &str, right: &Right) -> bool {
         let has_common_caller = resource_covers(&self.grantee, grantee) || resource_covers(grantee, &self.grantee);
         has_common_caller && self.rights.iter().any(|own| own.as_use().overlaps(&right.as_use()))
     }
 }
 
-/// True if the nodes refuse `right` for a grantee that has `others`.
+/// Returns true if the nodes would refuse to grant `right` to a grantee that already has the rights in `others`.
 pub fn is_excluded(right: &Right, others: &RightSet) -> bool {
     others.iter().any(|other| right.excludes(other))
 }

@@ -6,7 +6,7 @@ use claviger_client::v1;
 use claviger_core::policy::Operation;
 use prost::Message;
 
-/// Consequences of a call that its fields do not show.
+/// Returns a note for custodians about the consequences of a call that are not obvious from the call's fields.
 pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
     let note = match operation {
         Operation::CreateCredential => {

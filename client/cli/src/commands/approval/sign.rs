@@ -69,7 +69,8 @@ pub async fn run(args: &SignArgs, settings: &CliSettings, out: &Printer) -> Resu
     let requests = select_requests(&list, args, &own)?;
     check_cluster_proof(&list, &requests, &private_file, args.trust)?;
 
-    // Fails if this release cannot show a whole call: custodians sign only what they can read.
+    // Format all requests first. This fails if this release cannot show a request completely, because custodians must sign only what
+    // they can read.
     let mut texts = Vec::new();
     for request in &requests {
         texts.push(request.to_text()? + &request.fetch_credential_line(settings).await?);

@@ -21,7 +21,7 @@ pub enum CountBy {
 
 pub struct CallCounts {
     by: CountBy,
-    /// The name is empty for records without a caller, key or address.
+    /// The counts by caller, key or address. Records that lack this field are counted under the empty name.
     by_name: BTreeMap<String, CallCount>,
 }
 
@@ -39,7 +39,7 @@ impl CallCounts {
         CallCounts { by, by_name: BTreeMap::new() }
     }
 
-    /// Add records in chronological order.
+    /// Counts one record. Records must be added in chronological order.
     pub fn add_record(&mut self, record: &v1::AuditPage) {
         // Skip a removal record: its `count` is the number of removed records, not of calls.
         if record.outcome == OutcomeCode::Removed.to_string() {

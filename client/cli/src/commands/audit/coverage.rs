@@ -6,16 +6,16 @@ use claviger_client::v1;
 use claviger_core::time::UnixMs;
 use std::collections::BTreeMap;
 
-/// What a search has not covered.
+/// The nodes and periods that a search of the audit logs did not cover.
 #[derive(Default)]
 pub struct SearchGaps {
     /// A sentence about nodes that have left the cluster, if there are any.
     pub retired: Option<String>,
     /// Reasons why records of current members are missing. Empty if no records are missing.
     pub missing: Vec<String>,
-    /// For each node whose log begins after the start of the searched period, where that log begins.
+    /// The start of each node's log, but only for the logs that begin later than the searched period does.
     pub late_starts: BTreeMap<u64, v1::AuditLogStart>,
-    /// A sentence about nodes that do not say where their logs begin.
+    /// A sentence that names the nodes that did not report where their logs begin.
     pub unknown_starts: Option<String>,
 }
 
@@ -29,8 +29,8 @@ impl SearchGaps {
             .with_next_step("name every member in --addr or CLAVIGER_ADDR; ask again when all of them answer"))
     }
 
-    /// Describes the records that no member has any more. This is not a failure, because it is routine to delete old records
-    /// and to replace nodes.
+    /// Returns notes about records that no member has any longer. Such gaps are not a failure, because operators routinely delete old
+    /// records and replace nodes.
     pub fn notes(&self, since: UnixMs) -> Vec<String> {
         self.describe_cut_logs(since).chain(self.unknown_starts.clone()).chain(self.retired.clone()).collect()
     }
@@ -42,7 +42,8 @@ impl SearchGaps {
     }
 }
 
-/// Returns None if the log still has its first record.
+/// Returns a sentence that says that the oldest records of a node's log are missing. Returns None if the log still has its first
+/// record.
 pub fn describe_cut_log(node: u64, start: &v1::AuditLogStart) -> Option<String> {
     (start.number > 1).then(|| {
         format!(

@@ -45,7 +45,8 @@ pub async fn run(
         return Err(Failure::new("--cursor and --out name the same file"));
     }
 
-    // Prefer the tenant in the cursor file: a feed that starts during an outage cannot ask the cluster for its rights.
+    // If the cursor file is for the configured tenant, use that tenant without asking the cluster for the caller's rights. That call
+    // would fail if the feed starts during an outage.
     let tenant = match settings.configured_tenant()? {
         Some(tenant) if cursors.is_of_tenant(tenant.as_str()) => Some(tenant),
         Some(_) | None => tenant_to_read(client, settings).await?,

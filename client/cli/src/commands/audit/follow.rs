@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The delay before reconnecting to a node doubles from the minimum to the maximum, because the node records each attempt.
+/// The delay before reconnecting to a node starts at the minimum and doubles up to the maximum. The backoff is needed because the
+/// node writes an audit record for each attempt.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 const RETRY_DOUBLINGS_MAX: u32 = 8;
@@ -26,12 +27,12 @@ const LAST_MAX: u32 = 1_000;
 pub enum LogCall {
     /// `TailAudit`, which works with every release and without a quorum, but may skip records.
     Tail { last: u32 },
-    /// `ReadAudit`. Once a node has returned a cursor, requests send that cursor instead of `last`.
+    /// `ReadAudit`. After a node has returned a cursor, later requests send that cursor instead of `last`.
     Read(Box<v1::ReadAuditRequest>),
 }
 
 pub enum FollowEvent {
-    /// Records of a node in the cluster with this lineage.
+    /// A batch of records from one node. `lineage` identifies the node's cluster.
     Batch { lineage: Bytes, batch: v1::ReadAuditResponse },
     /// The node has refused the cursor that it was given.
     CursorRefused { node: u64, failure: Failure },
@@ -46,9 +47,9 @@ pub struct LogFollower {
     members: BTreeSet<u64>,
     /// Former members that have already been reported in a warning.
     retired_members: BTreeSet<u64>,
-    /// The members that were missing at the last check. A warning has already named them.
+    /// The members whose records were missing at the last check. The user has already been warned about these members.
     missing_members: Vec<u64>,
-    /// If true, it is an error when no node answers the first attempt.
+    /// If true, the follower fails when the first attempt to connect fails at every address.
     needs_first_answer: bool,
 }
 
@@ -64,13 +65,14 @@ enum Report {
     Interrupted(Failure),
 }
 
-/// The read position in each node's log. A position is None while a reader holds it, because two addresses may lead to the same node.
+/// The read position in each node's log. A reader takes the position out of the map while it reads, and leaves None. This keeps two
+/// readers from reading the same log when two addresses lead to the same node.
 type Positions = Arc<Mutex<BTreeMap<u64, Option<Position>>>>;
 
 #[derive(Default)]
 struct Position {
     cursor: Bytes,
-    /// For `TailAudit`: the number of the last record.
+    /// The number of the last record that was read. Used only with `TailAudit`.
     number: Option<u64>,
 }
 
@@ -142,7 +144,7 @@ impl LogFollower {
         }
 
         if self.needs_first_answer && self.addresses.iter().all(|address| address.interruption.is_some()) {
-            // Report the failure with the highest exit status, because a sealed node has its own status.
+            // Report the failure with the highest exit status, so that the special exit status for a sealed node is not lost.
             let failures = self.addresses.iter_mut().filter_map(|address| address.interruption.take());
             events.extend(failures.max_by_key(|failure| failure.exit).map(FollowEvent::Failed));
         }
@@ -187,7 +189,7 @@ struct AddressReader {
     call: LogCall,
     positions: Positions,
     reports: mpsc::Sender<(usize, Report)>,
-    /// Failed attempts since the last answer.
+    /// The number of failed attempts since the node last answered.
     attempts: u32,
     has_read: bool,
 }
@@ -251,7 +253,7 @@ impl AddressReader {
 
         let mut feed = self.client.read_audit(request).await?;
         while let Some(batch) = feed.next().await? {
-            // Behind a load balancer, this answer may come from a different node than the status did.
+            // Behind a load balancer, the node that sent this batch may not be the node that sent the status.
             if batch.node != status.node {
                 let message = "another node answers at this address now; give the nodes' own addresses".into();
                 return Err(Error::Unavailable { why: Why::Other, message, tried: Vec::new() });
@@ -273,7 +275,8 @@ impl AddressReader {
         let members = Vec::from_iter(known.present);
         let retired_members = Vec::from_iter(known.retired);
 
-        // With `--last 0`, request one old record but do not show it. Its number is needed to resume after an interruption.
+        // With `--last 0`, request one old record but do not show it. The reader needs that record's number to resume after an
+        // interruption.
         let mut tail = self.client.tail_audit(position.number.map_or(last.max(1), |_| LAST_MAX), true).await?;
         self.report_batch(status, v1::ReadAuditResponse { node, members, retired_members, ..Default::default() }).await;
         while let Some(record) = tail.next().await? {
@@ -292,10 +295,12 @@ impl AddressReader {
         Ok(())
     }
 
-    /// Decides whether to retry, so that a problem on one node does not stop the records of the other nodes. A refused
-    /// certificate is retried if it worked before, because its renewal may just be late.
+    /// Decides whether a failure is permanent or should be retried. Retrying keeps a problem on one node from stopping the records of
+    /// the other nodes. If the node refuses a certificate that worked before, the reader retries, because the certificate's renewal
+    /// may just be late.
     fn classify(&self, failure: Failure) -> Report {
-        // When a node denies a call that is already running, the error has no detail. The next attempt will get the detail.
+        // If a node denies a call that is already streaming, the error does not say why. Retry, because the next attempt gets the
+        // reason.
         let is_unexplained = &*failure.reason == "denied" && failure.detail().is_none();
         let may_be_renewed = self.has_read && (failure.is_certificate_refused() || is_unexplained);
         if failure.is_transient || &*failure.reason == "broken" || may_be_renewed {
@@ -317,6 +322,6 @@ impl AddressReader {
     }
 
     async fn report(&self, report: Report) {
-        let _ = self.reports.send((self.index, report)).await; // fails only while the program ends
+        let _ = self.reports.send((self.index, report)).await; // sending fails only during shutdown
     }
 }

@@ -29,21 +29,21 @@ pub fn to_full_name(typed: &str, settings: &CliSettings) -> Result<String, Failu
     }
 }
 
-/// What is known about the name in a search.
+/// What is known about the name that the user gave with `--key`.
 #[derive(Default)]
 pub struct KeyLookup {
     /// The full name that the user gave. Empty without `--key`.
     name: String,
-    /// The name, interpreted as an alias. That alias may not exist.
+    /// `name`, parsed as the name of an alias. An alias with this name does not necessarily exist.
     alias: Option<AliasName>,
     /// The key that the alias points to now.
     target: Option<String>,
-    /// True once a record has shown that the name exists.
+    /// True if the search has found a successful call on `name`. Such a call proves that the key or object existed.
     has_successful_call: bool,
 }
 
 impl KeyLookup {
-    /// Replaces an alias in the search with its key.
+    /// If `search` names an alias, changes `search` to name the key that the alias points to.
     pub async fn follow_alias(
         client: &Client,
         typed: Option<&str>,
@@ -70,8 +70,8 @@ impl KeyLookup {
         self.has_successful_call |= record.outcome == "ok" && record.resource_name == self.name;
     }
 
-    /// Returns sentences that name the current and former keys of an alias, or say that the name is unknown. Call this after
-    /// the search, because looking up a key may leave an audit record about that key.
+    /// Returns notes for the user. For an alias, the notes name its current and former keys. For an unknown name, they say that the
+    /// name does not exist. Call this after the search, because the lookup itself may add an audit record about the key.
     pub async fn explain(
         &self,
         client: &Client,
@@ -114,7 +114,8 @@ impl KeyLookup {
             return matches!(answer, Err(Error::Refused { reason, .. }) if reason == "not_found");
         }
 
-        // Try `ListKeys` first: a `GetKey` call would itself appear in the next search for this name.
+        // Try `ListKeys` before `GetKey`, because a `GetKey` call leaves an audit record that the next search for this name would
+        // find.
         let parent = self.name.rsplit_once("/keys/").map_or("", |(parent, _)| parent).to_owned();
         match client.list_keys(v1::ListKeysRequest { parent, page_size: LISTED_KEYS_MAX, ..Default::default() }).await {
             Ok(page) if page.keys.iter().any(|key| key.name == self.name) => false,
@@ -126,7 +127,8 @@ impl KeyLookup {
     async fn describe_former_keys(&self, client: &Client, changes: LogQuery, time_limit: Duration) -> Vec<String> {
         let mut last_change_by_key = BTreeMap::new();
         let scanned = scan(client, changes, time_limit, |record| {
-            // The field is `from KEY` or `to KEY`. An alias that was removed together with its destroyed key has only a `to KEY` record.
+            // `destination_name` is `from KEY` or `to KEY`. If an alias was removed because its key was destroyed, the log has only
+            // the `to KEY` record.
             if let Some((direction, key)) = record.destination_name.split_once(' ')
                 && record.outcome == "ok"
                 && self.target.as_deref() != Some(key)
@@ -150,8 +152,8 @@ impl KeyLookup {
     }
 }
 
-/// Changes to an alias are recorded under the alias's full name. Refusals by APIs that treated the alias as a key are also
-/// recorded under the name itself.
+/// Returns true if the search may find records under the alias's own name, instead of its key's name. There are two kinds of such
+/// records: changes to the alias, which use its full name, and refusals by APIs that took the alias for a key name.
 fn may_match_the_name_itself(search: &v1::AuditSearch) -> bool {
     match search.key.parse::<AliasName>() {
         Ok(_) => search.operations.is_empty() || search.operations.iter().any(|call| call.ends_with("Alias")),
@@ -163,7 +165,8 @@ async fn fetch_target(client: &Client, alias: &AliasName) -> Result<Option<Strin
     let name = alias.to_string();
     match list_all_aliases(client, alias.tenant.as_str()).await {
         Ok(all) => Ok(all.into_iter().find(|listed| listed.name == name).map(|listed| listed.key)),
-        // Older clusters have no aliases. If the caller is denied here, the search will be denied too, and its error message is better.
+        // Treat both errors as "no such alias". Older clusters refuse the call, because they have no aliases. A caller who is denied
+        // here will also be denied the search, which gives a better error message.
         Err(Error::Refused { .. } | Error::Denied { .. }) => Ok(None),
         Err(error) => Err(error),
     }

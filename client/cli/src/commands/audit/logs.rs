@@ -25,7 +25,8 @@ pub struct LogQuery {
     pub search: v1::AuditSearch,
     /// Searches only among this tenant's records.
     pub tenant: Option<Segment>,
-    /// For readers that only count: see [`Client::search_audit_in_bulk`].
+    /// If set, nodes may merge the records within each period of this length. Use this only to count calls: see
+    /// [`Client::search_audit_in_bulk`].
     pub merge_period: Option<Duration>,
 }
 
@@ -45,7 +46,7 @@ impl LogQuery {
 pub struct MergedLogs {
     client: Client,
     query: LogQuery,
-    /// The start of the first search's period.
+    /// The start of the period that the first search covers.
     since: UnixMs,
     logs: Vec<NodeLog>,
     /// The nodes that have answered.
@@ -53,7 +54,7 @@ pub struct MergedLogs {
 }
 
 impl MergedLogs {
-    /// Fails only if no node answers.
+    /// Starts the search on every node. Fails only if no node answers.
     pub async fn open(client: &Client, query: LogQuery, progress: ReadProgress) -> Result<MergedLogs, Failure> {
         let mut logs: Vec<NodeLog> =
             client.each().into_iter().map(|(endpoint, node)| NodeLog::new(endpoint, node, progress.clone())).collect();
@@ -132,8 +133,8 @@ impl MergedLogs {
         if !silent.is_empty() {
             missing.push(format!("records of {} are missing", format_nodes(silent.into_iter())));
         }
-        // An address that does not answer cannot be mapped to a node. If every member has answered at another address,
-        // no records are missing.
+        // Report the failed addresses only if some records are missing. We cannot tell which node is behind an address that does not
+        // answer, and that node may have answered at another address.
         if !missing.is_empty() {
             missing.extend(failed.iter().map(|(log, failure)| format!("{}: {}", log.endpoint, failure.message)));
         }
@@ -176,7 +177,7 @@ impl MergedLogs {
     }
 }
 
-/// The nodes that have written audit logs.
+/// The current and former members of the cluster. Each of them has written an audit log.
 #[derive(Default)]
 pub(super) struct Members {
     pub present: BTreeSet<u64>,
@@ -203,7 +204,7 @@ pub(super) fn describe_retired_nodes(nodes: &[u64]) -> Option<String> {
     })
 }
 
-/// The log of one node, as far as it was read.
+/// The state of the search in one node's log.
 struct NodeLog {
     endpoint: Endpoint,
     client: Client,
@@ -211,11 +212,12 @@ struct NodeLog {
     /// `head` is the first match that has not been shown yet. `records` holds the matches after it.
     head: Option<v1::AuditPage>,
     records: AuditMatches,
-    /// The request for the next page. It runs while earlier records are shown. Empty at the end of the log.
+    /// The running request for the next page. The page is fetched while earlier records are shown. The set is empty at the end of the
+    /// log.
     next_page: JoinSet<Result<Page, Error>>,
     scanned_count: u64,
     start: Option<v1::AuditLogStart>,
-    /// Records that are missing between two files.
+    /// The ranges of records that are missing between two of the node's log files.
     gaps: Vec<v1::AuditGap>,
     members: Members,
     failure: Option<Failure>,
@@ -227,13 +229,14 @@ struct Page {
     records: AuditMatches,
     /// None if the node runs a release that cannot search.
     searched: Option<v1::AuditSearched>,
-    /// For a tenant: the stream with the next pages, and the members of the cluster.
+    /// The stream that delivers the next pages. This field and `members` are set only when reading a tenant's records.
     feed: Option<AuditFeed>,
     members: Members,
     gap: Option<v1::AuditGap>,
 }
 
-/// Reads the whole log with `TailAudit`, which every release supports. Reads a tenant's records with `ReadAudit`.
+/// Fetches the next page of records from one node. Without a tenant, it uses `TailAudit`, which every release supports. With a
+/// tenant, it uses `ReadAudit`.
 async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) -> Result<Page, Error> {
     let LogQuery { mut search, tenant, merge_period } = query;
     let Some(tenant) = tenant else {
@@ -241,7 +244,8 @@ async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) 
         return Ok(Page { records, searched, feed: None, members: Members::default(), gap: None });
     };
 
-    // The stream was idle while older records of other nodes were read, so the node may have closed it.
+    // Ignore errors of the existing stream, and open a new stream below. The node may have closed the stream while it was idle, when
+    // we were reading older records from other nodes.
     let mut batch = match &mut feed {
         Some(feed) => feed.next().await.ok().flatten(),
         None => None,
@@ -332,7 +336,7 @@ fn search_unsupported_error() -> Failure {
         .with_next_step("upgrade the node; `claviger audit tail` shows its last 1,000 records")
 }
 
-/// A new connection to the address of a load balancer may reach another node.
+/// Returns the error for an address at which a different node now answers. This can happen after reconnecting to a load balancer.
 fn node_changed_error() -> Failure {
     Failure::new("another node answers at this address now").with_next_step("give the nodes' own addresses")
 }

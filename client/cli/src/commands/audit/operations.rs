@@ -1,4 +1,4 @@
-//! The operations that `--operation` and `--rights` stand for. They come from the table of all operations.
+//! Maps the options `--operation` and `--rights` to operations, using the table of all operations.
 
 use crate::failure::Failure;
 use claviger_client::v1;
@@ -9,14 +9,14 @@ use claviger_core::policy::{AuditCategory, Operation};
 pub fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
     let plain = normalize(word);
     let is_meant = |call: Operation| match plain.as_str() {
-        // The table counts a re-encryption as a decryption, but it is both.
+        // The table of operations classifies `ReEncrypt` as a decryption, but it is an encryption too.
         "encrypt" => call.audit_category() == AuditCategory::Encryption || call == Operation::ReEncrypt,
         "decrypt" => call.audit_category() == AuditCategory::Decryption,
         name => call.as_str().eq_ignore_ascii_case(name),
     };
 
-    // Also search for batch calls, because a batch that is denied as a whole has no item records. See `repeats_its_items`. Omit
-    // `BatchSign`: older nodes refuse that name, and newer nodes add it to the search themselves.
+    // Also search for batch calls: if a whole batch is denied, its items get no records of their own. See `repeats_its_items`. Omit
+    // `BatchSign`, because older nodes refuse that name, and newer nodes add it to the search themselves.
     let is_meant_batch =
         |call: Operation| call != Operation::BatchSign && item_of_batch(call.as_str()).is_some_and(is_meant);
     let meant: Vec<Operation> =
@@ -30,7 +30,8 @@ pub fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
     Ok(meant)
 }
 
-/// Returns the operations that change access. Omits newer operations below feature level 7, because nodes refuse their names.
+/// Returns the operations that change access rights. Below feature level 7, omits the newer operations, because nodes refuse their
+/// names.
 pub fn access_operations(has_level_7: bool) -> impl Iterator<Item = Operation> {
     Operation::ALL.iter().copied().filter(move |call| match has_level_7 {
         true => call.audit_category().changes_access(),
@@ -38,7 +39,8 @@ pub fn access_operations(has_level_7: bool) -> impl Iterator<Item = Operation> {
     })
 }
 
-/// Returns a hint for each batch operation that the search includes without the operation of its items.
+/// Returns a hint for each batch operation in the search whose items the search would miss. Items are recorded under a different
+/// operation name than their batch.
 pub fn explain_batch_operations(search: &v1::AuditSearch) -> impl Iterator<Item = String> {
     search.operations.iter().filter_map(|batch| {
         let item = item_of_batch(batch)?.as_str();
@@ -47,7 +49,8 @@ pub fn explain_batch_operations(search: &v1::AuditSearch) -> impl Iterator<Item 
     })
 }
 
-/// Returns true for a redundant batch record: `words` matched the batch only through its items, and the items have their own records.
+/// Returns true if `record` is a batch record that need not be shown. This is the case if `words` select only the operation of the
+/// batch's items, and the items have their own records.
 pub fn repeats_its_items(record: &v1::AuditPage, words: &[String]) -> bool {
     !words.is_empty()
         && item_of_batch(&record.operation).is_some()

@@ -28,7 +28,7 @@ impl ReadProgress {
         ReadProgress { bar: ProgressBar::hidden(), is_wanted: false }
     }
 
-    /// `reached` is the time of the first match in this part of a log.
+    /// Adds `scanned` records to the progress count. `reached` is the time of the first matching record among them.
     pub(super) fn add(&self, scanned: u64, reached: Option<&Timestamp>) {
         if self.is_wanted && self.bar.is_hidden() && self.bar.elapsed() >= SHOWN_AFTER {
             self.bar.set_draw_target(ProgressDrawTarget::stderr_with_hz(4));

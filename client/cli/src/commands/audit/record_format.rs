@@ -85,7 +85,8 @@ fn write_csv_cells(cells: &[impl AsRef<str>], out: &mut String) {
             out.push(',');
         }
 
-        // The first test is much faster, and rules out nearly every cell.
+        // Comparing the smallest byte with `,` is much faster than `contains`, and shows for nearly every cell that it needs no
+        // quotes.
         let needs_quotes = text.bytes().fold(u8::MAX, u8::min) <= b',' && text.contains([',', '"', '\n', '\r']);
         if needs_quotes {
             out.push('"');

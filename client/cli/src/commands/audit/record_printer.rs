@@ -11,7 +11,8 @@ use tokio::task::JoinHandle;
 /// Slightly more than the size of a typical record in CSV.
 const LINE_BYTES: usize = 320;
 
-/// The result is false if the output was closed. The printing thread returns the records, because freeing them there is slower.
+/// The result of printing a batch, which is false if the output was closed, and the batch's records. The printing thread hands the
+/// records back, because it is slower to free them on that thread.
 type PrintedBatch = (Result<bool, Failure>, Vec<v1::AuditPage>);
 
 pub struct RecordPrinter {
@@ -26,7 +27,8 @@ impl RecordPrinter {
         RecordPrinter { format, progress, needs_header: format == OutputFormat::Csv, printing: None }
     }
 
-    /// Waits only until the previous batch is printed. Returns false if the output was closed.
+    /// Waits until the previous batch is printed, and then starts to print `records` in the background. Returns false if the output
+    /// was closed.
     pub async fn start_printing(&mut self, records: Vec<v1::AuditPage>) -> Result<bool, Failure> {
         // Yield so that other tasks can run even if the previous batch is already done.
         tokio::task::yield_now().await;

@@ -7,8 +7,9 @@ use claviger_client::{Client, Detail, Error};
 use claviger_core::name::Segment;
 use claviger_core::policy::Operation;
 
-/// Returns None to read the whole log. Only an explicit `--tenant` limits an auditor to one tenant. The environment variable
-/// and the configuration file do not, because they also set the default tenant for short key names.
+/// Returns the tenant whose records to read, or None for the whole log. For an auditor, only an explicit `--tenant` limits the
+/// records to one tenant. A tenant from the environment or the configuration file does not, because that setting is also the default
+/// tenant for short key names.
 pub async fn tenant_to_read(client: &Client, settings: &CliSettings) -> Result<Option<Segment>, Failure> {
     if let Some(tenant) = settings.tenant_option() {
         return Ok(Some(tenant.clone()));
@@ -35,7 +36,7 @@ pub fn read_audit_failure(error: Error) -> Failure {
     }
 }
 
-/// Tells a tenant's administrator what to do, if they were denied the whole log.
+/// If the caller was denied access to the whole log, adds a hint that tells a tenant's administrator to name the tenant.
 pub fn suggest_tenant_if_denied(failure: Failure) -> Failure {
     match failure.denied_operation() == Some(Operation::TailAudit) {
         true => failure.with_next_step(

@@ -164,8 +164,8 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
     gaps.check_complete().map(|()| CommandReport::silent())
 }
 
-/// Returns the number of printed records. Returns None if the output was closed, for example by `| head`. The rest of the log
-/// is then not read.
+/// Prints the wanted records, and returns their number. If the output is closed, for example by `| head`, stops reading the logs and
+/// returns None.
 async fn print_records(
     logs: &mut MergedLogs,
     mut printer: RecordPrinter,
@@ -191,7 +191,8 @@ async fn print_records(
     Ok(Some(found))
 }
 
-/// Ignores `--rights`, because the operations that it selects depend on the cluster.
+/// Builds the search from the command's options. Ignores `--rights`, because the operations that this option selects depend on the
+/// cluster.
 pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> Result<v1::AuditSearch, Failure> {
     let role = args.role.as_deref().map(str::parse::<Grantee>).transpose();
     let role = role.map_err(|bad| Failure::new(format!("--role: {bad}")))?;
@@ -241,7 +242,7 @@ pub fn parse_time(text: &str, option: &str, now: UnixMs) -> Result<Timestamp, Fa
 
 /// Describes the search in words: nodes, time and filters.
 fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>, gaps: &SearchGaps) -> String {
-    // The covered period starts no earlier than the oldest log.
+    // If all logs begin after the requested start time, report the start of the oldest log instead.
     let starts = nodes.iter().map(|node| gaps.late_starts.get(node).map_or(search.since, |start| start.time));
     let since = starts.map(|time| to_unix_ms(time.as_ref())).min().unwrap_or_default();
     let until = search.until.as_ref().map_or_else(|| "now".into(), |until| format_timestamp(Some(until)));
@@ -260,7 +261,7 @@ fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>, gaps: &Searc
     if !search.operations.is_empty() {
         text += &format!(", {}", search.operations.join(" or "));
     }
-    // The nodes add these operations to a search for `SetRole`.
+    // When a search asks for `SetRole`, the nodes also return `AddGrants` and `RemoveGrants` records.
     let names = |call: Operation| search.operations.iter().any(|name| name == call.as_str());
     if names(Operation::SetRole) && !names(Operation::AddGrants) {
         text += " or AddGrants or RemoveGrants";
@@ -268,7 +269,7 @@ fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>, gaps: &Searc
     if search.refused { text + ", refused" } else { text }
 }
 
-/// Lists the start times of the logs that are complete but begin after the start of the period.
+/// Lists the start times of the logs that have lost no records, but were started after the beginning of the searched period.
 fn describe_young_logs(gaps: &SearchGaps) -> String {
     let whole = gaps.late_starts.iter().filter(|(_, start)| start.number == 1);
     let starts: Vec<String> =

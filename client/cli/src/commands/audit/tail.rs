@@ -1,4 +1,4 @@
-//! `claviger audit tail`: the newest records of one node's log, or each new record of all nodes.
+//! `claviger audit tail`: shows the newest records of one node's log, or follows the logs of all nodes.
 
 use super::coverage::describe_cut_log;
 use super::follow::{FollowEvent, LogCall, LogFollower};

@@ -1,4 +1,5 @@
-//! `claviger audit unusual`: finds unusual use in the audit logs, or in an export of them. `claviger-unusual` has the rules.
+//! `claviger audit unusual`: finds unusual activity in the audit logs, or in an export of the logs. The detection rules are in the
+//! crate `claviger-unusual`.
 
 mod export;
 mod history;
@@ -89,8 +90,8 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         shown += 1;
     }
 
-    // `keep_days` never deletes records of the last day. Only the first run checks log starts: later runs detect lost records
-    // by gaps in the record numbers.
+    // Report only lost records of the last day, because `keep_days` never deletes records that recent. Only the first run checks
+    // where each log starts. Later runs detect lost records by gaps in the record numbers.
     let is_first_run = state.read_until().is_none();
     let lost: Vec<String> = search_gaps.describe_cut_logs(from.max(yesterday)).filter(|_| is_first_run).collect();
 
@@ -137,7 +138,8 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         .map(|()| CommandReport { exit: if shown > 0 { EXIT_UNUSUAL } else { 0 }, ..CommandReport::silent() })
 }
 
-/// Returns how far back the logs must be read to compute the findings since `from`.
+/// Returns the time from which the logs must be read. To compute findings since `from`, the rules also need the history before
+/// `from`.
 pub fn history_start(from: UnixMs) -> UnixMs {
     hour_start((to_hour(from) / 24).saturating_sub(HISTORY_DAYS) * 24)
 }
@@ -162,7 +164,7 @@ async fn read_node_logs_into_history(
     Ok(logs.find_gaps().await)
 }
 
-/// The finding as one sentence.
+/// Describes the finding in one sentence.
 pub fn describe_finding(finding: &Finding) -> String {
     let Finding { count, most_before, .. } = finding;
     // Escape the names: they may come from a file, and must not control the terminal.

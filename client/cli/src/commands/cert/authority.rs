@@ -1,7 +1,7 @@
-//! The two CAs in a generated directory, and the steps that replace them.
+//! Manages the two CAs in a generated directory, and the steps that replace these CAs.
 //!
-//! The CA in `callers/` always signs. While that CA is being replaced, `callers-next/` or `callers-old/` is trusted too. `peers/`
-//! works the same way.
+//! The CA in `callers/` is always the one that signs. During a CA replacement, the CA in `callers-next/` or `callers-old/` is trusted
+//! too. `peers/` works the same way.
 
 use super::lifetime::AUTHORITY_DAYS;
 use super::{CertAlgorithm, CreateCaArgs, create_ca};
@@ -15,12 +15,12 @@ use serde::Deserialize;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The certificates of all CAs that hosts must no longer trust.
+/// The name of the file with the certificates of all CAs that hosts must no longer trust.
 pub const RETIRED_CAS: &str = "retired-cas.pem";
 
 const CALLERS: &str = "callers";
 
-/// The algorithm of a new CA for callers. The CA for peers always has Ed25519.
+/// The key algorithm of a new CA for callers. The CA for peers always uses Ed25519.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CallersCa {
@@ -63,7 +63,8 @@ impl AuthorityFolders {
         Self { name, current: folder(""), next: folder("-next"), old: folder("-old") }
     }
 
-    /// Returns false after a takeover, until the new CA becomes the signing CA.
+    /// Returns true if the directory has the private key of the current CA. After `claviger plan --take-over`, the key is missing
+    /// until the new CA becomes the signing CA.
     pub fn has_key(&self) -> bool {
         self.current.join("ca.key").exists()
     }
@@ -88,7 +89,7 @@ impl AuthorityFolders {
         Ok(x509::read_certificates(&self.current.join("ca.crt"))?[0].not_after)
     }
 
-    /// The step that continues an unfinished change.
+    /// Returns the next step of an unfinished CA replacement, if there is one.
     pub fn pending_step(&self) -> Option<CaChangeStep> {
         if self.next.join("ca.crt").exists() {
             return Some(CaChangeStep::Switch);
@@ -100,7 +101,8 @@ impl AuthorityFolders {
         x509::read_certificates(&self.current.join("ca.crt")).is_ok_and(|all| all.iter().any(|ca| ca.has_rsa_key()))
     }
 
-    /// If `callers_ca` is None, an RSA CA is replaced by another RSA CA, because an appliance may depend on RSA.
+    /// Creates a CA in `folder`. If `callers_ca` is None and the current CA for callers uses RSA, the new CA uses RSA too, because an
+    /// appliance may depend on RSA.
     fn create(&self, folder: &Path, name: Option<String>, callers_ca: Option<CallersCa>) -> Result<(), Failure> {
         let algorithm = Some(match callers_ca {
             _ if self.name != CALLERS => CertAlgorithm::Ed25519,
@@ -112,7 +114,8 @@ impl AuthorityFolders {
             .map(drop)
     }
 
-    /// Repeating a finished step changes nothing. Repeating an interrupted step finishes it.
+    /// Runs one step of a CA replacement. Repeating a finished step changes nothing. Repeating an interrupted step finishes that
+    /// step.
     pub fn apply_step(&self, step: CaChangeStep, callers_ca: Option<CallersCa>) -> Result<(), Failure> {
         use CaChangeStep::{Retire, Switch, Trust};
 
@@ -147,8 +150,8 @@ impl AuthorityFolders {
     }
 }
 
-/// Creates the CAs only in an empty directory, because new CAs beside old certificates would split the cluster. Returns true if it
-/// created them.
+/// Creates both CAs if `out` is empty, and returns true in that case. It never creates CAs in a directory that has files, because
+/// mixing new CAs with old certificates would split the cluster.
 pub fn ensure_authorities(out: &Path, callers_ca: Option<CallersCa>) -> Result<bool, Failure> {
     let is_empty = fs::read_dir(out).map_or(true, |mut entries| entries.next().is_none());
 
@@ -164,7 +167,8 @@ pub fn ensure_authorities(out: &Path, callers_ca: Option<CallersCa>) -> Result<b
     Ok(is_empty)
 }
 
-/// The text ends with a newline, so that texts can be joined. It is empty if the file does not exist.
+/// Returns the text of a PEM file, or an empty string if the file does not exist. The text ends with a newline, so that several texts
+/// can be concatenated.
 pub fn read_pem(file: &Path) -> Result<String, Failure> {
     if !file.exists() {
         return Ok(String::new());

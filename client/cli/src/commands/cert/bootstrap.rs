@@ -1,4 +1,4 @@
-//! `claviger cert bootstrap`: both authorities and all certificates of a new cluster, in one folder.
+//! `claviger cert bootstrap`: creates both CAs and all certificates of a new cluster in one folder.
 
 use super::authority::ensure_authorities;
 use super::directory::{CALLER_FILES, CertificateDirectory, CertificateState, PEER_FILES, SERVER_FILES};
@@ -34,7 +34,7 @@ Examples:
   claviger cert bootstrap --out pki --domain example.org --kubernetes claviger/claviger \\
       --operator root --custodian ada,ben,cleo,dan --service backup";
 
-/// The lines of a caller's config.toml that name these files.
+/// The lines that a caller's config.toml needs in order to use the generated CA, certificate and key files.
 pub const CALLER_CONFIG: &str = "ca = \"ca.crt\"\ncert = \"tls.crt\"\nkey_file = \"tls.key\"\n";
 
 const KUSTOMIZATION: &str = "kustomization.yaml";
@@ -103,12 +103,14 @@ impl HelmRelease {
         service.into_iter().chain(pod).chain(["localhost".into()]).collect()
     }
 
-    /// The names of the headless Service, which resolve to all nodes. Certificates from 0.5.0 lack them.
+    /// Returns the DNS names of the headless Service, which resolve to all nodes. Certificates that release 0.5.0 issued lack these
+    /// names.
     fn headless_hosts(&self) -> Vec<Host> {
         self.qualify(&format!("{}-nodes", self.name)).map(Host::Name).into()
     }
 
-    /// Each spelling of `host` that a pod's DNS search path resolves.
+    /// Returns every form of `host` that a pod can resolve through its DNS search path, from the short name to the fully qualified
+    /// name.
     fn qualify(&self, host: &str) -> [String; 4] {
         let qualified = format!("{host}.{}", self.namespace);
         [host.to_owned(), qualified.clone(), format!("{qualified}.svc"), format!("{qualified}.svc.cluster.local")]
@@ -128,7 +130,8 @@ pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
         );
     }
 
-    // Handle the existing nodes first, so that options that conflict with them are refused before anything is written.
+    // Handle the existing nodes first. If an option conflicts with an existing node, the command then fails before it writes
+    // anything.
     let mut nodes = list_nodes(&args.out)?;
     let shared = read_shared_hosts(args, &nodes)?;
     let wanted = if is_new && args.nodes.is_empty() { &[1, 2, 3] } else { &args.nodes[..] };
@@ -204,8 +207,8 @@ fn list_folder_names<T: FromStr + Ord>(out: &Path, kind: IdentityKind) -> Result
     Ok(names)
 }
 
-/// Returns the hosts that two or more of the existing `nodes` present to callers. With a single node, returns all of its hosts except
-/// the names of its own pod.
+/// Returns the host names and addresses that appear in the server certificates of two or more of the existing `nodes`. If there is
+/// only one node, returns all hosts in its certificate except the names of its own pod.
 fn read_shared_hosts(args: &BootstrapArgs, nodes: &[u32]) -> Result<Vec<Host>, Failure> {
     let mut nodes_by_host = BTreeMap::<String, usize>::new();
     let mut certificates = 0;
@@ -270,7 +273,8 @@ fn ensure_caller(
     Ok(state)
 }
 
-/// Defines two Secrets for each node in the folder, and one Secret for backups. No Secret contains a CA's key.
+/// Writes a kustomization that defines two Secrets for each node in the folder, and one Secret for backups. No Secret contains a CA's
+/// key.
 fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure> {
     let mut text = format!(
         "# Written by `claviger cert bootstrap`.\nnamespace: \"{}\"\ngeneratorOptions: {{ disableNameSuffixHash: true }}\nsecretGenerator:\n",
@@ -284,7 +288,8 @@ fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure>
         );
     };
 
-    // A node's volume is useless without `peer.key`, so files that were generated in another folder must not replace this key.
+    // Put `peer.key` into its own immutable Secret. A node's volume is useless without this key, so it must not be overwritten by a
+    // key that was generated in another folder.
     let (identity, others): (Vec<&str>, _) =
         SERVER_FILES.into_iter().chain(PEER_FILES).partition(|file| *file == "peer.key");
     for number in list_nodes(out)? {
@@ -292,7 +297,7 @@ fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure>
         add_secret(&number.to_string(), &format!("node-{number}"), &others, false);
     }
 
-    // The list is sorted, so `backup` is found before the backup service of a region.
+    // The list is sorted, so the service `backup` is preferred to the backup service of a single region.
     let services: Vec<String> = list_folder_names(out, IdentityKind::Service)?;
     let backup = services.iter().find(|name| *name == BACKUP_NAME || name.starts_with(REGIONAL_BACKUP_PREFIX));
     if let Some(name) = backup {

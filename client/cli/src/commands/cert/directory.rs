@@ -1,4 +1,4 @@
-//! Issues and renews the certificates in a directory of `claviger plan` or `claviger cert bootstrap`.
+//! Issues and renews the certificates in a directory that `claviger plan` or `claviger cert bootstrap` has generated.
 
 use super::authority::AuthorityFolders;
 use super::host::Host;
@@ -14,13 +14,14 @@ use crate::x509::{self, CertificateFacts};
 use claviger_core::spiffe::SpiffeId;
 use std::path::{Path, PathBuf};
 
-/// Each list names a certificate, its key and the trusted CAs.
+/// Each of these lists has three file names: the certificate, its key, and the trusted CAs.
 pub const SERVER_FILES: [&str; 3] = ["server.pem", "server.key", "callers-ca.pem"];
 pub const PEER_FILES: [&str; 3] = ["peer.pem", "peer.key", "peers-ca.pem"];
-/// The names that a Secret of the type `kubernetes.io/tls` has.
+/// A caller's files have the same names as the entries in a Secret of type `kubernetes.io/tls`.
 pub const CALLER_FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
-/// What a run did with a certificate. A node has two certificates, and reports the state that comes later in this list.
+/// What the command did with a certificate. A node has two certificates. If their states differ, the command reports the state that
+/// is declared later in this enum.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CertificateState {
     Kept,
@@ -42,7 +43,8 @@ impl CertificateState {
 
 pub struct CertificateDirectory<'a> {
     pub path: &'a Path,
-    /// Hosts that every new or renewed server certificate gets. A kept certificate may lack them.
+    /// Host names and addresses that are added to every new or renewed server certificate. A certificate that is not renewed may lack
+    /// them.
     pub added_hosts: Vec<Host>,
     days_max: Option<u64>,
     renews: bool,
@@ -133,7 +135,8 @@ impl<'a> CertificateDirectory<'a> {
         let until_s = self.choose_expiry_s(usage, owner, &signer)?;
         let missing = self.list_missing_hosts(usage, &old.facts.hosts);
 
-        // Do not renew a certificate that already expires with its CA: the owner would have to install a new file for no benefit.
+        // Do not renew a certificate that already expires at the same time as its CA. The new certificate would not last longer, but
+        // its owner would still have to install it.
         let ends_with_ca = old.facts.not_after == signer.not_after && until_s == signer.not_after.0 / 1_000;
         if ends_with_ca && missing.is_empty() && old.find_signer_expiry_s(&authority.current)?.is_some() {
             return Ok(CertificateState::Kept);

@@ -1,14 +1,14 @@
-//! The hosts that a certificate is for, as `--dns` takes them.
+//! Parses the host names and addresses that `--dns` adds to a certificate.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// RFC 1035 §2.3.4.
+/// The maximum length of a DNS name (RFC 1035 §2.3.4).
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 
-/// A name or an address that a client can match.
+/// A DNS name or an IP address in a certificate. A client compares it with the host that it connects to.
 #[derive(Clone, Debug)]
 pub enum Host {
     Name(String),
@@ -16,12 +16,12 @@ pub enum Host {
 }
 
 impl Host {
-    /// Takes the text of an existing certificate as it is.
+    /// Converts a host from an existing certificate, without validating or normalizing the name.
     pub fn from_certificate(text: &str) -> Host {
         text.parse().map_or_else(|_| Host::Name(text.to_owned()), Host::Address)
     }
 
-    /// True if one of a certificate's `hosts` is this one.
+    /// Returns true if `hosts`, which come from a certificate, include this host.
     pub fn is_among(&self, hosts: &[String]) -> bool {
         let text = self.to_string();
         hosts.iter().any(|host| host.eq_ignore_ascii_case(&text))
@@ -31,7 +31,7 @@ impl Host {
 impl FromStr for Host {
     type Err = &'static str;
 
-    /// Also accepts underscores, which Docker Compose puts into names.
+    /// Parses an IP address or a DNS name. A name may contain underscores, because Docker Compose generates such names.
     fn from_str(text: &str) -> Result<Host, &'static str> {
         let text = text.trim();
         if let Ok(address) = text.parse() {

@@ -6,13 +6,13 @@ use claviger_core::spiffe::SpiffeId;
 use std::cmp::Reverse;
 
 pub const AUTHORITY_DAYS: u64 = 3_650;
-/// Apple's systems refuse a server certificate that lasts longer, even from a private CA.
+/// The maximum lifetime of a server certificate that Apple's systems accept. The limit also applies to private CAs.
 pub const RENEWED_DAYS_MAX: u64 = 825;
 pub const BACKUP_NAME: &str = "backup";
-/// The region's name follows this prefix.
+/// The name of a region's backup service is this prefix followed by the name of the region.
 pub const REGIONAL_BACKUP_PREFIX: &str = "backup-in-";
-/// The gap between the expiry dates of servers. With five servers, the first certificate expires a month after two years have passed.
-/// With three servers, that margin covers the 60 days in which `doctor` warns.
+/// The number of days between the expiry dates of the servers' certificates. With five servers, the earliest certificate still lasts
+/// two years and one month. With three servers, it lasts two years plus the 60 days in which `doctor` warns about the expiry.
 const SERVER_GAP_DAYS: u64 = 16;
 const SERVER_GAPS: u64 = 4;
 
@@ -23,7 +23,7 @@ pub enum CertificateUse {
     Caller,
 }
 
-/// The lifetime in seconds, before the CA's expiry shortens it.
+/// Returns the maximum lifetime of a certificate, in seconds. The CA's expiry may shorten the actual lifetime.
 pub fn longest_lifetime_s(usage: CertificateUse, owner: &SpiffeId) -> u64 {
     let lasts_as_long_as_ca = match owner {
         SpiffeId::Claviger(Identity { kind: IdentityKind::Custodian, .. }) => true,
@@ -33,18 +33,18 @@ pub fn longest_lifetime_s(usage: CertificateUse, owner: &SpiffeId) -> u64 {
         _ => usage == CertificateUse::Peer,
     };
 
-    // The limit includes the minutes by which a certificate is backdated.
+    // Subtract a margin, because the minutes by which a certificate is backdated count towards the limit.
     if lasts_as_long_as_ca { u64::MAX } else { RENEWED_DAYS_MAX * DAY_S - 2 * SKEW_S }
 }
 
-/// Returns the latest expiry time that is far enough from the other servers' expiry times. If a renewal is forgotten, only one node
-/// stops at first. All times are seconds since 1970.
+/// Returns the latest expiry time that is far enough from the other servers' expiry times. The times are staggered so that a
+/// forgotten renewal stops only one node at first. All times are seconds since 1970.
 pub fn stagger_expiry_s(now_s: u64, latest_s: u64, others_s: &[u64]) -> u64 {
     let gap_s = (latest_s.saturating_sub(now_s) / 10).min(SERVER_GAP_DAYS * DAY_S);
     let enough_s = gap_s * 9 / 10;
     let distance_s = |end_s: u64| others_s.iter().map(|other_s| other_s.abs_diff(end_s)).fold(enough_s, u64::min);
 
-    // Half steps make room for more than five servers.
+    // Try the candidate times in steps of half a gap, so that more than five servers can get different expiry times.
     let candidates = (0..=2 * SERVER_GAPS).map(|halves| latest_s - halves * gap_s / 2);
     candidates.min_by_key(|end_s| Reverse(distance_s(*end_s))).unwrap_or(latest_s)
 }

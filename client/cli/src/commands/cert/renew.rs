@@ -56,7 +56,7 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     let facts = &old.facts;
     let (issuer, signer) = load_certificate_authority(&args.ca)?;
 
-    // Without this check the authority would sign whatever names a stranger has put into the file.
+    // Check who signed the old certificate. Otherwise the CA would sign any names that an attacker has put into the file.
     let mut signer_ends = old.find_signer_expiry_s(&args.ca)?;
     if signer_ends.is_none()
         && let Some(old_ca) = &args.old_ca
@@ -93,7 +93,8 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     certificate_report(file, None, &renewed)
 }
 
-/// Returns the old certificate's lifetime, unless that lifetime was shortened by the CA's expiry.
+/// Returns the lifetime for the new certificate, in seconds. This is the old certificate's lifetime, unless the CA's expiry had
+/// shortened that lifetime.
 fn infer_lifetime_s(old: &CertificateFacts, owner: &SpiffeId, signer_expiry_s: u64) -> u64 {
     let lifetime_s = (old.not_after.ms_since(old.not_before) / 1_000).saturating_sub(SKEW_S).max(SKEW_S);
     if old.not_after.0 / 1_000 != signer_expiry_s {
@@ -138,8 +139,8 @@ impl<'a> CertificateFile<'a> {
         parse_der(&self.der).ok_or_else(|| unreadable_error(self.path))
     }
 
-    /// Returns the CA's expiry in seconds since 1970, if that CA signed this certificate. `authority` is a folder with `ca.crt`, or a
-    /// file with one or more certificates.
+    /// If a CA in `authority` signed this certificate, returns that CA's expiry in seconds since 1970. `authority` is a folder with
+    /// `ca.crt`, or a file with one or more certificates.
     pub fn find_signer_expiry_s(&self, authority: &Path) -> Result<Option<u64>, Failure> {
         let certificate = self.parse()?;
         let file = if authority.is_dir() { authority.join("ca.crt") } else { authority.to_owned() };
@@ -198,7 +199,7 @@ fn owner_identity(file: &Path, facts: &CertificateFacts) -> Result<SpiffeId, Fai
     uri.parse().map_err(|bad| file_error(file, format!("its URI: {bad}")))
 }
 
-/// True if `new` has all names of `old`, and exactly `added` more.
+/// Returns true if `new` has all alternative names of `old`, plus exactly `added` other names.
 fn keeps_alt_names(old: &X509Certificate<'_>, new: &X509Certificate<'_>, added: usize) -> bool {
     let old_names = list_alt_names(old);
     let new_names = list_alt_names(new);

@@ -22,7 +22,7 @@ impl SigningRequest {
         if X509CertificationRequest::from_der(&der).is_err() {
             let blocks =
                 pem::parse_many(files::read_text(file, PEM_BYTES_MAX)?.as_bytes()).map_err(|_| not_a_request())?;
-            // Windows and Java write NEW CERTIFICATE REQUEST.
+            // Match only the end of the PEM label, because Windows and Java use the label NEW CERTIFICATE REQUEST.
             der = blocks
                 .into_iter()
                 .find(|block| block.tag().ends_with("CERTIFICATE REQUEST"))

@@ -1,6 +1,6 @@
 //! Gives a certificate the exact subject of a signing request, or of the certificate that it renews.
 //!
-//! rcgen holds each attribute only once, but subjects such as `DC=com, DC=example` repeat them.
+//! rcgen cannot do this: it stores each attribute type only once, but a subject such as `DC=com, DC=example` repeats a type.
 
 use super::generation_error;
 use crate::failure::Failure;
@@ -8,7 +8,8 @@ use rcgen::{Certificate, KeyPair, SigningKey};
 use x509_parser::asn1_rs::{BitString, FromDer, Sequence, ToDer};
 use x509_parser::certificate::X509Certificate;
 
-/// `subject` is a Name in DER. Returns the certificate in DER, signed again.
+/// Replaces the certificate's subject and signs the certificate again. `subject` is a DER-encoded X.509 Name. Returns the new
+/// certificate in DER.
 pub fn replace_subject(certificate: &Certificate, subject: &[u8], ca_key: &KeyPair) -> Result<Vec<u8>, Failure> {
     let failed = || Failure::new("the subject cannot be copied into the certificate");
     let (to_be_signed, algorithm) = splice_subject(certificate.der(), subject).ok_or_else(failed)?;
@@ -25,7 +26,8 @@ fn splice_subject(der: &[u8], subject: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (rest, old) = Sequence::from_der(&outer.content).ok()?;
     let (_, algorithm) = Sequence::from_der(rest).ok()?;
 
-    // The issuer may have the same name, but only the subject has the public key after it.
+    // Search for the subject followed by the public key. Searching for the subject alone could find the issuer, which may have the
+    // same name.
     let old_subject = parsed.subject().as_raw();
     let wanted = [old_subject, parsed.public_key().raw].concat();
     let start = old.content.windows(wanted.len()).position(|window| window == wanted)?;

@@ -16,7 +16,8 @@ pub fn never_expires(credential: &v1::Credential) -> bool {
     credential.subject.is_none() && credential.expire_time.is_none()
 }
 
-/// An expired credential does not count as unused, because it no longer gives access.
+/// Returns true if the credential has not been used for too long. An expired credential does not count, because it no longer gives
+/// access.
 pub fn is_unused(credential: &v1::Credential, now: UnixMs) -> bool {
     let last_active = to_unix_ms(credential.last_use_time.or(credential.create_time).as_ref());
     let works = credential.expire_time.is_none_or(|end| to_unix_ms(Some(&end)) > now);
@@ -75,7 +76,8 @@ pub(super) fn find_credential_risk(one: &v1::Credential, all: &[v1::Credential],
     Some(finding.due_at(time))
 }
 
-/// Uses the same warning period as for certificates, but at least two weeks, because no tool replaces a credential automatically.
+/// Returns true if the credential expires soon. The warning period is the same as for certificates, but at least two weeks, because
+/// no tool replaces a credential automatically.
 fn is_expiring(credential: &v1::Credential, now: UnixMs) -> bool {
     let Some(end) = credential.expire_time.map(|time| to_unix_ms(Some(&time))) else { return false };
     let lifetime_ms = end.ms_since(to_unix_ms(credential.create_time.as_ref()));
@@ -110,7 +112,8 @@ pub async fn check_issuers(client: &Client, rights: &OwnRights) -> Result<CheckR
     Ok(CheckResult::new(find_issuer_risks(&issuers, &credentials), all_clear))
 }
 
-/// Reports a subject's risks only as notes, because its issuer may have rules that we cannot see.
+/// Finds risky settings of issuers and their subjects. A subject's risks are only notes, because its issuer may enforce rules that we
+/// cannot see.
 pub fn find_issuer_risks(issuers: &[v1::Issuer], credentials: &[v1::Credential]) -> Vec<CheckFinding> {
     let mut findings = Vec::new();
     for issuer in issuers {

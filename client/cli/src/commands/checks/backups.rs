@@ -1,5 +1,5 @@
-//! Checks that a backup is recent, holds every key, and opens with the current shares.
-//! A snapshot counts once its caller has confirmed that it stored the snapshot and read it back.
+//! Checks that a backup is recent, holds every key, and opens with the current shares. A snapshot counts as a backup only after the
+//! program that requested it has confirmed that it stored the snapshot and read it back.
 
 use super::finding::{CheckFinding, CheckResult, Severity};
 use crate::backup_status::{BackupGap, is_second_region_behind, rotates_after_backup};
@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 const BACKUP_AGE_MS_MAX: u64 = 2 * DAY_MS;
 /// `claviger-backup run` backs up new key material within this time.
 const COPY_WAIT: Duration = Duration::from_secs(10);
-/// Slightly more than a day, so that a daily check sees every report. A backup program reports an empty destination only once.
+/// How long a problem that a backup program has reported is shown. A program reports an empty destination only once, so this period
+/// is slightly longer than a day, to let a daily check see every report.
 const PROBLEM_AGE_MS_MAX: u64 = DAY_MS + DAY_MS / 20;
 /// Short periods are searched first, so that a recent backup is found without reading a week of records.
 const SEARCH_PERIODS_MS: [u64; 3] = [PROBLEM_AGE_MS_MAX, BACKUP_AGE_MS_MAX, 7 * DAY_MS];
@@ -30,7 +31,7 @@ const NEWEST_RECORDS: u32 = 10;
 pub struct BackupHistory {
     requested: Option<v1::AuditPage>,
     pub confirmed: Option<v1::AuditPage>,
-    /// The last confirmation of each program, by its identity and address.
+    /// The last `ConfirmSnapshot` record of each backup program, keyed by the program's identity and address.
     last_of_programs: BTreeMap<(String, String), v1::AuditPage>,
     found_empty_destination: Option<v1::AuditPage>,
 }
@@ -111,7 +112,7 @@ pub async fn check_backups(
     now: UnixMs,
     time_limit: Duration,
 ) -> Result<CheckResult, Failure> {
-    // Nodes of earlier releases refuse a search for unknown operation names.
+    // Search for `ConfirmSnapshot` only if the nodes support it: nodes of earlier releases refuse a search for an unknown operation.
     let operations = [Operation::SaveSnapshot]
         .into_iter()
         .chain(can_confirm_snapshots(members).then_some(Operation::ConfirmSnapshot));
@@ -155,7 +156,8 @@ pub async fn check_backups(
     if !rotates_after_backup(&status) {
         let mut message =
             "Rotations do not wait for a backup, so a restore can lose data that was just re-encrypted.".to_owned();
-        // The all-clear text has the time of the last backup, but any finding hides that text. So copy it into this note.
+        // The all-clear text says when the last backup was made, but that text is not shown if there is any finding. This note is a
+        // finding, so copy the text into it.
         if result.findings.is_empty() && result.unchecked.is_none() {
             message = format!("{} {message}", result.all_clear);
         }
@@ -192,7 +194,7 @@ pub(super) fn describe_late_region() -> CheckFinding {
     Severity::Warning.finding(message, "claviger operator status")
 }
 
-/// `gap` says why some audit records were not read.
+/// Builds the result of the backup check from `history`. If some audit records were not read, `gap` gives the reason.
 pub(super) fn judge_backups(
     history: &BackupHistory,
     gap: Option<String>,

@@ -10,8 +10,8 @@ use claviger_host::expiry;
 pub(super) const RENEW: &str =
     "claviger cert renew FILE --ca DIR  # with a plan, run its renew.sh and deploy.sh instead";
 
-/// Returns None before the warning period, which lasts up to `longest_warning_ms`. If `start` is None, only the remaining time
-/// is considered.
+/// Returns the severity of a certificate's upcoming expiry, or None if the warning period has not begun. That period lasts up to
+/// `longest_warning_ms`. If `start` is None, the lifetime is unknown, and only the remaining time is considered.
 pub(super) fn judge_expiry(
     start: Option<UnixMs>,
     end: UnixMs,
@@ -20,7 +20,7 @@ pub(super) fn judge_expiry(
 ) -> Option<Severity> {
     let left_ms = end.ms_since(now);
     let lifetime_ms = start.map_or(u64::MAX, |start| end.ms_since(start));
-    // Critical in the last 2 days of a 90-day certificate, and proportionally later for a shorter lifetime.
+    // For a 90-day certificate, the expiry is critical in the last 2 days. For a shorter lifetime, this period shrinks in proportion.
     let critical_ms = (lifetime_ms / 45).min(2 * DAY_MS);
 
     if left_ms <= critical_ms {
@@ -29,8 +29,9 @@ pub(super) fn judge_expiry(
     (left_ms < expiry::warning_period_ms(lifetime_ms, longest_warning_ms)).then_some(Warning)
 }
 
-/// Uses a short warning period if a node is older than 0.5.0 and so reports no lifetimes. Most callers of such nodes have
-/// 90-day certificates, which must not be reported as due after only 30 days.
+/// Returns true if a caller's certificate is due for renewal. Nodes before 0.5.0 do not report certificate lifetimes, so with such a
+/// node the warning period is short. Most callers of these nodes have 90-day certificates, and the long warning period would report
+/// them as due after only 30 days.
 pub(super) fn is_caller_due(status: &GatheredStatus, caller: &str, end: UnixMs, now: UnixMs) -> bool {
     let knows_lifetimes = status.seal_statuses().all(|seal| !seal.certificates.is_empty());
     let longest_ms = if knows_lifetimes { expiry::WARNING_MS_MAX } else { EXPIRES_SOON_MS };

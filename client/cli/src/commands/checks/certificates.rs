@@ -20,7 +20,7 @@ use claviger_host::expiry::{self, is_renewal_due};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Limits the search, because reading a whole day of records takes too long on a busy cluster.
+/// The time limit for finding recent callers in the audit log. Reading a whole day of records takes too long on a busy cluster.
 const CALLERS_TIME_MAX: Duration = Duration::from_secs(3);
 const CHANGE_CA: &str = "sh PLAN_DIRECTORY/renew.sh --change-ca trust  # see deploy/runbooks/change-authority.md";
 
@@ -108,7 +108,8 @@ async fn find_expiring_callers(
     let mut expiries = BTreeMap::<String, (UnixMs, UnixMs)>::new();
     let mut add_record = |record: v1::AuditPage| {
         if let Some(time) = record.certificate_expire_time.map(|time| to_unix_ms(Some(&time))) {
-            // A restarted node no longer knows when the certificate became valid. Use the time of this call as an upper bound.
+            // After a restart, a node no longer knows when the certificate became valid. In that case, use the time of the recorded
+            // call, which is the latest possible start.
             let start =
                 find_start_of_certificate(status, &record.caller, time).unwrap_or(to_unix_ms(record.time.as_ref()));
             if expiry::is_login(&record.caller, start.0, time.0) {
@@ -130,8 +131,8 @@ async fn find_expiring_callers(
     }
 
     for (caller, (first, last)) in expiries {
-        // A restarted node no longer knows the lifetimes. In that case, treat a certificate that was renewed today as
-        // short-lived, and skip it.
+        // After a restart, a node no longer knows the lifetimes of callers' certificates. If the lifetime is unknown and the caller
+        // renewed its certificate within the last day, assume that the certificate is short-lived, and skip it.
         let start = find_start_of_certificate(status, &caller, last);
         let is_judged = (start.is_some() || first == last) && matches!(caller.parse(), Ok(SpiffeId::Claviger(_)));
         if is_judged && caller != client.identity() && is_caller_due(status, &caller, last, now) {

@@ -31,7 +31,8 @@ pub async fn check_clocks(client: &Client) -> Result<CheckResult, Failure> {
             .map(|node| node.node)
             .collect()
     };
-    // Only a note, so that upgrading the command line does not fail the checks of a healthy cluster.
+    // Nodes that are too old to report their time cause only a note. Otherwise, upgrading the CLI would make the checks of a healthy
+    // cluster fail.
     let older = list_without_clock(true);
     if !older.is_empty() {
         let message = format!(
@@ -50,7 +51,7 @@ pub async fn check_clocks(client: &Client) -> Result<CheckResult, Failure> {
     })
 }
 
-/// `own` is the range of this machine's time during which the nodes read their `clocks`.
+/// Finds the nodes whose clocks are wrong. `own` is the interval, by this machine's clock, in which the nodes read their `clocks`.
 pub(super) fn find_wrong_clocks(clocks: &BTreeMap<u64, UnixMs>, own: RangeInclusive<UnixMs>) -> Vec<CheckFinding> {
     let closest_own = |time: UnixMs| time.max(*own.start()).min(*own.end());
     let distance_from_own = |time: UnixMs| time.0.abs_diff(closest_own(time).0);

@@ -14,7 +14,7 @@ use claviger_core::time::{DAY_MS, UnixMs};
 pub const WITHOUT_CUSTODIANS: &str = "This cluster has no custodians: a key file beside its data opens it.";
 const PROOF_AGE_MS_MAX: u64 = 365 * DAY_MS;
 
-/// True if the holder may offer the share, and has proven it within a year.
+/// Returns true if the holder is allowed to offer the share, and has proven possession of the share within the last year.
 pub fn is_share_proven(share: &v1::Share, now: UnixMs) -> bool {
     !share.barred && share.proven_time.is_some_and(|time| now.ms_since(to_unix_ms(Some(&time))) <= PROOF_AGE_MS_MAX)
 }

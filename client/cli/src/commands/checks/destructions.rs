@@ -15,7 +15,7 @@ use claviger_core::time::{DAY_MS, UnixMs};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Two days, so that a daily check warns at least one day ahead.
+/// The last warning begins two days before a destruction, so that a daily check warns at least one day ahead.
 const LAST_WARNING_MS: u64 = 2 * DAY_MS;
 /// How far back to search for refused calls.
 const REFUSALS_SEARCHED_MS: u64 = 7 * DAY_MS;
@@ -23,11 +23,11 @@ const REFUSALS_SEARCHED_MS: u64 = 7 * DAY_MS;
 const OBJECT_USES: [Operation; 4] =
     [Operation::ExportObject, Operation::EncryptRaw, Operation::DecryptRaw, Operation::MacRaw];
 
-/// A key version or a KMIP object that can still be restored.
+/// A key version or a KMIP object that is scheduled for destruction, but can still be restored.
 pub(super) struct PendingDestruction {
     /// The name of the key or the object in audit records.
     resource: String,
-    /// A sentence, without the time.
+    /// A sentence that says what will be destroyed. It does not include the time of the destruction.
     description: String,
     restore_command: String,
     due: UnixMs,
@@ -45,7 +45,7 @@ enum Target {
 pub(super) type Refusals = BTreeMap<String, v1::AuditPage>;
 
 impl PendingDestruction {
-    /// `short` is the key's display name.
+    /// Lists the pending destructions of the key's versions. `short` is the key's display name.
     pub fn list_for_key(key: &v1::Key, short: &str) -> Vec<PendingDestruction> {
         let is_scheduled = |version: &&v1::KeyVersion| version_state_label(version) == "destroy_scheduled";
         let is_deleted = primary_version(key).filter(is_scheduled).is_some();
@@ -92,7 +92,8 @@ impl PendingDestruction {
 }
 
 impl Target {
-    /// Counts only attempts to use the key. A repeated `key destroy` is refused too, but does not show that the key is needed.
+    /// Returns true if `record` is a refused attempt to use the key. Other refusals do not count: a repeated `key destroy` is refused
+    /// too, but does not show that the key is needed.
     fn is_refused_use(self, record: &v1::AuditPage) -> bool {
         let Some(operation) = Operation::from_name(&record.operation) else { return false };
         let failed_with = |kind: InvalidRequestKind| record.outcome == kind.as_str();
@@ -104,7 +105,8 @@ impl Target {
 
         match self {
             Target::Version => uses_key && failed_with(InvalidRequestKind::DestroyScheduled),
-            // People often disable a key before they destroy it. Refusals then give only "disabled" as the reason.
+            // Also count calls that were refused as "disabled". People often disable a key before they destroy it, and the audit
+            // records then give only that reason.
             Target::WholeKey => {
                 uses_key
                     && (failed_with(InvalidRequestKind::DestroyScheduled) || failed_with(InvalidRequestKind::Disabled))

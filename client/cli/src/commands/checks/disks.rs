@@ -11,7 +11,7 @@ use indicatif::HumanBytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The limits of the alerts ClavigerDiskFull, ClavigerDiskSmallForState and ClavigerDiskRunsOut.
+/// These thresholds are the same as in the alerts ClavigerDiskFull, ClavigerDiskSmallForState and ClavigerDiskRunsOut.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const REWRITE_MARGIN_BYTES: u64 = 32 << 20;
 const WARNING_DAYS: f64 = 60.0;
@@ -76,7 +76,7 @@ fn find_slow_disk(member: &NodeStatus) -> Option<CheckFinding> {
 
 fn find_small_disk(seal: &GetSealStatusResponse) -> Option<CheckFinding> {
     let free = seal.disk_free_bytes?;
-    // Removing destroyed keys rewrites the whole database.
+    // The node needs this free space because it rewrites the whole database when it removes destroyed keys.
     let for_rewrite = seal.database_bytes?.saturating_mul(2).saturating_add(REWRITE_MARGIN_BYTES);
     let needed = for_rewrite.max(FREE_BYTES_MIN);
 

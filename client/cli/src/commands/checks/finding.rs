@@ -34,13 +34,13 @@ impl CheckKind {
     }
 }
 
-/// Worst first.
+/// The severity of a finding. The variants are ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Service has stopped, or one more failure can lose or leak keys.
     Critical,
     Warning,
-    /// A deliberate choice, or work that is in progress.
+    /// The finding describes a deliberate choice, or work that is in progress.
     Note,
 }
 
@@ -66,7 +66,7 @@ impl Severity {
 pub struct CheckFinding {
     pub severity: Severity,
     pub message: String,
-    /// A shell command. Words in capitals stand for values that the cluster does not know.
+    /// The shell command that is suggested as a fix. Words in capitals are placeholders for values that the cluster does not know.
     pub fix: String,
     /// The time by which a person must act.
     pub due: Option<UnixMs>,
@@ -95,7 +95,7 @@ pub enum FindingSubject {
 #[derive(Debug, Default)]
 pub struct CheckResult {
     pub findings: Vec<CheckFinding>,
-    /// What to say if there is no finding.
+    /// The text to show if the check has no findings.
     pub all_clear: String,
     /// Why the check, or a part of it, did not run.
     pub unchecked: Option<String>,
@@ -120,8 +120,8 @@ pub(super) fn describe_due_time(due: UnixMs, now: UnixMs) -> String {
     if due > now { format_relative(due, now) } else { "any time now".into() }
 }
 
-/// Chooses the severity for a key that must be rotated manually before `due`. The warning covers up to half of the allowed
-/// period, so that a short period does not cause a warning for a new key.
+/// Chooses the severity for a key that must be rotated manually before `due`. The warning begins no earlier than halfway through the
+/// allowed rotation period. Otherwise, with a short period, even a new key would cause a warning.
 pub(super) fn choose_severity_before_breach(due: UnixMs, period_max_ms: u64, now: UnixMs) -> Severity {
     if due.ms_since(now) <= EXPIRES_SOON_MS.min(period_max_ms / 2) { Severity::Warning } else { Severity::Note }
 }

@@ -19,11 +19,11 @@ pub struct RuleViolation {
     pub rule: &'static str,
     /// A clause about the key, such as "it is exportable".
     pub problem: String,
-    /// A shell command.
+    /// The shell command that is suggested as a fix.
     pub fix: String,
 }
 
-/// Checks only keys that are in use, because a disabled key protects no new data.
+/// Returns the rules that the key violates. Only keys that are in use are checked, because a disabled key protects no new data.
 pub fn find_key_violations(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Vec<RuleViolation> {
     let Some(algorithm) = Algorithm::from_number(key.algorithm).filter(|_| rotation_age(key, rules, now).is_some())
     else {
@@ -68,7 +68,7 @@ pub fn is_rotated_by_rule(key: &v1::Key) -> bool {
     key.algorithm() == v1::Algorithm::Aes256Gcm && is_only_here && encrypts && key.exempt_time.is_none()
 }
 
-/// Returns a clause for use in a sentence about the key.
+/// Returns a clause that says that callers still sign with an old version of the key.
 pub(super) fn describe_old_signer(age: &RotationAge) -> String {
     format!("callers still sign with version {}, which is {} old", age.version, pluralize(age.ms / DAY_MS, "day"))
 }
@@ -134,8 +134,8 @@ pub fn suggest_rotation(key: &v1::Key) -> String {
     format!("claviger key rotate {name}")
 }
 
-/// Suggests an exemption for a Transit key whose outputs are typically used for lookups. After a rotation, those lookups would
-/// no longer find the stored rows.
+/// Suggests a command that exempts a Transit key from rotation, if the key makes HMACs or convergent ciphertexts. Programs typically
+/// use such values to look up rows, and would no longer find the stored rows after a rotation.
 pub(super) fn suggest_exemption_for_lookups(key: &v1::Key) -> Option<String> {
     let is_looked_up = is_convergent(key) || key.algorithm == Algorithm::TransitHmac as i32;
 
@@ -182,7 +182,8 @@ fn suggest_replacement(key: &v1::Key, algorithm: Algorithm, rules: KeyRules) -> 
     )
 }
 
-/// An object does not record whether a client registered it, so `forbid_import` is not checked.
+/// Returns the rules that a KMIP object violates. `forbid_import` is not checked, because an object does not record whether a client
+/// imported it with Register.
 pub fn find_object_violations(object: &v1::Object, rules: KeyRules, now: UnixMs) -> Vec<RuleViolation> {
     let Some(kind) = ObjectKind::from_number(object.kind.into()).filter(|_| is_object_in_use(object)) else {
         return Vec::new();

@@ -56,8 +56,8 @@ pub async fn check_keys(
     }
     scan.findings.extend(scan.destructions.iter().map(|pending| pending.to_finding(&refusals, now)));
 
-    // Read the status after listing the keys, because a node counts an unreadable record only when it skips that record. The
-    // lists alone are not enough: they omit a tenant that has no readable key.
+    // Read the status after listing the keys, because a node counts an unreadable record only when a listing skips that record. The
+    // key listings alone do not reveal all unreadable records, because they omit any tenant that has no readable key.
     if rights.may_read_cluster() {
         scan.findings.extend(client.cluster_status().await?.nodes.iter().filter_map(find_unreadable_records));
     }
@@ -177,7 +177,8 @@ fn describe_key(name: &str, aliases: &[String]) -> String {
     name_with_aliases(&name.trim_start_matches("tenants/").replace("/keys/", "/"), aliases)
 }
 
-/// This is only a note, because every rotation waits a few seconds. The `backups` check warns if the backup does not arrive.
+/// Reports a rotation that waits for a backup. This is only a note, because every rotation waits a few seconds. If the backup does
+/// not arrive, the `backups` check warns.
 fn describe_waiting_rotation(name: &str, aliases: &[String]) -> CheckFinding {
     let message = format!(
         "The rotation of {} waits until a backup and any second region hold the new version.",
@@ -190,7 +191,7 @@ fn describe_violation(name: &str, violation: RuleViolation) -> CheckFinding {
     Warning.finding(format!("{name} breaks the rule {}: {}.", violation.rule, violation.problem), violation.fix)
 }
 
-/// `short` is the key's display name.
+/// Returns the findings about one key. `short` is the key's display name.
 pub(super) fn find_key_risks(
     key: &v1::Key,
     short: &str,
@@ -213,7 +214,8 @@ pub(super) fn find_key_risks(
 
     let is_paused = is_rotation_paused(key, transit_move);
     let imported_primary = find_imported_primary(key, short).filter(|_| !is_paused);
-    // Without a schedule or a rule, do not report the age of a paused or convergent key, or of an imported key that already has a note.
+    // The age of three kinds of keys is reported only if a schedule or a rule requires rotation: keys whose rotation is paused,
+    // convergent keys, and imported keys that already have a note.
     let is_age_ignored = is_paused || is_convergent(key) || imported_primary.is_some();
     let must_rotate = key.rotation_period.is_some() || rules.rotation_period_max_ms > 0;
     findings.extend(imported_primary);
@@ -232,7 +234,8 @@ pub(super) fn find_key_risks(
     findings.into_iter().map(|finding| finding.about(FindingSubject::Key(key.name.clone())))
 }
 
-/// Call this only for a key that does not break the rule `max_rotation_period`.
+/// Reports a key whose rotation is late or will become due. Call this only for a key that does not break the rule
+/// `max_rotation_period`.
 fn find_late_rotation(key: &v1::Key, short: &str, rules: KeyRules, now: UnixMs) -> Option<CheckFinding> {
     let age = rotation_age(key, rules, now)?;
     let max_ms = rules.rotation_period_max_ms;

@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 
 pub struct ReplicaCounts {
     pub voters: usize,
-    /// A voter with an empty disk responds, but does not vote. A sealed voter votes, but serves no call.
+    /// The number of reachable voters that can vote. A voter with an empty disk does not count: it responds, but does not vote. A
+    /// sealed voter counts: it serves no calls, but it votes.
     pub working_voters: usize,
     pub open: usize,
-    /// Open nodes that cannot answer. Nodes before 0.3.0 do not report this.
+    /// The number of nodes that are open but cannot serve calls. Nodes before 0.3.0 do not report this state.
     pub stuck: usize,
 }
 
@@ -61,7 +62,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
     }
     findings.extend(status.diverged_members().into_iter().map(describe_diverged_node));
 
-    // A node with an expired certificate was already reported above.
+    // Skip nodes whose peer certificate has expired, because they were already reported above.
     let has_expired = |node| {
         status.seal_statuses().any(|seal| seal.node == node && seal.not_serving_reason == "peer_certificate_expired")
     };
@@ -110,7 +111,8 @@ pub(super) fn describe_diverged_node(node: u64) -> CheckFinding {
     Critical.finding(message, on_host("sudo systemctl stop clavigerd", node))
 }
 
-/// Snapshots do not contain HSM keys, so the keys may be lost unless at least one voter has all of them.
+/// Reports the nodes that lack HSM keys. This is critical unless at least one voter has all HSM keys: snapshots do not contain these
+/// keys, so they may be lost.
 pub(super) fn find_missing_hsm_keys(members: &[NodeStatus]) -> impl Iterator<Item = CheckFinding> {
     let severity = Severity::critical_when(!members.iter().any(|node| node.votes && node.hsm_keys_missing == Some(0)));
     members.iter().filter_map(move |node| {
@@ -163,7 +165,7 @@ pub fn check_restarts(status: &GatheredStatus, members: &[NodeStatus]) -> CheckR
             findings.push(Critical.finding(message, &read_log));
         }
 
-        // Nodes before 0.4.0 report only `hsm`.
+        // Nodes before 0.4.0 do not report `auto_unseal`, so fall back to their `hsm` field.
         let is_hsm_away = asked.is_some_and(|(_, seal)| seal.hsm == "away") && member.auto_unseal.is_empty();
         let auto_unseal = if is_hsm_away { "hsm_away" } else { &member.auto_unseal };
         let address = asked.map_or("HOST:PORT".into(), |(address, _)| shell_quote(&address.to_string()));
@@ -201,7 +203,8 @@ fn describe_unreachable(members: &[NodeStatus]) -> Option<String> {
     (!missing.is_empty()).then(|| format!("The other nodes cannot reach {}.", format_nodes(missing.iter())))
 }
 
-/// Names the members that have not directly reported the value that `has_value` tests for.
+/// Returns a sentence that names the members that did not report a value themselves. `has_value` tests whether a node's status
+/// contains the value.
 pub fn describe_unasked_members(
     status: &GatheredStatus,
     has_value: fn(&GetSealStatusResponse) -> bool,

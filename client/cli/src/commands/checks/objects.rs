@@ -23,7 +23,8 @@ pub fn is_secret_key_in_use(object: &v1::Object) -> bool {
     is_object_in_use(object) && ObjectKind::from_number(object.kind.into()).is_some_and(ObjectKind::is_secret_key)
 }
 
-/// If no rule is set, a symmetric key gets the same age limit as an AES key without a schedule.
+/// Returns true if the KMIP key is older than allowed. If no rule sets a limit, a symmetric key gets the same limit as an AES key
+/// without a rotation schedule.
 pub fn is_object_overdue(object: &v1::Object, rules: KeyRules, now: UnixMs) -> bool {
     let allowed_ms = match rules.rotation_period_max_ms {
         0 if object.kind() == v1::ObjectKind::SymmetricKey => UNSCHEDULED_MS,
@@ -37,7 +38,7 @@ pub(super) fn describe_object(object: &v1::Object) -> String {
     if object.names.is_empty() { object.name.clone() } else { format!("{} ({})", quote_names(object), object.name) }
 }
 
-/// Call this only for an object that does not break the rule `max_rotation_period`.
+/// Reports an old KMIP key. Call this only for an object that does not break the rule `max_rotation_period`.
 pub fn find_old_object(object: &v1::Object, rules: KeyRules, now: UnixMs) -> Option<CheckFinding> {
     const ADVICE: &str = "Rotate it in the product that uses it, and then revoke it if the product allows.";
 

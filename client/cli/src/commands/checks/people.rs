@@ -15,14 +15,14 @@ use claviger_core::time::{DAY_MS, UnixMs};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The search stops at the first period that contains a call, because a script with the administrator role may have made
-/// millions of calls.
+/// The periods in which to search for a person's last call, shortest first. The search stops at the first period that contains a
+/// call, because a script with the administrator role may have made millions of calls.
 const SEARCH_PERIODS_MS: [u64; 3] = [DAY_MS, 30 * DAY_MS, u64::MAX];
 
-/// The certificate of a person's last call.
+/// The certificate that a person used for their last call.
 struct LastCertificate {
     used_at: UnixMs,
-    /// None for records that were written below feature level 7.
+    /// The certificate's expiry. None if the audit record was written below feature level 7.
     expires_at: Option<UnixMs>,
     is_denied: bool,
 }
@@ -73,7 +73,8 @@ impl LastCertificate {
     }
 }
 
-/// Within a period, prefers a certificate that is not denied, because the calls with a denied certificate may come from a thief.
+/// Finds the certificate that `caller` used last. Within each searched period, prefers a certificate that is not denied, because
+/// calls with a denied certificate may come from a thief.
 async fn find_last_certificate(
     client: &Client,
     caller: &str,
@@ -102,7 +103,8 @@ async fn find_last_certificate(
     Ok(last)
 }
 
-/// Nodes remember some certificates until they restart.
+/// Returns the caller's newest certificate that a node reports in its status. Nodes remember only some certificates, and only until
+/// they restart.
 fn find_certificate_in_status(status: &GatheredStatus, caller: &str) -> Option<LastCertificate> {
     let known = status.seal_statuses().flat_map(|seal| &seal.caller_certificates).filter(|one| one.name == caller);
     let newest = known.max_by_key(|one| to_unix_ms(one.expire_time.as_ref()))?;

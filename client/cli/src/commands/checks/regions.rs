@@ -1,4 +1,4 @@
-//! Checks what the loss of each location would do, and which learners use keys without a leader.
+//! Checks what would happen if any one location were lost, and finds the learners that serve key operations without a leader.
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult};
@@ -14,10 +14,11 @@ use claviger_client::v1::{
 use claviger_core::time::DAY_MS;
 use indicatif::HumanBytes;
 
-/// An HSM in the same building answers a probe within a few milliseconds.
+/// An HSM is considered remote if a probe takes at least this many microseconds. An HSM in the same building answers within a few
+/// milliseconds.
 const FAR_HSM_PROBE_US: u64 = 20_000;
 
-/// A member, and its own answers if it was asked.
+/// A member's entry in the cluster status, plus what the member reported itself if it was asked directly.
 struct MemberReport<'a> {
     status: &'a NodeStatus,
     seal: Option<&'a GetSealStatusResponse>,
@@ -35,7 +36,7 @@ impl<'a> MemberReport<'a> {
     }
 }
 
-/// `slots` is empty for a caller who may not list them.
+/// Runs the checks of locations and learners. `slots` is empty if the caller may not list the key slots.
 pub fn check_regions(
     client: &Client,
     status: &GatheredStatus,
@@ -71,7 +72,8 @@ fn find_unconfirmed_learner(node: &NodeStatus, seal_command: String, has_current
         return Some(Critical.finding(message + " To stop that, seal it.", seal_command));
     }
 
-    // Programs can now use only the learners, and a sealed learner cannot be opened again without a majority.
+    // The learners are now the only nodes that serve programs. Advise against sealing one, because it cannot be opened again without
+    // a majority of the voters.
     let advice = format!(" Programs depend on it now, so run `{seal_command}` only if a revocation cannot wait.");
     Some(Critical.finding(message + &advice, "claviger operator status"))
 }
@@ -100,7 +102,8 @@ fn has_reachable_majority_without(lost_voters: &[u64], cluster: &GetClusterStatu
     2 * remaining.count() > voters().count()
 }
 
-/// Finds the learners that would stop while cut off from the voters, although the rule allows them to continue.
+/// Finds the learners that would stop if they were cut off from the voters, even though the `serve_cut_off` rule allows them to keep
+/// serving for `rule_ms`.
 fn find_unprepared_learners(members: &[MemberReport<'_>], rule_ms: u64, slots: &[Slot]) -> Vec<CheckFinding> {
     let mut findings = Vec::new();
     for learner in members.iter().filter(|member| rule_ms > 0 && member.is_learner()) {
@@ -110,8 +113,8 @@ fn find_unprepared_learners(members: &[MemberReport<'_>], rule_ms: u64, slots: &
     findings
 }
 
-/// Checks that a learner has room for its audit log while it is cut off. During that time it cannot delete audit files, and the
-/// learners serve all calls.
+/// Checks that a learner has enough disk space for its audit log while it is cut off from the voters. During that time, the learner
+/// cannot delete audit files, and the learners must also serve the voters' share of the calls.
 fn find_small_disk(members: &[MemberReport<'_>], learner: &MemberReport<'_>, rule_ms: u64) -> Option<CheckFinding> {
     let node = learner.status.node;
     let free = learner.seal?.disk_free_bytes?;
@@ -129,7 +132,8 @@ fn find_small_disk(members: &[MemberReport<'_>], learner: &MemberReport<'_>, rul
     (free < needed).then(|| Warning.finding(message, on_host("df -h /var/lib/claviger", node)))
 }
 
-/// A node cannot know where its HSM is located. So this function looks for a slow HSM whose key was first used in another location.
+/// Reports a learner whose HSM seems to be in another region. A node cannot know where its HSM is. So this function assumes that the
+/// HSM is remote if it answers slowly and its key was first used in another location.
 fn find_far_hsm(members: &[MemberReport<'_>], learner: &MemberReport<'_>, slots: &[Slot]) -> Option<CheckFinding> {
     let node = learner.status.node;
     let probe_us = learner.seal?.needed_hsm_probe_us?;

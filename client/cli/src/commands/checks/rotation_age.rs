@@ -9,7 +9,7 @@ use claviger_core::time::{DAY_MS, UnixMs};
 
 /// The standards let a key's owner choose its rotation period. For AES keys without a schedule, we assume one year.
 pub(super) const UNSCHEDULED_MS: u64 = 365 * DAY_MS;
-/// A schedule may be a little late, for example while the cluster is sealed.
+/// A scheduled rotation may be late by this much, for example because the cluster was sealed.
 const SCHEDULE_SLACK_MS: u64 = DAY_MS;
 
 /// The age of the primary version, or of an older version that callers still sign with.
@@ -19,7 +19,8 @@ pub struct RotationAge {
     pub is_overdue: bool,
 }
 
-/// Returns None for a key that is not in use, and for a wrapping key, which protects no data.
+/// Returns the age of the key for the rotation checks. Returns None for a key that is not in use, and for a wrapping key, which
+/// protects no data.
 pub fn rotation_age(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Option<RotationAge> {
     let primary = primary_version(key).filter(|primary| is_enabled(primary))?;
     if key.state() != v1::KeyState::Enabled
@@ -33,7 +34,7 @@ pub fn rotation_age(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Option<Rotat
         return Some(RotationAge { version: primary.number, ms: age_of(primary), is_overdue: false });
     };
 
-    // A caller may sign rarely, so a version counts as in use for one period after its last signature.
+    // Some callers sign rarely. So a version counts as still in use for one rotation period after its last signature.
     let signs_too_late = |version: &&v1::KeyVersion| {
         version.last_old_signature_time.map(|day| to_unix_ms(Some(&day))).is_some_and(|day| {
             now.ms_since(day) <= period_ms.saturating_add(DAY_MS)
@@ -67,7 +68,8 @@ fn creation_time(version: &v1::KeyVersion) -> UnixMs {
     to_unix_ms(version.create_time.as_ref())
 }
 
-/// Returns None if only the key's owner decides when to rotate. An unannounced rotation of such a key would break verifiers and senders.
+/// Returns the maximum time between rotations of the key. Returns None if only the key's owner can decide when to rotate, because an
+/// unannounced rotation would break the programs that verify or encrypt with the key.
 fn find_allowed_period_ms(key: &v1::Key, rules: KeyRules) -> Option<u64> {
     match key_rules::for_key(rules, key).limit_rotation_period(period::to_ms(key.rotation_period)) {
         0 => (is_cipher(key) && key.exempt_time.is_none()).then_some(UNSCHEDULED_MS),
@@ -75,13 +77,14 @@ fn find_allowed_period_ms(key: &v1::Key, rules: KeyRules) -> Option<u64> {
     }
 }
 
-/// How long after its creation a version may encrypt or sign.
+/// Returns for how long after its creation a version may encrypt or sign, in milliseconds.
 fn lifetime_ms(key: &v1::Key, version: &v1::KeyVersion, period_ms: u64) -> u64 {
     if key.rotation_period.is_none() {
         return period_ms;
     }
 
-    // A schedule publishes a signing version one period before it signs. A key's first version signs from the start.
+    // A signing version gets two periods, because the schedule publishes it one period before it starts to sign. A key's first
+    // version gets only one period, because it signs from the start.
     let is_first = key.versions.first().is_some_and(|first| first.number == version.number);
     let periods = if is_cipher(key) || is_first { 1 } else { 2 };
     period_ms.saturating_mul(periods).saturating_add(SCHEDULE_SLACK_MS)

@@ -8,7 +8,7 @@ use crate::display::{is_in_hsm, primary_version, shell_quote, version_state_labe
 use claviger_client::v1;
 use claviger_core::algorithm::{Algorithm, Family, TransitMode};
 
-/// What `claviger key import-transit` leaves in a tenant.
+/// The signs that `claviger key import-transit` was run in a tenant: a wrapping key, or an imported key.
 #[derive(Default)]
 pub struct ImportTraces {
     has_wrapping_key: bool,
@@ -46,7 +46,8 @@ impl ImportTraces {
     }
 }
 
-/// This mirrors `is_shared_key` in the nodes.
+/// Returns true if the key does not rotate because its tenant is still shared with Vault or OpenBao. This mirrors `is_shared_key` in
+/// the nodes.
 pub fn is_rotation_paused(key: &v1::Key, transit_move: v1::TransitMove) -> bool {
     let exists_in_vault = Algorithm::from_number(key.algorithm).is_some_and(Algorithm::exists_in_vault);
     transit_move == v1::TransitMove::Shared && exists_in_vault && !is_in_hsm(key)
@@ -57,7 +58,8 @@ pub fn is_convergent(key: &v1::Key) -> bool {
     matches!(family, Some(Family::Transit(_, TransitMode::Convergent)))
 }
 
-/// Returns None for a convergent key: such a key is used for lookups, and a rotation would break them.
+/// Suggests a rotation if the key still encrypts with an imported version. Returns None for a convergent key: programs use its
+/// ciphertexts for lookups, and a rotation would break these lookups.
 pub fn find_imported_primary(key: &v1::Key, short: &str) -> Option<CheckFinding> {
     let primary = primary_version(key).filter(|primary| version_state_label(primary) == "enabled")?;
     if !primary.imported || !is_transit_cipher(key) || is_convergent(key) {
@@ -71,7 +73,8 @@ pub fn find_imported_primary(key: &v1::Key, short: &str) -> Option<CheckFinding>
     Some(Note.finding(message, format!("claviger key rotate {}", shell_quote(&key.name))))
 }
 
-/// Amends a finding that asks to rotate an imported key: the key cannot rotate while its tenant is shared.
+/// Takes a finding that asks to rotate an imported key, and adds that the key cannot rotate while its tenant is shared with the old
+/// server.
 pub fn explain_pause(finding: CheckFinding, key: &v1::Key) -> CheckFinding {
     let tenant = key.name.split('/').nth(1).unwrap_or_default();
     let message = format!("{} It cannot rotate while its tenant is shared with the old server.", finding.message);

@@ -1,4 +1,4 @@
-//! Who may do what: calls that wait for custodians, roles, credentials, security keys and denied certificates.
+//! The console's page about access: calls that wait for approval, roles, credentials, security keys and denied certificates.
 
 use super::layout::{
     command_list, custodian_file_names, link, row_with_command, section_or_error, table_or_empty_note,

@@ -1,4 +1,4 @@
-//! The checks of `claviger doctor`, as cards on the first page.
+//! Shows the findings of `claviger doctor` as cards on the console's first page.
 
 use super::layout::{link, render_backticks_as_code};
 use crate::commands::checks::{CheckFinding, CheckKind, CheckResult, FindingSubject, Severity, run_checks};
@@ -14,7 +14,8 @@ use std::time::Duration;
 const CHECK_TIME_MAX: Duration = Duration::from_secs(3);
 const FINDINGS_SHOWN_MAX: usize = 5;
 
-/// A note needs attention too if it has a deadline, such as a scheduled destruction or a request that waits for custodians.
+/// Returns true for every finding that is more severe than a note, and for a note that has a deadline. Examples of such notes are a
+/// scheduled destruction, and a request that waits for custodians.
 fn needs_attention(finding: &CheckFinding) -> bool {
     finding.severity != Severity::Note || finding.due.is_some()
 }

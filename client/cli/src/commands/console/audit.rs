@@ -21,7 +21,7 @@ use claviger_core::policy::Operation;
 use maud::{Markup, html};
 use std::time::Duration;
 
-/// How long a page reads the logs, unless its query has `all`.
+/// The time limit for reading the logs for one page. The limit does not apply if the URL has the parameter `all`.
 const READ_TIME_MAX: Duration = Duration::from_secs(8);
 const DEFAULT_SINCE: &str = "24h";
 
@@ -65,12 +65,12 @@ fn is_console_read(record: &v1::AuditPage) -> bool {
         TailAudit,
     ];
 
-    // `deadline` is normal too: the console cancels a call when a check takes too long or the viewer leaves the page.
+    // Also accept the outcome `deadline`: the console cancels a call when a check takes too long or the viewer leaves the page.
     matches!(record.outcome.as_str(), "ok" | "deadline")
         && (record.operation.starts_with("List") || reads.iter().any(|read| read.as_str() == record.operation))
 }
 
-/// Expands an identity from the short form that the pages show. `own` is the viewer's URI.
+/// Expands the short form of an identity, which the pages show, to a full SPIFFE ID. `own` is the viewer's SPIFFE ID.
 fn expand_identity(typed: &str, own: &str) -> String {
     match typed.split_once('/') {
         Some((kind, _)) if kind.parse::<IdentityKind>().is_ok() => {

@@ -1,4 +1,4 @@
-//! Reads what the audit page shows: the counts of the whole period, and only the newest records.
+//! Reads the data for the console's audit page: the call counts for the whole period, and the newest records.
 
 use super::chart::CallChart;
 use crate::commands::audit::logs::{LogQuery, MergedLogs, SearchGaps};
@@ -13,20 +13,21 @@ use std::time::Duration;
 
 /// A page shows this many records, plus any others from the same millisecond as its oldest record.
 const PAGE_ROWS: usize = 200;
-/// The width of the first time window to search, and the factor by which each earlier window grows.
+/// The newest records are searched backwards in time windows. These are the width of the first window, and the factor by which each
+/// further window is wider.
 const FIRST_WINDOW_MS: u64 = 1_000;
 const WINDOW_GROWTH: u64 = 16;
-/// Up to this many calls, one search for all records is faster than several windows.
+/// If the period has no more than this many calls, it is faster to search the whole period at once than in several time windows.
 const CALLS_IN_ONE_SEARCH_MAX: u64 = 20_000;
 
 #[derive(Default)]
 pub struct PageRecords {
-    /// Oldest first.
+    /// The records to show, oldest first.
     pub found: VecDeque<v1::AuditPage>,
     pub has_earlier: bool,
-    /// The number of calls that are left out.
+    /// The number of calls that the page hides.
     pub hidden: u64,
-    /// None if the time ran out.
+    /// What the search did not cover. None if the search ran out of time.
     pub gaps: Option<SearchGaps>,
 }
 
@@ -78,7 +79,8 @@ impl PageRecords {
         let oldest = to_unix_ms(query.search.since.as_ref());
         let mut width_ms = FIRST_WINDOW_MS;
         let mut since = newest.time_of_full_page().filter(|_| calls > CALLS_IN_ONE_SEARCH_MAX).unwrap_or(oldest);
-        // One record can stand for many calls, so the first window may not fill the page.
+        // Search earlier windows until the page is full. The first window was chosen by call counts, and may hold too few records,
+        // because one record can stand for many calls.
         while !self.has_earlier && query.search.until != Some(to_timestamp(oldest)) {
             since = UnixMs(since.0.saturating_sub(width_ms)).max(oldest);
             query.search.since = Some(to_timestamp(since));
@@ -110,7 +112,7 @@ impl PageRecords {
     }
 }
 
-/// The times and counts of the last merged records.
+/// The time and the call count of each of the newest merged records.
 #[derive(Default)]
 struct NewestCalls(VecDeque<(UnixMs, u64)>);
 
@@ -122,7 +124,7 @@ impl NewestCalls {
         self.0.push_back((time, calls));
     }
 
-    /// Returns a time after which there is no more than one page of records. Returns None if all records fit on one page.
+    /// Returns a time such that the records after it fit on one page. Returns None if all records fit on one page.
     fn time_of_full_page(&self) -> Option<UnixMs> {
         let mut calls = 0_u64;
         let fills_page = |(_, more): &&(UnixMs, u64)| {

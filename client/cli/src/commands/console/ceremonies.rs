@@ -1,4 +1,4 @@
-//! The custodians: who holds a share, what they are asked to sign, and what they have done.
+//! The console's page about custodians: who holds a share, what they are asked to sign, and what they have done.
 
 use super::layout::{
     command_list, custodian_file_names, row_with_state, section_or_error, table_or_empty_note, text_cells,
@@ -69,8 +69,8 @@ fn render_no_resharing() -> Markup {
 async fn resharing_section(client: &Client) -> Result<Markup, Failure> {
     let resharing = match client.resharing().await {
         Err(Error::Refused { reason, .. }) if reason == "no_ceremony" => {
-            // A node also answers `no_ceremony` to callers without a role. This call gives them a permission error
-            // instead.
+            // A node also answers `no_ceremony` if the caller has no role. List the slots to detect that case: this call fails with a
+            // permission error for such a caller.
             client.slots().await?;
             return Ok(render_no_resharing());
         }
@@ -85,7 +85,7 @@ async fn resharing_section(client: &Client) -> Result<Markup, Failure> {
     })
 }
 
-/// Asks each node, because only the node that would continue alone knows about a recovery.
+/// Renders the recoveries in progress. Asks each node, because a recovery is known only to the node that would continue alone.
 async fn recovery_section(nodes: &[Client]) -> Markup {
     let mut results = Vec::new();
     for node in nodes {

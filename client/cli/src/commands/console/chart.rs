@@ -57,7 +57,8 @@ impl CallChart {
         CallChart { start, step_ms, step_name, bars, reached: 0 }
     }
 
-    /// Returns the width of a bar. Bars are aligned to multiples of this width since 1970, like the periods of merged records.
+    /// Returns the period that one bar covers. Each bar starts at a multiple of this period since 1970. Merged audit records are
+    /// aligned in the same way.
     pub fn step(&self) -> Duration {
         Duration::from_millis(self.step_ms)
     }
@@ -77,7 +78,7 @@ impl CallChart {
         time.chars().take(layout.len()).collect()
     }
 
-    /// Unless `is_complete`, the bars after the last record are marked as not read.
+    /// Renders the chart. If `is_complete` is false, the bars after the last record are marked as not read.
     pub fn render(&self, is_complete: bool) -> Markup {
         let highest = self.bars.iter().map(|bar| bar.calls).max().unwrap_or(0);
         let height = |calls: u64| format!("height:{:.1}%", 100.0 * calls as f64 / highest.max(1) as f64);

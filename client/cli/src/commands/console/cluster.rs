@@ -1,4 +1,5 @@
-//! The first page: whether the cluster answers, the ceremony that opens it, what needs attention, and the nodes.
+//! The console's first page. It shows whether the cluster is serving, any running unseal ceremony, findings that need attention, and
+//! the nodes.
 
 use super::attention::render_checks;
 use super::layout::{
@@ -27,8 +28,8 @@ pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
     }
 }
 
-/// Renders the parts of the page that `live.js` replaces by id. The checks need many calls, so they run only on the first load
-/// and in the last update, when the cluster has stopped changing.
+/// Renders the parts of the page that `live.js` replaces by id. The checks need many calls, so they run only twice: when the page is
+/// first loaded, and in the final update after the cluster's state has stopped changing.
 pub async fn render_live_parts(client: &Client, settings: &CliSettings, is_first: bool) -> Markup {
     let status = GatheredStatus::gather(client).await;
     let (is_healthy, summary) = status.as_ref().map_or((false, "No node answers.".to_owned()), summarize_health);
@@ -64,7 +65,7 @@ pub async fn render_live_parts(client: &Client, settings: &CliSettings, is_first
     }
 }
 
-/// What is wrong with nodes that may still be serving.
+/// Returns warnings about nodes. These problems can occur even while the nodes are serving.
 fn node_warnings(status: &GatheredStatus) -> Vec<String> {
     let members: Vec<_> = status.members().cloned().collect();
     let restarts = check_restarts(status, &members).findings.into_iter().filter(|one| one.severity != Severity::Note);
@@ -188,7 +189,7 @@ fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Fail
             ("Lineage", hex::encode(first.lineage)),
         ]))
         (table_or_empty_note("Addresses that were asked", &["address", "node", "answer"], status.nodes.iter().map(endpoint_row).map(text_cells), ""))
-        // These commands need a majority.
+        // Show these commands only if the cluster has a majority, because they need one.
         @if status.voter_counts_if_majority_lost().is_none() {
             (command_list(&[
                 ("Add a node", format!("claviger operator join {next} --ticket node{next}.ticket")),

@@ -1,4 +1,4 @@
-//! The use of one key, over time and by caller.
+//! Shows how one key was used, over time and by caller.
 
 use super::chart::{CallChart, CallCount};
 use super::layout::{link, table_or_empty_note, text_cells};

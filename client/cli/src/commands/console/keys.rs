@@ -1,4 +1,4 @@
-//! The keys of a tenant, and one key with its versions and users.
+//! The console's pages about keys: the list of a tenant's keys, and the details of one key with its versions and users.
 
 use super::key_use::key_use_section;
 use super::layout::{
@@ -26,7 +26,7 @@ use maud::{Markup, html};
 const ROWS_MAX: usize = 500;
 
 pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Query) -> Markup {
-    // Only administrators and auditors may list all tenants. Others type the name.
+    // Only administrators and auditors may list all tenants. Other viewers must type the tenant's name.
     let tenants = match OwnRights::fetch(client).await {
         Ok(caller) if !caller.may_read_cluster() => Vec::from_iter(caller.administered_tenants()),
         _ => list_all_tenants(client).await.unwrap_or_default(),
@@ -89,7 +89,8 @@ fn key_state_badges(key: &v1::Key) -> Markup {
     };
     html! {
         @let state = key_row(key).swap_remove(1);
-        // If the primary version is unusable, `state` describes that version. So show separately that the key itself is disabled.
+        // If the primary version is unusable, `state` describes that version instead of the key. In that case, add a separate badge
+        // if the key itself is disabled.
         @if key.state() == v1::KeyState::Disabled && state != "disabled" { (state_badge("disabled")) " " }
         (state_badge(&state))
         @match key.versions.iter().filter(is_doomed).count() {

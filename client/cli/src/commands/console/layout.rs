@@ -6,7 +6,7 @@ use crate::html::{self, Tone};
 use claviger_client::Client;
 use maud::{Markup, html};
 
-/// Allows only our own script file to run, and loads nothing from other origins.
+/// The Content Security Policy of the pages. It allows only our own script file to run, and nothing to be loaded from other origins.
 pub const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'";
 
 const PAGES: [(&str, &str); 6] = [
@@ -54,7 +54,7 @@ pub fn row_with_state(texts: impl IntoIterator<Item = String>, column: usize) ->
     texts.into_iter().enumerate().map(cell).collect()
 }
 
-/// A page that reveals nothing about the cluster.
+/// Renders the page for a refused request. The page reveals nothing about the cluster.
 pub fn refusal_page(sentence: &str) -> String {
     html::document("Claviger", CONTENT_POLICY, &html! { main { h1 { "Claviger" } p { (sentence) } } })
 }
@@ -94,7 +94,7 @@ pub fn table_or_empty_note(
     }
 }
 
-/// Cells of text.
+/// Renders each text as a table cell.
 pub fn text_cells(texts: impl IntoIterator<Item = String>) -> Vec<Markup> {
     texts.into_iter().map(|text| html::readable(&text)).collect()
 }
@@ -106,18 +106,19 @@ pub fn row_with_command(texts: impl IntoIterator<Item = String>, command: impl I
     cells
 }
 
-/// A list of commands, each under its purpose.
+/// Renders a list of commands. Each command appears below a line that says what it is for.
 pub fn command_list(all: &[(&str, String)]) -> Markup {
     html! { dl { @for (purpose, line) in all { dt { (purpose) } dd { (html::shell_command(line)) } } } }
 }
 
-/// The usual names of the viewer's share file and private file, or placeholders if the viewer is not a custodian.
+/// Returns the default names of the viewer's share file and private file. If the viewer is not a custodian, the names are
+/// placeholders.
 pub fn custodian_file_names(client: &Client) -> [String; 2] {
     let name = short_identity(client.identity()).strip_prefix("custodian/").unwrap_or("NAME");
     ["share", "custodian"].map(|extension| shell_quote(&format!("{name}.{extension}")))
 }
 
-/// A link to another page of the console.
+/// Renders a link to another page of the console.
 pub fn link(page: &str, query: &[(&str, &str)], text: &str) -> Markup {
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
     html! { a href={ "./" (page) "?" (query) } { (html::readable(text)) } }
@@ -127,7 +128,7 @@ pub fn text_input(name: &str, label: &str, value: &str) -> Markup {
     html! { label { (label) input type="text" name=(name) value=(value) spellcheck="false"; } }
 }
 
-/// The fields of a form that was sent.
+/// The fields of a submitted form.
 pub struct Query(Vec<(String, String)>);
 
 impl Query {

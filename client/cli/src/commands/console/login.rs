@@ -1,4 +1,5 @@
-//! Admits only the caller's own browser. The port is also reachable by other users of this machine, and by any web page in the browser.
+//! Ensures that only the user's own browser can use the console. This is needed because other users of this machine can reach the
+//! port, and so can any web page in the browser.
 
 use crate::random;
 use claviger_core::crypto::constant_time_eq;
@@ -9,11 +10,12 @@ use std::net::SocketAddr;
 
 pub struct Login {
     address: SocketAddr,
-    /// The token in the most recently printed URL. It works only once, because other users can see it in the browser's command line.
+    /// The token in the most recently printed login URL. The token works only once, because other users of this machine can see it in
+    /// the browser's command line.
     token: RefCell<String>,
     cookie: String,
-    /// A random prefix for every path. Browsers send a cookie to all ports of a host, so the secret path keeps it from other
-    /// local servers.
+    /// A random prefix for every URL path. Browsers send a cookie to all ports of a host. Restricting the cookie to this secret path
+    /// keeps the browser from sending it to other local servers.
     folder: String,
 }
 

@@ -1,4 +1,4 @@
-//! `claviger issuer`: whose JWTs the cluster accepts, and their public keys.
+//! `claviger issuer`: manages the issuers whose JWTs the cluster accepts, and their public keys.
 
 use super::{describe_credential, fetch_all, hint_if_not_found, parse_identity, risks};
 use crate::confirm::confirm_only_if_interactive;
@@ -127,7 +127,7 @@ pub struct IssuerSetArgs {
     yes: bool,
 }
 
-/// Requires a unit. A bare number means days in other options, but here users would mean seconds.
+/// Parses a maximum age, which must have a unit. In other options a bare number means days, but here users would expect seconds.
 fn parse_max_age(text: &str) -> Result<Duration, String> {
     let period = match text.strip_suffix("min") {
         Some(minutes) => minutes.parse::<u32>().ok().map(|count| Duration { seconds: 60 * i64::from(count), nanos: 0 }),
@@ -155,8 +155,8 @@ pub async fn run(verb: IssuerVerb, settings: &CliSettings) -> Result<CommandRepo
     }
 }
 
-/// Returns None if the cluster does not support credentials. Skips the call below feature level 7, where it would leave a refusal in
-/// the audit log.
+/// Returns all issuers, or None if the cluster does not support credentials. Below feature level 7, returns None without calling the
+/// cluster, because the call would leave a refusal in the audit log.
 pub async fn fetch_all_if_supported(client: &Client, caller: &OwnRights) -> Result<Option<Vec<v1::Issuer>>, Error> {
     if !caller.has_grant_calls() {
         return Ok(None);
@@ -206,7 +206,7 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
         warn(&describe_skipped_keys(skipped_keys, &skipped));
     }
 
-    // Only the stored issuer has the defaults and the ids of the keys.
+    // Read the issuer back, because the request lacks the default values and the key ids that the stored issuer has.
     let stored = client.list_issuers().await.map_err(|error| {
         let failure = Failure::from(error);
         Failure { message: format!("the issuer is set, but cannot be shown: {}", failure.message), ..failure }
@@ -222,7 +222,8 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
     Ok(crate::revocation::await_all_nodes(&client, report).await)
 }
 
-/// Lists the subjects that a different service or refresher will take over. If the service changes, asks for confirmation.
+/// If the issuer's `iss` or refresher changes, lists the existing subjects that are affected. A new `iss` hands these subjects to a
+/// different service, so in that case also asks for confirmation.
 async fn confirm_handover(client: &Client, stored: &v1::Issuer, sent: &v1::Issuer, yes: bool) -> Result<(), Failure> {
     let has_new_refresher = !sent.refresher.is_empty() && sent.refresher != stored.refresher;
     if stored.iss == sent.iss && !has_new_refresher {
@@ -246,7 +247,8 @@ async fn confirm_handover(client: &Client, stored: &v1::Issuer, sent: &v1::Issue
     )
 }
 
-/// Lists the credentials to which the settings in `sent` will apply, one per line. The administrator and custodians read this.
+/// Lists the existing credentials that the new issuer settings in `sent` will apply to, one per line. This text is shown to the
+/// administrator and to the custodians.
 pub fn describe_handover(replaced: &v1::ReplacedIssuer, sent: &v1::Issuer) -> String {
     let stored = replaced.issuer.clone().unwrap_or_default();
     let show = |iss: &str| if iss.is_empty() { "any".to_owned() } else { quote_unless_plain(iss) };
@@ -338,7 +340,7 @@ async fn refresh(name: &str, file: &Path, settings: &CliSettings) -> Result<Comm
     Ok(CommandReport::new(json, text))
 }
 
-/// Nodes of 0.3.0 send only the `count`.
+/// Describes the keys of a key set that the node skipped. Nodes of release 0.3.0 send only `count`, and leave `skipped` empty.
 fn describe_skipped_keys(count: u32, skipped: &[v1::SkippedKey]) -> String {
     let describe = |v1::SkippedKey { position, key_id, reason }: &v1::SkippedKey| match key_id.as_str() {
         "" => format!("\n    key {position} {reason}"),

@@ -8,7 +8,8 @@ use claviger_client::v1;
 const SHARED_CLAIMS: &str = "aud iss ref ref_path ref_type ref_protected base_ref head_ref branch build_branch environment \
     environment_protected deployment_tier workflow job_workflow_ref event_name pipeline_source pipeline_slug repository_visibility \
     project_visibility runner_environment user_access_level";
-/// Names that another customer can register after a rename or a deletion. Each is paired with a claim whose value is never reused.
+/// Claims that hold a name that another customer can register after a rename or a deletion. Each such claim is paired with a claim
+/// whose value is never reused.
 const REUSABLE_NAMES: [(&str, &str); 4] = [
     ("repository", "repository_id"),
     ("repository_owner", "repository_owner_id"),
@@ -29,7 +30,7 @@ fn describe_shared_subject_claim(name: &str) -> String {
     )
 }
 
-/// `stored`: all issuers of the cluster, if they are known.
+/// Returns warnings about an issuer's settings. `stored` holds all issuers of the cluster, if they are known.
 pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
     let mut warnings = Vec::new();
 
@@ -70,7 +71,7 @@ pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
     warnings
 }
 
-/// `issuer` is the subject's issuer, if it is known.
+/// Returns warnings about a subject's settings. `issuer` is the subject's issuer, if it is known.
 pub fn check_subject(subject: &v1::Subject, issuer: Option<&v1::Issuer>) -> Vec<String> {
     let mut warnings = Vec::new();
     let has = |name: &str| subject.claims.contains_key(name);
@@ -124,18 +125,19 @@ pub fn check_subject(subject: &v1::Subject, issuer: Option<&v1::Issuer>) -> Vec<
     warnings
 }
 
-/// False for an LDAP name such as `cn=deploy,ou=groups`.
+/// Returns true if a claim value looks like a list of values. An LDAP name such as `cn=deploy,ou=groups` does not count as a list.
 fn looks_like_list(value: &str) -> bool {
     value.starts_with('[') || (value.contains(',') && !value.contains('='))
 }
 
-/// The other credentials of `new`'s subject.
+/// Returns the other credentials that have the same issuer and subject as `new`.
 pub fn find_siblings<'a>(new: &v1::Credential, all: &'a [v1::Credential]) -> Vec<&'a v1::Credential> {
     let name = |one: &v1::Credential| one.subject.as_ref().map(|one| (one.issuer.clone(), one.value.clone()));
     all.iter().filter(|other| other.id != new.id && new.subject.is_some() && name(other) == name(new)).collect()
 }
 
-/// Names the credentials that can match the same JWTs as `new`. Credentials with different values in one claim do not overlap.
+/// Returns a warning for each credential that can match the same JWTs as `new`. Two credentials cannot match the same JWT if they
+/// require different values for a claim.
 pub fn check_overlaps(new: &v1::Credential, all: &[v1::Credential]) -> Vec<String> {
     let describe = |other: &v1::Credential| {
         let (ours, theirs) = new.subject.as_ref().zip(other.subject.as_ref())?;

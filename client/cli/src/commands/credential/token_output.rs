@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 /// Space that is reserved before the call, to detect a full disk. It is more than a token needs.
 const RESERVED_BYTES: usize = 256;
 
-/// A hidden file with mode 0600 beside the final path. It is deleted if it is dropped.
+/// A hidden file with mode 0600, in the same folder as the final path. Dropping this value deletes the file.
 pub struct ReservedTokenFile {
     path: PathBuf,
     hidden: NamedTempFile,
@@ -47,7 +47,8 @@ impl ReservedTokenFile {
         Ok(ReservedTokenFile { path: path.into(), hidden })
     }
 
-    /// Returns the path of the token. If another file has taken the final name in the meantime, the token stays in the hidden file.
+    /// Writes the token, and returns the path of its file. If another file has appeared at the final path in the meantime, the token
+    /// stays in the hidden file.
     pub fn write(self, token: &SecretText) -> Result<PathBuf, Failure> {
         self.write_line(&Zeroizing::new([token.expose(), "\n"].concat()))
     }

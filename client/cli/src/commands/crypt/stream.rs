@@ -22,7 +22,7 @@ pub struct StreamTransfer<'a> {
     /// The key's full name.
     pub key: &'a str,
     pub job: &'a CryptArgs,
-    /// Shows no progress bar.
+    /// If true, no progress bar is shown.
     pub quiet: bool,
     /// Who may read the output file.
     pub readers: ReadableBy,
@@ -64,7 +64,7 @@ impl StreamTransfer<'_> {
         pass: impl AsyncFnOnce(Output) -> Result<StreamDone, StreamError>,
     ) -> Result<CommandReport, Failure> {
         let Some(path) = self.job.output_path() else {
-            // The standard library's buffer would keep a copy of the data.
+            // Write to a duplicate of standard output, because the standard library's buffer would keep a copy of the data in memory.
             let output = tokio::fs::File::from_std(os::duplicate_stream(std::io::stdout())?);
             let result = run_until_interrupted(pass(Box::new(output))).await;
             bar.finish_and_clear();
@@ -101,7 +101,7 @@ fn add_input_name_and_next_step(name: &str, failure: Failure, next: &str) -> Fai
     Failure { message: format!("{name}: {}", failure.message), next: Some(next), ..failure }
 }
 
-/// Fails on SIGINT, SIGTERM and SIGHUP, so that an unfinished output file is deleted.
+/// Runs the transfer. On SIGINT, SIGTERM or SIGHUP, returns an error, so that the unfinished output file is deleted.
 async fn run_until_interrupted(
     transfer: impl Future<Output = Result<StreamDone, StreamError>>,
 ) -> Result<StreamDone, Failure> {

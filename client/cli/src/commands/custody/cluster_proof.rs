@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub struct VerifiedCluster {
     pub chain: ConfigChain,
     configs: Vec<SignedConfig>,
-    /// The heads of audit logs that their nodes have signed.
+    /// The heads of the members' audit logs. Each head was signed by the node that wrote the log.
     pub heads: Vec<AuditLogHead>,
 }
 
@@ -31,7 +31,7 @@ impl VerifiedCluster {
         let member_list = MemberList::from_bytes(&proof.roster).ok()?;
         let chain = ConfigChain::verify_from_genesis(signed_genesis, configs.clone(), member_list).ok()?;
 
-        // Ignore invalid heads: one member that lies must not invalidate the proof of the others.
+        // Skip invalid heads instead of failing, so that one dishonest member cannot invalidate the whole proof.
         let heads = proof.audit_heads.iter().filter_map(|head| SignedHead::from_bytes(head).ok());
         let heads = heads.filter_map(|head| verify_audit_head(&chain, &head)).collect();
         Some(VerifiedCluster { chain, configs, heads })

@@ -328,7 +328,8 @@ async fn verify_share_file(
             Ok(()) => text += "it also opens the newest verified backup\n",
             Err(cause) if opened.file.context.epoch() > 1 => {
                 let warning = format!("KEEP YOUR OLD SHARE: {cause}. Ask an operator for a new backup.");
-                // Ask for confirmation, because the runbook overwrites the old share if this command succeeds.
+                // Ask for confirmation, because the runbook tells the custodian to overwrite the old share after this command
+                // succeeds.
                 confirm_only_if_interactive(&warning, "continue anyway")?;
                 warn(&warning);
                 text += &format!("{cause}\n");
@@ -342,7 +343,7 @@ async fn verify_share_file(
     Ok(CommandReport::new(json, text))
 }
 
-/// Fails, with the reason, unless the current shares are known to open a backup.
+/// Checks that the current shares are known to open a backup. Otherwise, the error gives the reason.
 async fn check_shares_open_backup(client: &Client) -> Result<(), String> {
     let status = client.backup_status().await.map_err(|error| format!("the backups were not checked: {error}"))?;
     let status = status.ok_or("below feature level 9, the cluster does not know which shares open its backups")?;
@@ -355,7 +356,7 @@ async fn check_shares_open_backup(client: &Client) -> Result<(), String> {
     }
 }
 
-/// Nodes refuse even a current share if its holder has lost the custodian's role.
+/// Fails if the caller has lost the custodian role. Nodes then refuse the caller's share, even if the share is current.
 async fn check_holder_has_role(client: &Client, path: &Path) -> Result<(), Failure> {
     let is_barred = match client.shares().await {
         Ok(answer) => answer.shares.iter().any(|share| share.barred && share.holder == client.identity()),
@@ -376,8 +377,8 @@ async fn check_holder_has_role(client: &Client, path: &Path) -> Result<(), Failu
     Ok(())
 }
 
-/// Refuses a share that the cluster did not deal, according to the transcripts. The checksum in a share file is no
-/// proof: a forger can compute it.
+/// Fails unless the transcripts show that the cluster dealt this share. The checksum in the share file does not prove that, because a
+/// forger can compute the checksum.
 fn check_share_was_dealt(
     path: &Path,
     DecryptedShare { file, share }: &DecryptedShare,

@@ -28,10 +28,11 @@ const PRIVATE_TITLE: &str =
 const PRIVATE_NAMES: [&str; 5] = ["identity", "recipient", "signing_key", "age_identity", "signing_seed"];
 const PUBLIC_TITLE: &str = "claviger custodian, format 1. Public: for whoever founds the cluster.";
 const PUBLIC_NAMES: [&str; 4] = ["identity", "recipient", "signing_key", "duties"];
-/// Maximum size of a key file in bytes: first as plaintext, then when encrypted to an OpenPGP key.
+/// The maximum sizes of a key file, in bytes. The first limit is for a plaintext file, and the second for a file that is encrypted to
+/// an OpenPGP key.
 const KEY_FILE_BYTES_MAX: usize = 4_096;
 const MESSAGE_BYTES_MAX: usize = 16_384;
-/// Longest plaintext in a share file, in bytes. Real ones are shorter.
+/// The maximum size of the decrypted content of a share file, in bytes. Real contents are shorter.
 const PAYLOAD_BYTES_MAX: usize = 512;
 const THRESHOLD_MIN: u32 = 2;
 
@@ -128,8 +129,8 @@ pub fn generate_and_write_key_files(
     Ok((private_file, public_file, keys))
 }
 
-/// Renames a share file or a private file that is about to be replaced, and prints the new name. The old file may be the only
-/// one that can still open something. Other kinds of files are not backed up.
+/// If `path` is a share file or a private file, renames it to a backup before it is replaced, and prints the new name. The old file
+/// may be the only one that can still open a cluster. Other kinds of files are not backed up.
 pub fn back_up_if_share_or_private_file(path: &Path) -> Result<(), Failure> {
     let Ok(text) = files::read_text(path, SHARE_FILE_BYTES_MAX) else { return Ok(()) };
     let text = files::normalize_line_ends_and_bom(&text);

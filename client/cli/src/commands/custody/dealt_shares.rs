@@ -1,4 +1,4 @@
-//! Writes new share files for their holders. The node sends them only once, so each file is read back.
+//! Writes new share files for their holders. The node sends the shares only once, so each file is read back to verify it.
 
 use crate::commands::custody::custodian_files;
 use crate::failure::Failure;

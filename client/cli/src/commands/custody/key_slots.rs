@@ -160,8 +160,8 @@ async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
     Ok(CommandReport::new(json!({ "slots": json }), text))
 }
 
-/// Checks that the slot's node can unlock the slot with its key. The error gives the reason. Returns None if the node does not
-/// report this.
+/// Checks that the node that owns the slot can unlock it with the node's key. If not, the error gives the reason. Returns None if the
+/// node does not report whether its key fits.
 fn check_key_fits(slot: &v1::Slot, nodes: &[v1::NodeStatus]) -> Option<Result<(), &'static str>> {
     let node = nodes.iter().find(|node| node.node == slot.node)?;
     Some(match node.auto_unseal.as_str() {

@@ -1,4 +1,4 @@
-//! The commands of custody: custodians and their files, shares, ceremonies, key slots and recovery.
+//! The commands for key custody: custodians and their files, shares, ceremonies, key slots and recovery.
 
 pub mod cluster_proof;
 pub mod custodian;

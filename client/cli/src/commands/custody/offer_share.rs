@@ -33,24 +33,25 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const OPEN_POLLS_MAX: u32 = 8;
 const STAY_HINT: &str = "With --stay that happens by itself";
 
-/// A ceremony whose key is proven to be the cluster's own.
+/// A ceremony whose key has been verified to belong to this cluster.
 pub struct VerifiedCeremony {
     /// Shares are encrypted to this key.
     pub key: CeremonyKey,
     /// The ceremony's progress, as reported by the server.
     pub ceremony: v1::Ceremony,
-    /// The generation that begins when the host is opened, if custodians let it continue alone.
+    /// Set if the custodians have allowed the ceremony's host to continue alone. This is the generation that begins when the host is
+    /// opened.
     pub next_generation: Option<u64>,
-    /// The mandate for that generation.
+    /// The custodians' mandate for `next_generation`.
     pub mandate: Option<Mandate>,
-    /// True if the host only rehearses a restore.
+    /// True if the ceremony's host is only rehearsing a restore.
     pub rehearsal: bool,
-    /// The custodians to whom the first shares were dealt, in order of index.
+    /// The custodians who received the cluster's first shares, ordered by share index.
     pub founders: Vec<CustodianKeys>,
     pub cluster_state: ProvenClusterState,
 }
 
-/// Verifies a server's ceremony with the lineage in the share file.
+/// Verifies that the ceremony in `response` belongs to the cluster with `lineage`, which comes from the share file.
 pub fn verify_ceremony(
     response: v1::BeginUnsealResponse,
     lineage: Option<&Lineage>,
@@ -78,7 +79,8 @@ pub fn verify_ceremony(
         let failure = Failure::new(format!("your share was not sent: {error}")).with_next_step(
             "check --addr and this machine's clock, and ask the operators which node they opened the ceremony on",
         );
-        // The host ends the ceremony moments later, by its own clock. Then another attempt can succeed.
+        // An expired ceremony is a transient error. The host will soon end the ceremony by its own clock, and a retry can then
+        // succeed.
         Failure { is_transient: error == UntrustedCeremony::Expired, ..failure }
     })?;
 
@@ -92,7 +94,7 @@ pub fn verify_ceremony(
         ));
     }
 
-    // The host has signed these four fields. The others are not verified.
+    // Take these four fields from the statement that the host has signed. The remaining fields of the ceremony are not verified.
     let ceremony = v1::Ceremony {
         host: signed.key.host.0,
         opener: signed.key.opener.to_string(),
@@ -120,11 +122,11 @@ fn to_timestamp(at: UnixMs) -> prost_types::Timestamp {
 
 #[derive(Clone, Copy, Default)]
 pub struct OfferOptions {
-    /// The ceremony that the user named. None accepts any ceremony.
+    /// The ceremony that the user named. If this is None, the share may be offered to any ceremony.
     pub ceremony: Option<CeremonyId>,
     /// Offer the share only to a node that continues under this mandate.
     pub mandate: Option<Digest>,
-    /// True if the command offers the share again when it is needed.
+    /// True with `--stay`: the command keeps running, and offers the share again whenever it is needed.
     pub stays: bool,
     pub trust: RollbackArgs,
 }
@@ -188,8 +190,8 @@ pub async fn offer_decrypted_share(
     }
 }
 
-/// Offers the share, and offers it again whenever its ceremony disappears. Stops as soon as a previously sealed node is open,
-/// because a node that is sealed after that was probably sealed on purpose.
+/// Offers the share, and offers it again whenever the ceremony disappears. Stops as soon as a previously sealed node is open. If a
+/// node is sealed after that point, an operator has probably sealed it on purpose.
 async fn offer_until_open(
     client: &Client,
     offer: &PendingShareOffer<'_>,
@@ -242,7 +244,7 @@ async fn offer_with_one_retry(
 struct PendingShareOffer<'a> {
     private: CustodianPrivateKeys,
     opened: DecryptedShare,
-    /// False if a node has said that this share does not open the cluster now.
+    /// False if a node has reported that this share is not one of the cluster's current shares.
     is_current: bool,
     bearer: Identity,
     options: OfferOptions,
@@ -268,7 +270,7 @@ impl PendingShareOffer<'_> {
         answer.is_ok_and(|answer| answer.ceremony.is_some_and(|ceremony| ceremony.complete))
     }
 
-    /// Returns a report if a node has opened since the first call of this method.
+    /// Returns a report if all nodes are open, or if a node has opened since this method was first called.
     async fn report_if_opened(&self, client: &Client) -> Option<CommandReport> {
         if let Some(report) = status::report_if_all_open(client).await {
             return Some(report);
@@ -293,8 +295,8 @@ impl PendingShareOffer<'_> {
         Some(CommandReport::new(json!({ "ceremony": null, "opened": true, "opened_nodes": open }), text))
     }
 
-    /// Returns true if this is an initial share (epoch 1) that was not dealt to its holder's keys. Later shares need no check
-    /// here, because their holders checked the keys when they proved those shares.
+    /// Returns true if this is an initial share (epoch 1) that was dealt to keys other than its holder's. Shares of later epochs need
+    /// no check here, because each holder checked the keys when accepting the new share.
     fn was_dealt_to_other_keys(&self, founders: &[CustodianKeys]) -> bool {
         let DecryptedShare { file, share } = &self.opened;
         let dealt = founders.get(usize::from(share.index()).saturating_sub(1));
@@ -302,7 +304,8 @@ impl PendingShareOffer<'_> {
     }
 }
 
-/// During an offer, this is only a warning: withholding an exposed share protects nothing, and the cluster may need the share.
+/// The warning for a share that another person may have read. It does not stop an offer: withholding an exposed share protects
+/// nothing, and the cluster may need the share.
 pub const SHARE_EXPOSED_WARNING: &str = "your share was first encrypted to another person's keys, so that person may have read \
                                it: tell the other custodians, and ask for new shares (`claviger operator rekey`), \
                                dealt to public files that you have all checked";
@@ -318,7 +321,7 @@ pub fn check_caller_is_holder(client: &Client, opened: &DecryptedShare) -> Resul
     })
 }
 
-/// Refuses a share that does not open the cluster now.
+/// Fails if the share is not one of the cluster's current shares.
 pub fn check_share_is_current(
     path: &Path,
     opened: &DecryptedShare,
@@ -439,7 +442,7 @@ async fn try_offer(
             .with_next_step("ask the operators for the reason, and do not open the cluster until you know it"));
     }
 
-    // `--rolled-back` applies only to the first ceremony, because the user has not seen the later ones.
+    // Apply `--rolled-back` only to the first ceremony. The user gave the option without having seen any later ceremony.
     let trust = if before.is_none() { options.trust } else { RollbackArgs::default() };
     verified.cluster_state.check_rollback_and_save(private_file, trust, verified.next_generation)?;
     offer.last_ceremony.set(Some(current));
@@ -483,7 +486,8 @@ async fn try_offer(
     }
 }
 
-/// Prefers a restarted node as the host, because a ceremony there does not open the nodes that an operator has sealed.
+/// Begins a ceremony, or finds the running one. Prefers a restarted node as the host, because a ceremony on such a node does not open
+/// the nodes that an operator has sealed.
 pub async fn begin_ceremony(client: &Client) -> Result<v1::BeginUnsealResponse, Error> {
     let nodes = client.each();
     if nodes.len() > 1 {
@@ -514,8 +518,8 @@ fn ceremony_lookup_failure(error: Error, wanted: CeremonyId) -> Failure {
     }
 }
 
-/// Waits for a node to open after other custodians have offered enough shares. Returns None on timeout, which means that their
-/// shares were used up.
+/// Waits for a node to open after other custodians have offered enough shares. Returns None on timeout, which means that their shares
+/// were consumed without opening a node.
 async fn wait_until_opened_by_others(client: &Client) -> Option<CommandReport> {
     for _ in 0..OPEN_POLLS_MAX {
         let open =
@@ -573,7 +577,8 @@ fn build_offer_request(key: &CeremonyKey, offer: &PendingShareOffer<'_>) -> Resu
     let sealed = seal_share_to_ceremony_key(key, bearer, &opened.share, &mut drbg);
     let sealed = sealed.ok_or_else(|| Failure::new("your share was not sent: the ceremony's key is damaged"))?;
 
-    // The host may pass a share on to another ceremony. Forbid that if the custodian named this ceremony, or will offer the share again.
+    // The host may forward a share to another ceremony. Forbid forwarding if the custodian named this specific ceremony, or if this
+    // command will offer the share again by itself.
     let stays = offer.options.ceremony.is_some() || offer.options.stays;
     let presence = PresenceProof::sign(key, (index, bearer), stays, |message| private.sign(message));
     Ok(v1::OfferShareRequest {
@@ -614,7 +619,7 @@ fn offer_report(answer: &v1::OfferShareResponse) -> CommandReport {
     CommandReport::new(json, format!("accepted\n{}\n{state}", ceremony_text(&ceremony)))
 }
 
-/// The number of shares that are still missing.
+/// Returns the number of shares that the ceremony still needs.
 pub fn missing_share_count(ceremony: &v1::Ceremony) -> usize {
     usize::try_from(ceremony.threshold).unwrap_or_default().saturating_sub(ceremony.accepted.len())
 }

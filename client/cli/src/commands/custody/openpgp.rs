@@ -14,22 +14,22 @@ const ARMOR_BEGIN: &str = "-----BEGIN PGP MESSAGE-----";
 const ARMOR_END: &str = "-----END PGP MESSAGE-----";
 /// Maximum size of gpg's key listings, in bytes.
 const KEYS_BYTES_MAX: usize = 1 << 20;
-/// Positions in a line of `gpg --with-colons` (GnuPG's doc/DETAILS).
+/// The positions of fields in an output line of `gpg --with-colons` (GnuPG's doc/DETAILS).
 const RECORD_TYPE_FIELD: usize = 0;
 const FINGERPRINT_FIELD: usize = 9;
 
-/// Checks the beginning only.
+/// Returns true if the text begins like an armored OpenPGP message. The end of the text is not checked.
 pub fn starts_like_pgp_message(text: &str) -> bool {
     text.starts_with(ARMOR_BEGIN)
 }
 
-/// Checks both the beginning and the end.
+/// Returns true if the text has both the first and the last line of an armored OpenPGP message.
 pub fn is_whole_pgp_message(text: &str) -> bool {
     starts_like_pgp_message(text) && text.trim_end().ends_with(ARMOR_END)
 }
 
-/// Returns the fingerprint of the custodian's own key with this name. Searches only keys for which gpg has the secret key or
-/// knows the smartcard, and downloads no keys. So it never chooses another person's key.
+/// Returns the fingerprint of the custodian's own key with this name. Searches only the keys whose secret key or smartcard is known
+/// to gpg, and downloads no keys. This ensures that another person's key is never chosen.
 pub fn find_own_key_fingerprint(name: &str) -> Result<String, Failure> {
     let gpg_args = ["--batch", "--quiet", "--with-colons", "--list-secret-keys", "--", name];
     let listed = run_gpg(&gpg_args, None, KEYS_BYTES_MAX)?.unwrap_or_default();
@@ -55,7 +55,7 @@ pub fn find_own_key_fingerprint(name: &str) -> Result<String, Failure> {
     }
 }
 
-/// Encrypts a text to this key and to no other, whatever gpg.conf says.
+/// Encrypts `text` only to the key with `fingerprint`, regardless of the settings in gpg.conf.
 pub fn encrypt(text: &str, fingerprint: &str, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
     let gpg_args = ["--batch", "--quiet", "--trust-model", "always", "--no-encrypt-to", "--armor"];
     let gpg_args = [&gpg_args[..], &["--encrypt", "--recipient", fingerprint]].concat();
@@ -64,7 +64,7 @@ pub fn encrypt(text: &str, fingerprint: &str, bytes_max: usize) -> Result<Zeroiz
         .filter(|message| is_whole_pgp_message(message))
         .ok_or_else(encrypt_error)?;
 
-    // `--no-encrypt-to` does not switch off `recipient` in gpg.conf.
+    // Count the recipients, because gpg adds any `recipient` from gpg.conf despite `--no-encrypt-to`.
     if count_recipients(&message)? != 1 {
         return Err(Failure::new("gpg would encrypt the private file to other keys as well; nothing was written")
             .with_next_step("remove `recipient` and `hidden-recipient` from gpg.conf"));
@@ -79,7 +79,7 @@ fn count_recipients(message: &str) -> Result<usize, Failure> {
     Ok(listed.lines().filter(|line| line.starts_with("[GNUPG:] ENC_TO ")).count())
 }
 
-/// The text of a private file; gpg decrypts it if it is encrypted.
+/// Returns the plaintext of a private file. If the file is encrypted, runs gpg to decrypt it.
 pub fn decrypt_if_encrypted(
     path: &Path,
     text: Zeroizing<String>,
@@ -103,8 +103,8 @@ pub fn decrypt_if_encrypted(
     run_gpg(&["--quiet", "--decrypt", "--", name], None, bytes_max)?.ok_or_else(decrypt_error)
 }
 
-/// Runs gpg and returns its output. Returns None if gpg fails; gpg prints the reason itself. Without `input`, gpg inherits this
-/// program's standard input, which it uses to find the card holder's terminal.
+/// Runs gpg and returns its output. Returns None if gpg fails; gpg prints the reason itself. If `input` is None, gpg inherits this
+/// program's standard input. gpg needs that to find the terminal of the smartcard's holder.
 fn run_gpg(gpg_args: &[&str], input: Option<&str>, bytes_max: usize) -> Result<Option<Zeroizing<String>>, Failure> {
     let stdin = if input.is_some() { Stdio::piped() } else { Stdio::inherit() };
     let spawned = Command::new("gpg").args(gpg_args).stdin(stdin).stdout(Stdio::piped()).spawn();
@@ -117,7 +117,7 @@ fn run_gpg(gpg_args: &[&str], input: Option<&str>, bytes_max: usize) -> Result<O
     if let Some(mut stdin) = gpg.stdin.take()
         && let Some(text) = input
     {
-        // Ignored: if gpg stops reading early, its exit status reports the failure.
+        // Ignore write errors: if gpg stops reading early, its exit status reports the failure.
         let _ = stdin.write_all(text.as_bytes());
     }
 

@@ -36,15 +36,15 @@ lines have typing errors.
 Examples:
   claviger custodian retype typed.txt --out alice.share";
 
-/// Bytes in a line: eight groups of six letters.
+/// The number of bytes that one printed line encodes, as eight groups of six characters.
 const LINE_BYTES: usize = 30;
 const GROUP_CHARS: usize = 6;
-/// Check characters at the end of a line: 20 bits.
+/// The number of checksum characters at the end of each line. They encode 20 bits.
 const CHECK_CHARS: usize = 4;
-/// Longest text of typed lines, in bytes.
+/// The maximum size of the file with the typed lines, in bytes.
 const TYPED_BYTES_MAX: usize = 4 * SHARE_FILE_BYTES_MAX;
 
-/// Crockford's Base 32: without the letters I, L, O and U.
+/// Crockford's Base 32 encoding. Its alphabet omits the letters I, L, O and U.
 static LETTERS: LazyLock<Encoding> = LazyLock::new(|| {
     let mut spec = Specification::new();
     spec.symbols.push_str("0123456789ABCDEFGHJKMNPQRSTVWXYZ");
@@ -159,7 +159,7 @@ fn heading_for_file_text(text: &str) -> Option<SheetHeading> {
 fn encode_lines(bytes: &[u8]) -> Vec<Zeroizing<String>> {
     let line = |(at, bytes): (usize, &[u8])| {
         let text = Zeroizing::new(LETTERS.encode(bytes));
-        // The buffer is never reallocated, so no copy of a secret is left in memory.
+        // Allocate enough capacity at once: a reallocation would leave a copy of the secret in memory.
         let mut line = Zeroizing::new(String::with_capacity(96));
         line.push_str(&format!("{:02} ", at + 1));
         for group in text.as_bytes().chunks(GROUP_CHARS) {
@@ -172,13 +172,13 @@ fn encode_lines(bytes: &[u8]) -> Vec<Zeroizing<String>> {
     bytes.chunks(LINE_BYTES).enumerate().map(line).collect()
 }
 
-/// The checksum also covers the line number, so it detects both typos and lines in the wrong order.
+/// Returns the check characters of a line. They also cover the line number, so they detect both typos and lines in the wrong order.
 fn line_checksum(number: usize, bytes: &[u8]) -> String {
     let digest = sha256(&[b"claviger/v1/sheet\0", &(number as u64).to_be_bytes(), bytes]);
     LETTERS.encode(&digest.0)[..CHECK_CHARS].to_owned()
 }
 
-/// Replaces letters that look like digits.
+/// Converts a character to upper case, and maps the letters O, I and L to the digits that they resemble.
 fn normalize_char(typed: char) -> char {
     match typed.to_ascii_uppercase() {
         'O' => '0',
@@ -192,7 +192,8 @@ fn decode_lines(typed: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(typed.len()));
     let lines: Vec<&str> = typed.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let first = lines.iter().position(|line| decode_line(1, line).is_ok());
-    // If line 1 has a typo, start at that line anyway, so that the error is about line 1 and not about the title.
+    // If no line decodes as line 1, then line 1 has a typo. Start at the first line that begins with a digit, so that the error is
+    // about line 1 and not about the title.
     let first = first.or_else(|| lines.iter().position(|line| line.starts_with(|c: char| c.is_ascii_digit())));
 
     for (number, line) in (1_usize..).zip(&lines[first.unwrap_or(0)..]) {

@@ -1,4 +1,4 @@
-//! `claviger custodian rehearse` and `claviger operator shares`: whether the custodians still have their shares.
+//! `claviger custodian rehearse` and `claviger operator shares`: check whether the custodians still have their shares.
 
 use crate::clock;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
@@ -63,7 +63,8 @@ pub async fn prove_share_to_cluster(args: &RehearseArgs, settings: &CliSettings)
     state.check_rollback_and_save(&files.private, args.trust, None)?;
 
     let holder = custodians.holders.iter().find(|holder| holder.index == opened.share.index());
-    // Only a current share can be checked, because the node does not list the keys to which other shares were dealt.
+    // Check which keys the share was dealt to. This is possible only for a current share, because the node lists these keys only for
+    // the current shares.
     let present = opened.file.context.epoch() == custodians.epoch;
     if present && !custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), &private) {
         return Err(Failure::new(format!("nothing is signed: {}", offer_share::SHARE_EXPOSED_WARNING)));
@@ -151,7 +152,8 @@ fn shares_json(shares: &[v1::Share]) -> Vec<Value> {
 
 const BARRED_NOTE: &str = "; does not count: its holder no longer has the custodian's role (`claviger role get URI`)";
 
-/// Lists the holders whose shares a ceremony is still missing, one per line. Marks the holders whose shares do not count.
+/// Lists the holders who have not yet offered their shares to a ceremony, one per line. Marks each holder who is barred from offering
+/// a share.
 pub fn missing_holders_text(holders: &[String], shares: &[v1::Share]) -> String {
     let barred = |holder: &str| shares.iter().any(|share| share.barred && share.holder == holder);
     let line = |holder: &String| format!("\n  {holder}{}", if barred(holder) { BARRED_NOTE } else { "" });

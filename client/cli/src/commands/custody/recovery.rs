@@ -1,5 +1,5 @@
-//! `claviger operator recover` and `claviger custodian consent`: continue without a majority, by a mandate of the
-//! custodians.
+//! `claviger operator recover` and `claviger custodian consent`: let a cluster that has lost its majority continue. The custodians
+//! must allow this by signing a mandate.
 
 mod restart;
 mod survivor;
@@ -122,7 +122,7 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
     Ok(CommandReport::new(json, text))
 }
 
-/// Returns the survivor, and the other nodes that stay.
+/// Returns the survivor, which is the node that continues the cluster, and the other nodes that remain members.
 async fn choose_survivor(args: &RecoverArgs, settings: &CliSettings) -> Result<(Survivor, Vec<u64>), Failure> {
     let client = settings.new_client()?;
     let is_slow = !args.with.is_empty() || client.each().len() > 1;
@@ -183,7 +183,7 @@ pub async fn consent_to_mandate(
 
     let status = node.cluster_status().await.unwrap_or_default();
     let mut description = describe_mandate(&mandate, &cluster.chain, &response.recovery.unwrap_or_default(), &status)?;
-    // A rehearsal loses no data.
+    // Skip the warning about lost changes for a rehearsal, because a rehearsal loses no data.
     if !mandate.is_rehearsal()
         && cluster.proven_state().map_or(Ok(true), |state| state.is_behind_saved_state(identity))?
     {
@@ -251,7 +251,7 @@ pub async fn consent_to_mandate(
     Ok(CommandReport::new(json, format!("node {survivor} is open, and continues the cluster: you are done")))
 }
 
-/// Warns a custodian who has seen a newer state of the cluster than the one that would continue.
+/// The warning for a custodian who has seen a newer state of the cluster than the state from which the recovery would continue.
 const BEHIND_WARNING: &str = "\nATTENTION   you have seen a newer state of this cluster: this mandate loses the later changes, \
                       including the revoking of rights and the disabling of keys. Ask the others whether a newer copy is left";
 
@@ -264,7 +264,7 @@ REHEARSAL   this node only shows that the backup can be restored and opened. It 
 that its disk is destroyed afterwards
 ";
 
-/// If the node has not asked for a mandate, its error is `no_ceremony`.
+/// Converts an error into a failure for the user. The reason `no_ceremony` means that the node has not asked for a mandate.
 fn recovery_failure(error: Error) -> Failure {
     match &error {
         Error::Refused { reason, .. } if reason == "no_ceremony" => Failure::new("this node asks for no mandate now")
@@ -273,7 +273,8 @@ fn recovery_failure(error: Error) -> Failure {
     }
 }
 
-/// Custodians sign only the mandate whose digest the operator has read out.
+/// Fails unless `typed_digest` matches the mandate. This ensures that custodians sign only the mandate whose digest the operator has
+/// read out to them.
 fn check_typed_digest(mandate: &Mandate, typed_digest: &str) -> Result<(), Failure> {
     let digest = mandate.digest();
     if matches_typed_digest(&digest, typed_digest) {
@@ -286,11 +287,12 @@ fn check_typed_digest(mandate: &Mandate, typed_digest: &str) -> Result<(), Failu
     .with_next_step("ask the operator to read the digest out again; `claviger operator recover` shows it"))
 }
 
-/// Maximum validity of a mandate, in milliseconds. A node asks for one hour, and the second hour allows for clock skew.
+/// Maximum validity of a mandate, in milliseconds. A node asks for a validity of one hour. The limit is two hours to allow for clock
+/// skew.
 const MANDATE_MS_MAX: u64 = 2 * 3_600_000;
 
-/// Verifies the mandate against the node's proof. The mandate must be for this cluster and its next generation. Its node must
-/// either be in the member list, or be an outside node that has a snapshot.
+/// Verifies the mandate against the node's proof. The mandate must be for this cluster and for the cluster's next generation. The
+/// node that the mandate names must either be in the member list, or be a non-member that has a snapshot.
 fn verify_mandate(
     answer: &v1::BeginRecoveryResponse,
     opened: Option<&DecryptedShare>,

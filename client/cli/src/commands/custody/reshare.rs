@@ -137,7 +137,7 @@ pub struct AcceptArgs {
     trust: RollbackArgs,
 }
 
-/// Deals new shares to the present holders.
+/// Deals new shares to the current holders.
 pub async fn deal_new_shares_to_same_holders(
     args: &RefreshArgs,
     settings: &CliSettings,
@@ -171,7 +171,8 @@ async fn begin_resharing(
     let pending = match client.resharing().await {
         Ok(answer) => answer.resharing,
         Err(error) if is_no_resharing_error(&error) => None,
-        // Stop here: new shares may already have been dealt, and custodians may have signed for them.
+        // Stop if we cannot tell whether a resharing is pending. New shares may already have been dealt, and custodians may have
+        // signed for them.
         Err(error) => return Err(error.into()),
     };
 
@@ -214,8 +215,9 @@ async fn begin_resharing(
     Ok(CommandReport::new(json, format!("{}\n{how}", description.text)))
 }
 
-/// Asks for confirmation before the pending shares are discarded. Their replacements take effect only if enough holders sign
-/// with their old shares. If the old shares are lost, only the pending shares could still open the cluster.
+/// Asks for confirmation before the pending shares are discarded, because that is risky. The next set of new shares takes effect only
+/// if enough holders sign with their old shares. If the old shares are lost, the pending shares are the only ones that could still
+/// open the cluster.
 fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<bool>) -> Result<(), Failure> {
     let Some(lost) = progress::describe_discard_loss(pending) else { return Ok(()) };
     warn(&format!("this discards the new shares that were dealt already: {lost}"));
@@ -239,7 +241,7 @@ fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<
     }
 }
 
-/// Returns true if the deadline for proofs has passed, according to this machine's clock.
+/// Returns true if the holders' deadline for proving their new shares has passed, according to this machine's clock.
 fn has_expired(resharing: &Resharing) -> bool {
     resharing.expires <= clock::now()
 }
@@ -328,7 +330,7 @@ pub async fn accept_new_shares(
     Ok(CommandReport::new(json, format!("signed\n{}{agree}", progress::to_text(&state, reader))))
 }
 
-/// If no new shares are in progress, the node's error is `no_ceremony`.
+/// Returns true if the error means that no resharing is in progress. The node reports this as `no_ceremony`.
 fn is_no_resharing_error(error: &Error) -> bool {
     matches!(error, Error::Refused { reason, .. } if reason == "no_ceremony")
 }
@@ -366,7 +368,7 @@ fn parse_resharing(state: &v1::Resharing) -> Result<Resharing, Failure> {
         .map_err(|_| Failure::new("this release cannot read the node's description of the new shares"))
 }
 
-/// New shares, verified with the node's proof.
+/// A pending resharing that was verified against the node's proof of the cluster's state.
 struct VerifiedResharing {
     resharing: Resharing,
     /// The holders of the shares that open the cluster now.
@@ -449,9 +451,9 @@ impl VerifiedResharing {
         v1::ConsentToResharingRequest { resharing: digest.to_bytes().into(), proof, consent, ..Default::default() }
     }
 
-    /// Refuses a new share that was first encrypted to another person's keys. The person who begins a resharing chooses the
-    /// keys, so they could choose their own, read the share, and re-encrypt it to its holder. Only the holder can detect this
-    /// attack, and the new shares do not take effect without the holder's proof.
+    /// Refuses a new share that was first encrypted to another person's keys. The person who begins a resharing chooses the keys to
+    /// which the shares are encrypted. That person could choose their own keys, read the share, and re-encrypt it to its holder. Only
+    /// the holder can detect this attack, and the new shares do not take effect without the holder's proof.
     fn check_dealt_to_own_keys(&self, new: &DecryptedShare, private: &CustodianPrivateKeys) -> Result<(), Failure> {
         let holder = self.resharing.next.holders.iter().find(|holder| holder.index == new.share.index());
         if custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), private) {
@@ -467,7 +469,8 @@ impl VerifiedResharing {
         ))
     }
 
-    /// Custodians sign only the new shares whose digest the operator has read out.
+    /// Fails unless `typed_digest` matches the resharing. This ensures that custodians sign only the resharing whose digest the
+    /// operator has read out to them.
     fn check_typed_digest(&self, typed_digest: &str) -> Result<(), Failure> {
         let digest = self.resharing.digest();
         if matches_typed_digest(&digest, typed_digest) {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 const TITLE: &str =
     "claviger custodian, format 1. What a cluster showed its custodian last: nothing in here is secret.";
 const FIELD_NAMES: [&str; 5] = ["lineage", "generation", "link", "digest", "pages"];
-/// Longest file, in bytes.
+/// The maximum size of the file with the saved state, in bytes.
 const FILE_BYTES_MAX: usize = 4_096;
 
 /// Whether a custodian believes a cluster that shows less than it did.
@@ -33,8 +33,8 @@ pub struct ProvenClusterState {
     config_digests: Vec<Digest>,
     /// Number of records in the audit log of each member, by node; 0 if none are proven.
     audit_counts: BTreeMap<u64, u64>,
-    /// True if the cluster only rehearses a restore. Its state is not saved: the real cluster would then seem to be
-    /// rolled back.
+    /// True if the cluster is only rehearsing a restore. The state of a rehearsal is not saved, because the real cluster would then
+    /// appear to be rolled back.
     rehearsal: bool,
 }
 
@@ -60,9 +60,9 @@ impl ProvenClusterState {
 
     /// Refuses a cluster whose state is older than the saved state. Otherwise, saves the cluster's state.
     ///
-    /// `next_generation` is the generation that one node will begin alone, with the custodians' consent. That node may have
-    /// less data than the saved state, because the custodians were warned about the loss. However, the saved state must be from
-    /// an earlier generation.
+    /// `next_generation` is set during a recovery. It is the generation that one node will begin alone, with the custodians' consent.
+    /// That node is allowed to have less data than the saved state, because the custodians were warned about the loss. However, the
+    /// saved state must be from a generation before `next_generation`.
     pub fn check_rollback_and_save(
         &self,
         identity: &Path,
@@ -117,9 +117,9 @@ impl ProvenClusterState {
         Ok(())
     }
 
-    /// Records that the custodian signed this mandate, or opened the node that has a mandate. The nodes that the mandate leaves
-    /// out must then stay sealed. If they opened, they would form a second cluster, which would still accept keys that the
-    /// first cluster has disabled.
+    /// Records that the custodian signed a mandate, or opened a node that has a mandate. From then on, the nodes that the mandate
+    /// removes must stay sealed. If they were opened, they would form a second cluster, and that cluster would still accept keys that
+    /// the recovered cluster has disabled.
     pub fn remember_signed_mandate(&self, identity: &Path, generation: u64, signed: Option<&Digest>) {
         let text = format!("{generation} {}\n", signed.map(Digest::to_string).unwrap_or_default());
         let path = self.mandate_file_path(identity);
@@ -157,8 +157,8 @@ impl ProvenClusterState {
         Ok(saved.is_some_and(|saved| saved.generation >= generation && saved.digest != mandate.to_string()))
     }
 
-    /// Refuses a generation that is older than the generation of a mandate that the custodian has signed. `--rolled-back` skips
-    /// this check for one command only.
+    /// Fails if the custodian has signed a mandate for a newer generation than the cluster's. `--rolled-back` skips this check, but
+    /// only for the current command.
     fn check_not_superseded_by_mandate(
         &self,
         identity: &Path,
@@ -181,7 +181,7 @@ impl ProvenClusterState {
         )))
     }
 
-    /// True if the custodian has seen a newer state of the cluster.
+    /// Returns true if the custodian has already seen a state of the cluster that is newer than this state.
     pub fn is_behind_saved_state(&self, identity: &Path) -> Result<bool, Failure> {
         Ok(read_saved_state(&self.state_file_path(identity))?.is_some_and(|saved| !self.contains_saved_state(&saved)))
     }
@@ -195,8 +195,8 @@ impl ProvenClusterState {
         self.generation > saved.generation || (same() && !self.has_fewer_audit_records(saved))
     }
 
-    /// Returns true if some audit logs have become shorter and none has grown, which means that all disks were rolled back. The
-    /// second condition prevents a single node from locking the custodians out by lying about its log.
+    /// Returns true if some audit logs have become shorter and none has grown, which means that all disks were rolled back. Requiring
+    /// that no log has grown prevents a single node from locking the custodians out by lying about its own log.
     fn has_fewer_audit_records(&self, saved: &SavedClusterState) -> bool {
         let both = || {
             saved
@@ -238,7 +238,7 @@ impl ProvenClusterState {
 /// What [`ProvenClusterState::remember_signed_mandate`] has saved.
 struct SavedMandate {
     generation: u64,
-    /// Empty if the custodian opened the node without signing its mandate.
+    /// The digest of the mandate. Empty if the custodian opened the node without signing the mandate.
     digest: String,
 }
 

@@ -1,5 +1,5 @@
-//! `claviger snapshot decrypt`: decrypts with a snapshot and the shares of enough custodians, without a cluster. Keys
-//! stay in memory.
+//! `claviger snapshot decrypt`: decrypts data without a cluster, using a snapshot and the shares of enough custodians. The keys are
+//! held only in memory.
 
 use crate::ciphertext::{is_base64_ciphertext, unwrap_aws_blob};
 use crate::commands::crypt::CIPHERTEXT_BYTES_MAX;
@@ -213,7 +213,8 @@ fn write_error(e: std::io::Error) -> Failure {
     Failure::new(format!("the plaintext cannot be written: {e}"))
 }
 
-/// Returns the key material for a ciphertext. If the cluster would have refused to decrypt with this key, warns but still returns it.
+/// Returns the key material for a ciphertext. If the cluster would have refused to decrypt with this key, prints a warning but still
+/// returns the material.
 fn find_key_material(opened: &OpenedSnapshot, path: &Path, header: &CiphertextHeader) -> Result<Material, Failure> {
     let found = opened.find_key_and_material_for_ciphertext(header).map_err(|error| file_error(path, error))?;
     let missing = || {

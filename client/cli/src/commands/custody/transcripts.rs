@@ -1,4 +1,4 @@
-//! `claviger operator transcript`: what custodians have done, proven by their signatures.
+//! `claviger operator transcript`: saves and verifies the record of what custodians have done. Their signatures prove each action.
 
 use crate::failure::{EXIT_FAILED, Failure};
 use crate::files::{self, OutputFileArgs, ReadableBy, TempFile};
@@ -43,7 +43,7 @@ Examples:
   claviger operator transcript verify 2026.transcripts \\
       --lineage 8d2c5f0a6e8c4b1f9b3a7d6e5c4f3a2b1c0d9e8f7a6b5c4d3e2f1a0b9c8d7e6f";
 
-/// Longest file, in bytes.
+/// The maximum size of a transcript file, in bytes.
 const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// What is done with transcripts.
@@ -84,7 +84,7 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
     args.refuse_existing_unless_forced()?;
     let transcripts = fetch_unverified(&settings.new_client()?).await?;
 
-    // Save invalid transcripts, too: they are evidence.
+    // Save the transcripts even if they are invalid, because they are evidence.
     let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
     file.write_all(&transcripts.to_bytes()).map_err(|e| files::file_error(&args.out, e))?;
     temp_file.persist(&file)?;
@@ -116,7 +116,7 @@ pub fn read_unverified_file(file: &Path) -> Result<TranscriptFile, Failure> {
     read.map_err(|_| files::file_error(file, "is not a file of transcripts, or is incomplete"))
 }
 
-/// The cluster's transcripts, not verified yet.
+/// Fetches the cluster's transcripts, without verifying them.
 pub async fn fetch_unverified(client: &Client) -> Result<TranscriptFile, Failure> {
     let bytes = client.transcripts().await?.transcripts;
     TranscriptFile::from_bytes(&bytes)

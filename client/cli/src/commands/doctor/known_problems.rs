@@ -12,13 +12,13 @@ const TIME_WORDS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year
 
 pub struct KnownProblems {
     file: StateFile,
-    /// None before the first run.
+    /// The fingerprints of the problems in the last notification. None before the first run.
     fingerprints: Option<BTreeSet<String>>,
 }
 
 impl KnownProblems {
-    /// Each combination of cluster and command has its own file, because each may notify different people. Returns None if the user
-    /// has no state directory.
+    /// Loads the problems of the last notification. Each combination of cluster and `--notify` command has its own file, because each
+    /// may notify different people. Returns None if the user has no state directory.
     pub fn load(lineage: &[u8], command: &str) -> Option<KnownProblems> {
         let file = StateFile::named_after("doctor", &[lineage, command.as_bytes()])?;
         let fingerprints = file.read().map(|text| text.lines().map(str::to_owned).collect());
@@ -33,14 +33,15 @@ impl KnownProblems {
         self.fingerprints = Some(problems.map(|(kind, finding)| fingerprint(kind, finding)).collect());
     }
 
-    /// Call this only after the notification was delivered.
+    /// Saves the problems for the next run. Call this only after the notification was delivered.
     pub fn save(&self) {
         self.file.write(&String::from_iter(self.fingerprints.iter().flatten().map(|line| format!("{line}\n"))));
     }
 }
 
-/// Identifies a finding across runs. Includes the suggested command, which names what the finding is about. A changed age or amount
-/// in the message does not make a problem new, but a higher severity does.
+/// Returns a hash that identifies a finding across runs. The hash includes the suggested command, because that command names the
+/// subject of the finding. It also includes the severity, so a problem that becomes more severe counts as new. It excludes the ages
+/// and amounts in the message.
 fn fingerprint(kind: CheckKind, finding: &CheckFinding) -> String {
     let is_lasting = |word: &&str| {
         let is_amount = word.starts_with(|first: char| first.is_ascii_digit());

@@ -1,4 +1,4 @@
-//! Passes the result of `doctor` to the operator's command, which tells a person.
+//! Passes the result of `doctor` to the `--notify` command, which the operator provides to alert a person.
 
 use crate::failure::{EXIT_FAILED, Failure};
 use crate::output::{CommandReport, warn};
@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The command needs a time limit, because a timer does not start its unit again while the previous run hangs.
+/// The time limit for the `--notify` command. If the command hung, the systemd timer would never start `doctor` again.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(120);
 const TEST_HEADING: &str = "This is a test of the notifications of claviger doctor.";
 
@@ -36,7 +36,8 @@ impl NotifyArgs {
         self.notify.as_deref()
     }
 
-    /// Returns `result` with the final exit status of `doctor`. Calls `on_delivered` unless the notification was lost.
+    /// Sends a notification if `result` has problems, or with `--notify-test`. Returns `result` with the final exit status of
+    /// `doctor`. Calls `on_delivered` unless sending the notification failed.
     pub fn deliver(
         &self,
         result: Result<CommandReport, Failure>,
@@ -87,7 +88,7 @@ fn run_with_input(command: &str, input: String) -> io::Result<()> {
     // Redirect the command's output, so that our standard output holds only the report.
     let mut child = claviger_host::os::shell_command(command).stdin(Stdio::piped()).stdout(io::stderr()).spawn()?;
 
-    // A command need not read its input, so only its exit status counts.
+    // Ignore write errors: the command is not required to read its input, so only its exit status counts.
     let mut stdin = child.stdin.take().expect("a piped input");
     thread::spawn(move || stdin.write_all(input.as_bytes()));
 

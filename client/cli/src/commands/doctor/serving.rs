@@ -11,7 +11,7 @@ use crate::settings::CliSettings;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// An election or a restart of one node must not wake a person.
+/// An outage is reported only after it has lasted this long, so that an election or the restart of one node does not wake anyone.
 const OUTAGE_CONFIRMED_AFTER: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SERVING: &str = "serving";
@@ -21,7 +21,7 @@ const OFFER_ADVICE: &str = "If no person has sealed the cluster on purpose, each
     A custodian whose config.toml does not name the two files adds: NAME.share --private-file NAME.custodian";
 
 struct ServingCheck {
-    /// Scripts rely on these words.
+    /// The `state` field of the JSON output. Scripts rely on its values, so do not change them.
     state: &'static str,
     text: String,
     exit: u8,
@@ -71,7 +71,8 @@ async fn examine(settings: &CliSettings) -> ServingCheck {
     }
 }
 
-/// A health check comes first, because it writes no audit record.
+/// Returns the cluster's status, or None if a node is serving. Tries a health check first, because a health check writes no audit
+/// record.
 async fn fetch_status_unless_serving(settings: &CliSettings) -> Result<Option<GatheredStatus>, Failure> {
     let client = settings.new_client()?;
     let answers = client.ask_each(OTHERS_WAIT, |node| async move { node.is_serving_current_data().await }).await;

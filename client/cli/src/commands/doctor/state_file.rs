@@ -10,11 +10,11 @@ use std::{env, fs};
 pub struct StateFile(PathBuf);
 
 impl StateFile {
-    /// Returns None if the user has no state directory.
+    /// Returns the state file whose name is made of `prefix` and a hash of `parts`. Returns None if the user has no state directory.
     pub fn named_after(prefix: &str, parts: &[&[u8]]) -> Option<StateFile> {
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let of_user = || variable("XDG_STATE_HOME").or(find_home_folder().map(|home| home.join(".local/state")));
-        // systemd sets the first variable.
+        // systemd sets STATE_DIRECTORY. Without that variable, use the user's state directory.
         let folder = variable("STATE_DIRECTORY").or_else(|| Some(of_user()?.join("claviger")))?;
 
         Some(StateFile(folder.join(format!("{prefix}-{}", hex::encode(&sha256(parts).0[..8])))))
@@ -24,7 +24,7 @@ impl StateFile {
         fs::read_to_string(&self.0).ok()
     }
 
-    /// Call this only after the notification was delivered.
+    /// Saves `text` for the next run. Call this only after the notification was delivered.
     pub fn write(&self, text: &str) {
         let created = self.0.parent().map_or(Ok(()), files::create_private_dir);
         if let Err(failure) =

@@ -11,7 +11,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 const FORMAT: u32 = 1;
-/// A cursor takes about 420 bytes, and the file also keeps the cursors of former members.
+/// The maximum size of the cursor file. Each cursor takes about 420 bytes, and the file also keeps the cursors of former members.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 pub const SWAPPED_HINT: &str = "check whether --cursor and --out are swapped";
 const DIRECTORY_HINT: &str = "each save replaces the cursor file, so its directory must be writable and have free space; in a \
@@ -30,19 +30,19 @@ pub struct CursorFile {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Cursors {
     format: u32,
-    /// Hex-encoded.
+    /// The cluster's lineage, hex-encoded.
     lineage: String,
-    /// Empty if the feed reads the whole log.
+    /// The tenant whose records the feed reads. Empty if the feed reads the whole log.
     tenant: String,
     /// The hex-encoded cursor of each node.
     nodes: BTreeMap<u64, String>,
 }
 
 impl CursorFile {
-    /// Fails if the file is damaged or another feed uses it. Also fails if the file cannot be saved, because each run would
-    /// then repeat the same records.
+    /// Locks and reads the cursor file. Fails if the file is damaged or another feed is using it. Also fails if the file is not
+    /// writable: without saved cursors, every run would output the same records again.
     pub fn lock_and_read(path: &Path) -> Result<CursorFile, Failure> {
-        // Docker creates a directory if it is asked to mount a file that does not exist.
+        // The path may be a directory by mistake: Docker creates a directory when it is asked to mount a file that does not exist.
         if path.is_dir() {
             return Err(file_error(path, "is a directory, but --cursor must name a file")
                 .with_next_step("name a file in it; in a container, mount the directory, not the file"));
@@ -64,8 +64,8 @@ impl CursorFile {
             TryLockError::Error(e) => file_error(&lock_path, e),
         })?;
 
-        // People create an empty file in order to mount it as a single file. Try to replace it now, so that the error names the
-        // mount as the cause.
+        // An empty cursor file was probably created so that it can be mounted into a container, and a mounted file cannot be
+        // replaced. Try to replace the file now, so that the error can name the mount as the cause.
         if path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0) {
             files::write_atomically(path, b"", ReadableBy::Owner).map_err(explain_failed_save)?;
         }
@@ -96,7 +96,8 @@ impl CursorFile {
         self.current.tenant == tenant
     }
 
-    /// Fails if the file was written for a different `tenant`, because the feed would miss the records before the saved cursors.
+    /// Records which tenant the cursors are for. Fails if the file was written for a different tenant, because the feed would then
+    /// skip the records of `tenant` that come before the saved cursors.
     pub fn remember_or_check_tenant(&mut self, tenant: &str) -> Result<(), Failure> {
         let describe = |tenant: &str| {
             if tenant.is_empty() { "the whole log".to_owned() } else { format!("the tenant {tenant:?}") }
@@ -127,7 +128,7 @@ impl CursorFile {
         Ok(())
     }
 
-    /// Call this only after the records before the cursors are durable.
+    /// Saves the cursors if they have changed. Call this only after all records up to the cursors are synced to the output file.
     pub fn save_if_changed(&mut self) -> Result<(), Failure> {
         if self.current.nodes.is_empty() || self.saved.as_ref() == Some(&self.current) {
             return Ok(());

@@ -24,7 +24,8 @@ pub fn append_lines(path: &Path, lines: &str) -> Result<(), Failure> {
     })
 }
 
-/// If `file` was rotated during the write, also appends the lines to the new file: a collector may have stopped reading the old file.
+/// Appends the lines to `file`. If `file` was rotated during the write, appends the lines to the new file too, because a log
+/// collector may have stopped reading the old file.
 fn append_across_rotations(file: File, path: &Path, lines: &str) -> io::Result<()> {
     append_and_sync(&file, path, lines)?;
 
@@ -37,12 +38,12 @@ fn append_and_sync(mut file: &File, path: &Path, lines: &str) -> io::Result<()> 
     let mut last_byte = [b'\n'];
     match length.checked_sub(1) {
         Some(last) => _ = file.seek(SeekFrom::Start(last)).and_then(|_| file.read(&mut last_byte))?,
-        // A rotation may have renamed the file already.
+        // The file is new, so sync its folder. `canonicalize` may fail, because a log rotation may already have renamed the file.
         None => sync_parent_folder(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?,
     }
 
-    // If a crash left a partial line, end it with a newline instead of removing it. A collector may have read the partial line
-    // already, and after a removal would join it with the middle of another record.
+    // If a crash left a partial line, end that line with a newline instead of removing it. A log collector may already have read the
+    // partial line. If we removed it, the collector would continue reading in the middle of another record and join the two parts.
     if last_byte != [b'\n'] {
         file.write_all(b"\n")?;
     }

@@ -11,12 +11,12 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read, stdin};
 use std::path::Path;
 
-/// Longest line, in bytes. A record has less than 2 KiB; a log shipper may add fields.
+/// The maximum length of a line, in bytes. A record is smaller than 2 KiB, but a log shipper may add fields.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const EXPORT_HINT: &str =
     "export the records with `claviger audit search --since 35d --output json`: one record on each line";
 
-/// The fields that the rules need.
+/// The fields of an exported record that the detection rules need.
 #[derive(Deserialize)]
 struct ExportedRecord {
     node: u64,
@@ -49,7 +49,8 @@ pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), 
         }
 
         let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
-        // Skipping a line is safe, because the history detects missing records itself. The same applies to a feed's `gap` lines.
+        // It is safe to skip a truncated line, because the history detects missing records by their numbers. For the same reason, it
+        // is safe to skip the `gap` lines that a feed writes.
         if line.ends_with(b"\n") && is_cut_off(text) {
             warn(&format!(
                 "{}:{number}: skipped a record that is cut off, which can happen when a feed crashes",

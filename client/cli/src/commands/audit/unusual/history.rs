@@ -35,7 +35,7 @@ impl UsageHistory {
         }
     }
 
-    /// Counts a record that may represent several records of the same hour. Gaps and duplicates cannot be detected in merged records.
+    /// Counts a merged record, which may stand for several records of the same hour. This method cannot detect gaps or duplicates.
     pub fn add_merged_record(&mut self, record: &v1::AuditPage) {
         let hour = to_hour(to_unix_ms(record.time.as_ref()));
         let caller = &record.caller;
@@ -87,7 +87,8 @@ impl UsageHistory {
         self.counted.keys()
     }
 
-    /// Describes the gaps between the counted records, if any. Each gap is reported once.
+    /// Describes the gaps in the numbers of the counted records, if there are any. Then forgets the gaps, so that each is reported
+    /// only once.
     pub fn take_gap_description(&mut self) -> Option<String> {
         let mut gaps = Vec::new();
         for (node, runs) in &mut self.counted {

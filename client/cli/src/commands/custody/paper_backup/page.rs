@@ -1,4 +1,4 @@
-//! The printed page: SVG, A4, all lengths in millimetres.
+//! Renders the printed page as an A4 SVG image. All lengths are in millimetres.
 
 use super::SheetHeading;
 use qrcode::{Color, EcLevel, QrCode};
@@ -12,9 +12,9 @@ const CODE_TOP_MM: f32 = 48.0;
 /// Line spacing: the default, and the minimum that is still readable.
 const LINE_MM: f32 = 3.5;
 const LINE_MM_MIN: f32 = 2.9;
-/// Lowest position of the last line: printers leave a margin.
+/// The lowest position of the last line. It leaves room for the printer's bottom margin.
 const BOTTOM_MM: f32 = 284.0;
-/// The heading: distances from the top of the page, and between two lines of details.
+/// The layout of the heading: the distances of its parts from the top of the page, and the spacing of its detail lines.
 const TITLE_TOP_MM: f32 = 20.0;
 const DETAILS_TOP_MM: f32 = 28.0;
 const DETAIL_LINE_MM: f32 = 5.0;
@@ -33,7 +33,7 @@ pub fn render_svg(heading: &SheetHeading, text: &str, lines: &[Zeroizing<String>
         return None;
     }
 
-    // The buffer is never reallocated, so no copy of a secret is left in memory.
+    // Allocate enough capacity at once: a reallocation would leave a copy of the secret in memory.
     let mut page = Zeroizing::new(String::with_capacity(1 << 20));
     page.push_str(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"210mm\" height=\"297mm\" viewBox=\"0 0 210 297\">\n\

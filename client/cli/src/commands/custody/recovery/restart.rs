@@ -11,7 +11,8 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns false if the survivor has opened without this custodian's share.
+/// Waits until the survivor needs this custodian's share, and then returns true. Returns false if the survivor has opened without the
+/// share.
 pub async fn await_need_for_share(survivor: &Client, mandate: &Mandate, out: &Printer) -> Result<bool, Failure> {
     let node = mandate.survivor.node;
     let mut shown = String::new();
@@ -43,7 +44,8 @@ pub async fn await_need_for_share(survivor: &Client, mandate: &Mandate, out: &Pr
     .with_next_step("ask the operator"))
 }
 
-/// No answer is not an error, because the node may be exiting after it received the last signature.
+/// Fails if the survivor now asks for a different mandate. It is not an error if the survivor does not answer, because it may be
+/// exiting after it received the last signature.
 async fn check_still_asks_for(survivor: &Client, mandate: &Mandate) -> Result<(), Failure> {
     let asked = survivor.recovery().await.ok().and_then(|answer| answer.recovery);
     if asked.is_some_and(|asked| asked.mandate != mandate.to_bytes()) { Err(withdrawn_error()) } else { Ok(()) }

@@ -11,13 +11,13 @@ pub struct Survivor {
     pub client: Client,
 }
 
-/// Returns None if the client has several addresses.
+/// Returns the node at the client's only address as the survivor. Returns None if the client has several addresses.
 pub fn from_single_address(client: &Client) -> Option<Survivor> {
     let [(endpoint, client)] = client.each().try_into().ok()?;
     Some(Survivor { endpoint, client })
 }
 
-/// Returns the survivor, and the other nodes that stay.
+/// Chooses the survivor, which is the node that continues the cluster. Also returns the other nodes that remain members.
 pub async fn propose(client: &Client) -> Result<(Survivor, Vec<u64>), Failure> {
     let status = GatheredStatus::gather(client).await?;
     let remaining = Vec::from_iter(status.members().filter(|node| has_its_data(node)));
@@ -58,11 +58,12 @@ pub fn has_its_data(node: &NodeStatus) -> bool {
     node.reachable && node.state() != SealState::Uninitialized
 }
 
-/// If a node is already asking for a mandate, it remains the survivor. So repeating the command keeps the signatures.
+/// Chooses the survivor. If a node is already asking for a mandate, chooses that node again, so that repeating the command keeps the
+/// signatures collected so far.
 fn choose(remaining: &[&NodeStatus], asking: Option<u64>) -> Option<(u64, Vec<u64>)> {
-    // Prefer the leader: it keeps leading without a majority, and the nodes refuse a mandate that keeps it but not as the
-    // survivor. Also prefer a sealed node: the survivor restarts and is sealed for a while, so a sealed node disrupts programs
-    // least.
+    // Among nodes with equally long logs, prefer the leader. It remains the leader without a majority, and the nodes refuse a mandate
+    // that keeps the leader but makes another node the survivor. Also prefer a sealed node. The survivor restarts and is then sealed
+    // for a while, so choosing a node that is already sealed disrupts programs least.
     let rank = |node: &&&NodeStatus| {
         (
             Some(node.node) == asking,

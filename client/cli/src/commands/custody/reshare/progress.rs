@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 /// The person who reads the text.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
-    /// Holds a share that opens the cluster now.
+    /// A custodian who holds one of the current shares.
     Holder,
-    /// Holds only a new share.
+    /// A custodian who holds only a new share.
     NewHolder,
-    /// Tells the holders what to do.
+    /// An operator, who tells the holders what to do.
     Operator,
     /// An operator, after the new shares have expired.
     TooLate,
@@ -26,7 +26,7 @@ const DONE_TEXT: &str = "\
 From now on the new shares open the cluster, and the old ones do not. Tell the other holders.
 Destroy the old ones only when a new snapshot is saved (`claviger operator snapshot save`): older snapshots open only with them.";
 
-/// An expired resharing is shown only if enough old holders have agreed to it.
+/// The advice for an expired resharing. Such a resharing is shown only if enough old holders have agreed to it.
 const EXPIRED_TEXT: &str = "\
 The new shares have expired: no more proofs are accepted, and only the old shares open the cluster.
 Ask each holder whether they still have their old share. If enough do, deal new ones (--discard). If too few do, follow \
@@ -68,12 +68,13 @@ pub fn consent_reminder(state: &v1::Resharing, holder: &str) -> &'static str {
 const CONSENT_REMINDER: &str =
     "\nYou have not agreed to the new shares yet: name your old share file, too, and add --resharing DIGEST";
 
-/// The number of old holders who must still agree.
+/// Returns the number of old holders who must still agree.
 fn missing_consent_count(state: &v1::Resharing) -> usize {
     usize::try_from(state.threshold).unwrap_or_default().saturating_sub(state.agreed.len())
 }
 
-/// Says what to do with the old share. This advice is printed last, because people stop reading after their own part.
+/// Says what to do with the old share. This advice is printed last, because people stop reading once they have found the part that
+/// concerns them.
 fn keep_old_share_advice(state: &v1::Resharing, reader: Audience) -> String {
     let until = describe_remaining_steps(state);
     match reader {
