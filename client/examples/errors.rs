@@ -1,4 +1,4 @@
-//! Shows what can go wrong in a call, and who must act then.
+//! Shows the errors that a call can return, and who must act on each of them.
 //!
 //! ```sh
 //! . dev/env-app
@@ -31,14 +31,14 @@ fn print_result<T>(what: &str, outcome: Result<T, Error>) {
     println!("{what}: {}", outcome.map_or_else(|error| advice_for(&error), |_| "done".into()));
 }
 
-/// The client has already repeated what can be repeated, on every node, until its deadline. A `Refused` call will be
-/// refused again.
+/// Do not retry at once. The client has already retried on every node until its deadline, if the call was safe to retry. A `Refused` call
+/// will be refused again.
 fn advice_for(error: &Error) -> String {
     match error {
         Error::Refused { reason, message, .. } => format!("ask otherwise ({reason}): {message}"),
         Error::Denied { message } => format!("ask an administrator for the right: {message}"),
         Error::Unavailable { why: Why::Sealed, .. } => "wait: custodians must open the cluster".into(),
-        // Only for calls without a request id, such as `seal_node`: check the result before you repeat the call.
+        // This happens only for calls without a request id, such as `seal_node`. Check whether the call took effect before you repeat it.
         Error::Unavailable { why: Why::Unknown, .. } => "whether it was done is unknown: look".into(),
         Error::Unavailable { why, message, tried } => {
             format!("come again later ({why}, {} attempts): {message}", tried.len())

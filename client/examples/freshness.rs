@@ -19,15 +19,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     writer.rotate_key(&key).await?;
     println!("the writer has seen revision {}", writer.revision());
 
-    // Another program, which this client does not know. By default its reads are as fresh as if there were only one
-    // node. With the revision, it waits for exactly this rotation, even if it allowed stale answers.
+    // The reader stands for a second program that shares no state with the writer. By default, its reads are linearizable. Given the
+    // writer's revision, the reader is sure to see the rotation, even if it allows stale answers.
     let reader = shared::client_from_env()?;
     reader.at_least(writer.revision());
     let read = reader.get_key(&key).await?;
     println!("the reader's answer reflects revision {}", read.revision);
     assert!(read.revision >= writer.revision());
 
-    // Asks each node alone: none answers with an older revision than the client has seen.
+    // Ask each node separately. No node answers with a revision older than the newest one that the client has seen.
     for (node, alone) in reader.each() {
         println!("{node} answers with revision {}", alone.get_key(&key).await?.revision);
     }

@@ -1,4 +1,4 @@
-//! The life of a key: created once although it is requested twice, then rotated and read.
+//! Creates a key, rotates it and reads it. The create request is sent twice, to show that only one key is created.
 //!
 //! ```sh
 //! . dev/env                                   # an administrator's certificate: only they can create keys

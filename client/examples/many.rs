@@ -14,7 +14,7 @@ use claviger_client::Client;
 use std::{collections::VecDeque, env, error::Error, time::Instant};
 use tokio::task::JoinHandle;
 
-/// Messages in all, and at once: limit them as you would limit any queue.
+/// The total number of messages. `IN_FLIGHT_MAX` limits how many are in flight at once, as you would limit any queue.
 const MESSAGES: usize = 1_000;
 const IN_FLIGHT_MAX: usize = 64;
 

@@ -8,10 +8,10 @@ use tokio::time::timeout;
 
 /// How long to wait for one address before also dialling the next one (RFC 8305 §5).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
-/// Pods get new addresses all the time, so older failures are forgotten.
+/// How many failed addresses are remembered. Older ones are forgotten, because pods keep getting new addresses.
 const FAILED_ADDRESSES_MAX: usize = 64;
 
-/// The addresses whose connections were given up, the most recent one last.
+/// The addresses whose connections the client has abandoned. The most recent address comes last.
 #[derive(Clone, Default)]
 pub(crate) struct FailedAddresses(Vec<SocketAddr>);
 
@@ -30,7 +30,7 @@ impl FailedAddresses {
     }
 }
 
-/// Returns the first connection that succeeds. If none does, it reports a failed handshake rather than an unreachable address.
+/// Returns the first connection that succeeds. If all attempts fail, a handshake error takes priority over an unreachable address.
 pub(crate) async fn connect_to_any<T, Fut>(
     addresses: &[SocketAddr],
     connect: impl Fn(SocketAddr) -> Fut,

@@ -11,12 +11,12 @@ pub(crate) type SendAttempt<'a> =
 
 pub(crate) struct AnyAnswer {
     message: Box<dyn Any + Send>,
-    /// True if the node had no leader when it answered.
+    /// True if the node was cut off from the cluster (it had no leader) when it answered.
     pub(crate) is_cut_off: bool,
 }
 
 impl AnyAnswer {
-    /// `Resp` must be the type that [`erase_types`] has hidden.
+    /// Restores the type of the response. `Resp` must be the type that was erased by [`erase_types`].
     pub(crate) fn into_typed<Resp: 'static>(self) -> Resp {
         *self.message.downcast().expect("an answer has the type that its call sends")
     }

@@ -11,7 +11,7 @@ use tonic::{Response, Streaming, transport::Channel};
 
 /// Allows the node to merge similar records within a period. The value is the period in seconds.
 const MERGE_HEADER: &str = "claviger-merge-seconds";
-/// Lets the node shorten records that repeat an earlier one.
+/// This header allows the node to shorten an audit record that repeats an earlier record.
 const REPEATS_HEADER: &str = "claviger-repeats";
 
 /// A stream of audit records. Dropping it ends the call.
@@ -68,10 +68,10 @@ impl Client {
 
     /// As [`Client::search_audit`], but faster for many records. It returns about 10,000 at once.
     ///
-    /// A program that only counts calls should pass a `period` of whole seconds, which makes the search of a long log much faster
-    /// still. The node may then merge similar records within each period (periods are counted from 1970). The merged record has the sum
-    /// of their counts, and the number and time of the last record. It has no revision, key versions, request id or context. Changes of
-    /// access are never merged.
+    /// A program that only counts calls should pass a `period` of whole seconds, which makes the search of a long log much faster still.
+    /// The node may then merge similar records within each period (periods are counted from 1970). A merged record has the sum of the
+    /// counts, and the number and time of the last original record. It has no revision, key versions, request id or context. Records of
+    /// changes to access rights are never merged.
     pub async fn search_audit_in_bulk(
         &self,
         search: v1::AuditSearch,

@@ -1,4 +1,4 @@
-//! Restores the audit records that a node has sent as repeats of earlier ones.
+//! Rebuilds full audit records from the short form in which a node sends a record that repeats an earlier one.
 
 use crate::error::Error;
 use claviger_proto::v1;
@@ -79,7 +79,7 @@ impl Iterator for AuditMatches {
 
         let record = self.full.get_mut(self.next_full)?;
         self.next_full += 1;
-        // A later repeat may still need this record.
+        // Clone the record if repeats remain, because a later repeat may be rebuilt from this record.
         Some(if self.repeats.is_empty() { std::mem::take(record) } else { record.clone() })
     }
 }

@@ -40,12 +40,12 @@ const CUT_OFF_METADATA_KEY: &str = "cut_off";
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<ClientState>,
-    /// The only node that may be asked. If this is None, any node may be asked.
+    /// The index of the only node that this client may ask. If this is None, any node may be asked.
     only: Option<usize>,
     signer: Option<ConfirmationSigner>,
-    /// Set only in a copy of the client that makes one signing call. That call may wait for an HSM until this time.
+    /// The time until which a signing call may wait for an HSM. It is set only in the temporary copy of the client that makes that call.
     signing_ends_at: Option<Instant>,
-    /// One of `claviger_proto::headers`, which this copy adds to its calls.
+    /// An extra header from `claviger_proto::headers` that this copy of the client adds to its calls.
     header: Option<(&'static str, AsciiMetadataValue)>,
 }
 
@@ -54,7 +54,7 @@ struct ClientState {
     nodes: Vec<NodeChannel>,
     /// How many nodes at the start of the list are near nodes.
     near: usize,
-    /// When the near nodes were last checked while a far one answered.
+    /// The last time that the client checked whether a near node is available again, while it was using a far node.
     last_near_probe: Mutex<Option<Instant>>,
     tls: Arc<ReloadingCredentials>,
     /// None if the caller has a certificate.
@@ -66,18 +66,18 @@ struct ClientState {
     floor: RevisionFloor,
     /// The node to ask first, usually the one that answered last.
     preferred: AtomicUsize,
-    /// Random, so that many clients spread over the nodes.
+    /// A random offset into the node list, so that many clients spread over the nodes.
     random_offset: usize,
     shared_stream: SharedStream,
 }
 
-/// A call that the cluster makes only after the caller has confirmed it with a security key.
+/// A call that the cluster carries out only after the caller has confirmed it with a security key.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Unconfirmed {
     /// The RPC, such as `claviger.v1.Keys/EnableKey`.
     pub rpc: String,
-    /// Its request in protobuf, to show to the person.
+    /// The protobuf-encoded request, so that it can be shown to the person who confirms the call.
     pub request: Vec<u8>,
     /// The text to sign. It names the cluster, the caller, the RPC, the digest of the request, and the time.
     pub statement: String,
@@ -97,15 +97,15 @@ impl Client {
 
     /// As [`Client::new`], for a program that has a token instead of a certificate. It can use and manage the keys and objects of
     /// its grants. A new token in the file is used within a second, and at once if a node refuses the old one. An open
-    /// [`Client::pipeline`] keeps the token that it began with, and ends with it.
+    /// [`Client::pipeline`] keeps the token that it was opened with, and ends when that token is no longer valid.
     pub fn with_token(config: &TokenConfig) -> Result<Self, Error> {
         let tls = ReloadingCredentials::load(TlsFiles::Authorities(config.ca.clone()), config.domain.as_deref())?;
         let token_file = Some(TokenFile::load(&config.token_file)?);
         Ok(Client::assemble(config.endpoints.clone(), tls, token_file, config.deadline, config.connect))
     }
 
-    /// Returns a client with the same settings and credentials that shares no other state with this one. This call reads no files. The
-    /// child of a fork can use the copy, if no thread of the parent was calling it during the fork.
+    /// Returns a client with the same settings and credentials that shares no other state with this one. This method reads no files. A
+    /// forked child can use the copy, provided that no thread of the parent was using the copy during the fork.
     #[must_use]
     pub fn copy_without_connections(&self) -> Self {
         let ClientState { endpoints, tls, token_file, deadline, connect_timeout, .. } = &*self.shared;
@@ -147,10 +147,12 @@ impl Client {
         Client { shared: Arc::new(shared), only: None, signer: None, signing_ends_at: None, header: None }
     }
 
-    /// Confirms dangerous calls where the cluster requires a security key. Without this they are refused as `unconfirmed`.
+    /// Sets the function that confirms dangerous calls if the cluster requires a security key. Without such a function, these calls are
+    /// refused as `unconfirmed`.
     ///
-    /// `sign` shows the call to the person, and signs its statement as `ssh-keygen -Y sign -n claviger` does. It returns the signature
-    /// without its armor, or the message of the call's error. It may block; its time does not count towards the deadline.
+    /// `sign` shows the call to the person, and signs the call's statement as `ssh-keygen -Y sign -n claviger` does. It returns the
+    /// signature without its armor, or an error message with which the call then fails. `sign` may block, and its time does not count
+    /// towards the deadline.
     #[must_use]
     pub fn with_security_key(
         self,
@@ -163,8 +165,8 @@ impl Client {
         Client { signing_ends_at: Some(Instant::now() + self.deadline()), ..self.clone() }
     }
 
-    /// A copy that retires and destroys key versions even if a cut-off learner may still encrypt with them. Such data can become
-    /// unreadable, so use this only for a version that has leaked.
+    /// Returns a client that retires and destroys key versions even if a cut-off learner may still encrypt with them. Data that the
+    /// learner encrypts can become unreadable, so use this only for a version that has leaked.
     #[must_use]
     pub fn for_leaked_versions(&self) -> Client {
         self.with_header(claviger_proto::headers::LEAKED, AsciiMetadataValue::from_static("true"))
@@ -206,13 +208,13 @@ impl Client {
         self.shared.floor.newest_seen()
     }
 
-    /// From now on, every answer reflects at least `revision`. Use this for a revision that another program has seen.
-    /// If the cluster never had that revision, calls fail with `INVALID_ARGUMENT`.
+    /// Makes every later answer reflect at least `revision`. Use this for a revision that another program has seen. If the cluster never
+    /// had that revision, calls fail with `INVALID_ARGUMENT`.
     pub fn at_least(&self, revision: u64) {
         self.shared.floor.require(revision);
     }
 
-    /// One client for each node that this client may ask, in the order of the configuration: for calls that concern a
+    /// Returns one client for each node that this client may ask, in the configured order. Use these clients for calls that concern a
     /// single node.
     pub fn each(&self) -> Vec<(Endpoint, Client)> {
         let one = |i: usize| (self.shared.nodes[i].endpoint.clone(), Client { only: Some(i), ..self.clone() });
@@ -298,7 +300,7 @@ impl Client {
         }
     }
 
-    /// Asks one node once.
+    /// Connects to one node and sends the request once, without retries.
     pub(crate) async fn connect_and_send_once<Req, Resp, SendFn, Fut>(
         &self,
         index: usize,
@@ -381,7 +383,7 @@ impl Client {
         }
         node.forget_connection(connection);
 
-        // A node that refuses our certificate has done nothing. Another node may accept it.
+        // If the node refused our certificate, it has not executed the call. Another node may accept the certificate.
         let refused = connection.alert.get().and_then(|alert| {
             self.shared.tls.current().own.as_ref()?.denied_error_for_tls_alert(&node.endpoint, *alert)
         });
@@ -419,9 +421,9 @@ impl Client {
         }
     }
 
-    /// Records the node that answered, if another one was asked first.
+    /// Makes the node that answered (`index`) the preferred node, if a different node (`first`) was asked first.
     fn record_preferred_node(&self, first: usize, index: usize) {
-        // An answer from a far node that was asked directly does not show that the near nodes are down.
+        // If the caller chose a far node explicitly, do not prefer it afterwards. Its answer does not show that the near nodes are down.
         if index != first || (self.only.is_some() && !self.is_far(index)) {
             self.shared.preferred.store(index, Ordering::Relaxed);
         }
@@ -430,14 +432,15 @@ impl Client {
         }
     }
 
-    /// Call this after a cut-off node has answered. An up-to-date node is preferred, even if it is a far node.
+    /// Looks for an up-to-date node after a cut-off node has answered. The client prefers an up-to-date node, even a far one.
     pub(crate) fn look_for_current_node(&self) {
         if self.only.is_none() {
             self.prefer_node_that_serves(0..self.shared.nodes.len());
         }
     }
 
-    /// Checks these nodes in the background, so that a silent one does not delay calls.
+    /// Probes these nodes, and prefers one that can serve calls. The probes run in the background, so an unresponsive node does not delay
+    /// calls.
     fn prefer_node_that_serves(&self, indexes: Range<usize>) {
         let mut last_probe = self.shared.last_near_probe.lock().unwrap_or_else(PoisonError::into_inner);
         if last_probe.is_some_and(|at| at.elapsed() < Duration::from_millis(NEAR_PROBE_INTERVAL_MS)) {
@@ -487,8 +490,8 @@ impl Client {
         let _ = self.shared.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Makes the next call start in the other region after a call got no answer, because the failed call may have had no time to ask
-    /// that region. Does nothing if another call has changed the region already.
+    /// Makes the next call start in the other region. This is used after a call got no answer, because that call may have run out of time
+    /// before it asked the other region. Does nothing if another call has changed the region already.
     fn prefer_other_region(&self, first: usize) {
         let others = self.other_region_nodes(first);
         let preferred = self.preferred_node();
@@ -498,7 +501,7 @@ impl Client {
         }
     }
 
-    /// The nodes of the same region: all near ones, or all far ones.
+    /// Returns the nodes in the same region as node `index`: either all near nodes or all far nodes.
     fn region_nodes(&self, index: usize) -> Range<usize> {
         let near = self.shared.near;
         if index < near { 0..near } else { near..self.shared.nodes.len() }
@@ -510,7 +513,7 @@ impl Client {
         if index < near { near..self.shared.nodes.len() } else { 0..near }
     }
 
-    /// Records a revision that an answer reflected.
+    /// Records the revision from an answer, so that later reads can require at least this revision.
     pub(crate) fn observe_revision(&self, revision: u64) {
         self.shared.floor.observe(revision);
     }
@@ -531,8 +534,8 @@ impl Client {
         self.only.is_some()
     }
 
-    /// Indexes of the nodes in the order in which they are asked: the one that answered last, the others of its region,
-    /// then the other region.
+    /// Returns the node indexes in the order in which the nodes are asked. The node that answered last comes first, then the other nodes
+    /// of its region, then the nodes of the other region.
     pub(crate) fn node_order(&self) -> Vec<usize> {
         if let Some(index) = self.only {
             return vec![index];

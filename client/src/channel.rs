@@ -25,16 +25,18 @@ const SERVER_NAME: &str = "claviger.invalid";
 const KEEP_ALIVE_MS: u64 = 10_000;
 /// How long to wait for the answer to a ping.
 const KEEP_ALIVE_ANSWER_MS: u64 = 5_000;
-/// A node counts as silent after twice the latency of its last answer, within these bounds. So a slow link is not
-/// mistaken for silence.
+/// A node counts as silent (unresponsive) if it does not answer within twice the latency of its last answer. So a slow link is not
+/// mistaken for a dead node. These two constants are the lower and upper bounds of that timeout.
 const SILENCE_MIN: Duration = Duration::from_millis(300);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How long a measured latency is used. An older one may come from the last, slow answer of a node that the client no longer uses.
+/// How long a measured latency stays valid. An older measurement may be misleading, because it may be the last, slow answer of a node
+/// that the client then stopped using.
 const LATENCY_KEPT: Duration = Duration::from_secs(3);
-/// Minimum time between two searches for another node behind an endpoint, while none of its nodes can answer. Each search costs
-/// handshakes.
+/// If no node behind an endpoint can answer, the client waits at least this long before it reconnects to look for another node. Each such
+/// search costs TLS handshakes.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
-/// A load balancer accepts a connection, and closes it if the chosen node is down. So the client retries up to this many times.
+/// How many times the client retries if the connection closes during the handshake. A load balancer accepts a connection first, and
+/// closes it if the node that it chose is down.
 const DROPPED_HANDSHAKES_MAX: usize = 3;
 
 /// A node, and the connection to it.
@@ -42,11 +44,11 @@ pub(crate) struct NodeChannel {
     pub(crate) endpoint: Endpoint,
     /// The newest attempt to connect, in flight or done. Concurrent calls wait for the same attempt, each up to its own time limit.
     newest: Mutex<Option<watch::Receiver<Option<DialResult>>>>,
-    /// The time since which no attempt to connect has got a reply. None while there is a connection.
+    /// When the current series of unanswered attempts to connect began. None while there is a connection.
     dialling_since: Arc<Mutex<Option<Instant>>>,
     last_answer: Mutex<Option<LastAnswer>>,
     failed_addresses: Mutex<FailedAddresses>,
-    /// The last time that reconnecting reached only nodes that had already refused the call.
+    /// The last time that a search for another node failed, because every new connection led to a node that had already refused the call.
     last_futile_search: Mutex<Option<Instant>>,
 }
 
@@ -58,7 +60,7 @@ struct LastAnswer {
     latency: Duration,
 }
 
-/// A connection. Its number shows whether it is still the current one.
+/// An open connection. Each connection has a number, which is used to check whether it has been replaced.
 #[derive(Clone)]
 pub(crate) struct OpenChannel {
     number: u64,
@@ -85,14 +87,14 @@ impl NodeChannel {
         }
     }
 
-    /// Records that a request, which left at `sent`, was answered just now.
+    /// Records the latency of a request that was sent at `sent` and was answered just now.
     pub(crate) fn record_answer_latency(&self, sent: Instant) {
         let now = Instant::now();
         *lock(&self.last_answer) = Some(LastAnswer { at: now, latency: now - sent });
     }
 
-    /// Returns the time at which the node counts as silent for a request that was sent at `sent`, unless the node answers any call
-    /// before then.
+    /// Returns the time at which the node will count as silent (unresponsive) for a request that was sent at `sent`. An answer to any
+    /// other call postpones this time.
     pub(crate) fn counts_as_silent_at(&self, sent: Instant) -> Instant {
         let recent = lock(&self.last_answer).filter(|answer| sent.duration_since(answer.at) < LATENCY_KEPT);
         let answer = recent.unwrap_or(LastAnswer { at: sent, latency: Duration::ZERO });
@@ -115,7 +117,7 @@ impl NodeChannel {
         let result = async {
             let (joined, dialled) = self.join_or_start_dial(tls, connect);
             match wait_for_dial(dialled).await {
-                // Another call may have started this attempt long ago, so a failure is worth one new attempt.
+                // The failed attempt belonged to another call, which may have started it long ago. So try once more with a new attempt.
                 Err(_) if joined => {
                     let (_, redialled) = self.join_or_start_dial(tls, connect);
                     wait_for_dial(redialled).await
@@ -154,8 +156,8 @@ impl NodeChannel {
         lock(&self.last_futile_search).is_some_and(|at| at.elapsed() < RECONNECT_PAUSE)
     }
 
-    /// The newest attempt to connect, and whether another call has started it. Starts a new one if there is none or if
-    /// the last one failed.
+    /// Returns the newest attempt to connect, and whether another call started it. Starts a new attempt if there is none, or if the last
+    /// attempt failed.
     fn join_or_start_dial(
         &self,
         tls: &Arc<ReloadingCredentials>,
@@ -195,7 +197,7 @@ async fn wait_for_dial(mut dialled: watch::Receiver<Option<DialResult>>) -> Dial
     result.ok().and_then(|result| result.clone()).unwrap_or(Err(ConnectFailed::Late))
 }
 
-/// Whether an attempt has failed, or can never end because its runtime has ended.
+/// Returns true if an attempt to connect has failed, or can never finish because its tokio runtime has shut down.
 fn has_dial_failed(dialled: &watch::Receiver<Option<DialResult>>) -> bool {
     match &*dialled.borrow() {
         Some(result) => result.is_err(),
@@ -279,7 +281,7 @@ fn is_dropped_handshake(error: &io::Error) -> bool {
     matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
-/// The error of rustls, in words for operators.
+/// Describes a rustls error in words that an operator can understand.
 fn describe_tls_error(failure: &io::Error) -> String {
     let cause = failure.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(error)) = cause else { return failure.to_string() };
@@ -288,7 +290,7 @@ fn describe_tls_error(failure: &io::Error) -> String {
         rustls::CertificateError::Other(refusal) => refusal.0.to_string(),
         rustls::CertificateError::UnknownIssuer
         | rustls::CertificateError::BadSignature
-        // The configured CA has the same name, but a key of another kind.
+        // This error means that the configured CA has the same name as the certificate's issuer, but a different key type.
         | rustls::CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "its certificate is not from the configured CA".into()
         }

@@ -1,5 +1,5 @@
-//! Encrypts and decrypts streams in this process, with a message key from a node: neither plaintext nor ciphertext is sent. The format is that of
-//! `claviger.v1.Crypto/EncryptStream`.
+//! Encrypts and decrypts streams locally, with a message key from a node. Neither the plaintext nor the ciphertext is sent to the node.
+//! The format is the same as the format of `claviger.v1.Crypto/EncryptStream`.
 
 use crate::error::Error;
 use crate::stream_outcome::{StreamDone, StreamError};
@@ -11,12 +11,12 @@ use zeroize::Zeroizing;
 
 /// Length of the header before the chunks of an encrypted stream, in bytes.
 pub const STREAM_HEADER_BYTES: usize = 112;
-/// Plaintext of every chunk but the last, in bytes.
+/// The plaintext size of every chunk except the last, in bytes.
 const CHUNK_BYTES: usize = 65_536;
 const TAG_BYTES: usize = 16;
 /// Chunks that are read, processed and written together.
 const CHUNKS_AT_ONCE: usize = 16;
-/// Where the seven random bytes of each nonce are in the header.
+/// The position of the nonce prefix in the header. Every nonce begins with these seven random bytes.
 const NONCE_PREFIX: std::ops::Range<usize> = 68..75;
 
 /// The key of one stream, and the number of its next chunk.
@@ -24,7 +24,7 @@ pub(crate) struct ChunkCipher {
     key: LessSafeKey,
     nonce_prefix: [u8; 7],
     associated_data: [u8; 32],
-    /// None after 2^32 chunks.
+    /// The number of the next chunk. None once all 2^32 numbers are used up.
     number: Option<u32>,
 }
 

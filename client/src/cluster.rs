@@ -12,22 +12,22 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus,
 /// Longest wait for the other nodes after the first one has answered.
 const OTHERS_WAIT: Duration = Duration::from_millis(500);
 
-/// Increases with every change of members, and with every change of the state.
+/// Returns a pair that orders statuses from old to new. It increases with every change of the members or of the state.
 fn member_list_epoch_and_revision(status: &v1::GetClusterStatusResponse) -> (u64, u64) {
     (status.roster_epoch, status.revision)
 }
 
 /// Reading the status needs no quorum.
 impl Client {
-    /// Whether the node that is asked can answer calls that use keys (`grpc.health.v1`). Needs no right, and leaves no audit record.
-    /// Choose the node with [`Client::each`].
+    /// Returns true if the node that is asked can answer calls that use keys (`grpc.health.v1`). The check needs no right, and leaves no
+    /// audit record. Choose the node with [`Client::each`].
     pub async fn is_serving(&self) -> Result<bool, Error> {
         let request = HealthCheckRequest { service: v1::crypto_server::SERVICE_NAME.into() };
         let send = |channel, request| async move { HealthClient::new(channel).check(request).await };
         Ok(self.call_with_failover(RetryPolicy::Always, request, send).await?.status() == ServingStatus::Serving)
     }
 
-    /// As [`Client::is_serving`], but false for a node that uses keys without a leader.
+    /// Like [`Client::is_serving`], but returns false if the node has no leader, even if it still answers calls that use keys.
     pub async fn is_serving_current_data(&self) -> Result<bool, Error> {
         let request = HealthCheckRequest { service: v1::crypto_server::SERVICE_NAME.into() };
         self.call_with_failover(RetryPolicy::Always, request, check_health_with_current_data).await
@@ -47,7 +47,7 @@ impl Client {
             newest = match (newest, answer) {
                 (Ok(known), Ok(status)) => Ok(std::cmp::max_by_key(known, status, member_list_epoch_and_revision)),
                 (Ok(known), Err(_)) => Ok(known),
-                // A refusal says more than a node that cannot be reached.
+                // Prefer a denial to other errors, because it tells the caller more than an unreachable node does.
                 (Err(denied @ Error::Denied { .. }), Err(_)) => Err(denied),
                 (Err(_), answer) => answer,
             };
@@ -55,14 +55,15 @@ impl Client {
         newest
     }
 
-    /// Asks a node to hand over its leadership to the follower with the longest log. Fails with `FailedPrecondition` if
-    /// the node does not lead, so ask one node after another ([`Client::each`]). Never sent twice: the second call
-    /// could reach the new leader.
+    /// Asks a node to hand over its leadership to the follower with the longest log. Fails with `FailedPrecondition` if the node is not
+    /// the leader, so ask one node after another ([`Client::each`]). The call is never sent twice, because the second call could reach
+    /// the new leader.
     pub async fn transfer_leader(&self) -> Result<v1::TransferLeaderResponse, Error> {
         self.call(rpc::TransferLeader, v1::TransferLeaderRequest {}).await
     }
 
-    /// As [`Client::transfer_leader`], but to this voter. Nodes before 0.6.0 ignore the choice, so check who leads afterwards.
+    /// Like [`Client::transfer_leader`], but hands the leadership to the voter `successor`. Nodes before 0.6.0 ignore `successor`, so
+    /// check afterwards which node is the leader.
     pub async fn transfer_leader_to(&self, successor: u64) -> Result<v1::TransferLeaderResponse, Error> {
         self.with_header(headers::SUCCESSOR, successor.into()).transfer_leader().await
     }
@@ -88,8 +89,8 @@ impl Client {
         self.call(rpc::CreateJoinTicket, request).await
     }
 
-    /// Makes a node a voter or a learner. `in_place_of` is a voter that becomes a learner in the same step, 0 for none.
-    /// Raft's membership follows in the background: [`Client::cluster_status`] shows when it is done.
+    /// Makes a node a voter or a learner. `in_place_of` names a voter that becomes a learner in the same step, or is 0 for none. The Raft
+    /// membership changes in the background, and [`Client::cluster_status`] shows when that is done.
     pub async fn set_member_role(
         &self,
         node: u64,
@@ -100,8 +101,7 @@ impl Client {
         self.call(rpc::SetMemberRole, request).await
     }
 
-    /// Moves votes in one step: `nodes` get a vote, and `in_place_of` lose theirs. Raft's membership follows in the
-    /// background.
+    /// In one step, makes `nodes` voters and makes the nodes in `in_place_of` learners. The Raft membership changes in the background.
     pub async fn move_votes(&self, nodes: &[u64], in_place_of: &[u64]) -> Result<v1::SetMemberRoleResponse, Error> {
         let request = v1::SetMemberRoleRequest {
             role: v1::MemberRole::Voter.into(),
@@ -119,8 +119,8 @@ impl Client {
             .await
     }
 
-    /// Retires a learner permanently. If another node is unreachable, the answer takes about fifteen seconds. Each node gets a third of
-    /// the client's deadline to answer, so set a deadline of more than three times that long.
+    /// Retires a learner permanently. If another node is unreachable, the answer takes about 15 seconds. Each node gets only a third of
+    /// the client's deadline to answer, so set a deadline of more than 45 seconds.
     pub async fn retire_member(&self, node: u64) -> Result<v1::RetireMemberResponse, Error> {
         self.call(rpc::RetireMember, v1::RetireMemberRequest { node, ..Default::default() }).await
     }

@@ -85,7 +85,8 @@ impl Endpoints {
     }
 }
 
-/// Turns `["a:1", "b:2"]` into `a:1, b:2`. An IPv6 address also begins with a bracket, but ends with its port.
+/// Turns `["a:1", "b:2"]` into `a:1, b:2`. An IPv6 address is not mistaken for a list: it also begins with a bracket, but it ends with a
+/// port number.
 fn strip_list_syntax(text: &str) -> String {
     match text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(items) => items.replace(['"', '\''], " "),
@@ -155,7 +156,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// With a deadline of 10 seconds, 2 seconds to connect, and any trust domain.
+    /// Returns a configuration with a deadline of 10 seconds and a connect timeout of 2 seconds. It accepts any trust domain.
     pub fn new(endpoints: Endpoints, files: Files) -> Self {
         let deadline = Duration::from_millis(CALL_MS);
         let connect = Duration::from_millis(CONNECT_MS);
@@ -167,12 +168,13 @@ impl Config {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TokenConfig {
-    /// The nodes' ports for tokens, `[tokens] grpc`.
+    /// The addresses of the nodes' token ports (the setting `[tokens] grpc`).
     pub endpoints: Endpoints,
-    /// Certificates of the CA that issues the certificates of these ports, in PEM. A port must present either a node's certificate, or
-    /// a certificate that has no URI and is valid for the host name in the port's address.
+    /// The CA certificates that verify the token ports, in PEM. A token port must present either a node's certificate, or a certificate
+    /// that has no URI and is valid for the host name in the port's address.
     pub ca: PathBuf,
-    /// Holds an access key, a login token or a JWT. An access key is refused if other users can read it, like [`Files::key`].
+    /// The file that holds an access key, a login token or a JWT. As with [`Files::key`], a file with an access key is refused if other
+    /// users can read it.
     pub token_file: PathBuf,
     /// As [`Config::deadline`].
     pub deadline: Duration,

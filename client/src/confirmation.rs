@@ -14,8 +14,8 @@ use tonic::{Code, Request, Status};
 const UNCONFIRMED: &str = "unconfirmed";
 
 impl Client {
-    /// Makes a call, and repeats it with a signature if the node asks for one. The client writes the RPC's name into the statement
-    /// itself instead of trusting the node, because the requests of `DisableKey` and `EnableKey` have the same bytes.
+    /// Makes a call, and repeats it with a signature if the node asks for one. The client does not trust the node to name the RPC in the
+    /// signed statement. The request alone does not identify the RPC: `DisableKey` and `EnableKey` requests have the same bytes.
     pub(crate) async fn call_confirming_if_asked<R: Rpc>(&self, request: R::Request) -> Result<R::Response, Error> {
         let repetition = self.confirmation_signer().map(|signer| (signer, request.clone()));
         match (self.call_unchanged::<R>(self.deadline(), R::RETRY, request).await, repetition) {
@@ -42,7 +42,8 @@ impl Client {
         self.call_with_failover(R::RETRY, request, signed).await
     }
 
-    /// The seal status of an open node. A node with an empty disk reports its status too, but knows no lineage.
+    /// Returns the seal status from an open node. Other nodes are skipped, because a node with an empty disk does not know the cluster's
+    /// lineage.
     async fn seal_status_of_open_node(&self) -> Result<v1::GetSealStatusResponse, Error> {
         let send = |channel, request| async move {
             let status = self.send_unary::<rpc::GetSealStatus>(channel, request).await?;

@@ -19,16 +19,16 @@ impl SecretText {
 /// The answer of [`Client::create_credential`].
 #[non_exhaustive]
 pub struct NewCredential {
-    /// As [`Client::list_credentials`] shows it.
+    /// The new credential, in the form that [`Client::list_credentials`] returns.
     pub credential: v1::Credential,
-    /// The access key's secret, used as AppRole's `secret_id` and as AWS's secret access key. None for a subject.
+    /// The access key's secret, used as AppRole's `secret_id` and as AWS's secret access key. None if the credential is a JWT subject.
     pub secret: Option<SecretText>,
     /// The revision of the change.
     pub revision: u64,
 }
 
 impl NewCredential {
-    /// The access key as one token. None for a subject.
+    /// Returns the access key's ID and secret, joined into one token. Returns None if the credential is a JWT subject.
     pub fn token(&self) -> Option<SecretText> {
         let join = |secret: &SecretText| ["claviger", &self.credential.id, secret.expose()].join("_");
         self.secret.as_ref().map(|secret| SecretText(Zeroizing::new(join(secret))))
@@ -38,7 +38,7 @@ impl NewCredential {
 /// The answer of [`Client::login`].
 #[non_exhaustive]
 pub struct LoginToken {
-    /// Stands for the same credential as the caller's own token.
+    /// The new token. It authenticates as the same credential as the caller's own token.
     pub token: SecretText,
     /// When the token expires.
     pub expire_time: Timestamp,
@@ -83,14 +83,15 @@ impl Client {
         self.call(rpc::ListIssuers, v1::ListIssuersRequest {}).await
     }
 
-    /// Replaces the public keys of an issuer with this JSON Web Key Set. Only the issuer's refresher may call this.
+    /// Replaces the public keys of an issuer with this JSON Web Key Set. Only the identity that is set as the issuer's refresher may call
+    /// this.
     pub async fn set_issuer_keys(&self, name: &str, keys: &str) -> Result<v1::SetIssuerKeysResponse, Error> {
         let request = v1::SetIssuerKeysRequest { name: name.into(), keys: keys.into(), ..Default::default() };
         self.call(rpc::SetIssuerKeys, request).await
     }
 
     /// Exchanges this client's token for a short-lived token that you can hand to another program. The new token expires after
-    /// `lifetime`, but lasts no longer than an hour. The client itself needs no login.
+    /// `lifetime`, but lasts no longer than an hour. This client does not need to log in to make its own calls.
     pub async fn login(&self, lifetime: Option<Duration>) -> Result<LoginToken, Error> {
         let answer = self.call(rpc::Login, v1::LoginRequest { lifetime }).await?;
         Ok(LoginToken {

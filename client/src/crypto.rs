@@ -10,8 +10,8 @@ pub const PLAINTEXT_BYTES_MAX: usize = 65_536;
 /// A ciphertext is up to this many bytes longer than its plaintext.
 pub const CIPHERTEXT_EXTRA_BYTES: usize = 128;
 
-/// The context is authenticated, but not part of the ciphertext: the same pairs of name and value are needed to
-/// decrypt, in any order. No name can occur twice. At most 64 pairs and 8 KiB.
+/// The encryption context is authenticated, but it is not stored in the ciphertext. To decrypt, pass the same name-value pairs, in any
+/// order. Each name may occur only once. A context can have up to 64 pairs and 8 KiB.
 impl Client {
     /// Encrypts up to [`PLAINTEXT_BYTES_MAX`] bytes under the key's primary version.
     pub async fn encrypt(
@@ -67,8 +67,8 @@ impl Client {
         self.call_pipelined_or_unary(rpc::ReEncrypt, request).await
     }
 
-    /// Makes a data key of 32 random bytes, to encrypt with outside of the cluster. Keep its ciphertext beside the data,
-    /// and forget the plaintext when you are done: [`Client::decrypt`] opens the ciphertext again.
+    /// Generates a data key of 32 random bytes, for encrypting data outside the cluster. Store the key's ciphertext beside the data, and
+    /// discard the plaintext key after use. To get the key back, pass its ciphertext to [`Client::decrypt`].
     pub async fn generate_data_key(
         &self,
         name: &str,

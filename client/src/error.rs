@@ -1,4 +1,4 @@
-//! Why a call failed, sorted by who must act next.
+//! The errors of a call, grouped by who must act next.
 
 use crate::config::{ConfigError, Endpoint};
 use crate::error_cause::{APPROVAL_REQUEST, Class, Detail, attach_metadata, classify};
@@ -25,8 +25,8 @@ pub enum Error {
         /// The server's message, for people.
         message: String,
     },
-    /// No node can answer now. Try again later; a sealed cluster must be opened first. The client has tried every node
-    /// for which the deadline left time.
+    /// No node can answer now. Try again later. If the cluster is sealed, it must be opened first. The client has tried as many nodes as
+    /// the deadline allowed.
     Unavailable {
         /// The most informative of the causes that the attempts reported.
         why: Why,
@@ -102,8 +102,8 @@ impl fmt::Display for Error {
     }
 }
 
-/// Writes which nodes answered with `message`, and the last outcome of each other node. The text makes no claim about the whole
-/// cluster, because a node that was not asked or not reached may be open.
+/// Writes which nodes answered with `message`, and the last outcome of each other node. The text does not claim that the whole cluster is
+/// in this state, because a node that was not asked or not reached may be open.
 fn write_which_nodes_are_in_state(
     f: &mut fmt::Formatter<'_>,
     state: &str,
@@ -133,12 +133,13 @@ impl Error {
         Detail::from_metadata(&self.metadata())
     }
 
-    /// The number that custodians approve, if the call waits for them.
+    /// If the call is waiting for approval, returns the request number that the custodians must approve.
     pub fn approval_request(&self) -> Option<String> {
         self.metadata().remove(APPROVAL_REQUEST)
     }
 
-    /// The entries can be `detail`, `approval_request`, `caller`, `operation` and `key`. See `docs/errors.md`.
+    /// Returns machine-readable facts about the error. The possible entries are `detail`, `approval_request`, `caller`, `operation` and
+    /// `key`. See `docs/errors.md`.
     pub fn metadata(&self) -> BTreeMap<String, String> {
         match self {
             Error::Refused { reason, message, .. } => classify(Class::Refused(reason), message),
@@ -203,8 +204,8 @@ const REVISION_METADATA_KEY: &str = "revision";
 pub(crate) enum AttemptFailure {
     /// The answer is final.
     Final(Error),
-    /// This node never had a revision that the client has seen, or it refuses the client's certificate. Another node may answer. If no
-    /// node answers, the call returns this error.
+    /// The client should try another node, and return this error only if no node answers. Either this node never had a revision that the
+    /// client has seen, or it refuses the client's certificate.
     Fallback(Error),
     /// Another node may answer. `sent` is true if this node may have received the call. `broken` is true if the connection cannot be
     /// used any more.
@@ -212,8 +213,8 @@ pub(crate) enum AttemptFailure {
 }
 
 impl AttemptFailure {
-    /// Classifies a status. If it has a source, tonic made it because the connection broke. A status from the server
-    /// has no source.
+    /// Classifies a gRPC status. A status with a source error was created locally by tonic, because the connection broke. A status from
+    /// the server has no source.
     pub(crate) fn from_status(status: &Status) -> AttemptFailure {
         let broken = std::error::Error::source(status).is_some();
         let info = error_details::decode_error_info(status);
@@ -273,12 +274,12 @@ impl AttemptFailure {
         }
     }
 
-    /// There was no connection to send on.
+    /// Classifies a failure to connect. The request was not sent.
     pub(crate) fn from_connect_failure(failure: &ConnectFailed) -> AttemptFailure {
         AttemptFailure::Retryable { why: Why::Unreachable, message: failure.to_string(), sent: false, broken: false }
     }
 
-    /// No answer came in time. The connection may hang together with its node, so it counts as broken.
+    /// Returns the failure for an attempt that timed out. The connection counts as broken, because it may hang if its node hangs.
     pub(crate) fn timed_out() -> AttemptFailure {
         let message = "the node did not answer in time".into();
         AttemptFailure::Retryable { why: Why::Deadline, message, sent: true, broken: true }
@@ -312,7 +313,7 @@ pub(crate) fn unreadable_response_error() -> Error {
     Error::Broken { message: "this release of the client cannot read the node's answer".into() }
 }
 
-/// The server's message without the error class in front of it, which the variant shows already.
+/// Removes the error class from the start of the server's message, because the `Error` variant already shows the class.
 fn strip_error_class(message: &str) -> String {
     let classes = ["refused: ", "denied: ", "not authenticated: ", "unavailable: ", "broken: "];
     classes.iter().find_map(|class| message.strip_prefix(class)).unwrap_or(message).to_owned()

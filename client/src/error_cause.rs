@@ -15,7 +15,7 @@ const CALLER: &str = "caller";
 const OPERATION: &str = "operation";
 const KEY: &str = "key";
 
-/// Begins appended metadata, as in `… [metadata: detail=witness]`.
+/// Marks the start of the metadata that is appended to a message, as in `… [metadata: detail=witness]`.
 const METADATA_START: &str = " [metadata: ";
 
 macro_rules! details {
@@ -35,7 +35,7 @@ macro_rules! details {
                 }
             }
 
-            /// The detail in the result of [`crate::Error::metadata`]. None if this release does not know it.
+            /// Reads the detail from the result of [`crate::Error::metadata`]. Returns None if this release does not know the detail.
             pub fn from_metadata(metadata: &BTreeMap<String, String>) -> Option<Detail> {
                 match metadata.get(DETAIL)?.as_str() {
                     $($name => Some(Detail::$variant),)*
@@ -71,7 +71,7 @@ details! {
     VersionDisabled = "version_disabled",
     /// The ciphertext's key version was lost in a recovery.
     VersionLost = "version_lost",
-    /// Another key made the ciphertext. That key may have been lost in a recovery.
+    /// The ciphertext was encrypted with a different key, which may have been lost in a recovery.
     KeyMaybeLost = "key_maybe_lost",
     /// The cluster's feature level is too low.
     NeedsUpgrade = "needs_upgrade",
@@ -89,7 +89,7 @@ details! {
     NoSecurityKey = "no_security_key",
     /// The security key that signed is not registered for the caller.
     UnknownSecurityKey = "unknown_security_key",
-    /// The node is a witness, which never opens.
+    /// The node is a witness. A witness is never unsealed.
     Witness = "witness",
     /// The node's HSM does not work at all.
     HsmFailed = "hsm_failed",
@@ -115,14 +115,14 @@ pub(crate) enum Class<'a> {
     Unavailable,
 }
 
-/// The first match counts.
+/// Maps a phrase in an error message to the error's detail. The first match wins.
 const PHRASES: &[(Class<'static>, &str, Detail)] = &[
     (Class::Denied, "an administrator cannot use keys", Detail::AdministratorExcluded),
     (Class::Denied, " may not call ", Detail::MissingRight),
     (Class::Denied, "has denied the certificate", Detail::CertificateDenied),
     (Class::Denied, "has denied the credential", Detail::CredentialDenied),
     (Class::Denied, "needs a certificate", Detail::NeedsCertificate),
-    // This library writes the next three.
+    // The next three phrases come from this library, not from a node.
     (Class::Denied, ": it has expired", Detail::CertificateExpired),
     (Class::Denied, "does not accept your certificate", Detail::CertificateRefused),
     (Class::Denied, "your certificate is not valid", Detail::CertificateRefused),
@@ -173,7 +173,7 @@ pub(crate) fn attach_metadata(class: Class<'_>, message: String, sent: &HashMap<
     format!("{message}{METADATA_START}{}]", entries.join(" "))
 }
 
-/// The metadata that a message holds or implies.
+/// Returns the metadata that is appended to a message, or that the message's phrases imply.
 pub(crate) fn classify(class: Class<'_>, message: &str) -> Metadata {
     read_attached_metadata(message).or_else(|| read_phrases(class, message)).unwrap_or_default()
 }

@@ -4,7 +4,7 @@ use prost::Message;
 use std::collections::HashMap;
 use tonic::Status;
 
-/// `google.rpc.Status`, as far as we read it.
+/// The fields of `google.rpc.Status` that the client reads.
 #[derive(Clone, PartialEq, Message)]
 struct RpcStatus {
     #[prost(int32, tag = "1")]
@@ -42,7 +42,7 @@ pub(crate) fn decode_error_info(status: &Status) -> ErrorInfo {
     info.and_then(|any| ErrorInfo::decode(&any.value[..]).ok()).unwrap_or_default()
 }
 
-/// A status as a server sends it.
+/// Builds a status with a reason, as a server sends it.
 #[cfg(test)]
 pub(crate) fn status_with_reason(code: tonic::Code, message: &str, reason: &str) -> Status {
     status_with_metadata(code, message, reason, &[])

@@ -34,14 +34,14 @@ impl Client {
             asked.push(AskedNode { channel: self.node_channel(index), outcome: None });
         }
 
-        // Set by the first answer.
+        // The deadline for the remaining nodes. It is set when the first answer arrives.
         let mut ends: Option<Instant> = None;
         while !pending.is_empty() {
             let until = ends.and_then(|ends| asked.iter().filter_map(|node| node.awaited_until(ends)).max());
             let next = match until {
                 None => pending.next().await,
                 Some(until) if until <= Instant::now() => break,
-                // A node may have connected meanwhile, so the time is computed again.
+                // After the timeout, the loop computes the wait again, because a node may have connected in the meantime.
                 Some(until) => timeout_at(until, pending.next()).await.ok().flatten(),
             };
             let Some((position, outcome)) = next else { continue };

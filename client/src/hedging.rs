@@ -1,8 +1,8 @@
 //! Runs the attempts of one logical call. If a node is silent, the next node is asked in parallel, and the first answer wins.
 //!
-//! Connecting and sending are raced separately. Every call races its connections, because connecting changes nothing and writes no
-//! audit record. A request is sent a second time (hedged) only if that is safe, and only while the first node answers no other call of
-//! this client either. A busy node still answers some calls, so hedging does not add load to an overloaded cluster.
+//! Connecting and sending are raced separately. Every call may connect to several nodes in parallel, because connecting changes nothing
+//! and writes no audit record. A request is sent a second time (hedged) only if that is safe, and only while the first node answers none
+//! of this client's calls. A busy node still answers some calls, so hedging does not add load to an overloaded cluster.
 
 use crate::attempt::{AnyAnswer, SendAttempt};
 use crate::call::Client;
@@ -24,7 +24,7 @@ const FAR_HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 /// A request in flight.
 struct SentRequest {
-    /// The index of its node.
+    /// The index of the node that received the request.
     index: usize,
     at: Instant,
 }
@@ -39,7 +39,7 @@ impl Client {
     ) -> Result<(usize, AnyAnswer), Error> {
         let mut dials = FuturesUnordered::new();
         let mut requests = FuturesUnordered::new();
-        // Connections that wait for their turn.
+        // Connections that are open, but on which the request has not been sent yet.
         let mut connected = VecDeque::<(usize, OpenChannel)>::new();
         let mut sent = Vec::<SentRequest>::new();
         let began = Instant::now();
@@ -58,7 +58,7 @@ impl Client {
                 }
             };
 
-            // If that time has come, send on a waiting connection, or dial the next node.
+            // If it is time to try another node, send the request on an open connection, or dial the next node.
             if wake.is_some_and(|at| at <= now) {
                 if let Some((index, connection)) = connected.pop_front() {
                     let has_other_addresses = connection.has_other_addresses && !self.is_pinned_to_node();

@@ -10,14 +10,15 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus,
 
 /// The health check that passes while a node has calls that wait for its HSM.
 const WAITS_FOR_HSM: &str = "claviger.hsm.waiting";
-/// Well below the time after which a node counts as silent.
+/// The interval between two health checks. It is well below the time after which a node counts as silent (unresponsive).
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// Allow for one negative health check: during the first check, the node may still be checking the caller's rights.
+/// Stop asking after this many negative health checks. One is tolerated, because during the first check the node may still be checking
+/// the caller's rights.
 const DENIALS_MAX: usize = 2;
-/// An attempt goes on for at least this long after the node has said that it waits.
+/// After the node reports that it is waiting for its HSM, the attempt continues for at least this long.
 const EXTENSION: Duration = Duration::from_secs(1);
 
-/// Returns at `attempt_end`, or later while the node waits for its HSM, but not after `call_end`.
+/// Returns at `attempt_end`. While the node is waiting for its HSM, the return is postponed, but never beyond `call_end`.
 pub(crate) async fn wait_for_end_of_attempt(
     node: &NodeChannel,
     connection: &OpenChannel,
@@ -27,8 +28,8 @@ pub(crate) async fn wait_for_end_of_attempt(
 ) {
     let mut health = HealthClient::new(connection.channel.clone());
     let mut denials = 0;
-    // Perhaps only this node has lost its HSM. So in the last quarter of the call's time the node counts as silent, and another node is
-    // asked too.
+    // The HSM may be unreachable from this node only. So in the last quarter of the call's time, let the node count as silent
+    // (unresponsive). The client then asks another node too.
     let patience_end = call_end - call_end.saturating_duration_since(Instant::now()) / 4;
 
     while denials < DENIALS_MAX && Instant::now() + ASK_EVERY < attempt_end {

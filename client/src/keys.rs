@@ -93,7 +93,7 @@ impl Client {
         self.call(rpc::EnableKey, v1::EnableKeyRequest { name: name.into(), ..Default::default() }).await
     }
 
-    /// Disables a key. Every node refuses requests that it receives after the answer.
+    /// Disables a key. Once this call has returned, every node refuses new requests that use the key.
     pub async fn disable_key(&self, name: &str) -> Result<v1::DisableKeyResponse, Error> {
         self.call(rpc::DisableKey, v1::DisableKeyRequest { name: name.into(), ..Default::default() }).await
     }
@@ -108,7 +108,8 @@ impl Client {
         let started = Instant::now();
         let repeat_for = self.deadline().min(ROTATION_WAIT_MAX).saturating_sub(ROTATION_TIME_LEFT_MIN);
 
-        // One node gets only a part of the deadline, and a backup may take longer.
+        // Repeat the call while the rotation waits for a backup. Each attempt gets only a part of the deadline, and a backup may take
+        // longer.
         loop {
             let time_left = self.deadline().saturating_sub(started.elapsed());
             match self.call_unchanged::<rpc::RotateKey>(time_left, rpc::RotateKey::RETRY, request.clone()).await {
@@ -135,15 +136,16 @@ impl Client {
         self.call(rpc::UpdateKeyPolicy, request).await
     }
 
-    /// Creates the next version of a signing key, so that you can publish its public key before a rotation lets it sign.
+    /// Creates the next version of a signing key without using it yet. You can then publish its public key before a rotation makes it the
+    /// signing version.
     pub async fn prepare_key_version(&self, name: &str) -> Result<v1::PrepareKeyVersionResponse, Error> {
         let request = v1::PrepareKeyVersionRequest { name: name.into(), ..Default::default() };
-        // With a second attempt in flight, two nodes would generate a key in the HSM.
+        // Do not hedge this call. With two attempts in flight, two nodes would each generate a key in the HSM.
         let request = self.complete_request::<rpc::PrepareKeyVersion>(request);
         self.call_unchanged::<rpc::PrepareKeyVersion>(self.deadline(), RetryPolicy::Sequential, request).await
     }
 
-    /// The public keys of the newest 16 versions that verify, the next one included, as a JWK Set.
+    /// Returns a JWK Set with the public keys of the newest 16 versions that can verify. The set includes a prepared next version.
     pub async fn get_public_key_set(&self, name: &str) -> Result<v1::GetPublicKeySetResponse, Error> {
         self.call(rpc::GetPublicKeySet, v1::GetPublicKeySetRequest { name: name.into(), ..Default::default() }).await
     }
@@ -166,7 +168,7 @@ impl Client {
         self.call(rpc::DisableKeyVersion, request).await
     }
 
-    /// Stops one version or all, and schedules the deletion of their material.
+    /// Takes one version or all versions of a key out of use, and schedules the deletion of their key material.
     pub async fn destroy_key_version(
         &self,
         request: v1::DestroyKeyVersionRequest,
@@ -187,12 +189,13 @@ impl Client {
         self.call(rpc::ImportKey, request).await
     }
 
-    /// Creates a key from a private key that the nodes' HSM holds, or adds that object to a key in the HSM as its next version.
+    /// Creates a key from a private key that already exists in the nodes' HSM. If the key exists and is in the HSM, adds the private key
+    /// as its next version.
     pub async fn attach_key(&self, request: v1::AttachKeyRequest) -> Result<v1::AttachKeyResponse, Error> {
         self.call(rpc::AttachKey, request).await
     }
 
-    /// Allows a version of an HSM's AES key to encrypt. Call this only after a backup of the HSM holds the version's object.
+    /// Allows a version of an AES key in an HSM to encrypt. Call this only after you have made an HSM backup that contains this version.
     pub async fn confirm_hsm_backup(&self, name: &str, version: u32) -> Result<v1::ConfirmHsmBackupResponse, Error> {
         self.call(rpc::ConfirmHsmBackup, message!(v1::ConfirmHsmBackupRequest { name: name.into(), version })).await
     }
@@ -213,7 +216,7 @@ impl Client {
         self.call(rpc::ExportKeyVersion, request).await
     }
 
-    /// One page of the tenants that have keys. The first page has an empty token.
+    /// Returns one page of the tenants that have keys. Pass an empty token for the first page.
     pub async fn list_tenants(&self, page_token: bytes::Bytes) -> Result<v1::ListTenantsResponse, Error> {
         self.call(rpc::ListTenants, v1::ListTenantsRequest { page_token }).await
     }
@@ -223,7 +226,7 @@ impl Client {
         self.call(rpc::GetTenant, v1::GetTenantRequest { name: name.into(), ..Default::default() }).await
     }
 
-    /// Changes those fields of a tenant's policy that are present.
+    /// Changes a tenant's policy. Only the fields that are set in the request are changed.
     pub async fn update_tenant(&self, request: v1::UpdateTenantRequest) -> Result<v1::UpdateTenantResponse, Error> {
         self.call(rpc::UpdateTenant, request).await
     }

@@ -11,7 +11,7 @@ impl Client {
         self.call(rpc::CreateObject, request).await
     }
 
-    /// Stores your material.
+    /// Stores key material or a secret that the caller provides, as a new object.
     pub async fn register_object(
         &self,
         request: v1::RegisterObjectRequest,
@@ -24,7 +24,7 @@ impl Client {
         self.call(rpc::UpdateObject, request).await
     }
 
-    /// Lets a pre-active object encrypt.
+    /// Activates an object that is in the KMIP state Pre-Active, so that it can encrypt.
     pub async fn activate_object(
         &self,
         request: v1::ActivateObjectRequest,
@@ -32,7 +32,7 @@ impl Client {
         self.call(rpc::ActivateObject, request).await
     }
 
-    /// Stops nodes from encrypting with an object, for good.
+    /// Revokes an object. Nodes never encrypt with it again.
     pub async fn revoke_object(&self, request: v1::RevokeObjectRequest) -> Result<v1::RevokeObjectResponse, Error> {
         self.call(rpc::RevokeObject, request).await
     }
@@ -42,7 +42,7 @@ impl Client {
         self.call(rpc::DestroyObject, request).await
     }
 
-    /// Brings a destroyed object back, while its material is kept.
+    /// Restores a destroyed object. This is possible only until its material is deleted.
     pub async fn restore_object(&self, request: v1::RestoreObjectRequest) -> Result<v1::RestoreObjectResponse, Error> {
         self.call(rpc::RestoreObject, request).await
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 #[derive(Clone)]
 pub(crate) struct OwnCertificate {
     file: PathBuf,
-    /// None if it cannot be parsed here. Nodes may still accept it.
+    /// The issuer and validity period. None if the client cannot parse the certificate, although nodes may still accept it.
     info: Option<IssuerAndValidity>,
 }
 
@@ -33,7 +33,7 @@ impl OwnCertificate {
         OwnCertificate { file, info }
     }
 
-    /// Whether it is valid now by this machine's clock.
+    /// Returns true if the certificate is valid now, according to this machine's clock.
     pub(crate) fn is_valid_now(&self) -> bool {
         let now = SystemTime::now();
         self.info.as_ref().is_none_or(|info| info.from <= now && now <= info.until)
@@ -81,7 +81,7 @@ impl OwnCertificate {
     }
 }
 
-/// In whole seconds.
+/// Formats a time in RFC 3339, without fractions of a second.
 fn format_rfc3339(time: &SystemTime) -> String {
     Timestamp { nanos: 0, ..Timestamp::from(*time) }.to_string()
 }

@@ -43,11 +43,11 @@ pub struct PipelineAnswer {
 /// The result of an item.
 #[derive(Debug)]
 pub enum PipelineDone {
-    /// It was encrypted.
+    /// The item was encrypted.
     Encrypted(v1::EncryptResponse),
-    /// It was decrypted.
+    /// The item was decrypted.
     Decrypted(v1::DecryptResponse),
-    /// It was re-encrypted.
+    /// The item was re-encrypted.
     ReEncrypted(v1::ReEncryptResponse),
 }
 
@@ -63,7 +63,7 @@ impl Client {
 }
 
 impl PipelineAsks {
-    /// As [`Client::encrypt`]. Completes when the item is queued behind earlier ones.
+    /// Like [`Client::encrypt`], but returns as soon as the item is queued for sending.
     pub async fn encrypt(
         &self,
         id: u64,
@@ -108,7 +108,7 @@ impl PipelineAsks {
 }
 
 impl PipelineAnswers {
-    /// The next answer. `None` when everything was answered and the sending half was dropped. An error ends the stream.
+    /// Returns the next answer. Returns `None` once the sending half is dropped and all items are answered. An error ends the stream.
     pub async fn next(&mut self) -> Result<Option<PipelineAnswer>, Error> {
         let answer =
             self.answers.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())?;

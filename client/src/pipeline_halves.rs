@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
-/// Maximum number of items that are queued until the connection accepts them.
+/// Maximum number of items that can wait in the queue for the connection to accept them.
 const ITEMS_WAITING_MAX: usize = 64;
 
 /// Both ends of a new stream.

@@ -1,4 +1,4 @@
-//! Leaves a node that cannot answer. Behind a load balancer or a DNS name, a new connection may lead to another node.
+//! Reconnects if a node cannot answer. Behind a load balancer or a DNS name, a new connection may lead to another node.
 
 use crate::attempt::{AnyAnswer, SendAttempt};
 use crate::call::Client;
@@ -38,7 +38,8 @@ impl Client {
             match why {
                 // The node has not executed the call, so any call can safely be sent again.
                 Why::Sealed | Why::NotFounded | Why::Leaving => refusing.push(connection),
-                // The call's next round connects again. `Other` includes a node that is behind.
+                // Drop the connection unless it is new, so that the next round of retries reconnects. `Other` includes a node that lags
+                // behind.
                 Why::NoQuorum | Why::Other => {
                     self.node_channel(index).leave_unless_new(&connection);
                     return outcome;
@@ -64,7 +65,7 @@ impl Client {
     ) -> Option<OpenChannel> {
         let endpoint = self.node_channel(index);
         let mut connection = refusing.last()?.clone();
-        // At the port for tokens, all nodes may have the same certificate.
+        // A certificate may not identify a node on the token port, because all nodes may present the same certificate there.
         let may_share_certificate = self.current_token().is_some();
 
         while *reconnects_left > 0 {

@@ -20,7 +20,7 @@ impl ReloadingCredentials {
         Ok(ReloadingCredentials { files, domain: domain.map(str::to_owned), newest })
     }
 
-    /// Shares no lock with the original.
+    /// Returns an independent copy that shares no lock with the original.
     pub(crate) fn copy(&self) -> Self {
         let newest = Mutex::new(Arc::new(self.current().copy_without_sessions()));
         ReloadingCredentials { files: self.files.clone(), domain: self.domain.clone(), newest }

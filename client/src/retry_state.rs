@@ -7,13 +7,14 @@ use claviger_proto::v1::RetryPolicy;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// First and longest pause between two rounds through all nodes, in milliseconds.
+/// The first pause between two rounds through all nodes, in milliseconds. Later pauses grow up to `PAUSE_MS_MAX`.
 const PAUSE_MS: u64 = 20;
 const PAUSE_MS_MAX: u64 = 250;
-/// Minimum time for one node while there are other nodes to ask, in milliseconds. It is capped at half of the call's total time.
+/// The minimum time that one node gets to answer while there are other nodes to ask, in milliseconds. It is capped at half of the call's
+/// total time.
 const ATTEMPT_MS_MIN: u64 = 1_000;
-/// The call fails once nodes have reported a missing quorum for this many milliseconds. The first node to report it had already waited
-/// for an election.
+/// The call fails once nodes have reported a missing quorum for this many milliseconds. A short time is enough, because a node waits for
+/// an election before it reports a missing quorum.
 const NO_QUORUM_MS: u64 = 2_500;
 /// An error lists up to this many of the most recent attempts.
 const TRIED_MAX: usize = 16;
@@ -39,14 +40,14 @@ pub(crate) struct RetryState {
     total_timeout: Duration,
     retry_policy: RetryPolicy,
     pause_ms: u64,
-    /// Whether a node of this round may be able to answer soon.
+    /// True if a node that was asked in this round may be able to answer soon, so that another round is worthwhile.
     is_worth_retrying: bool,
     /// The most informative cause so far, with its message.
     best_cause: Option<(Why, String)>,
     /// When a node first reported a missing quorum.
     no_quorum_since: Option<Instant>,
-    /// The error from a node that never had a revision that the client has seen. It is returned unless another node gives a more
-    /// informative answer.
+    /// The error from a node that never reached the revision that the client requires. The call returns this error unless another node
+    /// gives a more informative answer.
     fallback_error: Option<Error>,
     tried: Vec<Tried>,
 }
@@ -71,8 +72,9 @@ impl RetryState {
         }
     }
 
-    /// Returns the next step. After a round without an answer there is a pause. The call fails if waiting is useless, because every
-    /// node was sealed, not initialized or unreachable. It never fails while an attempt is in flight.
+    /// Returns the next step. If no node answered in a round, the client pauses before the next round. The call fails instead if every
+    /// node was sealed, not initialized or unreachable, because waiting would not help. The call never fails while an attempt is in
+    /// flight.
     pub(crate) fn next_step(&mut self) -> RetryStep {
         let now = Instant::now();
         let is_useless =
@@ -155,7 +157,7 @@ impl RetryState {
         left.min(least.max(self.total_timeout / 3))
     }
 
-    /// A random time between half of the pause and all of it, so that clients that failed together do not retry together.
+    /// Returns a random time between 50 % and 100 % of the current pause, so that clients that failed together do not retry together.
     fn next_backoff(&mut self) -> Duration {
         let half = Duration::from_millis(self.pause_ms) / 2;
         self.pause_ms = (self.pause_ms * 2).min(PAUSE_MS_MAX);

@@ -1,5 +1,5 @@
-//! The minimum revision that the client's reads ask for. This is the newest revision that the client has seen, unless only cut-off
-//! nodes answer and they do not have that revision.
+//! Tracks the minimum revision that the client's reads require. Normally this is the newest revision that the client has seen. The client
+//! lowers the minimum if it reaches only cut-off nodes that do not have that revision.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,9 +13,10 @@ const CURRENT_NODE_WAIT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct RevisionFloor {
     newest_seen: AtomicU64,
-    /// The program has asked for this revision, so the minimum never drops below it.
+    /// The revision that the program has explicitly required. The minimum never drops below it.
     required: AtomicU64,
-    /// This is an atomic so that calls need no lock: every call reads it.
+    /// True if a cut-off node has refused a read because it lacks the revision. Every call reads this flag, so it is an atomic and needs
+    /// no lock.
     was_refused: AtomicBool,
     refused_at: Mutex<Option<Instant>>,
 }
@@ -26,7 +27,7 @@ impl RevisionFloor {
     }
 
     pub(crate) fn observe(&self, revision: u64) {
-        // A revision that is newer than the one a cut-off node lacked can only come from an up-to-date node.
+        // A newer revision can only come from an up-to-date node, because the cut-off node lacked even the previous one.
         if self.newest_seen.fetch_max(revision, Ordering::AcqRel) < revision {
             self.record_read_at_current_node();
         }

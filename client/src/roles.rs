@@ -84,11 +84,11 @@ impl Client {
         self.call(rpc::ListGrants, request).await
     }
 
-    /// The caller's own roles and rights, with the patterns that give them. Needs no role. Fails with [`Error::Refused`] only
-    /// below feature level 7.
+    /// Returns the caller's own roles and rights, with the patterns that grant them. The call needs no role. It fails with
+    /// [`Error::Refused`] only below feature level 7.
     pub async fn caller(&self) -> Result<v1::GetCallerResponse, Error> {
-        // One node of an older release proves that the feature level is too low. Asking more nodes could end at a sealed node, whose
-        // error would hide this.
+        // Stop at the first node that does not know the call, because one old node proves that the feature level is too low. If the
+        // client asked more nodes, the error of a sealed node could hide that cause.
         let answer = self.call_if_implemented(rpc::GetCaller, v1::GetCallerRequest {}).await?;
         answer.ok_or_else(|| Error::Refused {
             code: Code::Unimplemented,
@@ -97,7 +97,7 @@ impl Client {
         })
     }
 
-    /// Denies a certificate, and renewed ones with the same key.
+    /// Denies a certificate. Renewed certificates with the same key are denied too.
     pub async fn deny_certificate(&self, key_hash: [u8; 32]) -> Result<v1::DenyCertificateResponse, Error> {
         let key_hash = Bytes::copy_from_slice(&key_hash);
         self.call(rpc::DenyCertificate, v1::DenyCertificateRequest { key_hash, ..Default::default() }).await

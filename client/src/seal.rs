@@ -7,7 +7,7 @@ use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1;
 use std::time::Duration;
 
-/// Longest time to initialize a cluster, in milliseconds: every node writes and signs.
+/// The time limit for initializing a cluster, in milliseconds. It is long because every node must write to its disk and sign.
 const INITIALIZE_TIMEOUT_MS: u64 = 60_000;
 
 /// Calls marked *once* are never sent twice. If their connection breaks, the outcome is unknown, and the error says so
@@ -25,7 +25,7 @@ impl Client {
         self.call_unchanged::<rpc::Initialize>(deadline, rpc::Initialize::RETRY, request).await
     }
 
-    /// Removes what an interrupted initialization has left behind. *Once*.
+    /// Removes what an interrupted initialization has left behind. Sent only *once*, without retries.
     pub async fn abandon_initialize(&self) -> Result<v1::AbandonInitializeResponse, Error> {
         self.call(rpc::AbandonInitialize, v1::AbandonInitializeRequest {}).await
     }
@@ -40,19 +40,19 @@ impl Client {
         self.call(rpc::GetCeremony, v1::GetCeremonyRequest { id: id.into() }).await
     }
 
-    /// Submits one share, encrypted for the ceremony's one-time key. *Once*: the second time it is a duplicate.
+    /// Submits one share, encrypted for the ceremony's one-time key. Sent only *once*, because a retry would count as a duplicate.
     pub async fn offer_share(&self, request: v1::OfferShareRequest) -> Result<v1::OfferShareResponse, Error> {
         self.call(rpc::OfferShare, request).await
     }
 
     /// Makes a node request a mandate from its custodians, so that it can continue alone. If the node has requested a mandate already,
-    /// this returns the progress of that request. Ask only this node, see [`Client::each`].
+    /// this returns the progress of that request. Send the call to that node only; see [`Client::each`].
     pub async fn begin_recovery(&self) -> Result<v1::BeginRecoveryResponse, Error> {
         self.begin_recovery_without(Vec::new()).await
     }
 
-    /// As [`Client::begin_recovery`], for a node with a restored snapshot. It cannot ask the members in `unasked`
-    /// whether they still run, so they must be lost for good.
+    /// Like [`Client::begin_recovery`], for a node with a restored snapshot. The node cannot check whether the members in `unasked` are
+    /// still running, so list only members that are permanently lost.
     pub async fn begin_recovery_without(&self, unasked: Vec<u64>) -> Result<v1::BeginRecoveryResponse, Error> {
         self.call(rpc::BeginRecovery, v1::BeginRecoveryRequest { unasked, ..Default::default() }).await
     }
@@ -69,12 +69,12 @@ impl Client {
         self.call(rpc::BeginRecovery, v1::BeginRecoveryRequest { stay, ..Default::default() }).await
     }
 
-    /// The mandate that the node requests, for the custodians who must sign it.
+    /// Returns the mandate that the node has requested, so that custodians can sign it.
     pub async fn recovery(&self) -> Result<v1::GetRecoveryResponse, Error> {
         self.call(rpc::GetRecovery, v1::GetRecoveryRequest {}).await
     }
 
-    /// Submits a custodian's signature on a mandate. *Once*: the second time it is a duplicate.
+    /// Submits a custodian's signature on a mandate. Sent only *once*, because a retry would count as a duplicate.
     pub async fn consent_to_recovery(
         &self,
         request: v1::ConsentToRecoveryRequest,
@@ -87,7 +87,7 @@ impl Client {
         self.call(rpc::RotateRoot, v1::RotateRootRequest::default()).await
     }
 
-    /// Adds a key slot for the HSM of this node. Ask only this node, see [`Client::each`].
+    /// Adds a key slot for the HSM of `node`. Send the call to that node only; see [`Client::each`].
     pub async fn add_slot(&self, node: u64) -> Result<v1::AddSlotResponse, Error> {
         self.call(rpc::AddSlot, v1::AddSlotRequest { node, ..Default::default() }).await
     }
@@ -102,13 +102,13 @@ impl Client {
         self.call(rpc::RemoveSlot, v1::RemoveSlotRequest { slot, node, ..Default::default() }).await
     }
 
-    /// Sets whether custodians and an HSM are both needed to open the cluster, or either of them.
+    /// Sets what is needed to open the cluster: custodians and an HSM if `both` is true, or either one if it is false.
     pub async fn require_slots(&self, both: bool) -> Result<v1::RequireSlotsResponse, Error> {
         let required = if both { v1::SlotsRequired::Both } else { v1::SlotsRequired::Either };
         self.call(rpc::RequireSlots, v1::RequireSlotsRequest { required: required.into(), ..Default::default() }).await
     }
 
-    /// Begins a new barrier term, under which new records are sealed.
+    /// Rotates the barrier key by starting a new term. New records are encrypted with the key of the new term.
     pub async fn rotate_barrier(&self) -> Result<v1::RotateBarrierResponse, Error> {
         self.call(rpc::RotateBarrier, v1::RotateBarrierRequest::default()).await
     }
@@ -118,7 +118,7 @@ impl Client {
         self.call(rpc::ListShares, v1::ListSharesRequest {}).await
     }
 
-    /// The transcripts of what custodians have done, with their signatures.
+    /// Returns the signed transcripts of the custodians' actions.
     pub async fn transcripts(&self) -> Result<v1::ListTranscriptsResponse, Error> {
         self.call(rpc::ListTranscripts, v1::ListTranscriptsRequest {}).await
     }
@@ -128,7 +128,7 @@ impl Client {
         self.call(rpc::ProveShare, request).await
     }
 
-    /// Deals new shares. *Once*: a second deal would make the shares in the first answer worthless.
+    /// Deals new shares. Sent only *once*, because a retry would deal other shares and invalidate the shares in the first answer.
     pub async fn begin_resharing(
         &self,
         request: v1::BeginResharingRequest,
@@ -141,17 +141,17 @@ impl Client {
         self.call(rpc::GetResharing, v1::GetResharingRequest {}).await
     }
 
-    /// Submits what a custodian has signed for a resharing.
+    /// Submits a custodian's signed consent to a resharing.
     pub async fn consent_to_resharing(
         &self,
         request: v1::ConsentToResharingRequest,
     ) -> Result<v1::ConsentToResharingResponse, Error> {
-        // A custodian's consent has no request id.
+        // Send the request unchanged, without adding a request id, because a custodian's consent has none.
         self.call_unchanged::<rpc::ConsentToResharing>(self.deadline(), rpc::ConsentToResharing::RETRY, request).await
     }
 
-    /// Replaces the old shares with the new ones, although the holders in `unproven` cannot prove theirs: for a cluster
-    /// whose old shares are lost. Custodians must approve this call.
+    /// Replaces the old shares with the new ones, even though the holders in `unproven` cannot prove that they have their shares. Use
+    /// this for a cluster whose old shares are lost. Custodians must approve this call.
     pub async fn finish_resharing_without(
         &self,
         resharing: impl Into<Bytes>,
@@ -161,7 +161,7 @@ impl Client {
         self.call(rpc::ConsentToResharing, request).await
     }
 
-    /// Seals a node. *Once*; ask only this node, see [`Client::each`].
+    /// Seals one node. Sent only *once*, without retries. Choose the node with [`Client::each`].
     pub async fn seal_node(&self) -> Result<v1::SealNodeResponse, Error> {
         self.call(rpc::SealNode, v1::SealNodeRequest {}).await
     }

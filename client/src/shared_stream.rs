@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 
-/// Calls share a stream once this many are in flight in one client. With fewer, a stream saves nothing.
+/// Calls share a stream once this many are in flight in one client. With fewer calls, a stream is no faster than unary calls.
 const STREAM_CALLS_MIN: usize = 8;
 /// Maximum number of concurrent calls on the stream, which is as many as a node accepts from one stream. Further calls wait.
 const STREAM_CALLS_MAX: usize = 256;
@@ -33,7 +33,7 @@ const REFUSED_PAUSE_MS: u64 = 60_000;
 /// An RPC that uses a key, and can go on a stream.
 pub(crate) trait PipelinedRpc: Rpc {
     fn into_frame(request: Self::Request) -> Ask;
-    /// None if the outcome belongs to another kind of request.
+    /// Extracts this RPC's response. Returns None if the outcome belongs to another kind of request.
     fn from_outcome(outcome: Outcome) -> Option<Self::Response>;
 }
 
@@ -51,9 +51,9 @@ enum SharedStreamState {
 
 /// The callers' side of an open stream. The sending half closes when the last caller drops it.
 struct OpenSharedStream {
-    /// The index of its node.
+    /// The index of the node at the other end of the stream.
     index: usize,
-    /// The token with which it was opened.
+    /// The token with which the stream was opened.
     token: Option<BearerToken>,
     frames: mpsc::Sender<v1::PipelineRequest>,
     waiting: Arc<PendingCalls>,
@@ -74,13 +74,13 @@ struct PendingCallTable {
     by_id: HashMap<u64, oneshot::Sender<Outcome>>,
 }
 
-/// A call's entry among those that wait. Dropping it removes the entry, also when a caller gives up.
+/// A call's entry in the table of pending calls. Dropping the guard removes the entry, even if the caller cancels the call.
 struct PendingCallGuard<'a> {
     waiting: &'a PendingCalls,
     id: u64,
 }
 
-/// Reads the answers. When it is dropped for any reason, all pending calls stop waiting.
+/// Reads the answers from the stream. When the reader is dropped for any reason, all pending calls stop waiting.
 struct ResponseReader(Arc<PendingCalls>);
 
 /// Counts one call in flight until it is dropped.
@@ -115,9 +115,10 @@ impl Client {
 
         let answer = match self.send_and_wait_unless_node_is_silent(&open_stream, R::into_frame(request), sent).await {
             Some(Outcome::Error(item)) => match AttemptFailure::from_item_error(&item) {
-                // The cause may be that this node never had a revision that the client has seen. Retry as a unary call to find out.
+                // This node may have refused the request only because it never reached the required revision. Retry as a unary call to
+                // find out.
                 AttemptFailure::Final(Error::Refused { reason, .. }) if reason == BAD_REQUEST => return None,
-                // The file may have a new token.
+                // Retry as a unary call, because the token file may now hold a newer token than the stream uses.
                 AttemptFailure::Final(Error::Denied { .. }) if open_stream.token.is_some() => return None,
                 AttemptFailure::Final(error) => Some(Err(error)),
                 AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. } => None,
@@ -227,7 +228,7 @@ impl SharedStream {
         (InFlightGuard(self), before + 1 >= STREAM_CALLS_MIN)
     }
 
-    /// New calls do not use this stream any more. Calls that are on it may still be answered.
+    /// Stops sending new calls on this stream. Calls that were already sent on it may still be answered.
     fn stop_using(&self, left: &Arc<OpenSharedStream>) {
         let mut state = self.lock_state();
         if matches!(&*state, SharedStreamState::Open(open_stream) if Arc::ptr_eq(open_stream, left)) {
@@ -263,7 +264,7 @@ impl OpenSharedStream {
         Arc::new(OpenSharedStream { index, token, frames, waiting })
     }
 
-    /// None if the stream ended before the answer came.
+    /// Sends the request and waits for its outcome. Returns None if the stream ends before the answer arrives.
     async fn send_and_wait(&self, request: Ask) -> Option<Outcome> {
         let _turn = self.waiting.capacity.acquire().await.ok()?;
         let (pending, answer) = self.waiting.register_call()?;
@@ -338,7 +339,7 @@ macro_rules! items {
             fn from_outcome(outcome: Outcome) -> Option<Self::Response> {
                 match outcome {
                     Outcome::$word(answer) => Some(answer),
-                    _ => None, // a generated enum
+_ => None, // the enum is generated, so its other variants are not listed
                 }
             }
         })+

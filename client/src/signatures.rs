@@ -8,7 +8,8 @@ use claviger_proto::v1;
 use tonic::Request;
 
 impl Client {
-    /// Signs up to 64 KiB with the key's primary version, or computes their HMAC. Keep the answer's version beside the signature.
+    /// Signs up to 64 KiB of data with the key's primary version, or computes an HMAC of the data. Store the version number from the
+    /// answer together with the signature.
     pub async fn sign(&self, name: &str, data: impl Into<Bytes>) -> Result<v1::SignResponse, Error> {
         self.sign_with(v1::SignRequest { name: name.into(), data: Some(data.into()), ..Default::default() }).await
     }
@@ -18,7 +19,7 @@ impl Client {
         self.for_one_signature().call(rpc::Sign, request).await
     }
 
-    /// As [`Client::sign_with`], with an older version than the primary one, or in the form of a JWT.
+    /// Like [`Client::sign_with`], but can sign with a version older than the primary version, or return the signature in JWT format.
     pub async fn sign_version(&self, request: v1::SignVersionRequest) -> Result<v1::SignResponse, Error> {
         self.for_one_signature().call(rpc::SignVersion, request).await
     }

@@ -22,8 +22,8 @@ const OTHER_NODES_WAIT: Duration = Duration::from_secs(2);
 pub struct SnapshotPieces(Streaming<v1::SaveSnapshotResponse>);
 
 impl SnapshotPieces {
-    /// The next bytes of the file; `None` at the end of the stream. The file itself shows whether it is complete. A
-    /// broken stream is not resumed: another node would send another file.
+    /// Returns the next bytes of the file, or `None` at the end of the stream. Verify the file to find out whether it is complete. A
+    /// broken stream is not resumed, because another node would send a different file.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let message = self.0.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())?;
         Ok(message.map(|piece| piece.data))
@@ -66,7 +66,8 @@ impl Client {
         self.confirm_backup_with_problem(lineage, point, v1::BackupProblem::Unspecified).await
     }
 
-    /// As [`Client::confirm_backup`], and reports a problem of the destination for `claviger doctor`. Nodes before 0.6.0 refuse that.
+    /// Like [`Client::confirm_backup`], but also reports a problem with the backup destination, which `claviger doctor` then shows. Nodes
+    /// before 0.6.0 refuse a request that reports a problem.
     pub async fn confirm_backup_with_problem(
         &self,
         lineage: &[u8; 32],
@@ -94,7 +95,8 @@ impl Client {
         Ok(true)
     }
 
-    /// The newest confirmed backup, what a backup must hold, and the cluster's key policy. None below feature level 9.
+    /// Returns the newest confirmed backup, the state that an up-to-date backup must hold, and the cluster's key policy. Returns None
+    /// below feature level 9.
     pub async fn backup_status(&self) -> Result<Option<v1::GetBackupStatusResponse>, Error> {
         match self.call_if_implemented(rpc::GetBackupStatus, Default::default()).await {
             Err(Error::Refused { code: Code::FailedPrecondition, .. }) => Ok(None),
@@ -105,12 +107,12 @@ impl Client {
 
 /// Maximum number of pieces that are queued until the connection accepts them.
 const PIECES_WAITING_MAX: usize = 4;
-/// Longest time for a whole snapshot.
+/// The time limit for sending a whole snapshot to a node.
 const RESTORE_WAIT: Duration = Duration::from_secs(3_600);
 
 impl Client {
-    /// Gives a snapshot to a node that belongs to no cluster. *Once*; ask only this node, see [`Client::each`]. If a
-    /// piece cannot be read, the call ends, and the node discards what it has.
+    /// Sends a snapshot to a node that belongs to no cluster. Sent only *once*, without retries. Choose the node with [`Client::each`].
+    /// If a piece cannot be read, the call ends, and the node discards the pieces that it has received.
     pub async fn restore_snapshot(
         &self,
         pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
@@ -154,13 +156,14 @@ async fn upload_snapshot(
     }
 }
 
-/// Why reading failed. Keeps the sending half, because dropping it would end the stream as if it were complete.
+/// An error from reading the snapshot. It holds the sending half, because dropping that half would end the stream as if the snapshot were
+/// complete.
 struct SnapshotReadError {
     cause: io::Error,
     _frames: mpsc::Sender<v1::RestoreSnapshotRequest>,
 }
 
-/// Sends all pieces, or those before one that cannot be read.
+/// Sends the pieces in order, and stops at the first piece that cannot be read.
 async fn send_pieces(
     pieces: impl Stream<Item = io::Result<Bytes>>,
     frames: mpsc::Sender<v1::RestoreSnapshotRequest>,

@@ -1,7 +1,7 @@
 //! A TCP stream that never raises SIGPIPE.
 //!
-//! A vectored write of the standard library calls `writev`, which raises the signal on a broken connection. A plain write calls `send`
-//! with `MSG_NOSIGNAL`. Rust programs ignore the signal, but it kills a C program that has loaded the PKCS #11 module.
+//! The standard library's vectored write calls `writev`, which raises SIGPIPE on a broken connection. Its plain write calls `send` with
+//! `MSG_NOSIGNAL`, which does not. Rust programs ignore SIGPIPE, but the signal kills a C program that has loaded the PKCS #11 module.
 
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 pub(crate) struct Socket {
     stream: TcpStream,
-    /// Joins several TLS records, so that they still take one system call.
+    /// A buffer in which several TLS records are joined, so that one system call can send them all.
     joined: Vec<u8>,
 }
 

@@ -1,5 +1,5 @@
-//! Files and pipes of any size. This process encrypts them with a message key (`chunks.rs`), except with older releases, where the node
-//! does.
+//! Encrypts and decrypts files and pipes of any size. The client normally does this locally, with a message key (`chunks.rs`). If the
+//! nodes run an older release, a node does the work instead.
 
 use crate::call::Client;
 use crate::chunks::{ChunkCipher, STREAM_HEADER_BYTES, is_known_format};
@@ -26,16 +26,16 @@ const PIECE_BYTES: usize = 65_536;
 /// Maximum number of frames that are queued until the connection accepts them.
 const PIECES_WAITING_MAX: usize = 4;
 
-/// Streams process plaintexts of any size in constant memory. The deadline applies only to opening a stream. Later, the
-/// connection notices when a node no longer answers.
+/// Streams process plaintexts of any size in constant memory. The deadline applies only to opening a stream. After that, the client
+/// relies on the connection to detect a node that no longer answers.
 ///
 /// A stream that broke off is neither resumed nor repeated, and its incomplete ciphertext does not decrypt.
 impl Client {
     /// Encrypts all of `from` into `to`, under the version that is primary now. `Ok` means that the whole ciphertext
     /// was written and flushed.
     ///
-    /// A node gives a message key for this one ciphertext, and this process encrypts with it: nothing of the input is
-    /// sent. Nodes of older releases, which have no message keys, encrypt it themselves.
+    /// A node provides a message key for this one ciphertext, and the client encrypts locally, so the input is never sent. Nodes of older
+    /// releases have no message keys. In that case the input is sent to a node, which encrypts it.
     pub async fn encrypt_stream(
         &self,
         name: &str,
@@ -105,9 +105,9 @@ impl Client {
 
     /// Decrypts the output of [`Client::encrypt_stream`] into `to`, with the same key and context.
     ///
-    /// Everything that is written to `to` was verified, but only `Ok` means that nothing is missing at its end. Do not
-    /// use the output before that. Write a file under another name, and rename it afterwards. A program that reads from
-    /// a pipe must wait until the writing program has exited successfully.
+    /// Every byte that is written to `to` has been verified, but the output may be truncated unless the result is `Ok`. Do not use the
+    /// output before the call has returned `Ok`. Write a file under another name, and rename it afterwards. A program that reads from a
+    /// pipe must wait until the writing program has exited successfully.
     pub async fn decrypt_stream(
         &self,
         name: &str,
@@ -125,7 +125,8 @@ impl Client {
             read: None,
         };
 
-        // Leave other formats to a node: it may know newer ones, and it explains best what is wrong.
+        // If the format is unknown, let a node decrypt the stream. The node may know newer formats, and otherwise gives the better error
+        // message.
         let key = if is_known_format(&header) {
             self.call_if_implemented(rpc::OpenMessageKey, request).await.map_err(StreamError::NotBegun)?
         } else {
@@ -167,7 +168,8 @@ impl Client {
 
         let sent = tokio::select! {
             biased;
-            // The stream ended before the node had received everything: it refused, or it is not a node of ours.
+            // The stream ended before the node had received all input. Either the node refused the call, or the server is not a Claviger
+            // node.
             result = &mut receiving => return result.and_then(|_| Err(ended_early_error())),
             sent = &mut sending => sent,
         };
@@ -275,14 +277,14 @@ where
     Ok(answers.map(|answers| StreamHalves { frames, answers }))
 }
 
-/// Why reading the input failed. Keeps the sending half, because dropping it would end the stream as if it were
+/// An error from reading the input. It holds the sending half, because dropping that half would end the stream as if the input were
 /// complete.
 struct InputReadError<Frame> {
     cause: io::Error,
     frames: mpsc::Sender<Frame>,
 }
 
-/// Sends all of `from`, then closes the sending half. If the node accepts no more, its answers say why.
+/// Sends all of `from`, then closes the sending half. If the node stops accepting input, the reason arrives in the response stream.
 async fn send_input<Frame>(
     mut from: impl AsyncRead + Unpin,
     frames: mpsc::Sender<Frame>,
@@ -297,7 +299,7 @@ async fn send_input<Frame>(
             return Ok(());
         }
         if frames.send(frame(piece)).await.is_err() {
-            // The node accepts no more. Its answers say why.
+            // The node has stopped accepting input. Wait here, so that the receiving side can report the node's reason.
             return std::future::pending().await;
         }
     }

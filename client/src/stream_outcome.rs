@@ -3,16 +3,16 @@
 use crate::error::Error;
 use std::{fmt, io};
 
-/// A complete stream: all of it was verified and written.
+/// The result of a stream that was completely verified and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamDone {
-    /// The key version that encrypted it.
+    /// The key version that encrypted the stream.
     pub version: u32,
     /// Bytes that were written.
     pub written_bytes: u64,
 }
 
-/// Why a stream is not complete. Discard the partial output, and do not mistake it for the whole.
+/// The reason why a stream is incomplete. Discard the partial output, so that it is not mistaken for the complete output.
 #[derive(Debug)]
 pub enum StreamError {
     /// The stream was not opened, and nothing was written.

@@ -1,7 +1,7 @@
 //! TLS 1.3: the caller's credentials, and the verification of nodes.
 //!
-//! A node is identified by the only URI in its certificate, `spiffe://<domain>/claviger/node/<number>`, not by a DNS
-//! name: its address proves nothing. Only a port for tokens may show an ordinary server's certificate instead.
+//! A node is identified by the only URI in its certificate, `spiffe://<domain>/claviger/node/<number>`. Its DNS name or address proves
+//! nothing. The exception is the token port, which may present an ordinary server certificate instead.
 
 use crate::config::{ConfigError, Files};
 use crate::own_certificate::OwnCertificate;
@@ -36,11 +36,11 @@ pub struct NodeIdentity {
 /// Why a certificate from the right CA is not accepted as a node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It has no URI, or more than one.
+    /// The certificate has no URI, or more than one.
     NotOneUri,
-    /// Its URI is not a node's.
+    /// The certificate's URI does not identify a node.
     NotANode,
-    /// Its URI belongs to another trust domain.
+    /// The certificate's URI belongs to another trust domain.
     OtherDomain,
 }
 
@@ -153,8 +153,8 @@ fn read_own_identity(path: &Path, certificate: &CertificateDer<'_>) -> Result<St
     }
 }
 
-/// Notes whether a node asks a caller with a token for a certificate. The port for certificates always asks, and the port for
-/// tokens never does.
+/// Records whether the node asks for a client certificate when the caller uses a token. This reveals a wrong port: the port for
+/// certificates always asks, and the token port never does.
 #[derive(Debug, Default)]
 pub(crate) struct CertificateRequestRecorder {
     was_asked: AtomicBool,
@@ -194,7 +194,7 @@ fn root_store(path: &Path, authorities: Vec<CertificateDer<'static>>) -> Result<
     Ok(store)
 }
 
-/// All certificates of a file: at least one.
+/// Reads all certificates in a file. Fails if there are none.
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let chain = pem_file::parse_certificates(&read_pem_file(path)?);
     chain.filter(|c| !c.is_empty()).ok_or_else(|| ConfigError::NotPem(path.into(), "certificate"))
@@ -252,8 +252,9 @@ struct NodeVerifier {
     roots: RootCertStore,
     provider: Arc<CryptoProvider>,
     domain: Option<String>,
-    /// If true, a certificate for the host name is also accepted, as `[tls.tokens]` may have. That certificate must have no URI,
-    /// because callers get certificates with a URI from the same CA.
+    /// If true, an ordinary server certificate for the host name is also accepted, because `[tls.tokens]` may configure one. That
+    /// certificate must have no URI. Otherwise a caller could pose as a node, because the same CA issues callers' certificates with a
+    /// URI.
     accepts_host_names: bool,
 }
 

@@ -33,7 +33,8 @@ impl AlertRecordingStream {
         }
     }
 
-    /// After a failed write, reads first: the node may have sent an alert before it closed the connection.
+    /// If a write has failed, reads from the connection before it reports the error. The node may have sent an alert before it closed the
+    /// connection.
     fn read_alert_if_write_failed<T>(&mut self, cx: &mut Context<'_>, result: Poll<Result<T>>) -> Poll<Result<T>> {
         match result {
             Poll::Ready(Err(error)) => {

@@ -11,7 +11,7 @@ use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
 use zeroize::Zeroizing;
 
-/// Nodes refuse longer tokens.
+/// The size of the longest token that nodes accept.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
 /// Leaves room for a byte order mark and line ends.
 const FILE_BYTES_MAX: usize = TOKEN_BYTES_MAX + 64;
@@ -31,7 +31,7 @@ impl BearerToken {
     }
 }
 
-/// A request for a stream, with the token of `like` but without its deadline.
+/// Creates a request for a stream. It copies the token from the request `like`, but not the deadline.
 pub(crate) fn new_request_with_token_of<T, U>(like: &Request<T>, message: U) -> Request<U> {
     let mut request = Request::new(message);
     if let Some(token) = like.metadata().get(AUTHORIZATION) {
@@ -54,14 +54,14 @@ pub(crate) struct TokenFile {
 struct NewestToken {
     /// The last good token.
     token: BearerToken,
-    /// When the file was last tried.
+    /// The time of the last attempt to read the file.
     tried_at: Instant,
 }
 
 impl TokenFile {
     pub(crate) fn load(path: &Path) -> Result<Self, ConfigError> {
         let name = path.to_string_lossy();
-        // The error would otherwise print the token as a file name.
+        // If the user gave a token in place of a path, do not let the error message print the token.
         if (name.starts_with("claviger_CLAV") || name.starts_with("eyJ")) && !path.exists() {
             let reason = "its name looks like a token: save the token in a file, and name that file";
             return Err(ConfigError::Unreadable("the token file".into(), reason.into()));
@@ -75,7 +75,7 @@ impl TokenFile {
         TokenFile { path: self.path.clone(), newest: Mutex::new(self.lock().clone()) }
     }
 
-    /// While the file cannot be used, as in the middle of its replacement, the old token stays in use.
+    /// Returns the current token. If the file is temporarily unusable, for example while it is being replaced, returns the old token.
     pub(crate) fn current(&self) -> BearerToken {
         let newest = self.lock();
         if newest.tried_at.elapsed() < REREAD_AFTER {
@@ -91,7 +91,7 @@ impl TokenFile {
         let mut newest = self.lock();
         newest.tried_at = Instant::now();
 
-        // A pipe can be read only once.
+        // Read the path again only if it is not a pipe or another special file, because a pipe can be read only once.
         if fs::metadata(&self.path).ok().is_none_or(|metadata| metadata.is_file()) {
             newest.token = read_token(&self.path)?;
         }
@@ -129,7 +129,7 @@ fn is_access_key(token: &[u8]) -> bool {
     token.starts_with(b"claviger_") && token.split(|byte| *byte == b'_').count() == 3
 }
 
-/// Errors never quote the file.
+/// Extracts the token from the file's contents. The error messages never quote the contents, because they may be secret.
 fn parse_token(file: &[u8]) -> Result<&[u8], &'static str> {
     let token = file.strip_prefix(UTF8_BYTE_ORDER_MARK).unwrap_or(file).trim_ascii();
     match token {

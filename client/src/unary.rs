@@ -17,12 +17,14 @@ use tonic_prost::ProstCodec;
 const PROOF_BYTES_MAX: usize = 256 << 20;
 
 impl Client {
-    /// Makes a call with its retry policy, a request id, the newest revision seen, and a security key if the node asks for one.
+    /// Makes a call with the RPC's retry policy. Adds a request id and the newest revision that the client has seen. If the node asks for
+    /// a confirmation, confirms the call with a security key.
     pub(crate) async fn call<R: Rpc>(&self, _: R, request: R::Request) -> Result<R::Response, Error> {
         self.call_confirming_if_asked::<R>(self.complete_request::<R>(request)).await
     }
 
-    /// Returns `None` as soon as one node does not know the RPC. During an upgrade, the nodes that know it may all be sealed.
+    /// Makes a call, but returns `None` as soon as one node does not know the RPC. Asking further nodes may not help: during an upgrade,
+    /// the nodes that know the RPC may all be sealed.
     pub(crate) async fn call_if_implemented<R: Rpc>(
         &self,
         _: R,
@@ -56,8 +58,8 @@ impl Client {
         request
     }
 
-    /// Returns false if the RPC has no read options. Call this for each attempt, because the client may have lowered its minimum
-    /// revision meanwhile.
+    /// Adds the client's minimum revision to the request's read options. Returns false if the RPC has no read options. Call this for each
+    /// attempt, because the client may have lowered its minimum revision since the last attempt.
     pub(crate) fn add_seen_revision<R: Rpc>(&self, request: &mut R::Request) -> bool {
         let Some(read) = R::read(request) else { return false };
         *read = self.read_options_with_seen_revision(*read);
@@ -86,7 +88,8 @@ impl Client {
             }
         })?;
 
-        // A node reports its status without a quorum. Its revision may be ahead of other nodes, so later reads must not wait for it.
+        // Do not record the revision of a cluster status. A node reports its status without a quorum, so its revision may be ahead of the
+        // other nodes, and later reads must not wait for that revision.
         if R::PATH != rpc::GetClusterStatus::PATH {
             self.observe_revision(R::revision(response.get_ref()));
         }

@@ -1,19 +1,19 @@
-//! claviger-unusual: the rules of `claviger audit unusual`, as functions of counts by the hour. `docs/unusual-use.md` explains them, and
-//! `examples/evaluate` measures them.
+//! claviger-unusual: the rules of `claviger audit unusual`, as functions of hourly call counts. `docs/unusual-use.md` explains the rules,
+//! and `examples/evaluate` measures them.
 //!
 //! Must not contain: files, clocks, or the format of audit records.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Hours and days since 1970, in UTC.
+/// `Hour` and `Day` count the hours and the days since 1970, in UTC.
 pub type Hour = u32;
 pub type Day = u32;
 
 /// A day is compared with this many whole days before it. The day's own hours are excluded, because a thief could otherwise raise the
 /// limit hour by hour.
 pub const HISTORY_DAYS: u32 = 28;
-/// Nothing is found in the first days of a log, nor in the first days of a new right or key.
+/// The length of the learning period. The rules report nothing in the first days of a log, or in the first days of a new right or key.
 pub const LEARNING_DAYS: u32 = 7;
 
 /// An hour is unusual if it has more than `factor` times the calls of the busiest earlier hour, and more than a minimum.
@@ -73,16 +73,16 @@ pub enum Rule {
     FirstSignature,
 }
 
-/// A rule applies at most once a day to a caller and a key.
+/// One case of unusual use. For each caller and key, a rule produces at most one finding per day.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     /// The day's first hour in which the rule applies.
     pub hour: Hour,
     pub rule: Rule,
     pub caller: String,
-    /// None for refusals.
+    /// The key that was used. None if the finding is about refused calls.
     pub key: Option<String>,
-    /// Calls in that hour, and in the busiest hour of the days before.
+    /// `count` is the number of calls in `hour`. `most_before` is the number of calls in the busiest hour of the preceding days.
     pub count: u64,
     pub most_before: u64,
 }
@@ -92,8 +92,8 @@ pub struct Finding {
 pub struct Usage {
     /// The hour of the oldest event.
     began: Option<Hour>,
-    /// The hour from which signatures were counted. It is later than `began` if 0.4.0 began the counts, because 0.4.0 did not count
-    /// signatures.
+    /// The hour from which signatures were counted. It is later than `began` if release 0.4.0 started counting, because that release did
+    /// not count signatures.
     #[serde(default)]
     signatures_began: Option<Hour>,
     callers: BTreeMap<String, CallerUsage>,
@@ -106,7 +106,7 @@ struct CallerUsage {
     refusals: HourlyCounts,
     /// Decryptions by key. An hour in which the key had only other uses has a count of 0.
     keys: BTreeMap<String, HourlyCounts>,
-    /// By key.
+    /// Signature counts, by key name.
     #[serde(default)]
     signatures: BTreeMap<String, HourlyCounts>,
 }
@@ -114,12 +114,12 @@ struct CallerUsage {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct HourlyCounts(BTreeMap<Hour, u64>);
 
-/// The two rules for one kind of use of a key.
+/// The first-use rule and the volume rule for one way of using a key (decrypting or signing).
 struct KeyUseRules {
     first: Rule,
     many: Rule,
     count_min: u64,
-    /// The first hour in which they apply.
+    /// The first hour in which the two rules apply.
     from: Hour,
 }
 
@@ -148,12 +148,12 @@ impl Usage {
         }
     }
 
-    /// The first hour in which anything can be found. None without any event.
+    /// Returns the first hour for which the rules can report a finding, or None if no event was recorded.
     pub fn end_of_learning_period(&self) -> Option<Hour> {
         self.began.map(|began| began + LEARNING_DAYS * 24)
     }
 
-    /// Everything unusual from the hour `from` on, oldest first.
+    /// Returns all findings from the hour `from` on, oldest first.
     pub fn find_unusual_use(&self, limits: &Limits, from: Hour) -> Vec<Finding> {
         let from = from.max(self.end_of_learning_period().unwrap_or_default());
         let decryption =
@@ -238,7 +238,7 @@ impl Usage {
     }
 }
 
-/// Allocates the name only if it is new.
+/// Returns the entry for `name`. Allocates a copy of the name only if the entry does not exist yet.
 fn entry_or_default<'a, T: Default>(map: &'a mut BTreeMap<String, T>, name: &str) -> &'a mut T {
     if !map.contains_key(name) {
         map.insert(name.to_owned(), T::default());
@@ -252,7 +252,7 @@ impl HourlyCounts {
         *count = count.saturating_add(calls);
     }
 
-    /// The count of the busiest hour of each day, from the day `from` on.
+    /// Returns the busiest hour of each day and its count, starting with the day `from`.
     fn daily_peaks(&self, from: Day) -> BTreeMap<Day, (u64, Hour)> {
         let mut peaks = BTreeMap::new();
         for (hour, count) in self.0.range(from * 24..) {
@@ -262,8 +262,8 @@ impl HourlyCounts {
         peaks
     }
 
-    /// Returns each day that has calls, starting with the day of the hour `from`. Each day comes with the count of the busiest hour in
-    /// its history, or None if its history has no calls.
+    /// Returns each day that has calls, starting with the day that contains the hour `from`. Each day is paired with the highest hourly
+    /// count in the preceding `HISTORY_DAYS` days, or with None if those days have no calls.
     fn days_with_history_peak(&self, from: Hour) -> Vec<(Day, Option<u64>)> {
         let peaks = self.daily_peaks((from / 24).saturating_sub(HISTORY_DAYS));
         let most = |day: Day| peaks.range(day.saturating_sub(HISTORY_DAYS)..day).map(|(_, (count, _))| *count).max();

@@ -115,7 +115,7 @@ impl BackupArgs {
         Retention { every: self.keep, days, old_shares: self.old_shares }
     }
 
-    /// Reads the certificate again, because it may have been renewed.
+    /// Creates a client. The certificate is read again each time, because it may have been renewed.
     pub fn new_client(&self) -> Result<Client, Error> {
         let BackupConnectionArgs { addr, ca, cert, key_file } = &self.nodes;
         let endpoints = if addr.is_empty() { Err(ConfigError::NoAddress) } else { addr.parse() }?;

@@ -22,14 +22,14 @@ const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const STATUS_HINT: &str = "`claviger operator status` shows which nodes answer";
 
-/// A locked bucket can hold thousands of copies. Their locks expire oldest first, so after a few failures the newer copies would fail
-/// too.
+/// Stop deleting copies after this many failures. A locked bucket can hold thousands of copies, and the oldest locks expire first. So if
+/// the oldest copies cannot be deleted, the newer ones cannot be deleted either.
 const FAILED_COPY_DELETIONS_MAX: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum BackupReason {
     Schedule,
-    /// The snapshot must hold this state, or a later one.
+    /// The cluster's state has changed. The snapshot must hold this generation and revision, or a later state.
     Change {
         generation: u64,
         revision: u64,
@@ -44,7 +44,7 @@ pub struct Backup {
     pub bytes: u64,
     /// An existing backup that holds a later state than this one. If set, the cluster was rolled back, and nothing was deleted.
     pub later: Option<BackupName>,
-    /// An existing backup with changes that the cluster has lost. No rule deletes it.
+    /// An existing backup with changes that the cluster has lost. The retention rules never delete it.
     pub with_lost_changes: Option<BackupName>,
     /// Number of deleted backups.
     pub deleted: usize,
@@ -57,7 +57,7 @@ pub struct Backup {
     pub is_first_of_generation: bool,
     /// True if the cluster has recorded this backup, or a later one.
     pub recorded: bool,
-    /// True if all copies on change that this backup replaces were deleted.
+    /// True if every older copy on change (an unscheduled backup) that this backup replaces was deleted.
     pub replaced_copies: bool,
 }
 
@@ -66,8 +66,8 @@ impl Backup {
         self.later.is_some() || self.with_lost_changes.is_some()
     }
 
-    /// Returns the problem that the cluster should report to `doctor`. It ignores `later`, because another program's clock may be
-    /// wrong.
+    /// Returns the problem that the cluster should report to `doctor`. The field `later` does not count as a problem, because its cause
+    /// may be only the wrong clock of another backup program.
     pub fn problem(&self) -> v1::BackupProblem {
         if self.with_lost_changes.is_some() {
             v1::BackupProblem::LostChanges
@@ -87,7 +87,7 @@ struct StoredNames {
     with_lost_changes: BTreeSet<BackupName>,
 }
 
-/// The pieces of a snapshot as a node sends them. The request is sent when the first piece is wanted.
+/// Streams the pieces of a snapshot from a node. The request is not sent until the stream is first polled.
 pub fn stream_snapshot(client: &Client) -> impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin {
     let next = move |pieces: Option<SnapshotPieces>| async move {
         let mut pieces = match pieces {
@@ -102,7 +102,7 @@ pub fn stream_snapshot(client: &Client) -> impl Stream<Item = Result<Bytes, Back
     futures_util::stream::try_unfold(None, next).boxed_local()
 }
 
-/// The addresses of the nodes, as a restore needs them in the configuration of the new node.
+/// Returns the addresses of the nodes as TOML. A restore needs them in the configuration of the new node.
 pub async fn fetch_peers_toml(client: &Client) -> Result<String, BackupFailure> {
     let status = client.newest_cluster_status().await?;
     let members = status.nodes.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
@@ -197,7 +197,8 @@ pub async fn store_verify_and_prune(
             .with_hint("give each cluster a folder of its own: --to"));
     }
 
-    // Check this before the upload. Afterwards the new backup is the last one, so the old backup would never be examined again.
+    // Compare the last stored backup with the snapshot before the upload. Only the last backup is ever compared, and after the upload the
+    // new backup is the last one.
     if let Some(old) = unproven
         && old.has_lost_changes(destination, &name, &spool).await?
     {
@@ -209,8 +210,8 @@ pub async fn store_verify_and_prune(
 
     let later = before.iter().filter(|other| other.generation_and_revision() > name.generation_and_revision());
     let later = later.max_by_key(|other| other.generation_and_revision()).cloned();
-    // `fetch` and the retention rules detect a rollback only from scheduled backups, so the first backup after a rollback is named as
-    // one.
+    // `fetch` and the retention rules look only at scheduled backups to detect a rollback. So the first backup after a rollback always
+    // gets the name of a scheduled backup.
     let is_new_rollback = later
         .as_ref()
         .is_some_and(|later| before.iter().all(|other| other <= later || other.on_change) && *later < name);
@@ -249,7 +250,7 @@ pub async fn store_verify_and_prune(
 
 /// Call this only after the cluster has recorded `backup`: until then, the cluster relies on an older copy.
 pub async fn delete_replaced_copies(destination: &Destination, retention: &Retention, backup: &mut Backup) {
-    // After a failure, the next backup tries again.
+    // If the listing fails, give up for now. The next backup tries again.
     let Ok(StoredNames { all, unchecked, with_lost_changes }) = list_names(destination).await else { return };
     let replaced = retention.replaced_copies(&backup.name, &all, &unchecked);
 
@@ -265,7 +266,7 @@ pub async fn delete_replaced_copies(destination: &Destination, retention: &Reten
     }
 
     backup.replaced_copies = failures.is_empty();
-    // Without rules, the program needs no permission to delete.
+    // Report failed deletions only if retention rules are set. Without rules, the program is not expected to have permission to delete.
     if retention.has_rules() {
         backup.undeleted.extend(failures);
     }
@@ -279,7 +280,8 @@ async fn list_names(destination: &Destination) -> Result<StoredNames, BackupFail
     Ok(StoredNames { all: stored.into_iter().map(|old| old.name).collect(), unchecked, with_lost_changes })
 }
 
-/// Writes a snapshot to a temporary file: its name depends on its contents, and a slow upload must not hold up the node.
+/// Writes a snapshot to a temporary file before the upload. The backup's name depends on the snapshot's contents, and a slow upload must
+/// not hold up the node.
 async fn spool_snapshot(
     pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
 ) -> Result<(File, VerifiedSnapshotFile, BackupName), BackupFailure> {
@@ -312,7 +314,7 @@ async fn verify_uploaded_backup(
     let verified = match read_result.await {
         Ok(verified) => verified,
         Err(failure) => {
-            // Keep it: it is probably good, and may be the only backup of the newest keys.
+            // Keep the uploaded backup: it is probably good, and may be the only backup of the newest keys.
             destination.mark_unchecked(name).await.ok(); // only the first failure is reported
             return Err(BackupFailure {
                 message: format!("uploaded and kept, but not read back: {}", failure.message),
@@ -323,7 +325,8 @@ async fn verify_uploaded_backup(
 
     let reason = match verified {
         Ok(stored) if stored.progress.digest == sent.progress.digest => return Ok(bytes),
-        // A second program has saved the same revision in the same second, and may have confirmed it already.
+        // Accept a different file if another backup program saved the same revision in the same second. That program may have confirmed
+        // its backup to the cluster already.
         Ok(stored)
             if stored.header.lineage == sent.header.lineage
                 && BackupName::from_snapshot(&stored, name.time()).point() == name.point() =>

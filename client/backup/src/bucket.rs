@@ -15,14 +15,14 @@ use url::Url;
 
 /// How long a server may be silent before it answers, or while it sends an object.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout of an upload grows by one second for every this many bytes.
+/// The slowest expected upload speed. An upload's timeout is extended by its size divided by this speed.
 const UPLOAD_BYTES_PER_SECOND: u64 = 2_000;
 /// Longest time for one request. It is enough to upload two parts concurrently at 10 kB per second.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(1_800);
-/// How often a request is repeated before the backup fails. The next backup tries again.
+/// How many times a request is retried before the backup fails. The next backup tries again.
 const RETRIES: usize = 5;
 
-/// Environment variables with credentials. One group is enough, but all its variables must be set.
+/// Alternative groups of environment variables that hold credentials. All variables of at least one group must be set.
 type CredentialGroups = &'static [&'static [&'static str]];
 const AMAZON: CredentialGroups = &[
     &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
@@ -97,9 +97,11 @@ impl Bucket {
         Ok(Bucket { cloud, folder, url, settings })
     }
 
-    /// A client that sends up to `upload_bytes` at once. With `checksum`, its uploads to S3 carry a checksum. Does not connect yet.
+    /// Creates a client whose timeouts allow for uploading `upload_bytes` at once. If `checksum` is true, uploads to S3 carry a checksum.
+    /// Does not connect yet.
     pub fn new_client(&self, upload_bytes: u64, checksum: bool) -> Result<Arc<dyn BucketClient>, BackupFailure> {
-        // The read timeout runs from the start of a request, so it must cover the upload. TCP notices a dead link sooner.
+        // The read timeout runs from the start of a request, so it must include the upload time. TCP detects a dead link before this
+        // timeout expires.
         let wait = REQUEST_TIME_MAX.min(IDLE_TIMEOUT + Duration::from_secs(upload_bytes / UPLOAD_BYTES_PER_SECOND));
         let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(wait);
         let retry = RetryConfig { max_retries: RETRIES, ..RetryConfig::default() };
@@ -130,8 +132,8 @@ impl Bucket {
             listed => return listed.map(|listed| listed.objects),
         }
 
-        // One name with a control character makes the whole listing fail. So ask only for names that start with "20", like a year. This
-        // is only a fallback, because an access policy may allow no prefix other than the folder.
+        // One name with a control character makes the whole listing fail. So list only the names that start with "20", as the year in a
+        // backup's name does. This is only a fallback, because an access policy may allow no prefix other than the folder.
         let prefix = self.folder.clone().join("20");
         let mut objects = Vec::new();
         let mut page_token = None;
@@ -184,7 +186,7 @@ fn validate_settings(settings: &BTreeMap<String, String>) -> Result<(), BackupFa
     Ok(())
 }
 
-/// `Url` alone is too lenient: it repairs `http:host`, and escapes spaces.
+/// Checks more strictly than `Url`, which silently repairs `http:host` and escapes spaces.
 fn is_http_url(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._~:/?@[]%&=+,".contains(c);
     let has_scheme = text.split_once("://").is_some_and(|(scheme, rest)| {

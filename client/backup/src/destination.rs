@@ -22,7 +22,7 @@ use url::Url;
 pub const PART_BYTES: usize = 8 << 20;
 /// Parts that are uploaded at once.
 const PARTS_AT_ONCE: usize = 2;
-/// A partial file that has not changed for this long was left by a crash. Another program may still be writing a newer file.
+/// A partial file that has not changed for this long was left by a crash. A more recent file may still be in use by another program.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 /// Some S3-compatible services refuse checksums. If an error contains one of these lower-case words, the upload is retried without one.
 const CHECKSUM_REFUSALS: &[&str] = &["checksum", "notimplemented", "not implemented", "invalidargument", "invalidpart"];
@@ -59,7 +59,7 @@ pub struct StoredBackup {
     pub bytes: u64,
     /// True if it was uploaded, but not read back.
     pub unchecked: bool,
-    /// True if this backup holds changes that the cluster has lost. Only a person may remove such a backup.
+    /// True if this backup holds changes that the cluster has lost. Such a backup is never deleted automatically.
     pub has_lost_changes: bool,
 }
 
@@ -90,7 +90,8 @@ impl Destination {
         })
     }
 
-    /// The folder must exist: if its disk is not mounted, a new folder would be on another disk.
+    /// Opens a folder, but never creates it. The folder may be missing because its disk is not mounted, and a new folder would then be on
+    /// the wrong disk.
     fn open_folder(given: &str, path: impl AsRef<std::path::Path>) -> Result<Destination, BackupFailure> {
         let kind = DestinationKind::Folder { path: path.as_ref().to_owned(), device: device_id(given, path.as_ref())? };
         let store = LocalFileSystem::new_with_prefix(path).map_err(|e| storage_failure(given, &e))?.with_fsync(true);
@@ -103,7 +104,7 @@ impl Destination {
         })
     }
 
-    /// Fails if a folder has vanished since it was opened: `object_store` would make it again, on the wrong disk.
+    /// Fails if the folder has vanished since it was opened. Otherwise `object_store` would create the folder again, on the wrong disk.
     fn check_folder_mounted(&self) -> Result<(), BackupFailure> {
         let DestinationKind::Folder { path, device } = &self.kind else { return Ok(()) };
 
@@ -115,13 +116,13 @@ impl Destination {
         Ok(())
     }
 
-    /// The data folder of a node, if this destination is inside one.
+    /// Returns the data folder of a node, if this destination is inside such a folder.
     pub fn find_data_folder_above(&self) -> Option<PathBuf> {
         let DestinationKind::Folder { path, .. } = &self.kind else { return None };
         claviger_host::data_folder::find_data_folder_above(path)
     }
 
-    /// The place of a backup, for messages.
+    /// Returns the full path or URL of a backup, for use in messages.
     pub fn display_path(&self, name: impl std::fmt::Display) -> String {
         format!("{}/{name}", self.given)
     }
@@ -182,7 +183,7 @@ impl Destination {
         }
     }
 
-    /// Uploads a file. The backup becomes visible only when it is complete. True if the bucket keeps versions.
+    /// Uploads a file. The backup becomes visible only when it is complete. Returns true if the bucket keeps versions.
     pub async fn upload_backup(&self, name: &BackupName, file: &File) -> Result<bool, BackupFailure> {
         let bytes = file.metadata().map_err(|e| BackupFailure::new("the snapshot on this host", e))?.len();
         let put = self.upload_with_checksum_fallback(&name.to_string(), file, bytes).await?;
@@ -196,13 +197,14 @@ impl Destination {
         self.uploaded_backups.get()
     }
 
-    /// Returns true if uploads do not show whether the bucket keeps versions. Google gives every object a version, while the other
-    /// clouds do so only in versioned buckets.
+    /// Returns true if the response to an upload does not reveal whether the bucket has versioning enabled. Google gives every object a
+    /// version, while the other clouds do so only in versioned buckets.
     pub fn hides_versioning(&self) -> bool {
         matches!(&self.kind, DestinationKind::Bucket { bucket, .. } if bucket.cloud == Cloud::Google)
     }
 
-    /// S3 requires a checksum in a bucket with Object Lock, but some other services refuse checksums. If so, this retries without one.
+    /// Uploads with a checksum, and retries without one if the service refuses it. S3 requires a checksum in a bucket with Object Lock,
+    /// but some other services refuse checksums.
     async fn upload_with_checksum_fallback(
         &self,
         name: &str,
@@ -246,7 +248,7 @@ impl Destination {
 
         let path = self.folder.clone().join(name);
         if bytes <= PART_BYTES as u64 {
-            // A single request leaves no parts in a bucket if this host crashes.
+            // Use a single request: unlike a multipart upload, it leaves no orphaned parts in the bucket if this host crashes.
             return store.put(&path, next_part()?.into()).await.map_err(failed);
         }
 
@@ -309,15 +311,15 @@ impl Destination {
         self.put_text(PEERS, &peers).await
     }
 
-    /// The addresses of the nodes when the last backup was made, if they are known.
+    /// Returns the node addresses that were saved with the last backup, if they are known.
     pub async fn get_peers(&self) -> Option<String> {
         let bytes = self.store.get(&self.folder.clone().join(PEERS)).await.ok()?.bytes().await.ok()?;
         String::from_utf8(bytes.into()).ok()
     }
 }
 
-/// Lists the files in a folder that may be ours. The listing of `object_store` is not used, because it fails if it cannot represent one
-/// file's name.
+/// Lists the files in a folder that this program may have written. Do not use `object_store` for this: its whole listing fails if it
+/// cannot represent the name of a single file.
 fn list_files(folder: &std::path::Path) -> io::Result<Vec<(String, fs::Metadata)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {

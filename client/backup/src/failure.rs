@@ -1,4 +1,4 @@
-//! Why there is no good backup, and what to do next.
+//! The errors of the backup program. Each error says why there is no good backup, and what to do next.
 
 use claviger_client::{ConfigError, Detail, Error, Why};
 use std::path::Path;
@@ -14,7 +14,7 @@ pub struct BackupFailure {
 }
 
 impl BackupFailure {
-    /// A failure at a place: a file, an object, a destination.
+    /// Creates a failure. `place` names the affected file, object or destination.
     pub fn new(place: impl fmt::Display, cause: impl fmt::Display) -> BackupFailure {
         BackupFailure { message: format!("{place}: {cause}"), hint: None }
     }
@@ -111,8 +111,8 @@ pub fn storage_failure(place: impl fmt::Display, error: &(dyn std::error::Error 
         .with_hint(hint.map_or("check --to and the network connection, then try again", |(_, hint)| hint))
 }
 
-/// Maps words in an error to a hint. The first match wins. We must match on text, because the errors of a list request have no variants
-/// of their own.
+/// Maps words in an error message to a hint. The first match wins. We must match on text, because `object_store` has no specific error
+/// variants for a failed list request.
 const HINTS: &[(&[&str], &str)] = &[
     (
         &["illegal character sequence", "contained empty path segment"],

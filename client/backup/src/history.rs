@@ -1,4 +1,4 @@
-//! Distinguishes a new destination from one that has lost its backups, such as a mount point without its disk. Both are empty.
+//! Finds out why a destination is empty: either it is new, or it has lost its backups (for example, because a disk is not mounted).
 
 use crate::destination::Destination;
 use crate::metrics::BackupMetrics;
@@ -38,7 +38,8 @@ pub async fn find_sign_of_earlier_backups(
     tokio::time::timeout(SEARCH_WAIT, search_audit_logs(client)).await.unwrap_or(EarlierBackups::Unknown)
 }
 
-/// The audit logs do not say where a backup was stored. Only an open cluster can search them.
+/// Searches the audit logs for earlier backups. The logs do not say where a backup was stored, and they can be searched only while the
+/// cluster is open.
 async fn search_audit_logs(client: &Client) -> EarlierBackups {
     // If no node answers, the backup itself will fail next, with a better message.
     let Ok(status) = client.cluster_status().await else { return EarlierBackups::NotFound };

@@ -1,7 +1,7 @@
 //! Finds a stored backup that holds changes which the cluster has lost, because its disks were rolled back.
 //!
-//! After a rollback, the cluster reuses revisions for other changes. Once it has passed the backup's revision, the file names no longer
-//! reveal the rollback, and new backups would replace the only copy of a lost key.
+//! After a rollback, the cluster reuses revision numbers for other changes. Once the cluster has passed the backup's revision, the file
+//! names no longer reveal the rollback. New backups would then replace the only copy of a lost key.
 
 use crate::destination::{Destination, StoredBackup};
 use crate::failure::BackupFailure;
@@ -24,14 +24,14 @@ const PIECE_BYTES: usize = 1 << 20;
 /// The last backup in a destination, if it is not the one that the cluster has recorded.
 pub struct UnprovenBackup {
     pub name: BackupName,
-    /// The cluster has not reached the backup's revision.
+    /// True if the cluster has not reached the backup's revision.
     is_ahead: bool,
-    /// The cluster has recorded neither this backup nor a later one.
+    /// True if the cluster has recorded neither this backup nor a later one.
     is_unrecorded: bool,
 }
 
 impl UnprovenBackup {
-    /// `status` must be newer than `stored`, because another program may add a backup at any time.
+    /// Fetch `status` after listing `stored`, because another program may add a backup at any time.
     pub fn find(stored: &[StoredBackup], status: &GetBackupStatusResponse) -> Option<UnprovenBackup> {
         let last = stored.iter().rfind(|backup| backup.name.generation == status.generation && !backup.unchecked)?;
         if last.has_lost_changes || status.confirmed == Some(last.name.point()) {
@@ -55,19 +55,19 @@ impl UnprovenBackup {
         if self.is_ahead {
             return Ok(true);
         }
-        // The new snapshot comes from a node that is behind, or from after a recovery.
+        // The two cannot be compared if the new snapshot comes from a node that is behind, or was taken after a recovery.
         if new.generation != self.name.generation || new.revision < self.name.revision {
             return Ok(false);
         }
 
         let versions =
             RecordVersions::read(spool).map_err(|error| BackupFailure::new("the snapshot on this host", error))?;
-        // A backup that cannot be fetched now may be the only copy of a key.
+        // If the backup cannot be fetched now, assume that it has lost changes if it is unrecorded. It may be the only copy of a key.
         Ok(self.differs_from_history(destination, &versions).await.unwrap_or(self.is_unrecorded))
     }
 
-    /// Without a rollback, a record's version only rises. So every record in the new snapshot that is older than this backup must also
-    /// be in this backup.
+    /// Returns true if this backup is not an earlier state of the new snapshot. Without a rollback, a record's version only rises. So if
+    /// a record in the new snapshot is older than this backup, this backup must contain the record too.
     async fn differs_from_history(
         &self,
         destination: &Destination,
@@ -82,7 +82,7 @@ impl UnprovenBackup {
         let mut reader = SnapshotFileReader::accepting_unknown_tables();
         let mut pieces = destination.download_backup(&self.name).await?;
         while let Some(piece) = pieces.next().await {
-            // A damaged backup restores nothing.
+            // A damaged backup cannot restore anything, so it does not need protection.
             let Ok(chunks) = reader.feed(&piece?) else { return Ok(false) };
 
             txn_count = find_txn_count(&chunks).unwrap_or(txn_count);
@@ -92,7 +92,7 @@ impl UnprovenBackup {
                     Some(version) if version == old.version && version < revision => {
                         unmatched = unmatched.saturating_sub(1)
                     }
-                    // Key records are never deleted.
+                    // Key records are never deleted, so a missing key record proves a rollback.
                     None if old.key.table == Table::Key => return Ok(true),
                     None if old.key.table == Table::Material && !old.is_tombstone => misses_material = true,
                     Some(_) | None => {}
@@ -100,8 +100,8 @@ impl UnprovenBackup {
             }
         }
 
-        // Destroyed material leaves a tombstone. If tombstones may have expired, missing material counts as lost only if the cluster
-        // has also not recorded this backup.
+        // Destroyed material leaves a tombstone, so material that is missing without one was lost. But tombstones expire. If they may
+        // have expired, missing material counts as lost only if this backup is also unrecorded.
         let has_all_tombstones = new.txn_count.saturating_sub(txn_count) < OUTCOME_RETENTION_TXNS;
         let has_lost_material = misses_material && (has_all_tombstones || self.is_unrecorded);
         Ok((unmatched > 0 || has_lost_material) && reader.finish_and_verify().is_ok())
@@ -154,7 +154,7 @@ fn find_txn_count(chunks: &[SnapshotChunk]) -> Option<u64> {
     Some(StateSummary::from_bytes(&pair.value).ok()?.applied.txn_count)
 }
 
-/// Skips the tables of newer releases.
+/// Lists the entries in these chunks. Skips tables that only newer releases know.
 fn list_entries(chunks: Vec<SnapshotChunk>) -> impl Iterator<Item = VersionedKey> {
     chunks.into_iter().flat_map(|chunk| chunk.pairs).filter_map(|pair| parse_entry(&pair))
 }

@@ -108,7 +108,7 @@ async fn warn_of_renamed_backups(destination: &Destination) -> Result<(), Backup
 }
 
 fn open_destination(location: &BackupLocation) -> Result<Destination, BackupFailure> {
-    // Values that are not UTF-8 belong to other programs.
+    // Skip variables that are not UTF-8. They are meant for other programs.
     let to_utf8 = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };
@@ -171,7 +171,8 @@ async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
     }
 }
 
-/// The wait depends on the age of the newest scheduled backup, because the program may be restarted often.
+/// Returns how long to wait before the first backup. The wait depends on the age of the newest scheduled backup, so that frequent
+/// restarts do not disturb the schedule.
 async fn wait_for_first_backup(destination: &Destination, every: Duration) -> Duration {
     let stored = destination.list().await.unwrap_or_default();
     let newest = stored.iter().rfind(|backup| !backup.unchecked && !backup.name.on_change);
@@ -219,8 +220,8 @@ async fn latest_backup_unless_went_back(destination: &Destination, given: &str) 
     let newest = names.iter().max_by_key(|name| name.generation_and_revision());
     let newest = newest.ok_or_else(|| BackupFailure::new(given, "there is no backup"))?;
 
-    // Ignore copies on change, because copies from two programs can be out of order. The first backup after a rollback is never named
-    // as a copy.
+    // Ignore copies on change (unscheduled backups), because copies from two programs can be out of order. This hides no rollback,
+    // because the first backup after a rollback is always named as a scheduled backup.
     match names.last() {
         Some(last) if names.iter().any(|name| name > newest && !name.on_change) => {
             let reason = format!(

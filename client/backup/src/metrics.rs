@@ -78,7 +78,7 @@ impl BackupMetrics {
         text.contains(&destination_label(to)) && BackupMetrics::parse(&text).last_success > 0
     }
 
-    /// Records the outcome of a backup. `to` is its destination, which distinguishes the backups of one host.
+    /// Records the outcome of a backup. The destination `to` tells the metrics apart if one host backs up to several destinations.
     pub fn record_outcome_in_file(
         file: &Path,
         to: &str,
@@ -105,7 +105,7 @@ impl BackupMetrics {
             }
         }
 
-        // The collector reads every file that ends in .prom, even a half-written one.
+        // Write to a file with another extension first, because the collector reads every .prom file, even a half-written one.
         let new = file.with_extension("new");
         fs::write(&new, metrics.render(to))
             .and_then(|()| fs::rename(&new, file))
@@ -126,7 +126,7 @@ impl BackupMetrics {
 
         let mut text = String::new();
         for Metric { name, kind, help, value } in self.rows() {
-            let _ = writeln!(text, "# HELP {name} {help}.\n# TYPE {name} {kind}\n{name}{label} {value}"); // a string accepts all
+            let _ = writeln!(text, "# HELP {name} {help}.\n# TYPE {name} {kind}\n{name}{label} {value}"); // this cannot fail
         }
         text
     }

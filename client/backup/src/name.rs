@@ -8,14 +8,15 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const EXTENSION: &str = "snapshot";
-/// 0.4.0 does not recognize names with this part, so its retention neither counts nor deletes copies on change.
+/// Marks the name of a copy on change (an unscheduled backup). Release 0.4.0 does not recognize names with this marker, so its retention
+/// rules neither count nor delete these copies.
 const ON_CHANGE: &str = "change.";
 /// How many hex digits of the lineage appear in a name.
 const CLUSTER_DIGITS: usize = 8;
 /// Length in bytes of a timestamp such as `2027-01-03T04-00-00Z`.
 const TIME_BYTES: usize = 20;
 
-/// `2027-01-03T04-00-00Z.c8d2c5f0a.g1.r123456.s2.snapshot`. Ordered by time.
+/// A backup's file name, such as `2027-01-03T04-00-00Z.c8d2c5f0a.g1.r123456.s2.snapshot`. Names sort by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackupName {
     /// When the snapshot began to arrive, in seconds since 1970, by the clock of the host that saved it.
@@ -27,7 +28,7 @@ pub struct BackupName {
     pub revision: u64,
     /// The epoch of the shares that open this backup, or 0 if a key file opens it.
     pub share_epoch: u64,
-    /// True for a copy on change, whose name ends in `.change.snapshot`.
+    /// True for a copy on change: an unscheduled backup that is made when the cluster changes. Its name ends in `.change.snapshot`.
     pub on_change: bool,
 }
 
@@ -53,17 +54,17 @@ impl BackupName {
         UNIX_EPOCH + Duration::from_secs(self.seconds)
     }
 
-    /// The name of a file beside this backup, which exists if the backup was not read back.
+    /// Returns the name of the marker file that is stored beside this backup if the backup was not read back.
     pub fn unchecked_marker(&self) -> String {
         format!("{}unchecked", self.to_string().trim_end_matches(EXTENSION))
     }
 
-    /// The name of a file beside this backup, which exists if the cluster has lost changes that the backup holds.
+    /// Returns the name of the marker file that is stored beside this backup if the backup holds changes that the cluster has lost.
     pub fn lost_changes_marker(&self) -> String {
         format!("{}keep", self.to_string().trim_end_matches(EXTENSION))
     }
 
-    /// Increases with every change and every recovery of a cluster.
+    /// Returns a pair that orders the states of a cluster. The pair increases with every change and every recovery.
     pub fn generation_and_revision(&self) -> (u64, u64) {
         (self.generation, self.revision)
     }

@@ -3,7 +3,7 @@
 use crate::failure::BackupFailure;
 use std::io::Write;
 
-/// Writes a line to standard output, which may be closed.
+/// Writes a line to standard output. Does not fail if standard output is closed.
 pub fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }

@@ -1,4 +1,4 @@
-//! Decides when `run` may make its next copy on change.
+//! Limits how often `run` makes a copy on change, which is an unscheduled backup after the cluster has changed.
 
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
@@ -8,12 +8,12 @@ pub const HOUR: Duration = Duration::from_secs(3_600);
 const TIME_PARTS: u32 = 10;
 /// Copies may run for this long without a pause, so that a key rotation right after a key creation does not time out.
 const BURST: Duration = Duration::from_secs(2);
-/// The most that one copy is charged. Without this cap, a stalled upload would pause copies for nine times its duration. With it,
-/// copies that always take over 30 seconds use more than a tenth of the time.
+/// The most that one copy can add to the time bucket. Without this cap, a stalled upload would pause further copies for nine times its
+/// duration. The cap has a cost: if every copy takes over 30 seconds, copies use more than a tenth of the running time.
 const CHARGE_MAX: Duration = Duration::from_secs(300);
-/// The default limit for destinations where deleting a copy frees no space.
+/// The default limit on the bytes copied per hour, for destinations where deleting a copy frees no space.
 const KEPT_BYTES_PER_HOUR: u64 = 1 << 30;
-/// However large the copies are, the default limit allows one after this time.
+/// The default limit always allows one copy per this interval, however large the copies are.
 const KEPT_COPY_SPACING_MAX: Duration = Duration::from_secs(120);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -22,9 +22,9 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 pub struct CopyBudget {
     time_repaid: Instant,
     space_repaid: Instant,
-    /// If this is None, the limit applies to bytes instead.
+    /// The maximum number of copies per hour. If this is None, the bytes per hour are limited instead.
     copies_per_hour: Option<NonZeroU32>,
-    /// How much of the hourly allowance the last copy used. The next copy will be about as large.
+    /// The part of the hourly allowance that the last copy used, expressed as time. It also serves as the estimate for the next copy.
     spacing: Duration,
 }
 

@@ -38,7 +38,7 @@ async fn make_backup(
         backup::delete_replaced_copies(destination, &retention, &mut backup).await;
     }
 
-    // The backup is good even without the addresses.
+    // Failing to save the node addresses does not make the backup fail.
     if (!backup.name.on_change || backup.is_first_of_generation)
         && let Err(failure) = async { destination.put_peers(backup::fetch_peers_toml(&client).await?).await }.await
     {
@@ -71,7 +71,7 @@ pub async fn make_and_report_backup(
     if let Some(name) = backup.with_lost_changes.as_ref().filter(|_| backup.later.is_none()) {
         print_failure(&describe_lost_changes(destination, name));
     }
-    // The other warnings come with each scheduled backup, which is often enough.
+    // Skip the remaining warnings for a copy on change. They are printed with each scheduled backup, which is often enough.
     if backup.name.on_change {
         return Ok(backup);
     }
@@ -107,7 +107,7 @@ pub fn describe_lost_changes(destination: &Destination, name: &BackupName) -> Ba
         .with_hint("follow the runbook lost-version; then move this backup to another folder")
 }
 
-/// Only warns: a new backup in the wrong place is better than none.
+/// Prints a warning but does not fail, because a new backup in the wrong place is better than no backup.
 async fn warn_if_earlier_backups_are_gone(args: &BackupArgs, client: &Client, destination: &Destination) -> bool {
     let to = args.place.to.as_str();
     let earlier = history::find_sign_of_earlier_backups(client, destination, args.metrics.as_deref(), to).await;

@@ -6,7 +6,7 @@
 //! A recovery or old disks can roll a cluster back to an earlier state. Only the last backup before the rollback contains the lost
 //! keys, so no rule deletes that backup.
 //!
-//! These rules ignore copies on change, which are replaced by later backups.
+//! These rules ignore copies on change (unscheduled backups). Such a copy is deleted when a later backup replaces it.
 
 use crate::name::BackupName;
 use std::cmp::Reverse;
@@ -16,18 +16,20 @@ use std::time::Duration;
 const DAY_SECONDS: u64 = 86_400;
 /// This many of the newest backups are never deleted for their age.
 const NEWEST_KEPT: usize = 7;
-/// Another program may still be reading a replaced copy. So this many copies are kept, if they are younger than [`SPARE_COPY_SECONDS`].
+/// This many replaced copies are kept, because another program may still be reading them. A copy is kept only while it is younger than
+/// [`SPARE_COPY_SECONDS`].
 const SPARE_COPIES: usize = 2;
 const SPARE_COPY_SECONDS: u64 = 600;
 
-/// Which scheduled backups are kept. Without any rule, all are.
+/// The rules that decide which scheduled backups are kept. If no rule is set, all backups are kept.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retention {
-    /// All backups that are no older than this.
+    /// Keep every backup that is no older than this.
     pub every: Option<Duration>,
-    /// The last backup of each of this many days.
+    /// Keep the last backup of each day, for this many days.
     pub days: Option<u64>,
-    /// How long to keep backups that need older shares, after the first backup for newer shares. Overrides the other rules.
+    /// How long to keep backups that need the old shares after the shares were replaced. The time counts from the first backup that needs
+    /// the new shares. This rule overrides the others.
     pub old_shares: Option<Duration>,
 }
 
@@ -51,7 +53,7 @@ impl Retention {
         expired
     }
 
-    /// The copies on change that `new_backup` makes unnecessary, the oldest first.
+    /// Returns the copies on change (unscheduled backups) that `new_backup` makes unnecessary, oldest first.
     pub fn replaced_copies<'a>(
         &self,
         new_backup: &BackupName,
@@ -117,7 +119,8 @@ impl Retention {
         names.into_iter().take(self.days.unwrap_or(0).try_into().unwrap_or(usize::MAX)).collect()
     }
 
-    /// True if newer shares open `new_backup`, and the first backup for newer shares is old enough.
+    /// Returns true if `new_backup` needs newer shares than the backup `name`, and the grace period is over. The grace period starts with
+    /// the first backup that needs newer shares.
     fn is_past_old_shares_grace_period(&self, name: &BackupName, new_backup: &BackupName, all: &[BackupName]) -> bool {
         let newer = |other: &&BackupName| other.share_epoch > name.share_epoch && other.seconds <= new_backup.seconds;
         let first = all.iter().filter(newer).map(|other| other.seconds).min();

@@ -19,12 +19,12 @@ use claviger_core::name::Lineage;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-/// Polling this often tells the nodes that a new key will be copied. Under `rotate_after_backup`, nodes accept KMIP keys only while
-/// they are polled this often.
+/// Polls at this rate tell the nodes that a backup program is running and will copy a new key. Under the rule `rotate_after_backup`,
+/// nodes accept KMIP keys only while they are polled at this rate.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The polling interval while this program cannot make copies.
 const SLOW_POLL_EVERY: Duration = Duration::from_secs(3);
-/// How often a lasting problem is printed.
+/// The interval at which a persistent problem is printed again.
 const REPORT_EVERY: Duration = Duration::from_secs(300);
 
 /// The newest backup that this program has read back.
@@ -38,7 +38,7 @@ struct VerifiedBackup {
 }
 
 impl VerifiedBackup {
-    /// True if the cluster went back in time, and may now give the same revisions to other keys.
+    /// Returns true if the cluster was rolled back to a state before this backup. It may then reuse the same revisions for other keys.
     fn is_ahead_of(&self, status: &GetBackupStatusResponse) -> bool {
         self.name.revision > status.revision || (self.was_recorded && !is_recorded(&self.name, status))
     }
@@ -105,7 +105,7 @@ impl<'a> ChangeWatcher<'a> {
 
     /// Returns None if the cluster is below feature level 9 or does not answer.
     pub async fn poll_cluster(&mut self) -> Option<GetBackupStatusResponse> {
-        // After a failure, a new client reads the certificates again.
+        // The client is dropped after a failure. Creating a new client reads the certificates again.
         let status = async {
             let client = self.client.take().map_or_else(|| self.args.backup.new_client(), Ok)?;
             let status = client.backup_status().await?;
@@ -135,7 +135,8 @@ impl<'a> ChangeWatcher<'a> {
         }
     }
 
-    /// Trusts only the backup that the cluster has recorded: any other may come from a history that the cluster has lost.
+    /// Restores the watcher's state from the stored backups. Only the backup that the cluster has recorded is trusted, because any other
+    /// backup may hold changes that the cluster has lost in a rollback.
     async fn resume_from_destination(&mut self, status: &GetBackupStatusResponse) {
         // If the destination cannot be read, the next copy will report the error.
         let stored = self.destination.list().await.unwrap_or_default();
@@ -201,7 +202,7 @@ impl<'a> ChangeWatcher<'a> {
 
             let frees_space = result.as_ref().is_ok_and(|backup| backup.replaced_copies && !backup.versioned);
             if !frees_space || self.destination.hides_versioning() || self.args.copies_per_hour.is_some() {
-                // An upload that has failed its check may have any size.
+                // If the uploaded copy failed its check, its size is unknown, so charge the maximum.
                 self.budget.spend_copy(Instant::now(), result.as_ref().map_or(u64::MAX, |backup| backup.bytes));
             }
         }
@@ -217,7 +218,8 @@ impl<'a> ChangeWatcher<'a> {
         }
     }
 
-    /// A cluster records no backup while it is sealed or below feature level 9.
+    /// Confirms the newest backup again if the cluster has not recorded it. A cluster cannot record a backup while it is sealed or below
+    /// feature level 9.
     async fn repeat_confirmation(&mut self, status: &GetBackupStatusResponse) {
         let Some((newest, client)) = self.newest.as_mut().zip(self.client.as_ref()) else { return };
         newest.was_recorded = is_recorded(&newest.name, status);
@@ -229,7 +231,7 @@ impl<'a> ChangeWatcher<'a> {
         }
 
         let confirmed = confirm(client, self.destination, &newest.lineage, &newest.name, newest.problem).await;
-        newest.confirmation.record_failure(Instant::now()); // until a poll shows the record
+        newest.confirmation.record_failure(Instant::now()); // counts as failed until a poll shows it as recorded
         if let Err(failure) = confirmed {
             self.report(&failure);
         }

@@ -15,7 +15,7 @@ use claviger_host::variables;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The command has already failed, and its error must not wait long for a hint.
+/// The time limit for looking up aliases. It is short because the command has already failed, and the lookup only adds a hint.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
 
 pub struct ResolvedCommand {
@@ -26,7 +26,7 @@ pub struct ResolvedCommand {
 }
 
 impl ResolvedCommand {
-    /// Returns None unless this process's command line has an alias that can explain the failure.
+    /// Looks for an alias in this process's command line that explains the failure. Returns None if there is no such alias.
     pub async fn find(failure: &Failure, settings: &CliSettings) -> Option<ResolvedCommand> {
         let mut words: Vec<String> = std::env::args_os().map(|word| word.into_string().ok()).collect::<Option<_>>()?;
         let is_refused = matches!(&*failure.reason, "not_found" | "denied");
@@ -88,11 +88,11 @@ fn parse(words: &[String]) -> Option<ArgMatches> {
     variables::ignore_empty(Cli::command()).try_get_matches_from(words).ok()
 }
 
-/// Returns the arguments that the help calls KEY, including the keys inside rights.
+/// Returns the arguments that `--help` shows as KEY, including the key names inside rights.
 fn list_key_arguments(words: &[String], settings: &CliSettings) -> Option<Vec<String>> {
     let mut command = &Cli::command();
     let mut matches = &parse(words)?;
-    // A custodian's KEY is an OpenPGP key.
+    // In `custodian` commands, KEY means an OpenPGP key instead of a key in the cluster.
     if matches.subcommand_name()? == "custodian" {
         return None;
     }
@@ -119,7 +119,8 @@ fn list_key_arguments(words: &[String], settings: &CliSettings) -> Option<Vec<St
     Some(texts)
 }
 
-/// Replaces a word only if the parser then reads it as a key, because a tenant or a file can have the same name as the alias.
+/// Replaces the alias with the key's name in `words`. A word is replaced only if the parser reads it as a key argument, because a tenant
+/// or a file can have the same name as the alias.
 fn replace_key_argument(words: &mut Vec<String>, alias: &str, key: &str, settings: &CliSettings) {
     let count = |words: &[String], name: &str| {
         list_key_arguments(words, settings).unwrap_or_default().iter().filter(|text| *text == name).count()

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
-/// Why the current shares could not restore every key.
+/// The reason why the newest backup and the current shares could not restore every key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupGap {
-    /// No backup was confirmed with its revision.
+    /// The cluster has no record of a confirmed backup and its revision.
     NoBackup,
     /// The newest backup needs the shares of this epoch.
     OldShares(u32),
@@ -27,7 +27,8 @@ impl BackupGap {
         }
     }
 
-    /// Gives a running backup program time to close the gap. Ignores key material that is added during the wait.
+    /// Waits up to `wait` for a running backup program to catch up, and returns the gap that remains. Ignores key material that is added
+    /// during the wait.
     pub async fn find_after_waiting(
         client: &Client,
         mut status: v1::GetBackupStatusResponse,
@@ -53,7 +54,7 @@ pub async fn is_second_region_behind(client: &Client, revision: u64) -> Result<b
     if !is_behind().await? {
         return Ok(false);
     }
-    // A healthy region needs a round trip or two.
+    // Wait before checking again, because even a healthy region needs a round trip or two to catch up.
     tokio::time::sleep(2 * POLL_EVERY).await;
     is_behind().await
 }

@@ -78,7 +78,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Encoder<W> {
 pub struct Decoder<R> {
     from: R,
     piece: Vec<u8>,
-    /// Where the piece begins in the text, in bytes.
+    /// The byte offset of the current piece within the whole text.
     offset: usize,
     /// Characters that are not decoded yet, without padding.
     symbols: Vec<u8>,

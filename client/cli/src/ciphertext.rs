@@ -77,7 +77,7 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     Err(failure("is not a ciphertext from `claviger encrypt`"))
 }
 
-/// Also true for a CiphertextBlob of the AWS API.
+/// Returns true if `head` begins like a Base64-encoded ciphertext. A CiphertextBlob of the AWS API counts as a ciphertext too.
 pub fn is_base64_ciphertext(head: &[u8]) -> bool {
     trim_text_start(head).starts_with(MAGIC_BASE64)
 }
@@ -86,7 +86,8 @@ fn trim_text_start(head: &[u8]) -> &[u8] {
     head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start()
 }
 
-/// If `head` is a CiphertextBlob of the AWS API, leaves only the ciphertext in it, and returns the key that the blob names.
+/// If `head` is a CiphertextBlob of the AWS API, strips the wrapper so that only the ciphertext remains. Returns the key name from the
+/// wrapper.
 pub fn unwrap_aws_blob(head: &mut Vec<u8>) -> Option<KeyName> {
     let (key, ciphertext) = split_blob(head)?;
     let prefix_bytes = head.len() - ciphertext.len();

@@ -1,4 +1,4 @@
-//! This machine's clock. It may be wrong, so errors about expired or future times show it.
+//! Reads this machine's clock. The clock may be wrong, so errors about expired or future times include the current time.
 
 use claviger_core::time::UnixMs;
 use std::time::SystemTime;

@@ -33,7 +33,7 @@ pub fn format_timestamp_seconds(stamp: Option<&prost_types::Timestamp>) -> Strin
     stamp.map(|stamp| format_time_to_the_second(to_unix_ms(Some(stamp)))).unwrap_or_default()
 }
 
-/// The node that has answered. Nodes before 0.5.0 do not always send their number.
+/// Formats the name of the node that answered. Nodes before 0.5.0 do not always send their number.
 pub fn name_node(number: u64) -> String {
     if number == 0 { "one node".to_owned() } else { format!("node {number}") }
 }
@@ -42,7 +42,7 @@ pub fn format_time_to_the_second(at: UnixMs) -> String {
     UnixMs(at.0 - at.0 % 1_000).to_string().replace(".000Z", "Z")
 }
 
-/// 0 if there is no timestamp.
+/// Converts a timestamp to milliseconds since 1970. Returns 0 if there is no timestamp.
 pub fn to_unix_ms(stamp: Option<&prost_types::Timestamp>) -> UnixMs {
     let stamp = stamp.copied().unwrap_or_default();
     let seconds = u64::try_from(stamp.seconds).unwrap_or_default();
@@ -54,7 +54,7 @@ pub fn to_timestamp(at: UnixMs) -> prost_types::Timestamp {
     prost_types::Timestamp { seconds: (at.0 / 1_000).cast_signed(), nanos: (at.0 % 1_000 * 1_000_000) as i32 }
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a count with its noun, such as `1 key` or `2 keys`.
 pub fn pluralize<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
     format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
@@ -129,7 +129,7 @@ pub fn version_state_label(version: &v1::KeyVersion) -> &'static str {
     }
 }
 
-/// The day, in UTC.
+/// Returns the date (in UTC) on which the version was last used.
 pub fn last_use_date(version: &v1::KeyVersion) -> Option<String> {
     Some(format_timestamp(Some(&version.last_use_time?)).split_once('T')?.0.to_owned())
 }
@@ -154,7 +154,8 @@ pub fn key_json(key: &v1::Key) -> Value {
     };
 
     let hsm_object = |object: &v1::HsmObject| {
-        // For an attached object, only `GetKey` returns the ID and this flag.
+        // For an attached HSM object, only `GetKey` returns the object's ID and `exportable_under_wrap`. Without an ID, the flag is
+        // unknown.
         let exportable_under_wrap = (!object.id.is_empty()).then_some(object.exportable_under_wrap);
         json!({
             "version": object.version, "id": hex::encode(&object.id), "label": object.label, "attached": object.attached,
@@ -185,7 +186,7 @@ pub fn is_in_hsm(key: &v1::Key) -> bool {
     key.protection_level() == v1::ProtectionLevel::Hsm
 }
 
-/// Returns None unless the node knows that its HSM lacks key versions.
+/// Describes the key versions that are missing from the node's HSM. Returns None if the node reports none.
 pub fn describe_missing_hsm_keys(node: &v1::NodeStatus) -> Option<String> {
     let versions = pluralize(node.hsm_keys_missing.filter(|count| *count > 0)?, "key version");
     Some(format!(
@@ -194,12 +195,12 @@ pub fn describe_missing_hsm_keys(node: &v1::NodeStatus) -> Option<String> {
     ))
 }
 
-/// For tables: the algorithm, with a mark if the key is in an HSM.
+/// Formats the key's algorithm for a table, with a mark if the key is in an HSM.
 pub fn algorithm_and_protection(key: &v1::Key) -> String {
     algorithm_label(key.algorithm) + if is_in_hsm(key) { " (HSM)" } else { "" }
 }
 
-/// The primary version. It is not the last version if a signing key already has a next one.
+/// Returns the primary version. It may not be the last version, because a signing key can have its next version prepared.
 pub fn primary_version(key: &v1::Key) -> Option<&v1::KeyVersion> {
     key.versions.iter().find(|version| version.number == key.primary_version)
 }
@@ -211,7 +212,7 @@ pub fn key_row(key: &v1::Key) -> Vec<String> {
     let verb = if signs { "verifies" } else { "decrypts" };
     let versions = format!("{} ({verb} from {})", key.primary_version, key.min_decrypt_version);
 
-    // A key whose primary version does not work must not look healthy.
+    // Show the state of the primary version if it is not enabled. Otherwise the key would look healthy although it does not work.
     let primary = primary_version(key).map(version_state_label).filter(|state| *state != "enabled");
     let state =
         primary.map_or(key_state_label(key.state).into(), |state| format!("version {} {state}", key.primary_version));
@@ -233,7 +234,8 @@ pub fn format_key_hash(bytes: &[u8]) -> String {
     <[u8; 32]>::try_from(bytes).map_or_else(|_| hex::encode(bytes), |array| KeyHash(array).to_string())
 }
 
-/// Returns what an audit record is about, and what the call changed or produced. Each is a name or the first digits of a hash.
+/// Returns two texts for an audit record: the target of the call, and what the call changed or produced. Each text is a name or the first
+/// digits of a hash.
 pub fn audit_record_subjects(record: &v1::AuditPage) -> [String; 2] {
     const HASH_DIGITS_SHOWN: usize = 16;
 
@@ -262,7 +264,7 @@ pub fn signers_text(signers: &[v1::Signer]) -> String {
     signers.iter().map(|one| format!("\n  {}, at {}", one.identity, format_timestamp(one.time.as_ref()))).collect()
 }
 
-/// The last parts of the identities, as "ada, ben and cleo".
+/// Joins the last path segments of the identities, as in "ada, ben and cleo".
 pub fn join_short_names(identities: &[String]) -> String {
     let short: Vec<&str> = identities.iter().map(|one| one.rsplit('/').next().unwrap_or(one)).collect();
     match &short[..] {
@@ -304,7 +306,7 @@ pub fn format_time_left(until: UnixMs, now: UnixMs) -> String {
     }
 }
 
-/// "in 3 days", "5 hours ago".
+/// Formats `time` relative to `now`, such as "in 3 days" or "5 hours ago".
 pub fn format_relative(time: UnixMs, now: UnixMs) -> String {
     let minutes = time.0.abs_diff(now.0) / 60_000;
     let span = match minutes {
@@ -316,7 +318,7 @@ pub fn format_relative(time: UnixMs, now: UnixMs) -> String {
     if time > now { format!("in {span}") } else { format!("{span} ago") }
 }
 
-/// Shortens one of our own identities to a form such as `operator/olga`. A workload keeps its trust domain, because there can be
+/// Shortens a Claviger identity to a form such as `operator/olga`. A workload's identity keeps its trust domain, because there can be
 /// several domains.
 pub fn short_identity(uri: &str) -> &str {
     let rest = uri.strip_prefix("spiffe://").unwrap_or(uri);

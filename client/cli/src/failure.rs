@@ -13,7 +13,7 @@ use std::process::ExitCode;
 pub const EXIT_FAILED: u8 = 1;
 /// The cluster is sealed or not initialized.
 pub const EXIT_SEALED: u8 = 2;
-/// Only for a status: no node can answer calls that use keys.
+/// Only status commands use this exit code. It means that no node can answer calls that use keys.
 pub const EXIT_NOT_SERVING: u8 = 3;
 /// Only for `audit unusual`: the command has found unusual use.
 pub const EXIT_UNUSUAL: u8 = 4;
@@ -31,7 +31,7 @@ pub struct Failure {
     pub metadata: BTreeMap<String, String>,
     /// What to do about it.
     pub next: Option<String>,
-    /// 1, or 2 if the cluster is sealed.
+    /// The exit code: usually 1, or 2 if the cluster is sealed.
     pub exit: u8,
     /// True if a later attempt can succeed: a node did not answer, or was not ready.
     pub is_transient: bool,
@@ -53,13 +53,13 @@ impl Failure {
         Detail::from_metadata(&self.metadata)
     }
 
-    /// The call for which the caller lacks a right or a role.
+    /// Returns the operation that was denied because the caller lacks a right or a role.
     pub fn denied_operation(&self) -> Option<Operation> {
         let name = self.metadata.get("operation")?;
         Operation::ALL.iter().copied().find(|operation| operation.as_str() == name)
     }
 
-    /// Who may make the denied call.
+    /// Returns the kinds of callers that are allowed to make the denied call.
     fn allowed_callers(&self) -> Option<AllowedCallers> {
         Some(AccessRule::for_operation(self.denied_operation()?)?.callers)
     }
@@ -80,7 +80,8 @@ impl Failure {
         Failure { reason: reason.into(), ..self }
     }
 
-    /// Rewrites the denial of a preparatory call, so that it names what `purpose` needs.
+    /// Rewrites a denial so that it names the command's main operation, `purpose`, and the right that it needs. Use this if a preparatory
+    /// call was denied before the main call was made.
     #[must_use]
     pub fn reword_denial_for_operation(mut self, purpose: Operation) -> Self {
         let Some(caller) = self.metadata.get("caller") else { return self };
@@ -127,7 +128,8 @@ impl Failure {
         self.with_next_step(next)
     }
 
-    /// Prints the error to standard error, even in JSON format. Scripts treat standard output as the result, such as a ciphertext.
+    /// Prints the error to standard error, even if the format is JSON. Standard output must stay clean, because scripts treat it as the
+    /// result, such as a ciphertext.
     pub fn print(&self, format: OutputFormat) -> ExitCode {
         let _ = writeln!(std::io::stderr().lock(), "{}", self.to_text(format)); // ignored: there is no other place to report it
         ExitCode::from(self.exit)
@@ -198,7 +200,7 @@ impl From<Error> for Failure {
         let detail = Detail::from_metadata(&metadata);
 
         let failure = match error {
-            // The call waits for approvals: it was not refused.
+            // The call is only waiting for approvals, so do not present it as refused.
             Error::Refused { reason, message, .. } if reason == "unapproved" => {
                 refusal_with_next_step(message, &reason, detail)
             }
@@ -343,8 +345,8 @@ fn refusal_with_next_step(message: String, reason: &str, detail: Option<Detail>)
     Failure::new(message).with_next_step(next)
 }
 
-/// Advice for a node without a cluster. It lists all choices, because only the operator knows which one is right. After a wrong
-/// choice, this host cannot be used for a restore.
+/// Advice for a node that belongs to no cluster. It lists all choices, because only the operator knows which one is right. If the
+/// operator chooses wrongly, this host can no longer be used for a restore.
 const NO_CLUSTER_HINT: &str = "if the node had data before: check that its disk is mounted; for a new cluster: `claviger operator init`; to restore \
                           a snapshot: `claviger operator snapshot restore FILE`; to add the node to a cluster: start it with --join TICKET";
 const UNREACHABLE_HINT: &str =

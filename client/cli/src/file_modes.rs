@@ -9,12 +9,12 @@ pub fn is_exposed(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| is_accessible_to_other_users(path, &metadata))
 }
 
-/// The mode that the file really has, such as `mode 0600`.
+/// Describes the file's actual permissions, such as `mode 0600`.
 pub fn describe_mode(path: &Path) -> String {
     os::describe_access(path).unwrap_or_else(|_| "mode unknown".to_owned())
 }
 
-/// How to keep other users from reading this file.
+/// Returns advice on how to keep other users from reading this file.
 pub fn advise_on_exposed_file(path: &Path) -> String {
     let chmod = os::make_private_command(path);
     match probe_keeps_modes(path) {

@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 pub enum ReadableBy {
     /// Mode 0600.
     Owner,
-    /// As the umask permits.
+    /// The file gets the default permissions, limited by the umask.
     Anyone,
 }
 
@@ -66,7 +66,7 @@ pub fn create_private_dir(path: &Path) -> Result<(), Failure> {
     os::create_private_folder(path).map_err(|e| file_error(path, e))
 }
 
-/// Writes a file whole or not at all: writes a temporary file beside it, syncs it and renames it. Replaces an existing file.
+/// Writes a file atomically, through a temporary file that is synced and then renamed. Replaces an existing file.
 pub fn write_atomically(path: &Path, bytes: &[u8], readers: ReadableBy) -> Result<(), Failure> {
     let (mut file, temp_file) = TempFile::create(path, readers)?;
     file.write_all(bytes).map_err(|e| file_error(path, e))?;
@@ -77,7 +77,7 @@ pub fn write_atomically(path: &Path, bytes: &[u8], readers: ReadableBy) -> Resul
 /// read it.
 pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let (mut file, mut temp_file) = TempFile::create(path, ReadableBy::Owner)?;
-    // The temporary file is private only until it gets the mode of the old file.
+    // The temporary file starts out private, but gets the old file's mode below. So do not expect it to stay private.
     temp_file.readers = ReadableBy::Anyone;
 
     let temp_path = temp_file.temp_path.as_deref().expect("the file is not persisted yet");
@@ -123,7 +123,7 @@ impl TempFile {
     }
 }
 
-/// Call this for a file that was created with mode 0600. Warns only once, because some commands write many files.
+/// Warns if other users can read a file that was created with mode 0600. Warns only once, because some commands write many files.
 pub fn warn_if_mode_was_ignored(path: &Path) {
     static WARNED: Once = Once::new();
 
@@ -188,7 +188,7 @@ pub fn read_file_up_to(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8
 pub fn read_bounded(from: impl Read, bytes_max: usize) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
     let mut buffer = vec![0; bytes_max + 1];
     let filled = fill_buffer(from, &mut buffer);
-    // Do not wipe the whole buffer with `Zeroizing`: it wipes byte by byte, which took longer than most commands.
+    // Do not wrap the whole buffer in `Zeroizing`. It wipes byte by byte, which takes longer than most commands need in total.
     let buffer = SecretBytes::from_vec(buffer);
 
     let content = &buffer.expose()[..filled?];
@@ -222,7 +222,7 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Fai
 
 /// Normalizes line endings, the byte order mark and trailing whitespace, which a QR code reader or a mail program may have changed.
 pub fn normalize_line_ends_and_bom(text: &str) -> Zeroizing<String> {
-    // The buffer never moves, so no copy of a secret is left in memory.
+    // Allocate the full size now. The buffer is then never reallocated, so no copy of a secret is left in memory.
     let mut tidy = Zeroizing::new(String::with_capacity(text.len() + 1));
     for line in text.trim_start_matches('\u{feff}').trim_end().lines() {
         tidy.push_str(line);

@@ -5,7 +5,8 @@ mod tests;
 
 use clap::Command;
 
-/// Each heading with its commands. `deploy/package/man.py` finds the commands by the first word of the heading.
+/// The headings of the help page, each with its commands. `deploy/package/man.py` relies on the first word of a heading to find the
+/// commands.
 const GROUPS: &[(&str, &[&str])] = &[
     (
         "Commands for developers",

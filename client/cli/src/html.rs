@@ -1,4 +1,4 @@
-//! The parts that all HTML pages share. `maud` escapes every value, so names from a node stay text.
+//! The parts that all HTML pages share. `maud` escapes every value, so a name that a node sends cannot inject HTML.
 
 use crate::display::short_identity;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
@@ -7,7 +7,7 @@ const STYLE: &str = include_str!("html/style.css");
 /// A cell of up to this length is not wrapped, because a browser would break a timestamp at its hyphens.
 const SHORT_BYTES_MAX: usize = 24;
 
-/// A whole page. `policy` is its Content Security Policy, which holds for a saved file too.
+/// Renders a whole page. `policy` is the page's Content Security Policy, which also applies if the page is opened from a saved file.
 pub fn document(title: &str, policy: &str, body: &Markup) -> String {
     let page = html! {
         (DOCTYPE)
@@ -25,7 +25,8 @@ pub fn document(title: &str, policy: &str, body: &Markup) -> String {
     page.into_string()
 }
 
-/// A table whose first column names its rows. Its frame is focusable, so that a wide table can be scrolled by keyboard.
+/// Renders a table whose first column holds the row headings. The frame around the table can take the focus, so that a wide table can be
+/// scrolled by keyboard.
 pub fn table<C: Render>(caption: &str, head: &[&str], rows: &[Vec<C>]) -> Markup {
     html! {
         section.table tabindex="0" aria-label=(caption) {
@@ -53,7 +54,7 @@ pub fn definition_list(facts: &[(&str, String)]) -> Markup {
     html! { dl { @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { (readable(value)) } } } }
 }
 
-/// Shortens the identities, times and states among the words of a text. A tooltip has the exact value.
+/// Renders a text, and shortens each word that is an identity, a time or a state. A tooltip shows the exact value.
 pub fn readable(text: &str) -> Markup {
     html! {
         @for piece in text.split_inclusive(char::is_whitespace) {
@@ -79,7 +80,7 @@ fn shorten_word(word: &str) -> Option<String> {
     is_time.then(|| format!("{} {} UTC", &word[..10], &word[11..19]))
 }
 
-/// A line for a shell. One click selects all of it.
+/// Renders a shell command. One click selects the whole command.
 pub fn shell_command(line: &str) -> Markup {
     html! { code.command { (line) } }
 }

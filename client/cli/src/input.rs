@@ -13,7 +13,7 @@ type Input = Box<dyn AsyncRead + Unpin>;
 
 /// An input: a file or a pipe.
 pub struct InputSource {
-    /// Its name in messages.
+    /// The name of the input in messages.
     pub name: String,
     input: Input,
     /// Its length, if that is known.
@@ -21,7 +21,7 @@ pub struct InputSource {
 }
 
 impl InputSource {
-    /// Opens a file; without a path or with `-`, the standard input.
+    /// Opens a file. Opens standard input instead if there is no path, or if the path is `-`.
     pub fn open(file: Option<&Path>) -> Result<InputSource, Failure> {
         let Some(path) = file.filter(|path| *path != Path::new("-")) else {
             let input = Box::new(tokio::fs::File::from_std(duplicate_stream(std::io::stdin())?));
@@ -35,7 +35,7 @@ impl InputSource {
         Ok(InputSource { name: path.display().to_string(), input, bytes })
     }
 
-    /// Reads the first `bytes_max` bytes, or all if there are fewer. The buffer never moves, so no copy of a secret is
+    /// Reads the first `bytes_max` bytes, or the whole input if it is shorter. The buffer is never reallocated, so no copy of a secret is
     /// left in memory.
     pub async fn read_up_to(&mut self, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
         let mut head = Zeroizing::new(vec![0; bytes_max]);
@@ -57,7 +57,8 @@ impl InputSource {
         InputSource { input: Box::new(Decoder::new(self.input)), bytes: None, ..self }
     }
 
-    /// The length of the whole input in bytes, after `read` bytes were read. Reads to the end if the length is not known.
+    /// Returns the length of the whole input in bytes. `read` is the number of bytes already consumed. If the length is not known, this
+    /// reads the input to its end.
     pub async fn total_length(mut self, read: usize) -> Result<u64, Failure> {
         if let Some(bytes) = self.bytes {
             return Ok(bytes);
@@ -93,7 +94,7 @@ pub fn check_stdout_is_not_input(file: Option<&Path>) -> Result<(), Failure> {
     })
 }
 
-/// True if the input is this regular file.
+/// Returns true if the input and `output` are the same regular file.
 pub fn is_input_file(file: Option<&Path>, output: Option<FileId>) -> bool {
     let input = match file.filter(|path| *path != Path::new("-")) {
         Some(path) => FileId::of_path(path),

@@ -1,11 +1,12 @@
-//! Finds the main call of a command. Some commands read something first, and a denial of that read would name the wrong right.
+//! Finds the main operation of a command, for use in error messages. Some commands read something first. If that read is denied, the
+//! node's error names the right for the read instead of the right that the command needs.
 
 use crate::args::Verb;
 use crate::commands::custody::{custodian, key_slots};
 use crate::commands::{approval, key, object, operator, security_key};
 use claviger_core::policy::Operation;
 
-/// Returns None if the command needs only the right for its first call.
+/// Returns the command's main operation. Returns None if the command's first call already needs the same right as the whole command.
 pub fn for_verb(verb: &Verb) -> Option<Operation> {
     Some(match verb {
         Verb::Key(key::KeyVerb::Import(_) | key::KeyVerb::ImportTransit(_)) => Operation::ImportKey,

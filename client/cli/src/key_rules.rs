@@ -1,4 +1,4 @@
-//! The rules of the key policy: as the API sends them, and as commands show them.
+//! Converts the rules of the key policy between their API form and the text that commands show.
 
 use crate::failure::Failure;
 use crate::period;
@@ -36,13 +36,13 @@ pub fn to_request(tenant: Option<&str>, change: &KeyRulesChange) -> v1::UpdateKe
     })
 }
 
-/// Empty below feature level 9.
+/// Fetches the cluster-wide key rules. Below feature level 9, the result has no rules.
 pub async fn fetch_cluster_rules(client: &Client) -> Result<KeyRules, Failure> {
     let policy = client.backup_status().await?.and_then(|status| status.key_policy);
     Ok(from_proto(policy.unwrap_or_default().rules.as_ref()))
 }
 
-/// The rules that apply to this key of their tenant.
+/// Returns the subset of the tenant's `rules` that applies to this key. An exempt key has no maximum rotation period.
 pub fn for_key(rules: KeyRules, key: &v1::Key) -> KeyRules {
     if key.exempt_time.is_some() { KeyRules { rotation_period_max_ms: 0, ..rules } } else { rules }
 }
@@ -84,7 +84,7 @@ pub fn list_changed_values(change: &KeyRulesChange) -> Vec<(&'static str, Option
     values.into_iter().zip(is_named).filter(|(_, is_named)| *is_named).map(|(value, _)| value).collect()
 }
 
-/// `max_rotation_period: 90 days; forbid_import: off`.
+/// Formats a change as text, such as `max_rotation_period: 90 days; forbid_import: off`.
 pub fn describe_change(change: &KeyRulesChange) -> String {
     let values = list_changed_values(change).into_iter();
     Vec::from_iter(values.map(|(name, value)| format!("{name}: {}", value.as_deref().unwrap_or("off")))).join("; ")
@@ -141,7 +141,7 @@ pub fn explain_request(request: &v1::UpdateKeyPolicyRequest) -> String {
     )
 }
 
-/// The value in JSON. None if no move has begun.
+/// Returns the JSON name for the state of a tenant's move from Vault Transit. Returns None if no move has begun.
 pub fn transit_move_name(state: v1::TransitMove) -> Option<&'static str> {
     match state {
         v1::TransitMove::Unspecified => None,
@@ -150,7 +150,7 @@ pub fn transit_move_name(state: v1::TransitMove) -> Option<&'static str> {
     }
 }
 
-/// The value of `shared_with_old_server`, with its meaning. None if no move has begun.
+/// Returns the value of `shared_with_old_server` with an explanation. Returns None if the tenant has not begun to move from Vault.
 pub fn describe_transit_move(state: v1::TransitMove) -> Option<&'static str> {
     match state {
         v1::TransitMove::Unspecified => None,

@@ -1,4 +1,4 @@
-//! Reads an issuer's JSON Web Key Set (RFC 7517), and says what a file is if it is something else.
+//! Reads an issuer's JSON Web Key Set (RFC 7517). If the file holds something else, the error says what it holds.
 
 use crate::display::quote_unless_plain;
 use crate::failure::Failure;
@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Nodes refuse longer sets.
+/// The size of the largest key set that nodes accept.
 const KEY_SET_BYTES_MAX: usize = 64 << 10;
-/// A file may be longer, because of its white space and certificates.
+/// A file may be larger than the key set that is sent, because white space and certificates are removed first.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Reads the keys from the file or from `-`, and returns them as compact JSON. Drops the other JSON members, because a SPIFFE bundle
-/// has a change counter, and an approved call must be repeated exactly.
+/// Reads the keys from the file or from `-`, and returns them as compact JSON. All other JSON members are dropped. A SPIFFE bundle has a
+/// counter that changes, and a call must be repeated with exactly the same content after its approval.
 pub async fn read(file: &Path) -> Result<String, Failure> {
     if file.to_string_lossy().trim_start().starts_with('{') && !file.exists() {
         return Err(Failure::new("the keys must be in a file, not in an argument")
@@ -46,7 +46,7 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
         _ => {}
     }
 
-    // The parser's own message could quote a secret.
+    // Do not show the parser's own error message, because it could quote a secret.
     let json: Value = serde_json::from_slice(text).map_err(|error| {
         Failure::new(format!("is not JSON, or is cut off: line {}, column {}", error.line(), error.column()))
     })?;
@@ -66,8 +66,8 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
         };
     };
 
-    // Nodes refuse private keys too, but a secret should not leave this machine. Some issuers publish these members with empty
-    // values.
+    // Check for private keys here. Nodes refuse them too, but a secret should not leave this machine. Empty values are allowed, because
+    // some issuers publish the private JSON members with empty values.
     let is_filled = |member: &Value| !member.is_null() && member.as_str() != Some("");
     if keys.iter().any(|key| is_filled(&key["d"]) || is_filled(&key["k"])) {
         return refuse("holds a private or symmetric key; nothing was sent", "give the issuer's public keys");
@@ -91,7 +91,7 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
     Ok(set)
 }
 
-/// For custodians: the id, the type and the thumbprint (RFC 7638) of each key.
+/// Describes each key for custodians, with its id, type and thumbprint (RFC 7638).
 pub fn describe_keys(set: &str) -> Vec<String> {
     let set: Value = serde_json::from_str(set).unwrap_or_default();
     let describe = |key: &Value| {

@@ -19,10 +19,11 @@ pub struct PlacedNode<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossEffect {
     Failover,
-    /// Learners elsewhere keep using keys for this many milliseconds.
+    /// Learners in other locations are cut off from the voters, but keep using keys for this many milliseconds.
     CutOff(u64),
     StopUntilTakeover,
-    /// Like `StopUntilTakeover`, although the location does not hold a majority. A better placement of the voters would avoid this.
+    /// All programs stop until a takeover, even though the lost location does not hold a majority of the voters. A better placement of
+    /// the voters would avoid this.
     StopsTheOthers,
     OnlyBackupsRemain,
 }
@@ -35,7 +36,7 @@ pub struct LocationLoss<'a> {
     remaining_learners: Vec<u64>,
 }
 
-/// Uses each member's wanted role, not its current role.
+/// Returns the location and role of each member. Uses the role that the member is meant to have, even if its current role differs.
 pub fn place_members<'a>(members: impl IntoIterator<Item = &'a NodeStatus>) -> Vec<PlacedNode<'a>> {
     let place = |member: &'a NodeStatus| PlacedNode {
         node: member.node,

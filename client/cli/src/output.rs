@@ -6,11 +6,11 @@ use serde_json::Value;
 use std::io::{BufRead, ErrorKind, IsTerminal, Write};
 
 pub struct CommandReport {
-    /// For programs. Null if the output is not JSON by nature: a ciphertext, or a completion script.
+    /// The result for programs. It is null if the command's output cannot be JSON, such as a ciphertext or a completion script.
     pub json: Value,
-    /// For people.
+    /// The result as text, for people.
     pub text: String,
-    /// The exit code. Not 0 for a status that says sealed, for example.
+    /// The exit code. A report can have a non-zero code, for example if a status shows that the cluster is sealed.
     pub exit: u8,
 }
 
@@ -72,7 +72,7 @@ pub fn prompt_yes_or_no(question: &str) -> Option<bool> {
     Some(ask_yes_or_no(question, &mut stdin.lock(), &mut stderr))
 }
 
-/// Asks again if the user types `y`, which may have been typed from habit. Any other answer except `yes` means no.
+/// Returns true only if the user types `yes`. After a bare `y`, which users may type from habit, it asks again.
 fn ask_yes_or_no(question: &str, input: &mut impl BufRead, output: &mut impl Write) -> bool {
     let _ = write!(output, "claviger: {question} Type yes or no: "); // read_line fails, too, if the terminal is gone
     loop {

@@ -15,9 +15,9 @@ const HOUR: PeriodUnit = PeriodUnit { letter: 'h', word: "hour", seconds: 3_600 
 const MINUTE: PeriodUnit = PeriodUnit { letter: 'm', word: "minute", seconds: 60 };
 const SECOND: PeriodUnit = PeriodUnit { letter: 's', word: "second", seconds: 1 };
 
-/// Reads `90` and `90d` as days, also `36h` and `5s`.
+/// Parses a period in days (`90` or `90d`), hours (`36h`) or seconds (`5s`).
 pub fn parse(text: &str) -> Result<Duration, String> {
-    // Do not accept `m`: users would mean months.
+    // Do not accept the unit `m` for minutes, because users would take it to mean months.
     parse_with_units(text, &[DAY, HOUR, SECOND], DAY)
         .ok_or_else(|| "write a number of days, such as 90, or hours, such as 36h".into())
 }
@@ -31,7 +31,7 @@ fn parse_with_units(text: &str, units: &[PeriodUnit], default: PeriodUnit) -> Op
     Some(Duration { seconds: i64::from(count) * unit.seconds, nanos: 0 })
 }
 
-/// Also accepts `never`, which is read as 0.
+/// Parses a period or the word `never`, which is read as 0.
 pub fn parse_or_never(text: &str) -> Result<Duration, String> {
     parse(if text == "never" { "0" } else { text })
 }
@@ -43,7 +43,7 @@ pub fn to_text(period: Duration) -> String {
     format!("{count} {}{}", unit.word, if count == 1 { "" } else { "s" })
 }
 
-/// Rounded up to a unit that people read at a glance.
+/// Formats the period, rounded up to a unit that is easy to read.
 pub fn to_rounded_text(period: Duration) -> String {
     let seconds = period.seconds.unsigned_abs() + u64::from(period.nanos > 0);
     let unit = match seconds {
@@ -54,7 +54,7 @@ pub fn to_rounded_text(period: Duration) -> String {
     to_text(from_ms(seconds.max(1).next_multiple_of(unit).saturating_mul(1_000)))
 }
 
-/// Reads `12` and `12h` as hours, also `30m` and `10s`.
+/// Parses a period in hours (`12` or `12h`), minutes (`30m`) or seconds (`10s`).
 pub fn parse_hours(text: &str) -> Result<Duration, String> {
     parse_with_units(text, &[HOUR, MINUTE, SECOND], HOUR)
         .ok_or_else(|| "write a whole number of hours, such as 12, or minutes, such as 30m".into())
@@ -64,7 +64,7 @@ pub fn to_seconds(period: Option<Duration>) -> Option<i64> {
     period.map(|period| period.seconds)
 }
 
-/// Converts only the whole seconds, because users write no fractions. Returns 0 for None.
+/// Converts a period to milliseconds, or returns 0 for None. Fractions of a second are dropped, because users never enter them.
 pub fn to_ms(period: Option<Duration>) -> u64 {
     period.map_or(0, |period| period.seconds.unsigned_abs().saturating_mul(1_000))
 }

@@ -1,4 +1,4 @@
-//! Shows a call to the people who approve or confirm it: every field, and what the fields do not show.
+//! Formats a call for the people who approve or confirm it. Shows every field, and adds facts that are not obvious from the fields.
 
 use crate::failure::Failure;
 use crate::key_set;
@@ -9,7 +9,7 @@ use claviger_proto::DESCRIPTOR_SET;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, MapKey, Value};
 
-/// The call's message, field by field. Fails if this release does not know all of its fields.
+/// Formats the request message field by field. Fails if this release does not know all of its fields.
 pub fn format_request_body(operation: Operation, body: &[u8]) -> Result<String, Failure> {
     let unreadable = || {
         Failure::new("this release of claviger does not know every field of the call, so it cannot show all of it")
@@ -27,7 +27,7 @@ pub fn format_request_body(operation: Operation, body: &[u8]) -> Result<String, 
     Ok(lines.join("\n"))
 }
 
-/// Adds a line for each field that is set. None if this release does not know one of them.
+/// Adds a line for each field that is set. Returns None if the message has a field that this release does not know.
 fn append_field_lines(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>) -> Option<()> {
     if message.unknown_fields().next().is_some() {
         return None;
@@ -79,7 +79,7 @@ fn format_scalar(field: &FieldDescriptor, value: &Value) -> Option<String> {
     })
 }
 
-/// A line with the fingerprint of each key that the call registers: a security key, or those of an issuer.
+/// Returns one fingerprint line for each public key that the call registers. The call may register a security key or an issuer's keys.
 pub fn fingerprint_lines(operation: Operation, body: &[u8]) -> String {
     let line = match operation {
         Operation::AddSecurityKey => v1::AddSecurityKeyRequest::decode(body).ok().map(|request| request.public_key),

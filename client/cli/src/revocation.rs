@@ -8,11 +8,13 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// A node without a lease stops answering locally two seconds after it was last up to date.
+/// How long to wait until a node without a lease no longer answers from its local data. Such a node stops two seconds after it was last
+/// up to date.
 const LOCAL_ANSWERS_LAPSE: Duration = Duration::from_millis(2_100);
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(25);
 
-/// `client` has made the change. The JSON field `unconfirmed_learners` is null if the nodes could not be checked.
+/// Waits until all nodes have the change that `client` made, and adds the JSON field `unconfirmed_learners` to the report. The field is
+/// null if the nodes could not be checked.
 pub async fn await_all_nodes(client: &Client, mut report: CommandReport) -> CommandReport {
     let lapse = Instant::now() + LOCAL_ANSWERS_LAPSE;
     let has_token = client.identity().is_empty();
@@ -39,7 +41,8 @@ pub async fn await_all_nodes(client: &Client, mut report: CommandReport) -> Comm
     report
 }
 
-/// Like [`await_all_nodes`]. Only nodes that had the old root key in memory can give a learner the new root key.
+/// Like [`await_all_nodes`], with an extra warning if a learner lacks the change. A learner can get the new root key only from a node
+/// that had the old root key in memory.
 pub async fn await_new_root_key(client: &Client, report: CommandReport) -> CommandReport {
     let report = await_all_nodes(client, report).await;
     if report.json["unconfirmed_learners"].as_array().is_some_and(|learners| !learners.is_empty()) {
@@ -55,13 +58,14 @@ pub async fn await_end_of_local_answers() {
     sleep(LOCAL_ANSWERS_LAPSE).await;
 }
 
-/// Returns the learners that may still use keys without the client's newest revision.
+/// Returns the learners that lack the client's newest revision and may still use keys.
 async fn check_members(client: &Client, lapse: Instant) -> Result<Vec<NodeStatus>, String> {
     let revision = client.revision();
     let mut delay = FIRST_POLL_DELAY;
 
     loop {
-        // Trust the answer only if the node has the change: only then does it know every lease that is older than the change.
+        // Trust the status only if the answering node has the change. Only such a node knows every lease that was granted before the
+        // change.
         let behind = match client.cluster_status().await {
             Ok(status) if status.revision >= revision => {
                 Ok(Vec::from_iter(status.nodes.into_iter().filter(|node| may_lack_revision(node, revision))))
@@ -79,7 +83,7 @@ async fn check_members(client: &Client, lapse: Instant) -> Result<Vec<NodeStatus
     }
 }
 
-/// The check for a caller with a token, who cannot read the cluster's status.
+/// Checks the nodes for a caller with a token. Such a caller cannot read the cluster's status.
 async fn check_with_token(client: &Client, lapse: Instant) -> Result<Vec<NodeStatus>, String> {
     let caller = client.caller().await;
     sleep_until(lapse).await;
@@ -101,13 +105,14 @@ fn may_lack_revision(node: &NodeStatus, revision: u64) -> bool {
     !node.witness && (!node.reachable || (node.state() == SealState::Open && node.revision < revision))
 }
 
-/// A sentence about a learner that holds a lease.
+/// Returns a sentence that says how long a learner's lease lets it keep using keys.
 pub fn describe_lease(learner: &NodeStatus) -> String {
     let time = period::to_rounded_text(learner.cut_off_time_left.unwrap_or_default());
     format!("It may keep using keys with its old rights and settings for up to {time}.")
 }
 
-/// The status has only the learner's peer address, so this looks for the same host among the client's addresses.
+/// Returns the command that seals a learner. The status has only the learner's peer address, so this function looks for an address with
+/// the same host in the client's configuration.
 pub fn seal_command(client: &Client, learner: &NodeStatus) -> String {
     let host_of = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let mut addresses = Vec::from_iter(client.each().into_iter().map(|(endpoint, _)| endpoint.to_string()));

@@ -1,4 +1,4 @@
-//! Single rights, and all rights of one grantee: as the API sends them, and as commands show them.
+//! Types for a single right and for all rights of one grantee. They convert between the API form and the text that commands show.
 
 pub mod parse;
 pub mod read;
@@ -13,9 +13,9 @@ use std::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// Never `KeyUser`, which follows from the other rights.
+    /// A role. It is never `KeyUser`, because that role is derived from the grantee's other rights.
     Role(v1::RoleKind),
-    /// A use of a resource: one key, a prefix, all keys of a tenant, or all its objects.
+    /// The right to use a resource in one way. The resource is one key, a prefix, all keys of a tenant, or all objects of a tenant.
     Key(GrantUse, String),
 }
 
@@ -48,7 +48,7 @@ impl Right {
         (self.is_administer() && is_use(other)) || (other.is_administer() && is_use(self))
     }
 
-    /// What the right allows with keys: `administer` includes `manage`.
+    /// Returns the right that this right gives over keys. `administer` becomes `manage`, and all other rights stay the same.
     pub fn as_use(&self) -> Right {
         match self {
             Right::Key(GrantUse::Administer, resource) => Right::Key(GrantUse::Manage, resource.clone()),
@@ -56,7 +56,7 @@ impl Right {
         }
     }
 
-    /// True if both allow the same use of at least one key.
+    /// Returns true if both rights allow the same use of at least one common key.
     pub fn overlaps(&self, other: &Right) -> bool {
         let Right::Key(usage, ours) = self else { return false };
         let Right::Key(other_usage, theirs) = other else { return false };
@@ -90,7 +90,7 @@ pub fn filter_rights(rights: &RightSet, is_wanted: impl Fn(&Right) -> bool) -> R
     rights.iter().filter(|right| is_wanted(right)).cloned().collect()
 }
 
-/// `encrypt,decrypt`.
+/// Formats the uses as a comma-separated list, such as `encrypt,decrypt`.
 pub fn format_uses(uses: &[GrantUse]) -> String {
     uses.iter().map(|usage| usage.as_str()).collect::<Vec<_>>().join(",")
 }
@@ -154,7 +154,8 @@ pub struct GranteeRights {
     pub rights: RightSet,
     /// The revision at which the rights were last changed. 0 if the call that read them does not report it.
     pub revision: u64,
-    /// The resources of its role as the node lists them. JSON keeps that order: scripts may pick a grant by its position.
+    /// The resources of the grantee's role, in the order in which the node lists them. JSON output keeps this order, because scripts may
+    /// pick a grant by its position.
     pub stored_order: Vec<String>,
 }
 
@@ -242,7 +243,7 @@ impl GranteeRights {
         self.kinds().map(role_label).chain(tenant_role).collect::<Vec<_>>().join(" ")
     }
 
-    /// Each grant as `role grant` takes it.
+    /// Formats each grant in the syntax that `role grant` accepts.
     pub fn grant_texts(&self) -> Vec<String> {
         self.grants().iter().map(|(resource, uses)| format!("{resource}={}", format_uses(uses))).collect()
     }

@@ -9,7 +9,7 @@ use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The longest line that is shown for a call, in characters. A wrapped key has thousands of characters.
+/// The maximum length of a line when a call is shown, in characters. Without a limit, a wrapped key would print thousands of characters.
 const LINE_CHARS_MAX: usize = 200;
 
 /// Shows the call, and signs its statement.
@@ -36,7 +36,7 @@ pub fn sign_with_ssh_keygen(key: Option<&Path>, message: &str) -> Result<Vec<u8>
 
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", "claviger", "-f"]).arg(key).arg(&statement);
-    // An agent cannot ask for a PIN at this terminal.
+    // Bypass the SSH agent, because an agent cannot ask for a PIN at this terminal.
     command.env_remove("SSH_AUTH_SOCK").stdin(terminal_stdin()).stdout(stderr());
     let ended = command.status().map_err(|error| format!("ssh-keygen of OpenSSH 8.4 or newer is needed: {error}"))?;
 

@@ -35,7 +35,7 @@ pub struct CliSettings {
     private_file: Option<PathBuf>,
     domain: Option<String>,
     deadline_ms: Option<u64>,
-    /// From the option, the variable or the file. It is checked when it is used.
+    /// The tenant from the option, the environment variable or the configuration file. It is not validated until it is used.
     tenant: Option<String>,
     tenant_option: Option<Segment>,
     /// The default key of `encrypt` and `decrypt`.
@@ -46,7 +46,7 @@ pub struct CliSettings {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CliConfigFile {
-    /// A text or a list.
+    /// The node addresses, as one string or as a list of strings.
     addr: Option<toml::Value>,
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
@@ -116,7 +116,7 @@ impl CliSettings {
         Ok(self.token_file.as_deref())
     }
 
-    /// Returns None only if the user has no home folder.
+    /// Returns the path of the security key's file. Returns None only if the user has no home folder.
     pub fn security_key_path(&self) -> Option<&Path> {
         self.security_key.as_deref()
     }
@@ -144,8 +144,8 @@ impl CliSettings {
         self.client_with_default_deadline(None)
     }
 
-    /// Returns a client for calls that wait a few seconds, for example until every node knows of a change. Each node gets a third of
-    /// the deadline to answer, so a third of the deadline must be longer than the wait.
+    /// Returns a client for calls that take a few seconds, for example to wait until every node knows of a change. These calls need a
+    /// long deadline, because each node gets only a third of the deadline to answer.
     pub fn client_for_slow_calls(&self) -> Result<Client, Failure> {
         self.client_with_default_deadline(Some(SLOW_CALL_DEADLINE))
     }
@@ -198,7 +198,7 @@ impl CliSettings {
         self.tenant.as_deref().map(|text| parse_tenant(source, text)).transpose()
     }
 
-    /// The tenant of short key names.
+    /// Returns the tenant that is assumed for a short key name, such as `invoices`.
     pub fn default_tenant(&self) -> Result<Segment, Failure> {
         self.configured_tenant()?.map_or_else(|| parse_tenant("the tenant", "default"), Ok)
     }
@@ -239,8 +239,8 @@ fn require_path(path: &Option<PathBuf>, option: &str, variable: &str, key: &str)
     })
 }
 
-/// If the configured path does not exist, also accepts a file of the same name in the current directory. The plan only guesses where
-/// custodians keep their files.
+/// Chooses between the given file and the configured file. If the configured path does not exist, a file of the same name in the current
+/// directory is used. This helps because `claviger plan` can only guess where custodians keep their files.
 fn choose_custodian_file(
     given: Option<&Path>,
     stored: Option<&Path>,
@@ -286,13 +286,13 @@ fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
     Ok(stored)
 }
 
-/// `file:line: error`, with the name of the key.
+/// Formats a TOML error as `file:line: error`, and includes the name of the TOML key.
 pub fn toml_error_with_location(path: &Path, text: &str, error: &toml::de::Error) -> Failure {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
     let line = before.matches('\n').count() + 1;
     let key = error.span().and_then(|span| toml_key_at_offset(text, span.start));
 
-    // A missing field is reported at the start of its table, where another key may be.
+    // Do not name a key for a missing field. That error points at the start of the table, so the key on that line is unrelated.
     let key = key
         .filter(|_| !error.message().starts_with("missing field"))
         .map(|key| format!("`{key}`: "))
@@ -300,7 +300,7 @@ pub fn toml_error_with_location(path: &Path, text: &str, error: &toml::de::Error
     Failure::new(format!("{}:{line}: {key}{}", path.display(), error.message()))
 }
 
-/// The key on the line at this offset.
+/// Returns the TOML key on the line that contains this offset.
 fn toml_key_at_offset(text: &str, offset: usize) -> Option<&str> {
     let start = text.get(..offset)?.rfind('\n').map_or(0, |at| at + 1);
     let key = text.get(start..)?.lines().next()?.split_once('=')?.0.trim();

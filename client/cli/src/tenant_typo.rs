@@ -1,13 +1,13 @@
-//! Warns of a tenant's name that may be a typo. Tenants need not be created, so the cluster accepts every name.
+//! Warns if a tenant name may be a typo. The cluster cannot detect typos: it accepts every name, because tenants need not be created.
 //!
-//! Warnings are best effort: if a call that is needed for one fails, no warning is printed.
+//! Warnings are best effort. If a lookup fails, no warning is printed.
 
 use crate::failure::Failure;
 use crate::output::warn;
 use crate::rights::read::OwnRights;
 use claviger_client::{Client, v1};
 
-/// Names are similar up to this many edits.
+/// Two names count as similar if their edit distance is at most this.
 const EDITS_MAX: usize = 2;
 
 /// Warns if the tenant has neither keys nor objects. `name` is the full name of a tenant, key or grant that was just used.
@@ -35,7 +35,7 @@ pub async fn warn_if_first_key_of_tenant(client: &Client, name: &str) {
     }
 }
 
-/// The tenant in a full name. None for `default`, which users do not type.
+/// Extracts the tenant from a full name. Returns None for the tenant `default`, because users do not type it and so cannot mistype it.
 fn non_default_tenant(name: &str) -> Option<&str> {
     name.split('/').nth(1).filter(|tenant| *tenant != "default")
 }

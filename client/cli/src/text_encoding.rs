@@ -1,6 +1,6 @@
 //! Reads binary values that were saved as text: in hexadecimal or Base64, in UTF-8 or UTF-16, in quotes or in several lines.
 //!
-//! The values may be keys, so each buffer is allocated in full: a growing one would leave copies behind.
+//! The values may be keys, so each buffer is allocated at its full size. A buffer that grows would leave copies in freed memory.
 
 use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD, Encoding, HEXLOWER_PERMISSIVE};
 use zeroize::Zeroizing;
@@ -22,7 +22,7 @@ pub fn to_text_if_ascii(bytes: &[u8]) -> Option<Zeroizing<String>> {
     (is_text && bytes.iter().any(u8::is_ascii_graphic)).then(|| keep_only_ascii_chars(bytes))
 }
 
-/// Also accepts the prefix `0x` or PostgreSQL's `\x`, and colons between the bytes.
+/// Decodes hexadecimal text. Accepts the prefix `0x` or PostgreSQL's `\x`, and colons between the bytes.
 pub fn from_hex(text: &str) -> Option<WipedBytes> {
     let text = unquote(text);
     decode(&HEXLOWER_PERMISSIVE, text.strip_prefix("0x").or(text.strip_prefix("\\x")).unwrap_or(text), b":")
@@ -52,7 +52,7 @@ fn decode(encoding: &Encoding, text: &str, separators: &[u8]) -> Option<WipedByt
     Some(value)
 }
 
-/// For tests: returns a text unchanged, as Notepad saves it, and as PowerShell's `>` saves it.
+/// For tests: returns the text in three forms: unchanged, as Notepad saves it, and as PowerShell's `>` saves it.
 #[cfg(test)]
 pub fn as_saved_by_each_editor(text: &str) -> [Vec<u8>; 3] {
     let notepad = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::str::FromStr;
 use toml::Spanned;
 
-/// A string of the file, parsed, with its offset in the file.
+/// A value that was parsed from a string in the file, with the string's offset in the file.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Located<T> {
     pub value: T,
@@ -25,7 +25,7 @@ impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Located<T> {
     }
 }
 
-/// The text in UTF-8 with Unix line ends. Not for secrets: the buffers are not wiped.
+/// Reads a file as UTF-8 text with Unix line endings. Do not use this for secrets, because the buffers are not wiped.
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
@@ -39,7 +39,7 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, Failure> {
     Ok(files::normalize_line_ends_and_bom(&text).to_string())
 }
 
-/// Counts from 1.
+/// Returns the number of the line that contains `offset`. The first line is 1.
 pub fn line_at(text: &str, offset: usize) -> usize {
     text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }

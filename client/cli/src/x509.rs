@@ -18,26 +18,27 @@ pub const PEM_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFacts {
-    /// One URI; none in an authority's certificate.
+    /// The URIs in the certificate. Normally there is one, and a CA certificate has none.
     pub uris: Vec<String>,
     /// DNS names and IP addresses.
     pub hosts: Vec<String>,
-    /// True if it may issue other certificates.
+    /// True for a CA certificate, which may issue other certificates.
     pub authority: bool,
     pub subject: String,
     pub issuer: String,
-    /// SHA-256 of the SubjectPublicKeyInfo. Certificates are refused by this hash.
+    /// SHA-256 of the SubjectPublicKeyInfo. The cluster identifies a denied certificate by this hash.
     pub key_hash: KeyHash,
     /// The raw public key: 32 bytes for Ed25519.
     pub public_key: Vec<u8>,
     pub not_before: UnixMs,
     pub not_after: UnixMs,
-    /// In hexadecimal.
+    /// The serial number, in hexadecimal.
     pub serial: String,
 }
 
 impl CertificateFacts {
-    /// Only an RSA public key is itself a DER structure (RFC 3279 §2.3.1). The keys of other algorithms are far shorter.
+    /// Recognizes an RSA key by its form. Only an RSA public key is itself a DER structure (RFC 3279 §2.3.1), and the keys of other
+    /// algorithms are far shorter.
     pub fn has_rsa_key(&self) -> bool {
         self.public_key.starts_with(&[0x30, 0x82]) && self.public_key.len() > 256
     }
@@ -48,7 +49,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateFacts>, Failure> 
     parse_pem_certificates(path, &files::read_text(path, PEM_BYTES_MAX)?)
 }
 
-/// `path` names the text in errors.
+/// Parses the certificates in a PEM text. `path` is used only in error messages.
 pub fn parse_pem_certificates(path: &Path, text: &str) -> Result<Vec<CertificateFacts>, Failure> {
     let blocks = pem::parse_many(text.as_bytes()).map_err(|_| files::file_error(path, "holds no PEM"))?;
     let certificates = blocks.iter().filter(|b| b.tag() == "CERTIFICATE");

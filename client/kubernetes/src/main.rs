@@ -16,9 +16,10 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 
-/// Shorter than kube-apiserver's default timeout of 3 s, so that kube-apiserver learns why a call failed.
+/// The deadline of a call to the cluster. It is shorter than kube-apiserver's default timeout of 3 s, so that kube-apiserver receives our
+/// error before it times out.
 const DEADLINE: Duration = Duration::from_secs(2);
-/// Leaves time for other nodes if the first does not answer.
+/// The connect timeout is short enough to leave time for other nodes if the first node does not answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Claviger's KMS v2 plugin for Kubernetes 1.32 or newer. Run it next to each kube-apiserver.

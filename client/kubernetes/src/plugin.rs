@@ -13,7 +13,7 @@ mod v2 {
 }
 
 const NOT_AES: &str = "the key is not an AES key";
-/// A longer `uid` is cut in the log.
+/// The maximum number of characters of a request's `uid` that are written to the log.
 const UID_CHARS_MAX: usize = 64;
 
 pub struct Plugin {
@@ -83,7 +83,7 @@ impl KeyManagementService for Plugin {
         }))
     }
 
-    /// The ciphertext names its version itself, so `key_id` is not needed.
+    /// Ignores the request's `key_id`, because the ciphertext itself contains the key version.
     async fn decrypt(&self, request: Request<v2::DecryptRequest>) -> Result<Response<v2::DecryptResponse>, Status> {
         let request = request.into_inner();
         let answer = self.client.decrypt(&self.key, request.ciphertext, &self.context).await;

@@ -6,7 +6,7 @@ use crate::mechanism::MECHANISMS;
 use cryptoki_sys::*;
 use std::sync::Arc;
 
-/// 1.3.101.112, in DER.
+/// The object identifier of Ed25519 (1.3.101.112), in DER.
 const ED25519_OID: &[u8] = &[6, 3, 0x2b, 0x65, 0x70];
 const DER_INTEGER: u8 = 2;
 const DER_OCTET_STRING: u8 = 4;
@@ -22,7 +22,7 @@ pub enum Object {
 /// An attribute's value, or the error code that says why it has no value.
 pub type Attribute = Result<Vec<u8>, CK_RV>;
 
-/// True if the attribute of a key comes from its public key, which costs a call to a node.
+/// Returns true if this attribute is derived from the public key. Fetching a public key costs a call to a node.
 pub fn needs_public_key(attribute: CK_ATTRIBUTE_TYPE) -> bool {
     matches!(attribute, CKA_MODULUS | CKA_PUBLIC_EXPONENT | CKA_EC_POINT | CKA_PUBLIC_KEY_INFO)
 }
@@ -61,7 +61,7 @@ impl Object {
         Some(match attribute {
             CKA_CLASS => number(self.class()),
             CKA_TOKEN => flag(true),
-            // `CKA_PRIVATE` means that an object is hidden until the login.
+            // `CKA_PRIVATE` is false even for private keys. It only means that an object is hidden until the program logs in.
             CKA_PRIVATE | CKA_MODIFIABLE | CKA_COPYABLE | CKA_DESTROYABLE => flag(false),
             CKA_LABEL => self.version().map_or_else(Vec::new, |key| key.label.clone().into_bytes()),
             CKA_ID => self.version().map_or_else(Vec::new, |key| key.id.clone()),

@@ -28,7 +28,7 @@ const LIST_PAGE_KEYS: u32 = 256;
 /// The attributes that an object must have.
 pub type Template = [(CK_ATTRIBUTE_TYPE, Vec<u8>)];
 
-/// Sessions and objects share this counter. A handle is never reused, also not after `C_Finalize` or a fork.
+/// Returns a new handle for a session or an object. A handle is never reused, not even after `C_Finalize` or a fork.
 pub fn new_handle() -> CK_ULONG {
     static NEXT: AtomicUsize = AtomicUsize::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed) as CK_ULONG
@@ -49,11 +49,12 @@ struct CatalogState {
     /// The last error from fetching the first list. It is cached so that a program that keeps searching does not wait for the nodes
     /// each time.
     first_failure: Option<(Error, Instant)>,
-    /// By the version's ID.
+    /// The cached public keys, by the ID of their key version.
     public_keys: BTreeMap<Vec<u8>, Arc<PublicKey>>,
-    /// Objects stay after they leave the list, so that a node can say why a key no longer signs.
+    /// All objects that have a handle. An object is kept even after it disappears from the key list. Signing with it then still reaches a
+    /// node, which can say why the key no longer signs.
     objects: BTreeMap<CK_OBJECT_HANDLE, Object>,
-    /// By class, version ID and certificate.
+    /// The handle of each object, indexed by its class, version ID and certificate.
     handles: BTreeMap<(CK_OBJECT_CLASS, Vec<u8>, Vec<u8>), CK_OBJECT_HANDLE>,
 }
 
@@ -87,7 +88,8 @@ impl Catalog {
     }
 
     pub fn search(&self, token: Token, template: &Template) -> Result<Vec<CK_OBJECT_HANDLE>> {
-        // Through p11-kit, unrelated programs search for secret keys, trust objects and certificates. That needs no node.
+        // Unrelated programs load this module through p11-kit, and search for secret keys, trust objects and certificates. Answer such
+        // searches without calling a node.
         let may_find_certificates = self.settings.certificates.is_some() && allows_class(template, CKO_CERTIFICATE);
         let may_find_keys = allows_class(template, CKO_PRIVATE_KEY) || allows_class(template, CKO_PUBLIC_KEY);
         if !may_find_certificates && !may_find_keys {
@@ -129,10 +131,10 @@ impl Catalog {
                 None
             };
 
-            // A disabled version still lists its private key, so that an attempt to use it logs why it fails. OpenSSH and Java must not
-            // offer that version.
+            // List the private key even for a disabled version, so that an attempt to use it logs why it fails. Omit that version's
+            // public key and certificate, so that OpenSSH and Java do not offer it.
             let mut objects = vec![private_key];
-            // ssh-agent exits when it meets a secp256k1 key, so only a search that names such a key finds it.
+            // ssh-agent exits when it meets a secp256k1 key. So hide such a public key unless the search asks for that key specifically.
             let is_hidden = version.algorithm == v1::Algorithm::EcSignSecp256k1Sha256 && !names_key;
             if version.can_sign && !is_hidden {
                 let certificate =
@@ -156,8 +158,8 @@ impl Catalog {
         Ok(found.into_iter().map(|object| state.register(object)).collect())
     }
 
-    /// Logs why a version cannot sign, because a program would only report that its public key is missing. The tenant's other keys do
-    /// not concern the program, so they get no warning.
+    /// Logs why a version cannot sign, because the program itself would only report a missing public key. The tenant's other keys get no
+    /// warning, because the program does not use them.
     fn warn_if_unusable(&self, version: &KeyVersion) {
         if !version.can_sign {
             let KeyVersion { label, name, .. } = version;
@@ -175,7 +177,7 @@ impl Catalog {
         Ok(fetched)
     }
 
-    /// One key that the nodes refuse must not hide the others.
+    /// Logs a refusal and returns None, so that one refused key does not make the whole search fail.
     fn skip_if_refused<T>(&self, result: Result<T>) -> Result<Option<T>> {
         match result {
             Err(Error { code: CKR_FUNCTION_REJECTED, message }) => {
@@ -186,7 +188,7 @@ impl Catalog {
         }
     }
 
-    /// Keeps the old list if no node answers.
+    /// Refreshes the key list. Keeps the old list if no node answers.
     fn renew_listing(&self) -> Result<()> {
         let has_list = lock(&self.state).listed_at.is_some();
         if let Some((error, _)) = lock(&self.state).first_failure.as_ref().filter(|(_, at)| at.elapsed() < LIST_AGE_MAX)
@@ -270,7 +272,7 @@ impl Catalog {
 }
 
 impl CatalogState {
-    /// An object keeps its handle from one list to the next.
+    /// Returns the object's handle. An object keeps the same handle when the key list is refreshed.
     fn register(&mut self, object: Object) -> CK_OBJECT_HANDLE {
         let id = object.version().map(|version| version.id.clone()).unwrap_or_default();
         let der = if let Object::Certificate(certificate, _) = &object { certificate.der.clone() } else { Vec::new() };

@@ -1,4 +1,5 @@
-//! Reads the certificates in the folder that the settings name. The cluster stores none, but Java sees only keys that have one.
+//! Reads certificates from the folder that is set in the settings. Java sees only keys that have a certificate, and the cluster stores no
+//! certificates.
 
 use crate::config::read_regular_file;
 use crate::key::PublicKey;
@@ -18,7 +19,7 @@ pub struct Certificate {
     pub serial: Vec<u8>,
     pub is_ca: bool,
     raw_public_key: Vec<u8>,
-    /// In seconds since 1970.
+    /// The start of the validity period, in seconds since 1970.
     not_before: i64,
     not_after: i64,
 }

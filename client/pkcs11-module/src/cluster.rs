@@ -1,4 +1,4 @@
-//! The calls to the nodes. They run on the program's own threads, so nothing runs between two calls.
+//! Makes the calls to the nodes. Each call runs on the program's calling thread, so no background work happens between calls.
 
 use crate::config::{Connection, Settings};
 use crate::error::{Error, Result};
@@ -19,7 +19,8 @@ pub trait Cluster: Send + Sync {
     fn get_public_key(&self, key: &KeyVersion) -> Result<PublicKey>;
     fn sign(&self, key: &KeyVersion, request: SignRequest) -> Result<Vec<u8>>;
 
-    /// Closes all descriptors. After `C_Finalize`, the program may close them itself and reuse their numbers.
+    /// Closes all file descriptors. They must not stay open, because after `C_Finalize` the program may close them and reuse their
+    /// numbers.
     fn disconnect(&self) {}
 }
 
@@ -30,8 +31,8 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 pub struct RemoteCluster {
     connection: Connection,
     allow_stale_ms: u32,
-    /// The client, and the time of its last use. The first call that can read the credentials builds it. The time is from the wall
-    /// clock, which also runs while the machine sleeps.
+    /// The client, and the time of its last use. The client is built by the first call that can read the credentials. The time comes from
+    /// the wall clock, because that clock keeps running while the machine sleeps.
     client: Mutex<Option<(Arc<BlockingClient>, SystemTime)>>,
 }
 
@@ -41,10 +42,11 @@ struct BlockingClient {
     runtime: Option<Runtime>,
 }
 
-/// Reads the credentials and builds a client. A server that has changed its root folder or its user can no longer read the files. It
-/// then uses the credentials that it or its parent read last.
+/// Reads the credentials and builds a client. After a chroot or a change of user, the process may be unable to read the files. In that
+/// case, it uses the credentials that it or its parent process read last.
 fn build_client(connection: &Connection) -> std::result::Result<Client, ClientError> {
-    /// This client never makes a call, so it has no descriptor that a child would share.
+    /// A spare client that holds the last credentials. It never makes a call, so it has no file descriptor that a forked child would
+    /// share.
     static SPARE: Mutex<Option<Client>> = Mutex::new(None);
 
     let built = match connection {
@@ -52,7 +54,7 @@ fn build_client(connection: &Connection) -> std::result::Result<Client, ClientEr
         Connection::Token(config) => Client::with_token(config),
     };
 
-    // A thread of the parent may have held the lock during a fork.
+    // Do not wait for the lock. If a thread of the parent held it during a fork, it is never released in the child.
     let Ok(mut spare) = SPARE.try_lock() else { return built };
     built
         .inspect(|client| *spare = Some(client.copy_without_connections()))
@@ -63,7 +65,7 @@ impl BlockingClient {
     fn new(connection: &Connection) -> std::result::Result<Self, ClientError> {
         let client = build_client(connection)?;
 
-        // Only a name lookup starts a thread. That thread must not stay, or it could receive the program's signals.
+        // The runtime starts a thread only for a DNS lookup. That thread must exit at once, or it could receive the program's signals.
         let runtime = Builder::new_current_thread().enable_all().thread_keep_alive(Duration::ZERO).build();
         let runtime = runtime.map_err(|cause| ClientError::Unavailable {
             why: claviger_client::Why::Other,
@@ -75,13 +77,13 @@ impl BlockingClient {
     }
 
     fn run<Call: Future>(&self, call: impl FnOnce(Client) -> Call) -> Call::Output {
-        // On the heap, because the program's thread may have a small stack.
+        // Put the future on the heap, because the program's thread may have a small stack.
         self.runtime.as_ref().expect("it is not dropped").block_on(Box::pin(call(self.client.clone())))
     }
 }
 
 impl Drop for BlockingClient {
-    /// Does not wait for a name lookup, which may hang.
+    /// Shuts the runtime down without waiting for a DNS lookup, because a lookup may hang.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -89,7 +91,8 @@ impl Drop for BlockingClient {
     }
 }
 
-/// Exit handlers run after the thread-local variables are destroyed, and tokio needs those variables.
+/// Returns true if this thread's thread-local variables are already destroyed, as they are in an exit handler. tokio cannot run without
+/// them.
 fn is_thread_exiting() -> bool {
     Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
 }
@@ -160,7 +163,8 @@ impl Cluster for RemoteCluster {
                 let mut stale = request.clone();
                 stale.message.read = Some(v1::ReadOptions { min_revision: 0, allow_stale_ms });
                 match request_signature(&client, stale).await {
-                    // The node may not know yet that the key was enabled, or that the right was granted.
+                    // Retry with a linearizable read. A node with stale data may not know yet that the key was enabled or the right was
+                    // granted.
                     Err(ClientError::Refused { .. } | ClientError::Denied { .. }) => {}
                     answer => return answer,
                 }
@@ -190,7 +194,7 @@ async fn request_signature(
     }
 }
 
-/// `name` is the full name of the key, for the commands in the remedy.
+/// Turns a client error into a PKCS #11 error with a hint. `name` is the key's full name, which appears in the suggested commands.
 fn explain(action: &str, name: &str, error: ClientError) -> Error {
     let (code, remedy) = match &error {
         ClientError::Refused { reason, .. } if reason == "disabled" => (

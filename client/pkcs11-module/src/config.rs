@@ -12,7 +12,7 @@ use std::{env, fs};
 const SYSTEM_FILE: &str = "/etc/claviger-pkcs11/config.toml";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 const DEADLINE_MS_MAX: u64 = 600_000;
-/// Nodes would lower a larger value silently.
+/// The largest allowed `allow_stale_ms`. Nodes would silently reduce a larger value to this limit.
 const STALE_MS_MAX: u32 = 2_000;
 
 /// Whether the program trusts the user who has set its environment. A setuid or setgid program does not.
@@ -43,7 +43,7 @@ pub enum Connection {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SettingsFile {
-    /// A string or a list.
+    /// The node addresses, as one string or as a list of strings.
     addr: toml::Value,
     ca: String,
     cert: Option<String>,
@@ -62,7 +62,7 @@ struct SettingsFile {
 /// Returns None if there is no settings file. Reads no credentials, because p11-kit loads the module into programs that never sign.
 pub fn load_settings(environment: Environment) -> Result<Option<Settings>> {
     let Some(path) = find_file(environment) else { return Ok(None) };
-    // Daemons change their working directory later.
+    // Make the path absolute now, because a daemon may change its working directory later.
     let path = std::path::absolute(&path).unwrap_or(path);
 
     let bytes = read_regular_file(&path, FILE_BYTES_MAX).map_err(|why| file_error(&path, why))?;
@@ -98,7 +98,7 @@ pub fn read_regular_file(path: &Path, bytes_max: u64) -> std::result::Result<Vec
 pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> std::result::Result<Settings, String> {
     let file: SettingsFile = toml::from_str(text).map_err(|error| describe_toml_error(text, &error))?;
     let resolve = |given: String| match environment {
-        // Later errors would quote the path.
+        // Refuse a secret that was given in place of a path. Otherwise later error messages would print the secret as a path.
         _ if is_secret(&given) => Err(
             "a setting holds a key, certificate or token itself; put it into a file, and set the file's path instead"
                 .into(),
@@ -155,7 +155,7 @@ fn is_secret(text: &str) -> bool {
     ["claviger_CLAV", "eyJ"].iter().any(|start| text.trim_start().starts_with(start)) || text.contains("-----BEGIN")
 }
 
-/// Returns full names, each once.
+/// Expands the key names to full names, and removes duplicates.
 fn parse_key_names(names: &[String], tenant: &str) -> std::result::Result<Vec<String>, String> {
     let prefix = format!("tenants/{tenant}/keys/");
 
@@ -177,12 +177,13 @@ fn parse_key_names(names: &[String], tenant: &str) -> std::result::Result<Vec<St
     if full_names.is_empty() { Err("`keys` is empty; remove it to use all keys".into()) } else { Ok(full_names) }
 }
 
-/// Catches common mistakes early. The nodes apply the exact rules.
+/// A rough check that catches common mistakes in a name early. The nodes apply the exact naming rules.
 fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// Leaves out the line's text, which `toml` would quote: the file may be a key or token that was named by mistake.
+/// Describes a TOML error without quoting the faulty line, as `toml` would. The file may be a key or a token that was given as the
+/// settings file by mistake.
 fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start));
     match before.filter(|_| !error.message().starts_with("missing field")) {

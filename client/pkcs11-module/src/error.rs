@@ -7,7 +7,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 #[derive(Clone, Debug)]
 pub struct Error {
     pub code: CK_RV,
-    /// The reason and the remedy. None if the code says it all, or if programs cause the error routinely.
+    /// The log message, with the reason and the fix. None if the code needs no explanation, or if programs cause the error routinely.
     pub message: Option<String>,
 }
 

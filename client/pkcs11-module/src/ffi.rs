@@ -1,4 +1,5 @@
-//! The C interface: turns the program's pointers into values and back. This is the only file with `unsafe`, and no panic leaves it.
+//! The C interface: converts between the program's pointers and Rust values. This is the only file with `unsafe`. It catches every panic,
+//! so no panic unwinds into the program.
 //!
 //! Every function here has the same contract: a pointer is null, or valid for the length that comes with it.
 #![allow(unsafe_code, reason = "programs call the module through C pointers")]
@@ -17,21 +18,22 @@ use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Longer lengths are mistakes, such as a negative `int`.
+/// A length above this limit is a bug in the calling program, such as a negative `int`.
 const DATA_BYTES_MAX: usize = i32::MAX as usize;
 const TEMPLATE_ATTRIBUTES_MAX: usize = 1_024;
 const ATTRIBUTE_BYTES_MAX: usize = 1 << 20;
 const PARAMETER_BYTES_MAX: usize = 1_024;
 
-/// The value in glibc and musl.
+/// This constant has the same value in glibc and musl.
 const PTHREAD_CANCEL_DISABLE: c_int = 1;
 
 unsafe extern "C" {
     fn pthread_setcancelstate(state: c_int, old_state: *mut c_int) -> c_int;
 }
 
-// aws-lc uses these allocator functions if the program defines them. With `RTLD_DEEPBIND`, aws-lc would then pass memory allocated by
-// the C library to the program's jemalloc. The linker resolves a hidden weak symbol to null, so aws-lc never finds the functions.
+// Keep aws-lc from finding the program's allocator functions, which it uses if they are defined. With `RTLD_DEEPBIND`, aws-lc would
+// otherwise pass memory that the C library allocated to the program's jemalloc. The functions are declared here as hidden weak symbols,
+// which the linker resolves to null.
 std::arch::global_asm!(
     ".irp name, sdallocx, OPENSSL_memory_alloc, OPENSSL_memory_free, OPENSSL_memory_get_size, OPENSSL_memory_realloc",
     ".weak \\name",
@@ -46,7 +48,7 @@ fn guard(call: impl FnOnce() -> Result<()>) -> CK_RV {
         return CKR_GENERAL_ERROR;
     }
 
-    // A cancelled thread would unwind through `catch_unwind`, and that aborts the process.
+    // Disable thread cancellation during the call. A cancelled thread would unwind through `catch_unwind`, which aborts the process.
     let mut cancel_state = 0;
     // SAFETY: the pointer is to a local variable.
     unsafe { pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &mut cancel_state) };
@@ -59,7 +61,7 @@ fn guard(call: impl FnOnce() -> Result<()>) -> CK_RV {
         })
     });
 
-    // SAFETY: as above.
+    // SAFETY: the pointer is to a local variable.
     unsafe { pthread_setcancelstate(cancel_state, &mut cancel_state) };
     code.unwrap_or(CKR_HOST_MEMORY)
 }
@@ -69,7 +71,7 @@ fn check<T>(pointer: *mut T) -> Result<*mut T> {
     if pointer.is_null() || !pointer.is_aligned() { Err(CKR_ARGUMENTS_BAD.into()) } else { Ok(pointer) }
 }
 
-/// Drop the slice before you write any output: a program may pass the same buffer for both.
+/// Drop the returned slice before you write any output, because a program may pass the same buffer for input and output.
 unsafe fn read_slice<'a, T>(pointer: *mut T, count: CK_ULONG, count_max: usize) -> Result<&'a [T]> {
     match count as usize {
         0 => Ok(&[]),
@@ -83,7 +85,7 @@ unsafe fn write_value<T>(pointer: *mut T, value: T) -> Result<()> {
     Ok(())
 }
 
-/// Writes a list of variable length. Without a buffer, the program only asks for the length (§5.2).
+/// Writes a list of variable length. If the buffer is null, only the length is written (§5.2).
 unsafe fn write_list<T: Copy>(items: &[T], buffer: *mut T, count: *mut CK_ULONG) -> Result<()> {
     check(count)?;
     let capacity = if buffer.is_null() { None } else { Some(count.read() as usize) };
@@ -97,8 +99,8 @@ unsafe fn write_list<T: Copy>(items: &[T], buffer: *mut T, count: *mut CK_ULONG)
     Ok(())
 }
 
-/// Ignores the flags and the program's mutex functions, because native locks and a short-lived thread for name lookups work in every
-/// program.
+/// Ignores the flags and the mutex functions that the program passes. The module always uses native locks and a short-lived thread for
+/// DNS lookups, which work in every program.
 unsafe extern "C" fn initialize(arguments: *mut c_void) -> CK_RV {
     guard(|| {
         if !arguments.is_null() {
@@ -350,7 +352,7 @@ unsafe extern "C" fn verify_final(session: CK_SESSION_HANDLE, signature: *mut CK
     verify(session, std::ptr::null_mut(), 0, signature, length)
 }
 
-/// A function that is not supported. Give one letter for each parameter. The compiler infers their types.
+/// Defines a stub for an unsupported function. Pass one letter for each parameter; the compiler infers the parameter types.
 macro_rules! unsupported {
     ($($parameter:ident)+) => {{
         extern "C" fn refuse<$($parameter),+>($(_: $parameter),+) -> CK_RV {

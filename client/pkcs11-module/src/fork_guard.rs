@@ -4,11 +4,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// A hung file system, or a fork in a signal handler, must not block the program.
+/// The longest wait for the guard. The wait is limited so that a hung file system, or a fork in a signal handler, cannot block the
+/// program.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_micros(200);
 
-/// Not a mutex, because one fork handler takes it and another releases it.
+/// This is a flag instead of a mutex, because one fork handler acquires it and a different handler releases it.
 static IS_HELD: AtomicBool = AtomicBool::new(false);
 
 pub extern "C" fn acquire() {

@@ -10,7 +10,7 @@ use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 pub enum KeyKind {
     Ec(&'static Curve),
     Ed25519,
-    /// `scheme` is set if the key has only one padding and hash.
+    /// An RSA key. `scheme` is set if the key's algorithm allows only one padding and one hash.
     Rsa {
         bits: usize,
         scheme: Option<(Family, &'static Hash)>,
@@ -18,7 +18,7 @@ pub enum KeyKind {
 }
 
 pub struct Curve {
-    /// In DER.
+    /// The curve's object identifier, in DER.
     pub oid: &'static [u8],
     pub order_bytes: usize,
     /// The length of the digest that the nodes expect by default.
@@ -101,7 +101,7 @@ pub struct KeyVersion {
     /// `tenants/{tenant}/keys/{key}`
     pub name: String,
     pub number: u32,
-    /// `web` for version 1, `web@2` for version 2.
+    /// The PKCS #11 label. For a key named `web`, it is `web` for version 1 and `web@2` for version 2.
     pub label: String,
     /// The key's ID, followed by the version's number.
     pub id: Vec<u8>,
@@ -149,12 +149,12 @@ impl KeyVersion {
 pub struct PublicKey {
     /// The SubjectPublicKeyInfo, in DER.
     pub info: Vec<u8>,
-    /// The key without its algorithm. For a curve, this is the point.
+    /// The public key without the algorithm identifier. For an elliptic-curve key, this is the point.
     pub raw: Vec<u8>,
     pub rsa: Option<RsaNumbers>,
 }
 
-/// Big-endian, without leading zeros.
+/// The numbers of an RSA public key, in big-endian order and without leading zeros.
 pub struct RsaNumbers {
     pub modulus: Vec<u8>,
     pub exponent: Vec<u8>,

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::SystemTime;
 
-/// Even at four bytes per character, a line fits into `PIPE_BUF`, so it is written atomically.
+/// The maximum length of a log message. Even at four bytes per character, a line fits into `PIPE_BUF`, so it is written atomically.
 const MESSAGE_CHARS_MAX: usize = 700;
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ impl Log {
         }
     }
 
-    /// Opens the file for each line, because it may be rotated, and because daemons close descriptors that they do not know.
+    /// Opens the log file again for each line. The file may have been rotated, and daemons close file descriptors that they did not open.
     fn write(&self, message: &str) {
         let printable = message.chars().map(|character| if character.is_control() { ' ' } else { character });
         let message: String = printable.take(MESSAGE_CHARS_MAX).collect();
@@ -57,8 +57,8 @@ impl Log {
     }
 }
 
-/// If the program has closed its standard error, descriptor 2 may be the module's own connection. The connection has the
-/// close-on-`exec` flag, so this writes only if that flag is not set.
+/// Writes to descriptor 2 only if it does not have the close-on-`exec` flag. If the program has closed its standard error, descriptor 2
+/// may now be the module's own connection, which has that flag.
 fn write_to_standard_error(text: &str) {
     let stderr = std::io::stderr();
     if fcntl(&stderr, FcntlArg::F_GETFD) == Ok(0) {
@@ -66,8 +66,8 @@ fn write_to_standard_error(text: &str) {
     }
 }
 
-/// Drops the line if a pipe is full or has no reader: the write would block the program, or kill it with SIGPIPE. This avoids the
-/// lock of `Stderr`, which another thread may have held during a fork.
+/// Drops the line if a pipe is full or has no reader, because the write would block the program or kill it with SIGPIPE. Does not use
+/// `Stderr`, because another thread may have held its lock during a fork.
 fn write_line(to: BorrowedFd<'_>, text: &str) {
     let mut wanted = [PollFd::new(to, PollFlags::POLLOUT)];
     if poll(&mut wanted, PollTimeout::ZERO).is_ok() && wanted[0].revents() == Some(PollFlags::POLLOUT) {

@@ -16,7 +16,7 @@ pub enum Family {
 pub struct Mechanism {
     pub id: CK_MECHANISM_TYPE,
     pub family: Family,
-    /// Set if the module hashes the input.
+    /// The hash function that the module applies to the input. None if the module does not hash the input.
     pub hash: Option<&'static Hash>,
 }
 
@@ -43,7 +43,7 @@ pub struct Hash {
     pub in_request: SignatureHash,
     /// The values of `hashAlg` and `mgf` in PSS parameters.
     pub in_pss: (CK_MECHANISM_TYPE, CK_RSA_PKCS_MGF_TYPE),
-    /// The last number of its object identifier, 2.16.840.1.101.3.4.2.x.
+    /// The last number (x) of the hash function's object identifier, 2.16.840.1.101.3.4.2.x.
     oid_suffix: u8,
 }
 

@@ -21,7 +21,8 @@ pub struct Module {
 #[derive(Default)]
 struct Sessions {
     open: BTreeMap<CK_SESSION_HANDLE, Session>,
-    /// A login grants no rights. It is recorded only because programs check the state of their session.
+    /// The tokens that the program has logged in to. A login grants no rights, and is recorded only because programs check the state of
+    /// their session.
     logged_in: BTreeSet<Token>,
 }
 
@@ -34,7 +35,7 @@ struct Session {
     verifying: Option<SignOperation>,
 }
 
-/// A session can sign and verify at the same time.
+/// Selects one of a session's two operations. A session can have a signing and a verifying operation active at the same time.
 #[derive(Clone, Copy)]
 pub enum Purpose {
     Sign,
@@ -61,7 +62,7 @@ impl Module {
         Module { catalog, sessions: Mutex::default() }
     }
 
-    /// Accepts read-write sessions although the token is write-protected, because OpenSSH opens only those.
+    /// Accepts read-write sessions although the token is write-protected, because OpenSSH opens only read-write sessions.
     pub fn open_session(&self, token: Token, flags: CK_FLAGS) -> Result<CK_SESSION_HANDLE> {
         if flags & CKF_SERIAL_SESSION == 0 {
             return Err(CKR_SESSION_PARALLEL_NOT_SUPPORTED.into());
@@ -96,7 +97,7 @@ impl Module {
         sessions.logged_in.remove(&token);
     }
 
-    /// `act` runs under the lock of all sessions, so it must not call a node.
+    /// `act` runs while the lock on all sessions is held, so `act` must not call a node.
     fn with_session<T>(&self, handle: CK_SESSION_HANDLE, act: impl FnOnce(&mut Session) -> Result<T>) -> Result<T> {
         act(lock(&self.sessions).open.get_mut(&handle).ok_or(CKR_SESSION_HANDLE_INVALID)?)
     }

@@ -1,6 +1,6 @@
 //! The module's state in this process, and what the child of a fork inherits.
 //!
-//! Nothing here is ever dropped. A child shares its parent's epoll set and TLS stream, so dropping them would disturb the parent.
+//! This state is never dropped. A forked child shares its parent's epoll set and TLS stream, so dropping them would disturb the parent.
 
 use crate::catalog::Catalog;
 use crate::cluster::RemoteCluster;
@@ -24,8 +24,8 @@ struct Process {
     is_initialized: Mutex<bool>,
     /// Empty while there is no settings file.
     module: OnceLock<Module>,
-    /// Set only in the memory of a descendant. Each child appends its own state to this list, so it never waits for a lock of its
-    /// parent.
+    /// The state of the next forked child. This is set only in the memory of that child and its descendants. Each child appends its own
+    /// state to this linked list, so it never waits for a lock of its parent.
     descendant: OnceLock<Box<Process>>,
 }
 
@@ -72,7 +72,8 @@ pub fn initialize(environment: Environment) -> Result<()> {
     Ok(())
 }
 
-/// These libraries would otherwise initialize themselves during a handshake, where `fork_guard` does not protect them.
+/// Initializes the libraries early. They would otherwise initialize themselves during a TLS handshake, where `fork_guard` does not
+/// protect them.
 fn initialize_libraries() {
     const EMPTY_BASIC_CONSTRAINTS: &[u8] = &[0x30, 9, 6, 3, 0x55, 0x1d, 0x13, 4, 2, 0x30, 0];
     aws_lc_rs::init();
@@ -102,12 +103,12 @@ pub fn configured_module() -> Result<Option<&'static Module>> {
     Ok(process.ok_or(CKR_CRYPTOKI_NOT_INITIALIZED)?.module.get())
 }
 
-/// For calls that name a session.
+/// Returns the module for a call that takes a session handle. Fails with `CKR_SESSION_HANDLE_INVALID` if there is no settings file.
 pub fn module() -> Result<&'static Module> {
     configured_module()?.ok_or(CKR_SESSION_HANDLE_INVALID.into())
 }
 
-/// For calls that name a slot.
+/// Returns the token for a call that takes a slot ID. Fails with `CKR_SLOT_ID_INVALID` if there is no settings file.
 pub fn token(slot: CK_SLOT_ID) -> Result<Token> {
     configured_module()?.ok_or(CKR_SLOT_ID_INVALID)?;
     Token::in_slot(slot)

@@ -1,4 +1,4 @@
-//! One signature, to be made or verified: checks its mechanism, collects its input, and turns both into a request.
+//! Prepares a signing or verifying operation: checks the mechanism, collects the input, and builds a request from them.
 
 use crate::error::{Error, Result};
 use crate::key::{Curve, KeyKind, KeyVersion};
@@ -19,7 +19,7 @@ pub struct SignOperation {
 #[derive(Clone)]
 pub struct SignRequest {
     pub message: SignVersionRequest,
-    /// None if the key's default scheme applies. In that case, nodes at feature level 7 can sign too.
+    /// None if the key's default scheme applies. A request without a scheme also works with nodes at feature level 7.
     pub scheme: Option<SignatureScheme>,
 }
 
@@ -113,8 +113,9 @@ impl SignOperation {
     }
 }
 
-/// ECDSA reads the leftmost bits of a digest as a number (SEC 1 §4.1.3). So cutting a long digest, or putting zeros before a short one,
-/// gives the same signature. For P-521, a cut digest would still be longer than the nodes accept.
+/// Truncates or zero-pads a digest to the length that the nodes expect. This does not change the signature, because ECDSA reads the
+/// leftmost bits of a digest as a number (SEC 1 §4.1.3). For P-521, a digest that is too long is refused, because even the truncated
+/// digest would be longer than the nodes accept.
 fn fit_digest(key: &KeyVersion, curve: &Curve, digest: &[u8]) -> Result<Vec<u8>> {
     let digest = &digest[..digest.len().min(curve.order_bytes)];
     let too_long =

@@ -1,14 +1,15 @@
-//! Runs calls on stacks of the module's own. A TLS handshake needs more than some programs give their threads: stunnel gives 64 KiB.
+//! Runs each call on a stack that the module allocates. A TLS handshake needs more stack than some programs give their threads. For
+//! example, stunnel gives only 64 KiB.
 
 use corosensei::stack::DefaultStack;
 use std::io;
 use std::sync::Mutex;
 
-/// Only the pages that a call touches take memory.
+/// The size of each stack. A large size is cheap, because only the pages that a call touches use memory.
 const STACK_BYTES: usize = 1 << 20;
 const IDLE_STACKS_MAX: usize = 64;
 
-/// No call waits for this lock: a thread of the parent may have held it during a fork.
+/// Stacks that can be reused. Use only `try_lock`: if a thread of the parent held the lock during a fork, the child can never get it.
 static IDLE_STACKS: Mutex<Vec<DefaultStack>> = Mutex::new(Vec::new());
 
 pub fn run_on_own_stack<T>(call: impl FnOnce() -> T) -> io::Result<T> {

@@ -63,8 +63,8 @@ impl Token {
     }
 
     pub fn mechanism_info(self, id: CK_MECHANISM_TYPE) -> Result<CK_MECHANISM_INFO> {
-        // Java signs with PSS only if this call knows the hash. The mechanism list omits the hashes, because Java would otherwise hash
-        // through the module.
+        // Report hash mechanisms as known, because Java signs with PSS only if this call succeeds for the hash. The mechanism list still
+        // omits the hashes, because Java would otherwise use the module for hashing.
         if self == Token::Main && HASHES.iter().any(|hash| hash.in_pss.0 == id) {
             return Ok(CK_MECHANISM_INFO { ulMinKeySize: 0, ulMaxKeySize: 0, flags: 0 });
         }
@@ -109,7 +109,7 @@ fn module_version() -> CK_VERSION {
     CK_VERSION { major: number(env!("CARGO_PKG_VERSION_MAJOR")), minor: number(env!("CARGO_PKG_VERSION_MINOR")) }
 }
 
-/// Text fields end with spaces, and have no null byte (§3.2).
+/// Pads a text field with spaces. PKCS #11 text fields have no terminating null byte (§3.2).
 fn pad<const N: usize>(text: &str) -> [u8; N] {
     std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(b' '))
 }

@@ -9,7 +9,7 @@ use aws_lc_rs::signature::{self, RsaParameters, UnparsedPublicKey, VerificationA
 use claviger_client::v1::{SaltLength, SignaturePadding};
 use cryptoki_sys::*;
 
-/// `request` says what a node would have signed.
+/// Verifies `signature` over the input in `request`. The request has the same form as a signing request to a node.
 pub fn verify(kind: KeyKind, public_key: &PublicKey, request: &SignRequest, signature: &[u8]) -> Result<()> {
     if signature.len() != kind.signature_bytes() {
         return Err(CKR_SIGNATURE_LEN_RANGE.into());
@@ -47,7 +47,7 @@ pub fn verify(kind: KeyKind, public_key: &PublicKey, request: &SignRequest, sign
     verified.map_err(|_| CKR_SIGNATURE_INVALID.into())
 }
 
-/// For SHA-256, SHA-384 and SHA-512.
+/// Returns the verifiers for SHA-256, SHA-384 and SHA-512, in this order.
 fn choose_rsa_verifiers(is_pss: bool, has_longest_salt: bool) -> [&'static RsaParameters; 3] {
     use signature::*;
     const LONGEST: RsaPssSaltLength = RsaPssSaltLength::Max;

@@ -17,7 +17,7 @@ pub enum Detector {
     Deviations(Limits),
 }
 
-/// The first alarm of each day for each series of a caller, by series and day.
+/// Maps (series, day) to the hour and the rule of the first alarm on that day. All series belong to one caller.
 pub type Alarms = BTreeMap<(usize, usize), (usize, Rule)>;
 
 impl Detector {
@@ -78,7 +78,7 @@ fn alarms_by_our_rules(limits: &Limits, caller: &SimulatedCaller) -> Alarms {
         let hour = finding.hour as usize;
 
         let (_, rule) = alarms.entry((series, hour / 24)).or_insert((hour, finding.rule));
-        // Whatever the volume, a first use would have raised this day's alarm.
+        // Attribute the alarm to the first-use rule, because that rule would have raised it however few calls were made.
         if finding.rule == Rule::FirstUse {
             *rule = Rule::FirstUse;
         }

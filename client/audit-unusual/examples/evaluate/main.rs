@@ -11,16 +11,16 @@ use std::ops::RangeInclusive;
 use usage::{Abuse, PlantedAbuse, SCORED, UsagePrng, WEEK_HOURS, generate_callers_of_organization};
 
 const DEVELOPMENT: RangeInclusive<u64> = 1..=200;
-/// Do not tune on these seeds. After a change to the rules or to the simulated usage, take the next 400 seeds.
+/// The held-out seeds. Do not tune on them. After a change to the rules or to the simulated usage, use the next 400 seeds.
 const HELD_OUT: RangeInclusive<u64> = 1_001..=1_400;
-/// Abuses of each kind in each organisation.
+/// How many abuses of each kind are planted in each simulated organisation.
 const PLANTED: usize = 3;
-/// Minutes between two runs of the command.
+/// The simulated interval between two runs of `claviger audit unusual`, in minutes.
 const RUN_EVERY: usize = 10;
 /// The lowest limits from `--tune` that each raise at most one false alarm per week.
 const FIXED: Detector = Detector::Fixed { decryptions: 300_000, refusals: 200 };
 
-/// What a detector did in some organisations.
+/// The results of one detector over a set of simulated organisations.
 #[derive(Default)]
 struct Score {
     /// For each kind in [`Abuse::ALL`], the minutes until each planted abuse was detected.
@@ -48,7 +48,8 @@ fn score_detector(detector: Detector, seeds: RangeInclusive<u64>) -> Score {
     score
 }
 
-/// Minutes from the start of an abuse to its alarm. An alarm does not count if that day would have had one anyway.
+/// Returns the minutes from the start of an abuse to its alarm. An alarm does not count if the same day has an alarm without the abuse
+/// too.
 fn minutes_until_abuse_is_detected(detector: Detector, mut planted: PlantedAbuse<'_>) -> Option<usize> {
     let series = planted.series;
     let anyway = detector.first_alarm_of_each_day(planted.clean);
@@ -59,7 +60,7 @@ fn minutes_until_abuse_is_detected(detector: Detector, mut planted: PlantedAbuse
     };
     let hour = first(&planted)?;
 
-    // The calls of that hour come at an even pace.
+    // Assume that the calls are spread evenly over the hour.
     let whole = planted.abused.series[series][hour];
     let minutes = (RUN_EVERY..=60).step_by(RUN_EVERY).find(|minutes| {
         planted.abused.series[series][hour] = whole * *minutes as u64 / 60;
@@ -68,7 +69,7 @@ fn minutes_until_abuse_is_detected(detector: Detector, mut planted: PlantedAbuse
     Some((hour - planted.hours.start) * 60 + minutes)
 }
 
-/// The mean, and half the width of its 95 % interval.
+/// Returns the mean, and half the width of its 95 % confidence interval.
 fn mean_and_confidence_margin(values: impl Iterator<Item = f64>) -> (f64, f64) {
     let values: Vec<f64> = values.collect();
     let count = values.len() as f64;
@@ -78,13 +79,13 @@ fn mean_and_confidence_margin(values: impl Iterator<Item = f64>) -> (f64, f64) {
 }
 
 impl Score {
-    /// In percent. Organisations are the independent samples.
+    /// Returns the percentage of detected abuses, with its confidence margin. Each organisation is one independent sample.
     fn detection_rate(&self, abuse: usize) -> (f64, f64) {
         let of_one = |delays: &[Option<usize>]| 100.0 * delays.iter().flatten().count() as f64 / PLANTED as f64;
         mean_and_confidence_margin(self.delays[abuse].chunks(PLANTED).map(of_one))
     }
 
-    /// False alarms in a week: of one rule, or of all.
+    /// Returns the false alarms per week, with their confidence margin. Counts only `rule`, or all rules if `rule` is None.
     fn weekly_false_alarms(&self, rule: Option<Rule>) -> (f64, f64) {
         let of_one = |alarms: &Vec<Rule>| alarms.iter().filter(|one| rule.is_none_or(|rule| rule == **one)).count();
         mean_and_confidence_margin(

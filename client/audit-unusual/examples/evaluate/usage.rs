@@ -33,12 +33,12 @@ impl UsagePrng {
         self.uniform(0.0, 1.0) < probability
     }
 
-    /// Every order of magnitude is equally likely.
+    /// Returns a random number between `low` and `high`. Every order of magnitude is equally likely.
     fn log_uniform(&mut self, low: f64, high: f64) -> f64 {
         self.uniform(low.ln(), high.ln()).exp()
     }
 
-    /// A log-normal factor around 1 (Box and Muller).
+    /// Returns a log-normally distributed factor around 1, using the Box-Muller transform.
     fn log_normal(&mut self, sigma: f64) -> f64 {
         let radius = (-2.0 * (1.0 - self.uniform(0.0, 1.0)).ln()).sqrt();
         (sigma * radius * self.uniform(0.0, std::f64::consts::TAU).cos()).exp()
@@ -49,7 +49,7 @@ impl UsagePrng {
 pub struct SimulatedCaller {
     /// Calls per hour. The first series counts refused calls. Each further series counts the decryptions with one key.
     pub series: Vec<Vec<u64>>,
-    /// The days on which its rights changed.
+    /// The days on which the caller's rights changed.
     pub rights_changed: Vec<usize>,
 }
 
@@ -71,10 +71,10 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
     let shape = |hour: usize| match number {
         0..50 => office(hour),
         50..75 => 0.8 + 0.2 * ((hour + shift) as f64 / 24.0 * std::f64::consts::TAU).sin(),
-        // Nightly jobs, then quarterly ones.
+        // The next two groups of callers are nightly jobs and quarterly jobs.
         75..REGULAR => f64::from((hour + shift) % 24 < 2),
         REGULAR..95 => f64::from(hour / 24 == quarter && (hour + shift) % 24 < 3),
-        // New services reach their load in three days.
+        // The remaining callers are new services, which ramp up to their full load over three days.
         _ => office(hour) * (hour.saturating_sub(launch * 24) as f64 / 72.0).min(1.0),
     };
 
@@ -99,7 +99,7 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
             load[day * 24 + prng.random_index_in(0..24)] += cache * prng.log_normal(0.1);
         }
 
-        // A storm of retries once a year. Every third one is caused by a wrong setting, and its calls are refused.
+        // A caller has a retry storm about once a year. In one storm of three, the cause is a wrong setting and the calls are refused.
         if number < REGULAR && prng.true_with_probability(1.0 / 365.0) {
             let start = day * 24 + prng.random_index_in(0..22);
             let times = prng.uniform(2.0, 5.0);
@@ -124,7 +124,7 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Abuse {
-    /// Two hours with this many times the decryptions of the caller's usual busiest hour.
+    /// For two hours, the caller decrypts this many times as often as in its usual busiest hour.
     Bulk(u64),
     /// For two weeks, every hour has extra decryptions: a tenth of the caller's usual busiest hour.
     Slow,
@@ -134,7 +134,7 @@ pub enum Abuse {
     Probing,
 }
 
-/// A caller with and without an abuse.
+/// Two versions of one caller's usage: one with a planted abuse, and one without.
 pub struct PlantedAbuse<'a> {
     pub clean: &'a SimulatedCaller,
     pub abused: SimulatedCaller,

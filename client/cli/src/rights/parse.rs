@@ -14,7 +14,7 @@ pub const QUOTE_HINT: &str = "if the shell has replaced a `*` with file names, p
 const USES_HINT: &str = "write KEY=USES, with any of encrypt, decrypt, reencrypt, sign, verify and manage, as in \
                          invoices=encrypt,decrypt; or '*=administer'";
 
-/// A first segment within this many edits of `claviger` is probably a typo.
+/// If the first path segment of an ID is within this edit distance of `claviger`, it is probably a typo.
 const TYPO_EDITS_MAX: usize = 2;
 
 pub fn parse_grantee(text: &str) -> Result<Grantee, Failure> {
@@ -23,7 +23,7 @@ pub fn parse_grantee(text: &str) -> Result<Grantee, Failure> {
     Ok(grantee)
 }
 
-/// Checks a valid SPIFFE ID. An ID with a typo in `/claviger/` is still valid, but names a workload.
+/// Warns if a valid SPIFFE ID seems to have a typo in `/claviger/`. Nodes accept such an ID, but treat it as a workload.
 pub fn warn_if_claviger_is_mistyped(uri: &str) {
     let first = uri.split('/').nth(3).unwrap_or_default();
     if (1..=TYPO_EDITS_MAX).contains(&strsim::osa_distance(first, "claviger")) {
@@ -53,7 +53,7 @@ pub fn parse_role(word: &str) -> Result<Right, Failure> {
     found.map(|(kind, _)| Right::Role(*kind)).ok_or_else(unknown)
 }
 
-/// Writes `acme=create,export` as roles show it: `tenants/acme/objects/*=create,export`.
+/// Converts `acme=create,export` to the form that roles use: `tenants/acme/objects/*=create,export`.
 pub fn object_rights_to_grant_text(text: &str) -> Result<String, &'static str> {
     let is_known = |word| GrantUse::from_label(word).is_some_and(GrantUse::is_for_objects);
     let parts = text.split_once('=').filter(|(_, rights)| rights.split(',').all(is_known));

@@ -1,6 +1,6 @@
-//! Reads rights from the cluster, with the calls that the caller may make and that the nodes know.
+//! Reads rights from the cluster. Uses only calls that the caller is allowed to make and that the nodes support.
 //!
-//! `tenants` is None for the whole cluster, which only its administrators and auditors may read.
+//! In this module, `tenants` set to None means the whole cluster. Only cluster administrators and auditors may read the whole cluster.
 
 use crate::failure::Failure;
 use crate::rights::{GranteeRights, Right, filter_rights, tenants_of};
@@ -12,9 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Roles or grantees per page of a list.
 const PAGE_SIZE: u32 = 256;
 
-/// What the cluster says about the caller. Commands ask first, because a denied call leaves a refusal in the audit log.
+/// The caller's own rights, as the cluster reports them. Commands check these rights before other calls, because every denied call leaves
+/// a refusal in the audit log.
 pub struct OwnRights {
-    /// None below feature level 7, where callers cannot ask.
+    /// None below feature level 7, where the `GetCaller` call is not available.
     answer: Option<v1::GetCallerResponse>,
 }
 
@@ -28,27 +29,27 @@ impl OwnRights {
         }
     }
 
-    /// True from feature level 7 on.
+    /// Returns true if the cluster supports the calls for grants, which need feature level 7.
     pub fn has_grant_calls(&self) -> bool {
         self.answer.is_some()
     }
 
-    /// Always true below feature level 7, where the only way to find out is to try the call.
+    /// Returns true if the caller may change roles. Below feature level 7 the caller's roles are unknown, so this always returns true.
     pub fn may_change_roles(&self) -> bool {
         self.may_have_role(v1::RoleKind::Administrator)
     }
 
-    /// Always true below feature level 7.
+    /// Returns true if the caller may read the whole cluster. Always returns true below feature level 7.
     pub fn may_read_cluster(&self) -> bool {
         self.may_change_roles() || self.may_have_role(v1::RoleKind::Auditor)
     }
 
-    /// True for the roles that may list slots and shares, and below feature level 7.
+    /// Returns true if the caller has a role that may list slots and shares. Always returns true below feature level 7.
     pub fn has_cluster_role(&self) -> bool {
         self.may_read_cluster() || self.is_custodian() || self.may_have_role(v1::RoleKind::Operator)
     }
 
-    /// False below feature level 7.
+    /// Always returns false below feature level 7, where the caller's roles are unknown.
     pub fn is_custodian(&self) -> bool {
         self.answer.is_some() && self.may_have_role(v1::RoleKind::Custodian)
     }
@@ -57,7 +58,7 @@ impl OwnRights {
         self.answer.as_ref().is_none_or(|answer| answer.kinds.contains(&kind.into()))
     }
 
-    /// None below feature level 7.
+    /// Returns the caller's own rights and the rights of the patterns that cover it. Returns None below feature level 7.
     pub fn with_patterns(&self) -> Option<RightsWithPatterns> {
         self.answer.as_ref().map(RightsWithPatterns::of_caller)
     }
@@ -79,8 +80,8 @@ impl OwnRights {
         !self.may_read_cluster() && !self.administered_tenants().is_empty()
     }
 
-    /// Returns the tenants that a list shows. Also returns None for a caller who may read nothing, so that the node's error names the
-    /// missing right.
+    /// Returns the tenants to list, or None for the whole cluster. A caller who may read nothing also gets None. The node then denies the
+    /// call, and its error names the missing right.
     pub fn tenants_to_read(&self, settings: &CliSettings) -> Result<Option<BTreeSet<String>>, Failure> {
         self.choose_tenants(settings, self.may_read_cluster())
     }
@@ -90,8 +91,8 @@ impl OwnRights {
         self.choose_tenants(settings, self.may_change_roles())
     }
 
-    /// If the caller may see all tenants, only `--tenant` narrows the choice. A variable or a configuration file does not, because it
-    /// may name a tenant just to shorten key names.
+    /// If the caller may see all tenants, only `--tenant` narrows the choice. A tenant from an environment variable or the configuration
+    /// file is ignored, because the user may have set it only to shorten key names.
     fn choose_tenants(&self, settings: &CliSettings, may_all: bool) -> Result<Option<BTreeSet<String>>, Failure> {
         let administered = self.administered_tenants();
         Ok(match settings.tenant_option() {
@@ -107,7 +108,7 @@ impl OwnRights {
 pub struct RightsWithPatterns {
     pub own: GranteeRights,
     pub patterns: Vec<GranteeRights>,
-    /// The revision that the first answer reflects.
+    /// The cluster's revision in the first response from which these rights were read.
     pub revision: u64,
 }
 
@@ -159,7 +160,7 @@ impl RightsWithPatterns {
     }
 }
 
-/// All grantees, sorted, and the revision of the last page. Below feature level 7 it reads all tenants.
+/// Returns all grantees in sorted order, and the revision of the last page. Below feature level 7, this always reads all tenants.
 pub async fn list_grantees(
     client: &Client,
     caller: &OwnRights,
@@ -193,13 +194,14 @@ pub async fn list_grantees_in_stored_order(
     Ok((all, client.revision()))
 }
 
-/// Adds the rights that a role message cannot hold. All other rights stay as they were at the role's revision.
+/// Adds to `role` the rights from `grants` that a role message cannot hold. The other rights are taken only from `role`, so they match
+/// its revision.
 fn join_role_and_grants(mut role: GranteeRights, grants: &GranteeRights) -> GranteeRights {
     role.rights.extend(filter_rights(&grants.rights, |right| !right.fits_in_role_message()));
     role
 }
 
-/// By grantee, and the revision of the last page. An empty `grantee` stands for all.
+/// Returns the rights by grantee, and the revision of the last page. If `grantee` is empty, all grantees are listed.
 pub async fn list_grants(
     client: &Client,
     tenants: Option<&BTreeSet<String>>,
@@ -246,8 +248,8 @@ async fn list_roles_until(
     }
 }
 
-/// Uses `ListRoles`, which lists the holders of cluster roles first. `GetRole` would leave a refusal in the audit log for every new
-/// identity.
+/// Finds the identity with `ListRoles`, which lists the holders of cluster roles first. `GetRole` is avoided, because it would leave a
+/// refusal in the audit log for every new identity.
 async fn find_holder_of_cluster_role(client: &Client, uri: &str) -> Result<GranteeRights, Failure> {
     let roles = list_roles_until(client, |role| role.rights.iter().all(|right| right.resource().is_some())).await?;
     Ok(roles.into_iter().find(|role| role.grantee == uri).unwrap_or_else(|| GranteeRights::without_rights(uri)))
