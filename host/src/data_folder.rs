@@ -1,4 +1,4 @@
-//! Recognizes a node's data folder from outside.
+//! Detects whether a path is inside a node's data folder.
 
 use std::path::{Path, PathBuf};
 

@@ -1,10 +1,10 @@
-//! When a certificate is due for renewal. Nodes and the command line warn by the same rule.
+//! Decides when a certificate is due for renewal. Nodes and the command line use the same rule for their warnings.
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// The longest warning before a certificate or a credential expires.
+/// Maximum time before the expiry of a certificate or a credential at which warnings begin.
 pub const WARNING_MS_MAX: u64 = 60 * DAY_MS;
-/// A CA gets a longer warning: a new CA must reach every caller, and the people in charge may meet only once a year.
+/// Warnings about a CA begin earlier, because a new CA must reach every caller, and the people in charge may meet only once a year.
 const CA_WARNING_MS_MAX: u64 = 365 * DAY_MS;
 
 /// Returns the longest warning period for the file that a node's setting names, such as `tls.peers.ca`.
@@ -18,12 +18,13 @@ pub fn warning_period_ms(lifetime_ms: u64, longest_ms: u64) -> u64 {
     (lifetime_ms / 6).min(longest_ms)
 }
 
-/// True if a certificate is due for renewal. Not for CA certificates. All times are in milliseconds.
+/// Returns true if a certificate is due for renewal. Do not use this for CA certificates. All times are in milliseconds.
 pub fn is_renewal_due(valid_from: u64, expires_at: u64, now: u64) -> bool {
     expires_at.saturating_sub(now) < warning_period_ms(expires_at.saturating_sub(valid_from), WARNING_MS_MAX)
 }
 
-/// True for an operator's certificate that lasts less than a day. It comes from single sign-on, and its expiry is only a logout.
+/// Returns true for an operator's certificate that is valid for less than a day. Such a certificate comes from single sign-on, so
+/// its expiry only logs the operator out.
 pub fn is_login(uri: &str, start_ms: u64, end_ms: u64) -> bool {
     uri.split('/').skip(3).take(2).eq(["claviger", "operator"]) && end_ms.saturating_sub(start_ms) < DAY_MS
 }

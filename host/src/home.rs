@@ -1,4 +1,4 @@
-//! Paths that begin in a home folder: `~/` and `$HOME/`, as a shell reads them.
+//! Expands paths that begin with `~/` or `$HOME/` to the home folder, as a shell does.
 
 use crate::os::HOME_VARIABLE;
 use std::env;
@@ -10,8 +10,9 @@ pub fn find_home_folder() -> Option<PathBuf> {
     env::var_os(HOME_VARIABLE).filter(|home| !home.is_empty()).map(PathBuf::from)
 }
 
-/// Resolves a path from a configuration file in the folder `base`. Returns None if the path begins in the home folder, but the user
-/// has no home folder. An existing folder named `~` is used as it is, because release 0.1.0 created such a folder.
+/// Resolves a path that was read from a configuration file. `base` is the folder of that file. Returns None if the path begins in
+/// the home folder, but the user has no home folder. If a folder named `~` exists, `~` is not expanded, because release 0.1.0
+/// created such a folder.
 pub fn resolve_against_home_or_base(base: &Path, given: &str) -> Option<PathBuf> {
     let literal = base.join(given);
     match HOME.into_iter().find_map(|home| given.strip_prefix(home)?.strip_prefix(is_separator)) {

@@ -1,7 +1,7 @@
 //! claviger-host: reads files, certificates, paths and environment variables, so that the node, the client library and every program
 //! accept the same input. It also holds everything that differs between Unix and Windows.
 //!
-//! Must not contain: anything about keys of the cluster, or the network.
+//! This crate must not contain code for the cluster's keys or for the network.
 
 pub mod data_folder;
 pub mod expiry;

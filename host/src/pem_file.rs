@@ -20,7 +20,7 @@ pub fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(&lines).collect::<Result<_, _>>().ok()
 }
 
-/// Returns the first private key of a file. The error says what the file lacks.
+/// Returns the first private key of a file. The error is a phrase that names what is missing, such as "private key".
 pub fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
     let finds = |part: &[u8]| pem.windows(part.len()).position(|window| window == part);
     let begin = finds(BEGIN).unwrap_or(0);

@@ -15,7 +15,7 @@ pub fn is_accessible_to_other_users(file: &Path, metadata: &Metadata) -> bool {
     metadata.mode() & forbidden_mode_bits(metadata.uid(), credential) != 0
 }
 
-/// Also true if the file's access list cannot be read.
+/// Returns true if other users can access the file, or if the file's access list cannot be read.
 #[cfg(windows)]
 pub fn is_accessible_to_other_users(file: &Path, _: &Metadata) -> bool {
     !crate::os::is_owner_only(file).unwrap_or(false)

@@ -1,4 +1,4 @@
-//! Parses sizes in settings, so that a plan and a node accept the same syntax.
+//! Parses sizes in settings. Deployment plans and nodes share this parser, so that they accept the same syntax.
 
 /// Parses a size such as `7GiB`, `10Gi` or `500MB` into a number of bytes.
 pub fn parse_size(text: &str) -> Option<u64> {

@@ -48,7 +48,7 @@ impl<'a> CertificateFields<'a> {
         })
     }
 
-    /// True if it may issue other certificates.
+    /// Returns true if this is a CA certificate, which may issue other certificates.
     pub fn is_authority(&self) -> bool {
         self.0.is_ca()
     }
@@ -62,7 +62,7 @@ impl<'a> CertificateFields<'a> {
         })
     }
 
-    /// `tbsCertificate` in DER, and the issuer's signature of it (§4.1.1).
+    /// Returns the signed part of the certificate (`tbsCertificate`) in DER, and the issuer's signature over it (§4.1.1).
     pub fn signed_bytes_and_signature(&self) -> (&[u8], &[u8]) {
         (self.0.tbs_certificate.as_ref(), &self.0.signature_value.data)
     }
@@ -84,24 +84,24 @@ impl<'a> CertificateFields<'a> {
         self.0.public_key().raw
     }
 
-    /// The key without its algorithm.
+    /// Returns the public key without its algorithm identifier.
     pub fn raw_public_key(&self) -> &[u8] {
         &self.0.public_key().subject_public_key.data
     }
 
-    /// Returns None for other algorithms, and for an Ed25519 key with parameters, which RFC 8410 §3 forbids.
+    /// Returns the Ed25519 public key. Returns None if the key has another algorithm, or has parameters, which RFC 8410 §3 forbids.
     pub fn ed25519_key(&self) -> Option<[u8; 32]> {
         let algorithm = &self.0.public_key().algorithm;
         let is_ed25519 = algorithm.algorithm == OID_SIG_ED25519 && algorithm.parameters.is_none();
         self.raw_public_key().try_into().ok().filter(|_| is_ed25519)
     }
 
-    /// In milliseconds since 1970; 0 for an earlier time.
+    /// Returns the start of the validity period in milliseconds since 1970, or 0 if it is before 1970.
     pub fn not_before_ms(&self) -> u64 {
         to_unix_ms(self.0.validity().not_before)
     }
 
-    /// In milliseconds since 1970; 0 for an earlier time.
+    /// Returns the end of the validity period in milliseconds since 1970, or 0 if it is before 1970.
     pub fn not_after_ms(&self) -> u64 {
         to_unix_ms(self.0.validity().not_after)
     }

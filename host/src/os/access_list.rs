@@ -1,6 +1,7 @@
 //! Windows's access lists in their text form, SDDL (MS-DTYP §2.5.1).
 
-/// The system, the administrators, the built-in administrator, and the file's owner. Like root, they can take any file anyway.
+/// The trusted accounts: the system, the administrators, the built-in administrator, and the file's owner. Like root on Unix, they
+/// can gain access to the file whatever its access list says.
 const TRUSTED: [&str; 4] = ["SY", "BA", "LA", "OW"];
 
 /// Returns an access list that inherits nothing from the parent folder. `user` is a SID.
@@ -31,7 +32,7 @@ pub fn allows_only(list: &str, user: &str) -> bool {
     })
 }
 
-/// Each flag has two letters.
+/// `flags` is a sequence of two-letter codes.
 fn is_inherit_only(flags: &str) -> bool {
     flags.as_bytes().chunks(2).any(|flag| flag == b"IO")
 }

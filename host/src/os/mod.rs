@@ -1,4 +1,4 @@
-//! What differs between Unix and Windows. Both modules have the same functions, and `unix` documents them.
+//! Functions that differ between Unix and Windows. Both submodules have the same functions, which are documented in `unix`.
 
 #[cfg(any(windows, test))]
 mod access_list;

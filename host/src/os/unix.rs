@@ -1,4 +1,4 @@
-//! Linux and macOS.
+//! The implementation for Linux and macOS.
 
 use super::FileId;
 use std::ffi::OsString;
@@ -15,24 +15,24 @@ pub const NULL_DEVICE: &str = "/dev/null";
 
 /// Advice on how to make a file private. The message must name the file before this advice.
 pub const MAKE_PRIVATE: &str = "run: chmod 600 on it; in Kubernetes, give its volume the defaultMode 0440";
-/// What to do if the file system has no permissions.
+/// Advice for a file on a file system without permissions, such as FAT.
 pub const ADVICE_FOR_FAT: &str = if cfg!(target_os = "macos") {
     "copy the file to a private disk with `install -m 600 FILE DIR`"
 } else {
     "unmount it and mount it again with `-o uid=$(id -u),umask=077`, or copy the file to a private disk with `install -m 600 FILE DIR`"
 };
 
-/// Fails if the file exists. The file is private from its first moment.
+/// Creates a file that only its owner can access, from the moment of creation. Fails if the file exists.
 pub fn create_private_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Also creates the parents. An existing folder keeps its permissions.
+/// Creates a private folder and its missing parents. An existing folder keeps its permissions.
 pub fn create_private_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Opens or creates a log. The group may read it: a collector usually runs as another user.
+/// Opens or creates a log file. The file's group may read it, because a log collector usually runs as another user.
 pub fn open_log_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).append(true).create(true).mode(0o640).open(path)
 }
@@ -97,7 +97,7 @@ pub fn owner_id(metadata: &Metadata) -> Option<u32> {
     Some(metadata.uid())
 }
 
-/// A standard stream as a file, without the standard library's buffer.
+/// Returns a standard stream as a file, which bypasses the standard library's buffer.
 pub fn duplicate_stream(stream: impl AsFd) -> io::Result<File> {
     Ok(stream.as_fd().try_clone_to_owned()?.into())
 }
@@ -113,7 +113,8 @@ pub fn shell_command(line: &str) -> Command {
     command
 }
 
-/// Ctrl-C in this program's terminal does not end the browser.
+/// Returns the command that opens `url` in a browser. The browser gets its own process group, so Ctrl-C in this program's terminal
+/// does not stop it.
 pub fn browser_command(url: &str) -> Command {
     let mut command = Command::new(if cfg!(target_os = "macos") { "open" } else { "xdg-open" });
     command.arg(url).process_group(0);

@@ -1,5 +1,5 @@
-//! CreateAlias, UpdateAlias, DeleteAlias and ListAliases. A key's own name counts as an alias that cannot be changed, unless it
-//! was generated: Terraform and Ansible find keys by their aliases.
+//! CreateAlias, UpdateAlias, DeleteAlias and ListAliases. Terraform and Ansible find keys by their aliases, so a key's own name
+//! also counts as an alias, which cannot be changed. A generated key name does not count as an alias.
 
 use crate::EMPTY_ANSWER;
 use crate::fields::RequestFields;
@@ -19,7 +19,7 @@ use claviger_server::call;
 use claviger_server::service::AliasRequest;
 use serde_json::{Value, json};
 
-/// The first byte of a marker. The list has the aliases first, and then the names of keys.
+/// The first byte of a pagination marker says where the listing continues. Aliases are listed first, and key names after them.
 const AMONG_ALIASES: u8 = 1;
 const AMONG_KEYS: u8 = 2;
 

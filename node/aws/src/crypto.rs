@@ -1,7 +1,7 @@
 //! Encryption, data keys, random bytes and shared secrets.
 //!
-//! Clients decrypt without naming the key, so the blob of a symmetric key is the key's name followed by our ciphertext.
-//! The blob of an RSA key is plain OAEP, because holders of the public key make such blobs too.
+//! Clients decrypt without naming the key, so the ciphertext blob of a symmetric key is the key's name followed by our ciphertext.
+//! The blob of an RSA key is a plain OAEP ciphertext, because anyone with the public key can also create such a blob.
 
 use crate::fields::{CIPHERTEXT_BYTES_MAX, PLAINTEXT_BYTES_MAX, RequestFields, describe_undecoded_value};
 use crate::key_id::{CallScope, KeyArn, KeyId};

@@ -12,13 +12,13 @@ const DEPTH_MAX: usize = 8;
 pub const PLAINTEXT_BYTES_MAX: usize = 4_096;
 /// Maximum size of a ciphertext, a signature or a MAC, as in AWS.
 pub const CIPHERTEXT_BYTES_MAX: usize = 6_144;
-/// The Base64 of the shortest MAC has 44 bytes.
+/// Minimum length at which a value can be reported as undecoded Base64. The shortest MAC has 44 bytes in Base64.
 const UNDECODED_BYTES_MIN: usize = 40;
 /// Fields of AWS KMS whose features Claviger lacks.
 const UNSUPPORTED: [&str; 6] =
     ["DryRun", "XksKeyId", "DryRunModifiers", "Recipient", "CustomKeyStoreId", "ResourceOwners"];
 
-/// A field is removed when it is read, so that the unknown ones remain.
+/// The unread fields of a request. Reading a field removes it, so only unknown fields remain at the end.
 pub struct RequestFields(Map<String, Value>);
 
 impl RequestFields {
@@ -66,7 +66,8 @@ impl RequestFields {
         }
     }
 
-    /// Copies the pairs unchanged, so that the same context also decrypts the ciphertext through every other API.
+    /// Takes an encryption context. The pairs are copied unchanged, so the same context also decrypts the ciphertext through other
+    /// APIs.
     pub fn take_context(&mut self, name: &str) -> Result<EncryptionContext, Refusal> {
         let Some(value) = self.take(name) else { return Ok(EncryptionContext::empty()) };
         let pairs: Option<Vec<(&String, &str)>> =
@@ -75,8 +76,8 @@ impl RequestFields {
             .map_err(|error| Refusal::invalid_field(name, &format!("is too large: {error}")))
     }
 
-    /// Rejects unread fields. An SDK sends only fields that its caller has set, so an unknown field could be a restriction. Grant
-    /// tokens are safe to ignore, because they could only add rights.
+    /// Rejects any field that was not read. An SDK sends only the fields that its caller has set, so an unknown field could be a
+    /// restriction that the caller relies on. Grant tokens are safe to ignore, because they could only add rights.
     pub fn refuse_remaining(self) -> Result<(), Refusal> {
         let is_harmless = |name: &str, value: &Value| {
             value.is_null() || name == "GrantTokens" || (name == "DryRun" && *value == Value::Bool(false))

@@ -30,8 +30,8 @@ impl Invocation {
         Invocation { idempotency_key: header.map(|_| IdempotencyKey::new(RequestId(id), request.body)), name_bytes }
     }
 
-    /// Returns a UUID, because Terraform expects that format. The UUID starts with `0000`: with a random start, a grant for `db*`
-    /// would match one in 256 new keys.
+    /// Returns a UUID as the key name, because Terraform expects that format. The UUID starts with `0000` so that it does not match
+    /// prefix grants by accident: with a random start, a grant for `db*` would match one in 256 new keys.
     pub fn generate_key_name(&self) -> String {
         let mut bytes = self.name_bytes;
         bytes[..2].fill(0);

@@ -91,10 +91,11 @@ fn split_arn(arn: &str) -> Option<(ArnLocation, &str)> {
     Some((ArnLocation { partition: partition.into(), region: region.into(), account: account.into() }, name))
 }
 
-/// A key that is displayed as its ARN in responses. The ARN needs no escaping in JSON.
+/// A key that is displayed as its ARN in responses. The ARN has no characters that must be escaped in JSON.
 pub struct KeyArn {
     pub name: KeyName,
-    /// Read options for the call that uses the key. If an alias was resolved, that step has already waited for a read index.
+    /// Read options for the call that uses the key. If resolving an alias has already waited for a read index, the call need not
+    /// wait again.
     pub read: ReadOptions,
     location: ArnLocation,
 }
@@ -127,7 +128,7 @@ pub struct CallScope<'a> {
     has_resolved_alias: AtomicBool,
     /// The service operation that the request asks for, if any.
     operation: Option<Operation>,
-    /// An alias that was resolved without a read index, and its key.
+    /// An alias that was resolved without a read index, and the key that it pointed to. The result may be stale.
     stale_alias: OnceLock<(AliasName, KeyName)>,
     pub session: &'a Session,
     pub tenant: Segment,
@@ -197,7 +198,8 @@ impl<'a> CallScope<'a> {
         Ok(current != *key)
     }
 
-    /// The hint does not depend on whether the alias exists, because a denied caller must not learn that.
+    /// Adds a hint about aliases to an access denial. The hint does not depend on whether the alias exists, because a denied caller
+    /// must not learn that.
     pub fn add_alias_hint(&self, mut refusal: Refusal) -> Refusal {
         if matches!(refusal.code, ErrorCode::AccessDeniedException) && self.has_resolved_alias.load(Ordering::Relaxed) {
             refusal.message += ". An alias gives no right: ask for a grant on its key";
@@ -214,7 +216,7 @@ impl<'a> CallScope<'a> {
 
         let mut found = find()?;
         if found.is_empty() {
-            // This node may not have applied a new grant yet. The call waits until it has.
+            // This node may not have applied a new grant yet. `GetCaller` waits until the node is up to date.
             call!(self.session, GetCaller, |service, ctx| service.get_caller(ctx).await)?;
             found = find()?;
         }

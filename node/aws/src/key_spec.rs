@@ -116,7 +116,8 @@ impl KeySpec {
         Some(KeySpec { name, usage, algorithms })
     }
 
-    /// Returns the algorithms that CreateKey offers. RSA algorithms with a single scheme are left out: they would not behave as in AWS.
+    /// Returns the algorithms that CreateKey offers. RSA algorithms that support only one scheme are omitted, because such keys
+    /// would behave differently from AWS's RSA keys.
     pub fn all_creatable() -> impl Iterator<Item = (Algorithm, KeySpec)> {
         let offered =
             Algorithm::ALL.iter().filter(|one| one.has_several_schemes() || !matches!(one.family(), Family::Rsa(..)));
@@ -172,8 +173,8 @@ pub fn describe_only_use(algorithm: Algorithm) -> String {
     }
 }
 
-/// Runs `work` only if the key has the `usage` and the `algorithm` that the request expects. After a success, `algorithm`
-/// is therefore a name that we know, and an answer may repeat it.
+/// Runs `work` only if the key has the `usage` and the `algorithm` that the request expects. On success, `algorithm` is known to be
+/// a valid name, so it is safe to include in the response.
 pub async fn run_if_key_fits<T>(
     service: &Service,
     ctx: &RequestContext,

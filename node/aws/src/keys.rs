@@ -15,7 +15,7 @@ use claviger_server::service::{KeyVersionRef, ListKeysParams, ReadOptions};
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
-/// As at AWS.
+/// The default page size, which is the same as in AWS.
 const LIMIT_DEFAULT: usize = 100;
 
 /// A key that is visible through this API.
@@ -28,7 +28,7 @@ pub struct AwsKey {
 }
 
 impl AwsKey {
-    /// Refuses a key that is destroyed, or that no call of this API can use.
+    /// Fails if the key is destroyed, or if no call of this API can use the key.
     pub fn new(arn: KeyArn, record: KeyRecord) -> Result<AwsKey, Refusal> {
         let Some((state, deletion)) = key_state(&record) else {
             let message = format!(
@@ -81,7 +81,7 @@ impl AwsKey {
         self.state == "Enabled"
     }
 
-    /// The answer of DescribeKey and CreateKey.
+    /// Returns the response body for DescribeKey and CreateKey.
     pub fn describe(&self) -> Result<String, Refusal> {
         let AwsKey { arn, record, state, .. } = self;
         // Clients expect these values of `Origin` and `KeyManager`.

@@ -1,7 +1,7 @@
-//! claviger-aws: translates the API of AWS KMS, and the two calls of STS that its clients need, into calls of the service. An account is a
-//! tenant, and a key's id is its name.
+//! claviger-aws: translates the AWS KMS API, and the two STS calls that KMS clients need, into service calls. An AWS account maps
+//! to a tenant, and an AWS key ID is the key's name.
 //!
-//! Must not contain: sockets, TLS, rights, the secrets of credentials, anything stored.
+//! This crate must not contain sockets, TLS, authorization, the secrets of credentials, or any stored data.
 
 mod aliases;
 mod crypto;
@@ -38,7 +38,7 @@ use key_spec::KeyUsage::{Mac, Sign};
 use reply::{ErrorCode, KMS_CONTENT_TYPE, Refusal};
 use sigv4::SignedRequest;
 
-/// Maximum request body size. The signature covers the body, so even an unauthenticated client may send this much.
+/// Maximum request body size. The body must be read to check the signature, so even an unauthenticated client may send this much.
 pub const BODY_BYTES_MAX: usize = 64 << 10;
 const TARGET_HEADER: &str = "x-amz-target";
 const EMPTY_ANSWER: &str = "{}";
@@ -53,8 +53,8 @@ pub struct AwsRequest<'a> {
 
 /// Authenticates, answers and audits one request. `stranger` is the connection's session, which has no authenticated caller.
 ///
-/// A KMS call passes its caller to `admit` before it runs, because a rotation can take longer than the time limit for
-/// unauthenticated connections.
+/// Before a KMS call runs, its authenticated session is passed to `admit`. This must happen first, because a rotation can take
+/// longer than the time limit for unauthenticated connections.
 pub async fn handle_request(
     stranger: &Session,
     request: &AwsRequest<'_>,
@@ -110,7 +110,7 @@ fn check_method_and_url(request: &AwsRequest<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The session of the caller that presents `credential`.
+/// Authenticates `credential`, and returns the session of its caller.
 async fn authenticate(
     stranger: &Session,
     request: &AwsRequest<'_>,
@@ -132,7 +132,7 @@ async fn authenticate_signature(
     authenticate(stranger, request, signed.to_credential()).await.map_err(|error| signed.explain_refusal(error))
 }
 
-/// Sets `authenticated` once the signature is good.
+/// Answers a KMS call. Sets `authenticated` as soon as the request's signature is verified.
 async fn answer_kms_call(
     stranger: &Session,
     request: &AwsRequest<'_>,
@@ -148,7 +148,8 @@ async fn answer_kms_call(
 
     let scope = &CallScope::new(session, signed.region, intended_operation(call))?;
     let answer = match dispatch_kms_call(scope, request, format, call).await {
-        // If the alias has moved, retry with its new key. The retry is safe: calls that change a key never use a stale alias.
+        // If the alias now points to another key, retry with that key. This is safe, because calls that change a key never use a
+        // stale alias.
         Err(refusal) if !refusal.code.is_fault_of_node() => match Box::pin(scope.has_alias_moved()).await {
             Ok(true) => Box::pin(dispatch_kms_call(scope, request, format, call)).await,
             Ok(false) => Err(refusal),

@@ -51,7 +51,7 @@ pub async fn create(
         idempotency_key: invocation.idempotency_key,
     };
 
-    // `CreateKey` also works while the cluster has members of 0.3.0.
+    // Prefer the plain `CreateKey` call, because it also works while some members still run release 0.3.0.
     let (record, _) = if annotations == KeyAnnotations::default() {
         call!(scope.session, CreateKey, |service, ctx| service.create_key(ctx, req).await)?
     } else {
@@ -91,7 +91,7 @@ pub async fn disable(scope: &CallScope<'_>, fields: RequestFields) -> Result<Str
     Ok(EMPTY_ANSWER.into())
 }
 
-/// Only administrators enable keys. Otherwise the next `terraform apply` would undo an emergency stop.
+/// Only administrators may enable keys. Otherwise the next `terraform apply` would enable a key that was disabled in an emergency.
 pub async fn enable(scope: &CallScope<'_>, fields: RequestFields) -> Result<String, Refusal> {
     let key = AwsKey::fetch_to_change(scope, fields).await?;
     if key.is_enabled() {

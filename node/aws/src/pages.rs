@@ -1,11 +1,11 @@
-//! `Limit`, `Marker` and `NextMarker` of the calls that list something.
+//! Pagination for the list calls: `Limit`, `Marker` and `NextMarker`.
 
 use crate::fields::RequestFields;
 use crate::reply::{ErrorCode, Refusal};
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
-/// As at AWS.
+/// The highest `Limit` that a request may set, which is the same as in AWS.
 const LIMIT_MAX: usize = 1_000;
 /// Maximum page size, even if the request's `Limit` is higher.
 pub const PAGE_ENTRIES_MAX: usize = 256;

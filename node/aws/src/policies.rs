@@ -57,8 +57,8 @@ fn has_default_meaning(policy: &Value, arn: &KeyArn) -> bool {
     })
 }
 
-/// Rejects a policy that is not equivalent to the default policy. Returns an empty string for the default policy itself, so setting
-/// the default works at every feature level.
+/// Returns the policy text to store, and rejects a policy that is not equivalent to the default policy. For the default policy
+/// itself, returns an empty string: no text needs to be stored, so setting the default works at every feature level.
 pub fn wording_to_store(text: String, arn: &KeyArn) -> Result<String, Refusal> {
     match serde_json::from_str(&text).map(unwrap_single_values) {
         Ok(policy) if policy == unwrap_single_values(default_policy(arn)) => Ok(String::new()),

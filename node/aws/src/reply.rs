@@ -16,7 +16,7 @@ pub const ANSWER_ID_HEADER: &str = "x-amzn-requestid";
 pub(crate) const KMS_CONTENT_TYPE: &str = "application/x-amz-json-1.1";
 const STS_NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 
-/// No Debug: it may hold a plaintext.
+/// A response to an AWS request. It does not implement Debug, because it may hold a plaintext.
 pub struct AwsReply {
     pub status: u16,
     pub headers: Vec<(&'static str, String)>,
@@ -41,15 +41,15 @@ enum Protocol {
     StsJson,
 }
 
-/// The format of the response to one request. It depends only on the request head, so the client can parse an error even if the
-/// request body was never read.
+/// The format of the response to one request. The format depends only on the request line and headers, so an error has the format
+/// that the client expects even if the node never read the request body.
 pub struct ReplyFormat {
     protocol: Protocol,
     request_id: String,
 }
 
 impl ReplyFormat {
-    /// `random`: fresh bytes for the request's id.
+    /// `random` must be fresh random bytes. They become the request ID.
     pub fn new(method: &str, query: &str, headers: &HeaderMap, random: [u8; 16]) -> ReplyFormat {
         let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
         let preferred = accept.split([',', ';']).next().unwrap_or_default().trim();
@@ -144,8 +144,8 @@ fn encode_xml(content: &Value) -> String {
     }
 }
 
-/// Each variant is sent under its own name. SDKs retry after a status of 500 or higher, and after `ThrottlingException` or
-/// `LimitExceededException`.
+/// AWS error codes. The variant's name is the code that is sent. SDKs retry after a status of 500 or higher, and after
+/// `ThrottlingException` or `LimitExceededException`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorCode {
     AccessDeniedException,

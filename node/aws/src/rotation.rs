@@ -1,4 +1,4 @@
-//! The calls about the rotation of keys. As at AWS, only symmetric encryption keys rotate.
+//! The key rotation calls. As in AWS, only symmetric encryption keys can be rotated.
 
 use crate::EMPTY_ANSWER;
 use crate::fields::RequestFields;
@@ -16,7 +16,7 @@ use claviger_server::call;
 use claviger_server::service::{KeyRequest, UpdateKeyParams};
 use serde_json::json;
 
-/// As at AWS.
+/// The default rotation period, which is the same as in AWS.
 const PERIOD_MS_DEFAULT: u64 = 365 * DAY_MS;
 
 fn is_symmetric(key: &AwsKey) -> bool {

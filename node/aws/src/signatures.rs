@@ -47,7 +47,7 @@ fn signature_field(usage: KeyUsage) -> &'static str {
     if usage == KeyUsage::Mac { "Mac" } else { "Signature" }
 }
 
-/// Also returns the key, and the algorithm that the caller expects.
+/// Returns the parsed request, together with the key and the algorithm that the caller expects.
 async fn parse_sign_request(
     scope: &CallScope<'_>,
     mut fields: RequestFields,

@@ -1,5 +1,5 @@
-//! Signature Version 4: checks the form and the date of a signed request, and builds its string to sign. The service has the secret, and
-//! compares the signature.
+//! Signature Version 4: checks the form and the date of a signed request, and builds its string to sign. The service verifies the
+//! signature itself, because it holds the secret key.
 
 use crate::reply::ErrorCode::{
     IncompleteSignatureException, InvalidSignatureException, MissingAuthenticationTokenException,
@@ -23,7 +23,7 @@ const AMAZON_ID_PREFIXES: [&str; 2] = ["AKIA", "ASIA"];
 const CLOCKS_APART_MS_MAX: u64 = 300_000;
 const REGION_BYTES_MAX: usize = 64;
 
-/// No Debug: it holds a signature and a session token.
+/// A parsed SigV4 request. It does not implement Debug, because it holds a signature and a session token.
 pub struct SignedRequest<'a> {
     id: &'a str,
     day: &'a str,
@@ -36,7 +36,7 @@ pub struct SignedRequest<'a> {
 }
 
 impl<'a> SignedRequest<'a> {
-    /// `request` must be a `POST` to `/` without a query. `service`: `kms` or `sts`.
+    /// `request` must be a `POST` to `/` without a query. `service` is `kms` or `sts`.
     pub fn parse(request: &AwsRequest<'a>, service: &'a str, now: UnixMs) -> Result<Self, Refusal> {
         let headers = request.headers;
         let Some(authorization) = single_header(headers, "authorization")? else {
@@ -64,7 +64,7 @@ impl<'a> SignedRequest<'a> {
         let digest = HEXLOWER.encode(&sha256(&[&canonical]).0);
         let string_to_sign = [ALGORITHM, time, scope, &digest].join("\n");
 
-        // Some clients send the header although their variable is empty.
+        // Some clients send an empty token header if their session token variable is empty. Treat that as no token.
         let session_token = single_header(headers, TOKEN_HEADER)?.filter(|token| !token.is_empty());
         Ok(SignedRequest { id, day, region, service, session_token, string_to_sign, signature })
     }
@@ -107,7 +107,7 @@ impl<'a> SignedRequest<'a> {
     }
 }
 
-/// Validates a region, or the partition of an ARN. Responses can then include both without escaping.
+/// Returns true if `text` is a valid region or ARN partition. Responses can include such a text without escaping.
 pub fn is_region(text: &str) -> bool {
     (1..=REGION_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
@@ -170,7 +170,8 @@ fn parse_time(text: &str) -> Option<UnixMs> {
     Some(UnixMs(time.duration_since(UNIX_EPOCH).ok()?.as_secs() * 1_000))
 }
 
-/// After this error, some SDKs correct their clock from the response's `Date` header.
+/// Fails if the signing time is too far from the node's clock. After this error, some SDKs correct their clock from the response's
+/// `Date` header.
 fn check_clock(signed_at: UnixMs, now: UnixMs) -> Result<(), Refusal> {
     if signed_at.0.abs_diff(now.0) <= CLOCKS_APART_MS_MAX {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The two calls of STS that clients of KMS make. A request is a form, and its answer is XML or JSON.
+//! The two STS calls that KMS clients make. Requests are form-encoded, and responses are XML or JSON.
 
 use crate::fields::printable_field_name;
 use crate::key_id::CallScope;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// Limits the number of form fields, because the form is parsed before the sender is authenticated.
 const FIELDS_MAX: usize = 32;
 
-/// No Debug: it holds a JWT.
+/// A parsed STS request. It does not implement Debug, because it can hold a JWT.
 pub enum StsRequest {
     GetCallerIdentity,
     AssumeRoleWithWebIdentity { jwt: String, lifetime_ms: Option<u64> },
@@ -36,7 +36,7 @@ impl StsRequest {
         let request = match take("Action").as_deref() {
             Some("GetCallerIdentity") => StsRequest::GetCallerIdentity,
             Some("AssumeRoleWithWebIdentity") => {
-                // The JWT alone decides who the caller is.
+                // Ignore `RoleArn`, because the JWT alone determines who the caller is.
                 take("RoleArn");
                 take("RoleSessionName");
 
@@ -79,7 +79,7 @@ fn parse_request(request: &AwsRequest<'_>) -> Result<StsRequest, Refusal> {
     StsRequest::parse(request.body)
 }
 
-/// Sets `authenticated` once the signature or the JWT is good.
+/// Answers an STS call. Sets `authenticated` as soon as the signature or the JWT is verified.
 pub async fn answer(
     stranger: &Session,
     request: &AwsRequest<'_>,
@@ -123,7 +123,7 @@ async fn log_in(session: &Session, lifetime_ms: Option<u64>, format: &ReplyForma
 
 struct CallerDescription {
     account: String,
-    /// Ends with the last part of the caller's identity.
+    /// The caller's ARN, which ends with the last part of the caller's identity.
     arn: String,
     /// The id of the caller's credential.
     id: String,

@@ -1,4 +1,4 @@
-//! Reads records from a view, decrypts them with the keyring if they are encrypted, and writes them back as puts.
+//! Reads records from a view, and decrypts them with the keyring if necessary. Also encrypts records into puts for a transaction.
 
 use crate::codec::{Canonical, Malformed};
 use crate::drbg::Drbg;
@@ -24,10 +24,10 @@ pub struct EncryptedRecords<'a> {
 }
 
 impl EncryptedRecords<'_> {
-    /// The sealed record at `key`, opened and parsed, with its version.
+    /// Reads, decrypts and parses the sealed record at `key`. Returns its value and its version.
     ///
     /// # Errors
-    /// If the record does not open, or has the wrong format.
+    /// Fails if the record cannot be decrypted, or has the wrong format.
     pub fn read_and_decrypt<T: Canonical>(
         &self,
         view: &dyn RecordView,
@@ -37,7 +37,7 @@ impl EncryptedRecords<'_> {
         Ok(Some((self.decrypt_and_parse(key, &record)?, record.version)))
     }
 
-    /// The value of a sealed record that was read before.
+    /// Decrypts and parses a sealed record that the caller has already read.
     ///
     /// # Errors
     /// As for [`EncryptedRecords::read_and_decrypt`].
@@ -46,10 +46,10 @@ impl EncryptedRecords<'_> {
         T::from_bytes(plaintext.expose()).map_err(undecodable_record_error)
     }
 
-    /// The plaintext of a sealed record.
+    /// Returns the plaintext of a sealed record.
     ///
     /// # Errors
-    /// If the record does not open.
+    /// Fails if the record cannot be decrypted.
     pub fn decrypt(&self, key: &RecordKey, record: &Record) -> Result<SecretBytes, InternalError> {
         let opened = self.keyring.open_record(&self.lineage, key, &record.value);
         opened.map_err(|cause| match cause {
@@ -63,7 +63,7 @@ impl EncryptedRecords<'_> {
         })
     }
 
-    /// A put that replaces version `replaces` of a sealed record.
+    /// Encrypts `plaintext`, and returns a put that replaces version `replaces` of the record at `key`.
     pub fn seal_into_put(&self, key: RecordKey, replaces: Version, plaintext: &[u8], drbg: &mut Drbg) -> Put {
         assert!(key.table.is_sealed(), "only the records of sealed tables are sealed");
         Put { key, value: self.keyring.seal_record(&self.lineage, &key, replaces, plaintext, drbg.fresh()) }
@@ -80,7 +80,7 @@ pub fn undecodable_record_error(cause: Malformed) -> InternalError {
     })
 }
 
-/// The unencrypted record at `key`, parsed, with its version.
+/// Reads and parses the unencrypted record at `key`. Returns its value and its version.
 ///
 /// # Errors
 /// If the record has the wrong format.

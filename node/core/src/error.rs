@@ -20,9 +20,10 @@ use std::fmt;
 /// The error type of the whole service. One table in the server maps it to a gRPC status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The caller did not present a certificate that the cluster accepts and that contains exactly one identity.
+    /// The caller is not authenticated. A certificate must be accepted by the cluster, and must contain exactly one identity.
     Unauthenticated(Unauthenticated),
-    /// The caller is known, but not allowed to do this. Gives no details, so that absent and forbidden things look the same.
+    /// The caller is known, but may not make this call. The error gives no details, so that missing and forbidden resources look
+    /// the same.
     Denied,
     /// The caller must change the request.
     InvalidRequest(InvalidRequest),
@@ -88,7 +89,8 @@ impl From<BrokenRule> for Error {
     }
 }
 
-/// Something that must not happen: a record does not open, or an invariant does not hold. Never contains input.
+/// An error that should never happen, such as a record that cannot be decrypted or a broken invariant. The text never contains
+/// input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InternalError(pub &'static str);
 

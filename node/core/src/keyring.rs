@@ -1,5 +1,5 @@
-//! The keyring: all keys of an unsealed node except R, sealed under R as one record. It derives record keys, seals record values
-//! (`barrier`), and signs the node's transactions.
+//! The keyring holds all keys of an unsealed node except the root key (R). It is stored as one record, sealed under the root key.
+//! The keyring derives record keys, seals record values (see `barrier`), and signs the node's transactions.
 
 pub mod barrier;
 
@@ -22,17 +22,18 @@ use crate::txn::{SignedBatch, TxnBatch, TxnKey};
 /// Maximum number of keys of one kind (barrier terms, epochs, audit keys) in a keyring.
 pub const KEYS_MAX: usize = 1_024;
 
-/// Barrier terms that are reserved for the removal of nodes and slots while records are being resealed.
+/// Number of barrier terms that optional rotations must leave free, so that nodes and slots can still be removed while records are
+/// being resealed.
 const TERMS_RESERVED: usize = 128;
 const FORMAT: u16 = 1;
-/// format u16, r u32.
+/// Length of the keyring record's unencrypted header: the format (u16) and the root key's number (u32).
 const CLEAR_BYTES: usize = 6;
 
-/// The authentic public half of a slot.
+/// The trusted copy of a slot's public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotPublic {
     pub number: u32,
-    /// A new R is sealed to this key.
+    /// When the root key is replaced, the new root key is encrypted to this public key.
     pub public: KemPublic,
 }
 
@@ -72,7 +73,7 @@ impl Canonical for NumberedKey {
     }
 }
 
-/// The keys of an unsealed node. No Debug, no Clone.
+/// The keys of an unsealed node. This type implements neither Debug nor Clone.
 pub struct Keyring {
     txn_number: u32,
     txn: SigningKey,
@@ -86,7 +87,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// The keyring of a new cluster: T number 1, barrier term 1, epoch 0, audit key 1, no slots yet.
+    /// Generates the keyring of a new cluster. It has transaction key 1, barrier term 1, epoch 0, audit key 1, and no slots yet.
     pub fn generate(drbg: &mut Drbg) -> Self {
         Keyring {
             txn_number: 1,
@@ -100,8 +101,8 @@ impl Keyring {
         }
     }
 
-    /// The keyring after a node has left: a new transaction key T and a new audit key, each with the next number. The last
-    /// [`KEYS_MAX`] audit keys are kept, because older tags were made with them.
+    /// Returns the keyring to use after a node has left. It has a new transaction key and a new audit key, each with the next
+    /// number. The last [`KEYS_MAX`] audit keys are kept, because older audit tags were made with them.
     pub fn with_new_txn_and_audit_keys(&self, drbg: &mut Drbg) -> Self {
         let mut next = self.deep_copy();
         next.audit.extend(NumberedKey::generate_series_of_one(newest_key(&self.audit).0 + 1, drbg));
@@ -112,7 +113,8 @@ impl Keyring {
         next
     }
 
-    /// Adds a barrier term, which seals all records from now on. Older terms are kept, because they still open records.
+    /// Adds a barrier term, which encrypts all records from now on. Older terms are kept, because they are needed to decrypt older
+    /// records.
     ///
     /// # Panics
     /// If there are [`KEYS_MAX`] terms already. Check [`Keyring::has_room_for_a_term`] first.
@@ -129,12 +131,12 @@ impl Keyring {
         self.term_started_at
     }
 
-    /// Sets the time of the first barrier term, which is that of init.
+    /// Sets the start of the first barrier term to the time at which the cluster was initialized.
     pub fn set_first_term_start(&mut self, initialized_at: UnixMs) {
         self.term_started_at = initialized_at;
     }
 
-    /// The same keyring with other slots.
+    /// Returns a copy of the keyring in which `slots` replaces the current slots.
     ///
     /// # Panics
     /// If there are more than [`SLOTS_MAX`] slots.
@@ -143,14 +145,15 @@ impl Keyring {
         Keyring { slots, ..self.deep_copy() }
     }
 
-    /// The same keyring with only its newest barrier term. Records under older terms no longer open.
+    /// Returns a copy of the keyring with only the newest barrier term. The copy cannot decrypt records that use older terms.
     pub fn with_only_newest_barrier_term(&self) -> Self {
         let mut next = self.deep_copy();
         next.terms.drain(..next.terms.len() - 1);
         next
     }
 
-    /// Number of barrier terms: more than one while records must still be resealed under the newest.
+    /// Returns the number of barrier terms. There is more than one term while records still have to be resealed under the newest
+    /// term.
     pub fn barrier_term_count(&self) -> usize {
         self.terms.len()
     }
@@ -178,7 +181,8 @@ impl Keyring {
         }
     }
 
-    /// The keyring record's value: format u16, r u32, SU under KDF(R).
+    /// Returns the value of the keyring record: the format (u16), the root key's number (u32), and the keyring, encrypted with SU
+    /// (see `kdf`) under a key derived from the root key.
     pub fn seal(&self, root: &RootKey, lineage: &Lineage, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
         let plaintext = self.to_plaintext();
         let mut w = Writer::with_capacity(CLEAR_BYTES + plaintext.expose().len() + SU_BYTES);
@@ -200,28 +204,28 @@ impl Keyring {
         Keyring::from_plaintext(plaintext.expose()).ok()
     }
 
-    /// The transaction key T: its number and public half.
+    /// Returns the number and the public key of the transaction key.
     pub fn public_txn_key(&self) -> TxnKey {
         TxnKey { number: self.txn_number, public: self.txn.public_key() }
     }
 
-    /// Signs a batch with T, and writes the number of T into it.
+    /// Writes the number of the transaction key into the batch, and signs the batch with that key.
     pub fn sign_batch(&self, mut batch: TxnBatch) -> SignedBatch {
         batch.signer = self.txn_number;
         sign_batch(&self.txn, batch)
     }
 
-    /// Signs the next config of the chain with T.
+    /// Signs the next cluster config of the config chain with the transaction key.
     pub fn sign_config(&self, config: ClusterConfig) -> SignedConfig {
         sign_config(&self.txn, config)
     }
 
-    /// The authentic public halves of the slots, in the order of their numbers.
+    /// Returns the trusted public keys of the slots, sorted by slot number.
     pub fn slot_public_keys(&self) -> &[SlotPublic] {
         &self.slots
     }
 
-    /// Adds a slot's public half, or replaces the one with the same number.
+    /// Adds a slot's public key, or replaces the public key of the slot with the same number.
     ///
     /// # Panics
     /// If there are more than [`SLOTS_MAX`] slots.
@@ -232,7 +236,7 @@ impl Keyring {
         assert!(self.slots.len() <= SLOTS_MAX, "the keyring has more than SLOTS_MAX slots");
     }
 
-    /// A tenant's tag: the first half of HMAC(I, "claviger/v1/tenant-tag" 00 ctx(tenant)).
+    /// Returns a tenant's tag: the first half of HMAC(index key, "claviger/v1/tenant-tag" 00 ctx(tenant)).
     pub fn tenant_tag(&self, tenant: &Segment) -> TenantTag {
         let tag =
             self.hmac_with_index_key(label::TENANT_TAG, &KdfContext::new().len_prefixed(tenant.as_str().as_bytes()));
@@ -251,7 +255,8 @@ impl Keyring {
         RecordKey { tenant: self.tenant_tag(&name.tenant), ..self.derive_record_key(Table::Alias, &ctx) }
     }
 
-    /// Stored in the material table, like [`Keyring::tenant_policy_record_key`].
+    /// Returns the record key of a key's annotations. The record is in the material table, like
+    /// [`Keyring::tenant_policy_record_key`].
     pub fn annotations_record_key(&self, name: &KeyName) -> RecordKey {
         let ctx = record_tag_context_for_tenant(Table::Material, &name.tenant).u8(6);
         self.derive_record_key(Table::Material, &ctx.len_prefixed(name.key.as_str().as_bytes()))
@@ -282,8 +287,8 @@ impl Keyring {
         self.derive_record_key(Table::CredentialUse, &ctx)
     }
 
-    /// Credential ids are derived from the subject, so that a JWT's credential is found without a search. Below feature level 8
-    /// there is only slot 0.
+    /// Derives a credential ID from a JWT subject, so that the JWT's credential is found without a search. `slot` distinguishes
+    /// several credentials of one subject. Below feature level 8, `slot` is always 0.
     pub fn credential_id_of_subject(&self, issuer: &Segment, value: &str, slot: u8) -> CredentialId {
         let ctx = record_tag_context_without_tenant(Table::Credential)
             .len_prefixed(issuer.as_str().as_bytes())
@@ -316,13 +321,13 @@ impl Keyring {
         self.derive_record_key(Table::Material, &ctx)
     }
 
-    /// Stored in the material table. The tag cannot collide with that of any material, because material tags are
-    /// derived without a tenant.
+    /// Returns the record key of a tenant's policy, which is stored in the material table. Its tag cannot collide with the tag of
+    /// any key material, because material tags are derived without a tenant.
     pub fn tenant_policy_record_key(&self, tenant: &Segment) -> RecordKey {
         self.derive_record_key(Table::Material, &record_tag_context_for_tenant(Table::Material, tenant).u8(1))
     }
 
-    /// Stored in the material table, like [`Keyring::tenant_policy_record_key`].
+    /// Returns the record key of a key's last use. The record is in the material table, like [`Keyring::tenant_policy_record_key`].
     pub fn storage_key_of_last_use(&self, name: &KeyName) -> RecordKey {
         self.derive_record_key(
             Table::Material,
@@ -332,7 +337,7 @@ impl Keyring {
         )
     }
 
-    /// In the table of material, only the records of objects have a tenant tag.
+    /// Returns the record key of a managed object. Objects are the only records in the material table that have a tenant tag.
     pub fn object_record_key(&self, path: &ObjectPath) -> RecordKey {
         RecordKey { tenant: self.tenant_tag(&path.tenant), ..self.destroyed_object_record_key(path) }
     }
@@ -366,7 +371,7 @@ impl Keyring {
         RecordKey::singleton(Table::WrappingKeys)
     }
 
-    /// The record key of an audit record that travels in a transaction.
+    /// Returns the record key of an audit record that is written as part of a transaction.
     pub fn record_key_of_audit_record(&self, txn_id: &[u8; 16]) -> RecordKey {
         self.derive_record_key(
             Table::AuditRecord,
@@ -379,7 +384,8 @@ impl Keyring {
         self.derive_record_key(Table::Ticket, &record_tag_context_without_tenant(Table::Ticket).fixed_width(&ticket.0))
     }
 
-    /// Replaces a sensitive string in an audit record: the audit key's number, and HMAC(A, "claviger/v1/audit-tag" 00 ctx(text)).
+    /// Returns the tag that replaces a sensitive string in an audit record. The tag consists of the audit key's number and
+    /// HMAC(audit key, "claviger/v1/audit-tag" 00 ctx(text)).
     pub fn audit_tag(&self, text: &[u8]) -> (u32, [u8; 32]) {
         let key = self.audit.last().expect("a keyring has an audit key");
         (key.number, labeled_hmac(&key.key, label::AUDIT_TAG, &KdfContext::new().len_prefixed(text)))
@@ -405,17 +411,17 @@ impl Keyring {
         newest_key(&self.terms)
     }
 
-    /// None if this term is no longer kept.
+    /// Returns None if the keyring no longer holds this term.
     pub(crate) fn key_of_barrier_term(&self, term: u32) -> Option<&Secret32> {
         find_key(&self.terms, term)
     }
 
-    /// The epoch that wraps bucket keys now.
+    /// Returns the number and the key of the epoch that currently wraps the bucket keys.
     pub(crate) fn current_wrapping_epoch_and_key(&self) -> (u32, &Secret32) {
         newest_key(&self.epochs)
     }
 
-    /// None if this epoch is no longer kept.
+    /// Returns None if the keyring no longer holds this epoch.
     pub(crate) fn key_of_wrapping_epoch(&self, epoch: u32) -> Option<&Secret32> {
         find_key(&self.epochs, epoch)
     }
@@ -462,14 +468,14 @@ impl Keyring {
     }
 }
 
-/// Reads keys in the order of their numbers, at least one.
+/// Reads a series of keys. Fails if the series is empty or is not sorted by number.
 fn read_key_series(r: &mut Reader<'_>) -> Result<Vec<NumberedKey>, Malformed> {
     let keys: Vec<NumberedKey> = r.list(KEYS_MAX)?;
     let ordered = !keys.is_empty() && keys.is_sorted_by(|a, b| a.number < b.number);
     if ordered { Ok(keys) } else { Err(Malformed::Invalid("a series of keys in the keyring is empty or not sorted")) }
 }
 
-/// Secrets have no Clone, to prevent accidental copies. A renewed keyring is the only reason to copy one.
+/// Secrets do not implement Clone, to prevent accidental copies. Use this function only to build an updated keyring.
 fn copy_secret(key: &Secret32) -> Secret32 {
     Secret32::copy_from(key.expose()).expect("a 32-byte key is as wide as a 32-byte key")
 }
@@ -496,7 +502,7 @@ fn record_tag_context_without_tenant(table: Table) -> KdfContext {
     KdfContext::new().u8(table as u8).len_prefixed(b"")
 }
 
-/// The key and the context that seal a keyring.
+/// Derives the key that encrypts the keyring from the root key. Also returns the context for that encryption.
 fn derive_keyring_key(root: &RootKey, lineage: &Lineage) -> (Secret32, KdfContext) {
     let ctx = KdfContext::new().fixed_width(&lineage.0).u32(root.number());
     (kdf::derive(root.secret(), label::KEYRING_KEY, &ctx), ctx)

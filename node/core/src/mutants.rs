@@ -1,8 +1,9 @@
-//! Planted bugs and rare branches, for the simulator only. A planted bug tests whether the simulator finds it. A rare branch is
-//! taken more often than normal. Both are compiled only with the feature `mutants`, with which the daemon refuses to build.
-//! Without it, [`mutation!`](crate::mutation) and [`buggify!`](crate::buggify) are `false`.
+//! Planted bugs and rare branches, for the simulator only. A planted bug tests whether the simulator finds it. A rare branch is a
+//! code path that the simulator takes more often than a real node would. Both are compiled only with the feature `mutants`, and the
+//! daemon refuses to build with that feature. Without the feature, [`mutation!`](crate::mutation) and [`buggify!`](crate::buggify)
+//! are `false`.
 //!
-//! The choice applies to one thread, because a simulated cluster runs on one.
+//! The chosen bug and branches are thread-local, because each simulated cluster runs on a single thread.
 
 /// True if the named [`Mutant`] is planted in this run.
 #[macro_export]
@@ -12,7 +13,7 @@ macro_rules! mutation {
     };
 }
 
-/// True if this run targets the named [`Mutant`]: it is planted, or this run is the control run without it.
+/// True if this run tests the named [`Mutant`]. Either the bug is planted, or this is the control run for that bug.
 #[macro_export]
 macro_rules! meant {
     ($bug:ident) => {
@@ -20,7 +21,7 @@ macro_rules! meant {
     };
 }
 
-/// True if a rare branch must be taken although no condition requires it. Every branch has its own name.
+/// True if the simulator forces a rare branch, although its usual condition does not hold. Every branch has its own name.
 #[macro_export]
 macro_rules! buggify {
     ($name:literal) => {
@@ -51,8 +52,8 @@ macro_rules! mutants {
 }
 
 mutants! {
-    /// A node lets Raft match entries of a later generation against its own committed entries, and ignores every sign of the
-    /// mix-up.
+    /// A node lets Raft match log entries from a later generation against its own committed entries, and ignores every sign that
+    /// the generations differ.
     GenerationsMatched "generations-matched";
     /// A log entry counts as stored before the disk has confirmed it.
     AckBeforeSync "acknowledge-before-sync";
@@ -62,7 +63,7 @@ mutants! {
     ReadWithoutBarrier "read-without-barrier";
     /// A transaction key that was replaced still signs.
     SupersededStillSigns "superseded-still-signs";
-    /// A mandate is valid with one custodian too few.
+    /// A recovery mandate is accepted with one custodian fewer than required.
     MandateOfTooFew "mandate-of-too-few";
     /// A node asks for a mandate although other nodes still run.
     OthersNotLookedFor "others-not-looked-for";
@@ -80,7 +81,7 @@ mutants! {
     TruncationKeepsApplied "truncation-keeps-applied";
     /// A node reports old keys as removed although the compaction has failed.
     CompactionFailureIgnored "compaction-failure-ignored";
-    /// A leader whose disk hangs keeps the lead.
+    /// A leader stays leader although its disk hangs.
     HungLeaderStays "hung-leader-stays";
     /// A checkpoint that differs from a node's own state is ignored.
     CheckpointNotCompared "checkpoint-not-compared";
@@ -92,27 +93,27 @@ mutants! {
     RequestForgotten "request-forgotten";
     /// A rotation reuses a version number.
     VersionReused "version-reused";
-    /// A rotation by schedule does not begin a new period.
+    /// A scheduled rotation does not start a new rotation period.
     RotatedTwice "rotated-twice";
-    /// Under the key policy, a version becomes primary although no backup holds it.
+    /// A key version becomes primary before it is in a backup, although the key policy forbids that.
     RotatedBeforeBackup "rotated-before-backup";
-    /// Under the key policy, a version becomes primary although the second region lacks it.
+    /// A key version becomes primary before the second region has it, although the key policy forbids that.
     RotatedBeforeSecondRegion "rotated-before-second-region";
     /// A destroyed version keeps its material, and still decrypts.
     DestroyedStillOpens "destroyed-still-opens";
-    /// A node destroys versions by its own clock.
+    /// A node trusts its own clock alone to decide that a key version is due for destruction.
     DestroyedByOneClock "destroyed-by-one-clock";
-    /// A node destroys versions although its clock has leapt.
+    /// A node destroys key versions although its clock has jumped.
     LeapIgnored "leap-ignored";
     /// Only the first page of requests is checked for expired ones.
     FewRequestsExpire "few-requests-expire";
-    /// A change whose caller hangs up is recorded as `deadline`.
+    /// If a caller disconnects during a change, the audit log records `deadline` instead of the change's real outcome.
     HangUpNotFollowed "hang-up-not-followed";
     /// No member logs the audit records that a retired node left in the state.
     RetiredIntentsIgnored "retired-intents-ignored";
-    /// Cached rights that were current once always count as current.
+    /// Cached rights are not checked again after they were found to be current once.
     RightsSeenOnce "rights-seen-once";
-    /// A response is sent even if the state that it was made from is too old.
+    /// A node sends a response even if the response is based on state that has become too old.
     AnswerGrownOld "answer-grown-old";
     /// The opener of a stream accepts its last chunk as the end, even if it is not flagged as last.
     StreamEndNotFlagged "stream-end-not-flagged";
@@ -126,7 +127,8 @@ mutants! {
     ApprovalsNotCounted "approvals-not-counted";
     /// Barrier terms are dropped while they still seal records.
     TermForgottenEarly "term-forgotten-early";
-    /// The polynomial has one degree too few, so that k-1 shares open.
+    /// The secret sharing polynomial has a degree that is too low by one, so one share fewer than the threshold recovers the
+    /// secret.
     LowDegree "low-degree";
     /// The audit record is written after the response was sent.
     PageAfterAnswer "page-after-answer";
@@ -142,7 +144,7 @@ mutants! {
     TimeGoesBack "time-goes-back";
     /// A node advances cluster time to its own clock.
     TickedByOneClock "ticked-by-one-clock";
-    /// Cached rights do not depend on the records of patterns.
+    /// Cached rights are not invalidated when the grant record of a workload pattern changes.
     PatternNotWatched "pattern-not-watched";
     /// A call does not check that the credential which authenticated it still exists.
     CredentialNotWatched "credential-not-watched";
@@ -150,29 +152,30 @@ mutants! {
     AliasNameNotWatched "alias-name-not-watched";
     /// A node resolves an alias without a read index.
     AliasReadWithoutBarrier "alias-read-without-barrier";
-    /// `AddGrants` accepts grants of another tenant than the one that it was authorized for.
+    /// `AddGrants` accepts grants for a tenant other than the tenant that the call was authorized for.
     GrantTenantNotChecked "grant-tenant-not-checked";
-    /// A policy that lists `SetRole` lets `AddGrants` through.
+    /// `AddGrants` runs without approvals, although the approval policy lists `SetRole`.
     AddGrantsNotImplied "add-grants-not-implied";
     /// `ReadAudit` sends records that are not durable yet.
     UnsyncedRecordsSent "unsynced-records-sent";
-    /// A rotation skips the next version of a signing key, so a version signs as soon as it is made.
+    /// A rotation skips the prepared next version of a signing key, so a new version signs as soon as it is created.
     NewVersionSigns "new-version-signs";
-    /// A rotation gives a key in an HSM a version in software.
+    /// Rotating a key in an HSM creates the new version in software.
     HsmKeyRotatedInSoftware "hsm-key-rotated-in-software";
     /// A node deletes its new object from the HSM although the transaction may have been committed.
     HsmKeyDiscardedInDoubt "hsm-key-discarded-in-doubt";
     /// A node derives keys from an object in its HSM without comparing the check value.
     HsmObjectNotChecked "hsm-object-not-checked";
-    /// Changes of members, roles and the keyring wait in memory for the next sync, as changes of keys do.
+    /// Changes to members, roles and the keyring are not synced at once. Like changes to keys, they wait in memory for the next
+    /// sync.
     RolesNotSynced "roles-not-synced";
     /// Of several batches that wait for the next sync, only the newest is written.
     HeldBatchDropped "held-batch-dropped";
     /// A voter that finds the leader's port closed starts an election without a pre-vote.
     CampaignWithoutPreVote "campaign-without-pre-vote";
-    /// A leader keeps the lead as long as any member calls it.
+    /// A leader that cannot reach other members stays leader as long as any member still calls it.
     CutLeaderStays "cut-leader-stays";
-    /// Elections get no more time on slow disks.
+    /// Election timeouts do not increase on slow disks.
     NoElectionBackoff "no-election-backoff";
     /// A call through another protocol is refused based on the node's local records, without a linearizable retry.
     LocalRefusalFinal "local-refusal-final";
@@ -182,7 +185,7 @@ mutants! {
     SummaryIndexWrong "summary-index-wrong";
     /// A learner uses keys without a leader, although the key policy does not allow that.
     CutOffWithoutRule "cut-off-without-rule";
-    /// A cut-off learner keeps using keys after the rule's time.
+    /// A learner that is cut off from the leader keeps using keys after the time limit in the key policy.
     CutOffNeverEnds "cut-off-never-ends";
     /// The cluster's status hides that an unreachable learner may still use keys.
     LeaseNotReported "lease-not-reported";
@@ -198,7 +201,7 @@ mod chosen {
 
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct BranchStats {
-        /// True if this run takes the branch now and then.
+        /// True if this run sometimes forces the branch.
         pub on: bool,
         /// How often the run reached the branch.
         pub reached: u64,
@@ -212,7 +215,7 @@ mod chosen {
     #[derive(Default)]
     struct RunState {
         mutant: Option<Mutant>,
-        /// The bug that the run is about, planted or not.
+        /// The bug that this run tests. In a control run, the bug is not planted.
         meant: Option<Mutant>,
         executed: u64,
         prng: Option<u64>,
@@ -231,17 +234,17 @@ mod chosen {
         CHOSEN.with_borrow(|chosen| chosen.meant == Some(bug))
     }
 
-    /// Since [`begin_run`]: how often the planted bug was executed, and the rare branches.
+    /// Returns how often the planted bug was executed since [`begin_run`], and the statistics of the rare branches.
     pub fn run_stats() -> (u64, RareBranches) {
         CHOSEN.with_borrow(|chosen| (chosen.executed, chosen.rare.clone()))
     }
 
-    /// Takes no more rare branches.
+    /// Stops forcing rare branches for the rest of this run.
     pub fn stop_rare_branches() {
         CHOSEN.with_borrow_mut(|chosen| chosen.prng = None);
     }
 
-    /// Runs `req` without the planted bug. The bug should affect the code around a library, not the library's own results.
+    /// Runs `req` with the planted bug turned off. Use this for library calls whose own results the bug must not affect.
     pub fn unplanted<T>(req: impl FnOnce() -> T) -> T {
         let mutant = CHOSEN.with_borrow_mut(|chosen| chosen.mutant.take());
         let answer = req();

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 pub const SEGMENT_BYTES_MAX: usize = 63;
 pub const KEY_NAME_BYTES_MAX: usize = 128;
-/// With `alias/` in front, this is AWS's limit of 256.
+/// Maximum length of an alias name. Together with the prefix `alias/`, this equals AWS's limit of 256.
 pub const ALIAS_BYTES_MAX: usize = 250;
 /// Longest identity URI, in bytes (SPIFFE-ID §2.3 allows 2048; ours are short).
 pub const IDENTITY_BYTES_MAX: usize = 255;
@@ -22,8 +22,8 @@ impl fmt::Display for BadName {
 
 impl std::error::Error for BadName {}
 
-/// A checked text: accepted or refused, never normalized. Cheap to clone, because a request's names go into its permit, its audit
-/// record and more. `$form` describes the valid texts in errors.
+/// Defines a validated string type. A text is accepted or rejected, but never normalized. The type is cheap to clone, because a
+/// request's names are copied into its permit, its audit record and elsewhere. `$form` describes the valid texts in errors.
 macro_rules! text_name {
     ($(#[$doc:meta])* $name:ident, $bytes_max:ident, $is_valid:ident, $form:literal) => {
         $(#[$doc])*
@@ -91,7 +91,7 @@ impl ShortKeyName {
     }
 }
 
-/// `tenants/{t}/keys/{k}`.
+/// The full name of a key: `tenants/{t}/keys/{k}`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyName {
     pub tenant: Segment,
@@ -241,7 +241,7 @@ impl Canonical for Identity {
     }
 }
 
-/// A public value of fixed width: an id, a hash, a public key. Displayed in lowercase hexadecimal.
+/// Defines a public value of fixed width, such as an ID, a hash or a public key. It is displayed in lowercase hexadecimal.
 macro_rules! bytes_name {
     ($(#[$doc:meta])* $name:ident, $n:literal) => {
         $(#[$doc])*
@@ -293,8 +293,9 @@ bytes_name!(/** An Ed25519 public key (RFC 8032 §5.1.5). */ VerifyingKey, 32);
 bytes_name!(/** An Ed25519 signature (RFC 8032 §5.1.6). */ Signature, 64);
 bytes_name!(/** A SHA-256 digest. */ Digest, 32);
 
-/// The prefix of a witness's disk id. The mark is permanent, because the id is in the signed member list and never changes.
-/// Programs of release 0.5.0 can still read such a list, and custodians and backups depend on that.
+/// The prefix that marks a disk ID as belonging to a witness. The mark is permanent, because the disk ID is in the signed member
+/// list and never changes. With the mark in the ID, programs of release 0.5.0 can still read the list, which custodians and backups
+/// depend on.
 const WITNESS_MARK: &[u8; 8] = b"witness\0";
 
 impl DiskId {
@@ -329,13 +330,13 @@ impl Canonical for NodeId {
     }
 }
 
-/// A point in the history of the cluster's state. Each accepted transaction raises it, and the records that it writes get its number
-/// as their [`Version`](crate::record::Version). It is not a Raft log index.
+/// A point in the history of the cluster's state. Each accepted transaction increments the revision. The records that the
+/// transaction writes get that revision as their [`Version`](crate::record::Version). A revision is not a Raft log index.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// Before the first transaction.
+    /// The revision before the first transaction.
     pub const ZERO: Revision = Revision(0);
     pub const MAX: Revision = Revision(u64::MAX);
 }
@@ -352,7 +353,7 @@ impl fmt::Debug for Revision {
     }
 }
 
-/// Exactly `N` bytes. Upper case is refused, so that each name has one spelling.
+/// Decodes exactly `N` bytes. Upper case is rejected, so that each name has only one spelling.
 fn from_lowercase_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes).ok()?;

@@ -1,5 +1,5 @@
-//! Managed objects, as KMIP has them: raw keys and secrets that a client brings or fetches. They are stored apart from keys, and no key
-//! becomes an object. Numbers of kinds, states, algorithms and usages are those of KMIP 1.4 §9.1.3.
+//! KMIP managed objects: raw keys and secrets that a client uploads or fetches. Objects are stored separately from keys, and a key
+//! never becomes an object. The numbers of kinds, states, algorithms and usages are defined in KMIP 1.4 §9.1.3.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer, labeled_enum};
 use crate::error::InvalidRequest;
@@ -13,9 +13,9 @@ pub const MATERIAL_BYTES_MAX: usize = 32 << 10;
 pub const NAMES_MAX: usize = 8;
 pub const NAME_BYTES_MAX: usize = 255;
 pub const ATTRIBUTES_MAX: usize = 64;
-/// 1 KiB, and the tag, type and length that KMIP puts before it.
+/// Maximum size of one attribute: 1 KiB, plus the tag, type and length that KMIP puts before the value.
 pub const ATTRIBUTE_BYTES_MAX: usize = 1_032;
-/// Names and values of all attributes of one object.
+/// Maximum total size of the names and values of all attributes of one object.
 pub const ATTRIBUTES_BYTES_MAX: usize = 16 << 10;
 pub const FRAME_BYTES_MAX: usize = 2 << 10;
 
@@ -47,7 +47,7 @@ impl ObjectKind {
 }
 
 labeled_enum! {
-    /// NIST SP 800-57 part 1 §7. An object never returns to an earlier state.
+    /// The lifecycle state of an object (NIST SP 800-57 part 1 §7). An object never returns to an earlier state.
     ObjectState {
         PreActive = 1 "pre_active",
         Active = 2 "active",
@@ -57,7 +57,7 @@ labeled_enum! {
     }
 }
 
-/// What a node does with an object for a caller. The number is its bit in a usage mask.
+/// An operation that a node performs with an object for a caller. Each variant's number is its bit in a usage mask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectUse {
     Encrypt = 0x4,
@@ -92,15 +92,16 @@ impl fmt::Display for ObjectPath {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectSpec {
     pub kind: ObjectKind,
-    /// 0 for none.
+    /// The KMIP algorithm number, or 0 if the object has no algorithm.
     pub algorithm: u32,
-    /// 0 for none.
+    /// The length in bits, or 0 if no length is set.
     pub length_bits: u32,
-    /// 0 allows every use, because MongoDB's drivers send 0.
+    /// The KMIP usage mask. A mask of 0 allows every use, because MongoDB's drivers send 0.
     pub usage: u32,
     /// The client has encrypted the material under another key, so a node cannot use it.
     pub wrapped: bool,
-    /// The structure that a KMIP client sent around the material, and expects around it again. Empty for raw bytes.
+    /// The KMIP structure in which the client sent the material. The client expects the same structure when it fetches the object.
+    /// Empty if the material is raw bytes.
     pub frame: Vec<u8>,
 }
 
@@ -113,7 +114,7 @@ impl ObjectSpec {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectAttribute {
     pub name: String,
-    /// Not interpreted here.
+    /// The attribute's value, which this crate does not interpret.
     pub value: Vec<u8>,
 }
 
@@ -153,7 +154,7 @@ pub struct ObjectRecord {
     pub metadata: ObjectMetadata,
     pub created: UnixMs,
     pub updated: UnixMs,
-    /// The states after `PreActive` that it has entered, in their order.
+    /// The states that the object has entered after `PreActive`, oldest first, each with its time.
     pub history: Vec<(ObjectState, UnixMs)>,
 }
 
@@ -162,7 +163,7 @@ impl ObjectRecord {
         self.history.last().map_or(ObjectState::PreActive, |(state, _)| *state)
     }
 
-    /// For the uses of a symmetric key.
+    /// Checks that the object is an unwrapped symmetric key, and that its state and usage mask allow this use.
     pub fn check_use_is_allowed(&self, usage: ObjectUse) -> Result<(), InvalidRequest> {
         if self.spec.kind != ObjectKind::SymmetricKey || self.spec.wrapped {
             return Err(InvalidRequest::FailedPrecondition("the object is not a symmetric key that the node can read"));
@@ -186,8 +187,8 @@ impl ObjectRecord {
 
     /// True if a caller may learn the material's SHA-256 without the right to export the material.
     ///
-    /// A digest lets a caller guess a password or a short key. And HMAC replaces a key of more than 64 bytes by its digest
-    /// (RFC 2104 §2), so that digest is as good as the key.
+    /// A digest would let a caller guess a password or a short key. A long key is at risk too: HMAC replaces a key of more than 64
+    /// bytes with the key's digest (RFC 2104 §2), so the digest works as the key.
     pub fn is_digest_harmless(&self, material_bytes: usize) -> bool {
         match self.spec.kind {
             ObjectKind::Certificate | ObjectKind::PublicKey | ObjectKind::PrivateKey => true,
@@ -201,7 +202,7 @@ impl ObjectRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestorableObject {
     pub object: ObjectRecord,
-    /// An administrator can restore it until then, at least.
+    /// An administrator can restore the object at least until this time.
     pub until: UnixMs,
 }
 

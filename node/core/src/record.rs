@@ -26,11 +26,11 @@ pub enum Table {
     RoleBinding = 5,
     /// Denied certificates, by key hash.
     Denied = 6,
-    /// The newest head of each node's audit log, by node.
+    /// The newest head of each node's audit log, keyed by node.
     AuditHead = 7,
     /// The keyring, sealed under the root key: one record.
     Keyring = 8,
-    /// The genesis with its countersignatures; the lineage is its hash: one record.
+    /// One record that holds the genesis and its countersignatures. The lineage is the hash of the genesis.
     Genesis = 9,
     /// A resharing in progress: one record.
     Resharing = 10,
@@ -40,31 +40,33 @@ pub enum Table {
     ApprovalPolicy = 12,
     /// Transcripts of unseal ceremonies, by ceremony.
     Transcript = 13,
-    /// The feature level, which says which replicated formats may be written: one record. Absent in a cluster of the first level.
+    /// One record that holds the feature level, which says which replicated formats may be written. A cluster at level 1 has no
+    /// such record.
     FeatureLevel = 14,
     /// The security keys of administrators, and whether they are required: one record.
     SecurityKeys = 15,
     /// Key metadata, by name.
     Key = 128,
-    /// Key material, by key id, version and material id; also the policies of tenants, the last use and the annotations of keys, and managed objects.
+    /// Key material, keyed by key ID, version and material ID. This table also holds tenant policies, managed objects, and the last
+    /// use and the annotations of each key.
     Material = 129,
     /// The bucket keys that wrap key material: one record.
     WrappingKeys = 130,
-    /// The rights of each grantee to keys and objects, by its text.
+    /// The rights of each grantee to keys and objects, keyed by the grantee's name.
     Grant = 131,
     /// The outcome of a caller's request, by caller and request id.
     Request = 132,
-    /// Audit records that travelled in a transaction, by id.
+    /// Audit records that were written as part of a transaction, keyed by ID.
     AuditRecord = 133,
-    /// Join tickets that are not used yet, by digest of their secret. A second collection holds the rotations that wait.
+    /// Unused join tickets, keyed by the digest of their secret. A second collection in this table holds the pending rotations.
     Ticket = 134,
     /// Requests that wait for approvals, or were executed with them, by number.
     PendingApproval = 135,
     /// Destroyed objects whose material is still kept, by tenant and id.
     RestorableObject = 136,
-    /// Names that no other record holds any more but that audit records may still refer to, by their text.
+    /// Names that are no longer in any other record, but that audit records may still refer to. They are keyed by the name itself.
     FormerName = 137,
-    /// Access keys and subjects, by id.
+    /// Access keys and JWT subjects, keyed by credential ID.
     Credential = 138,
     /// The issuers of JWTs: one record.
     Issuers = 139,
@@ -112,15 +114,16 @@ impl Table {
         self as u8 >= 128
     }
 
-    /// True if the table belongs to one region. All others, the lineage records, are the same in every region.
+    /// Returns true if each region has its own records in this table. The other tables hold the lineage records, which are the same
+    /// in every region.
     ///
     /// A new table must not be regional: older backup programs count unknown tables in the shared state hash.
     pub fn is_regional(self) -> bool {
         let shares =
             matches!(self, Table::Slot | Table::Custodians | Table::Resharing | Table::Proven | Table::Transcript);
-        // The custodians of a region approve calls, and replace lost security keys.
+        // These tables are regional, because each region's own custodians approve calls and replace lost security keys.
         let approvals = matches!(self, Table::ApprovalPolicy | Table::PendingApproval | Table::SecurityKeys);
-        // All members read the level.
+        // The feature level is regional too, because it must be a level that all members of the region can read.
         let members = matches!(self, Table::MemberList | Table::FeatureLevel | Table::AuditHead | Table::Ticket);
         shares || approvals || members
     }
@@ -156,13 +159,13 @@ impl Hash for RecordKey {
 impl RecordKey {
     pub const BYTES: usize = 49;
 
-    /// The only record of a table that has just one.
+    /// Returns the record key for a table that holds only one record.
     pub fn singleton(table: Table) -> Self {
         RecordKey::from_number(table, 0)
     }
 
-    /// An empty record that is rewritten whenever key material is destroyed. Its version tells all nodes, even sealed ones, to
-    /// clean their disks.
+    /// Returns the key of an empty record that is rewritten whenever key material is destroyed. When the record's version changes,
+    /// all nodes clean their disks, even if they are sealed.
     pub fn last_destruction_marker() -> Self {
         RecordKey::singleton(Table::Material)
     }
@@ -243,29 +246,30 @@ impl Canonical for Collection {
 /// The number of the transaction that wrote a record; 0 if there is neither record nor tombstone.
 pub type Version = u64;
 
-/// All revisions of this generation are higher than the returned value. No earlier generation can have reached them, not even in
-/// transactions that were lost when this generation began. So a client that has seen a lost revision does not wait for it.
+/// Returns the base revision of a generation. All revisions of the generation are higher than the base. All revisions of earlier
+/// generations are below them, including revisions that were lost when this generation began. So a client that has seen a lost
+/// revision never has to wait for the cluster to reach it.
 pub fn generation_base_revision(generation: u64) -> Version {
     generation.saturating_sub(1).min(GENERATIONS_APART) * REVISIONS_PER_GENERATION
 }
 
 /// Maximum number of transactions in one generation.
 const REVISIONS_PER_GENERATION: u64 = 1 << 40;
-/// Generations that get a range of revisions of their own: more than operators will ever begin.
+/// Number of generations that get their own range of revisions. A cluster will never have this many generations.
 const GENERATIONS_APART: u64 = 1 << 21;
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Record {
-    /// The transaction that wrote it.
+    /// The revision of the transaction that wrote the record.
     pub version: Version,
-    /// Ciphertext in a sealed table.
+    /// The record's value. It is ciphertext if the table is sealed.
     pub value: Vec<u8>,
 }
 
 /// A linearizable or pinned view of the records, for `decide`. Reads do not block: the ledger keeps the records in memory or on
 /// its own disk.
 pub trait RecordView {
-    /// None if there is no record, or only a tombstone.
+    /// Returns the record, or None if it does not exist or only its tombstone remains.
     fn record(&self, key: &RecordKey) -> Option<Record>;
     /// The version of the record or of its tombstone; 0 if there is neither.
     fn version(&self, key: &RecordKey) -> Version;

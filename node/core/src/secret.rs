@@ -26,7 +26,7 @@ pub struct Secret<const N: usize>(Box<[u8; N]>);
 pub type Secret32 = Secret<32>;
 
 impl<const N: usize> Secret<N> {
-    /// Lets `fill` write the bytes where they will stay, so that no copy of them passes through the stack.
+    /// Lets `fill` write the secret directly into its heap buffer, so that no copy passes through the stack.
     pub fn filled_by(fill: impl FnOnce(&mut [u8; N])) -> Self {
         let mut secret = Secret(Box::new([0; N]));
         fill(&mut secret.0);
@@ -48,7 +48,8 @@ impl<const N: usize> Secret<N> {
 pub struct SecretBytes(Vec<u8>);
 
 impl SecretBytes {
-    /// Takes the buffer over. It must not have grown since the secret was written to it, because that leaves a copy behind.
+    /// Takes ownership of the buffer. The buffer must not have grown since the secret was written to it, because growing leaves a
+    /// copy behind.
     pub fn from_vec(bytes: Vec<u8>) -> Self {
         SecretBytes(bytes)
     }
@@ -62,7 +63,7 @@ impl SecretBytes {
         &self.0
     }
 
-    /// For a library that needs to own the buffer, and must then wipe it.
+    /// Returns the buffer, for a library that needs to own it. The new owner must wipe the buffer.
     pub fn expose_owned(mut self) -> Vec<u8> {
         std::mem::take(&mut self.0)
     }

@@ -18,12 +18,12 @@ pub const SECURITY_KEYS_MAX: usize = 1_024;
 pub const SECURITY_KEYS_PER_HOLDER_MAX: usize = 8;
 /// Releases at feature level 6 can read up to this many security keys.
 pub(crate) const SECURITY_KEYS_BEFORE_TEAMS_MAX: usize = 256;
-/// Largest difference between the time in a statement and the node's, in milliseconds.
+/// Maximum difference between the time in a signed statement and the node's clock, in milliseconds.
 pub const CONFIRMATION_MS_MAX: u64 = 5 * 60 * 1_000;
 
 const FORMAT: u16 = 1;
 
-/// The only record of its table. If it is absent, no security keys are registered or required.
+/// The registered security keys, stored as the only record of their table. Without this record, no keys are registered or required.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecurityKeys {
     /// The time since which dangerous calls need a security key. None if they do not need one.

@@ -1,6 +1,5 @@
-//! Known-answer tests: before a node is unsealed, each algorithm must reproduce an example of its standard, or of another
-//! implementation. A processor, a library or a build that computes wrongly must not touch a key, because its output could never be
-//! read again.
+//! Known-answer tests. Before a node is unsealed, each algorithm must reproduce a test vector from its standard or from another
+//! implementation. A faulty CPU, library or build must never use a key, because its output could never be read again.
 
 mod user_algorithms;
 
@@ -16,7 +15,7 @@ use crate::mutants::unplanted;
 use crate::name::{Digest, Lineage};
 use crate::secret::Secret32;
 
-/// Tests every algorithm that a node uses. Takes some tens of milliseconds the first time, then about one.
+/// Tests every algorithm that a node uses. The first call takes tens of milliseconds, and later calls take about one millisecond.
 ///
 /// # Errors
 /// The error names the algorithm that gave a wrong answer. After such an error, this machine must not hold keys.
@@ -39,7 +38,8 @@ fn test_algorithm_table(algorithms: &Algorithms) -> Result<(), InternalError> {
     test_ed25519(algorithms)
 }
 
-/// The standards' examples are too short to reach the code that works on many blocks at once.
+/// Compares two implementations on longer input. The standards' test vectors are too short to reach the code that processes many
+/// blocks at once.
 fn compare_implementations(one: &Algorithms, other: &Algorithms) -> Result<(), InternalError> {
     let seal_and_sign = |algorithms: &Algorithms| {
         let mut text = vec![0x5a; 2_053];
@@ -76,7 +76,8 @@ fn test_hashes(algorithms: &Algorithms) -> Result<(), InternalError> {
     ensure_known_answer(out == expected, "HKDF-Expand does not give its known answer")
 }
 
-/// McGrew and Viega, "The Galois/Counter Mode of Operation", test case 16; also with one bit of the tag flipped.
+/// Uses test case 16 from McGrew and Viega, "The Galois/Counter Mode of Operation". Also checks that a tag with a flipped bit is
+/// rejected.
 fn test_aead(algorithms: &Algorithms) -> Result<(), InternalError> {
     let key = decode_hex("feffe9928665731c6d6a8f9467308308feffe9928665731c6d6a8f9467308308");
     let nonce = decode_hex("cafebabefacedbaddecaf888");
@@ -102,7 +103,7 @@ fn test_aead(algorithms: &Algorithms) -> Result<(), InternalError> {
     ensure_known_answer(sealed == expected && opened && refused, "AES-256-GCM does not give its known answer")
 }
 
-/// RFC 8032 §7.1, test 2; also with another message.
+/// Uses test 2 from RFC 8032 §7.1. Also checks that the signature is rejected for a different message.
 fn test_ed25519(algorithms: &Algorithms) -> Result<(), InternalError> {
     let seed = decode_hex("4ccd089b28ff96da9db6c346ec114e0f5b8a319f35aba624da8cf6ed4fb8a6fb");
     let public = decode_hex("3d4017c3e843895a92b70aa74d1b7ebc9c982ccf2ec4968cc0cd55f12af4660c");
@@ -133,7 +134,7 @@ fn test_x_wing() -> Result<(), InternalError> {
     ensure_known_answer(good, "X-Wing does not give its known answer")
 }
 
-/// The first sharing in `docs/vectors`: three of five.
+/// Uses the first secret sharing vector in `docs/vectors`, which needs three of five shares.
 fn test_shamir() -> Result<(), InternalError> {
     const WRONG: &str = "Shamir's sharing does not give its known answer";
     let region = "eu-west".parse().map_err(|_| InternalError(WRONG))?;

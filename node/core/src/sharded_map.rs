@@ -1,8 +1,8 @@
 //! A hash map for millions of entries.
 //!
-//! Each time a single large table grew, it would pause the node for longer than an election takes. Shards grow one at a time. Up to
-//! half of a table is empty, so an entry should be a pointer. The map cannot be iterated, so its random order cannot make two runs
-//! of the simulator differ.
+//! The map is split into shards, which grow one at a time. Growing a single large table would pause the node for longer than an
+//! election takes. Up to half of each table is empty, so entries should be pointers. The map cannot be iterated, so its random
+//! order cannot make two runs of the simulator differ.
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -42,7 +42,7 @@ impl<T: Keyed> ShardedMap<T> {
         self.shards[shard].find(hash, |entry| entry.key() == key)
     }
 
-    /// Returns the entry that had the same key.
+    /// Inserts an entry. Returns the replaced entry if one had the same key.
     pub fn insert(&mut self, new: T) -> Option<T> {
         let (shard, hash) = self.shard_and_hash(new.key());
         let rehash = |entry: &T| self.hasher.hash_one(entry.key());
@@ -67,7 +67,8 @@ impl<T: Keyed> ShardedMap<T> {
         Some(self.shards[shard].find_entry(hash, |entry| entry.key() == key).ok()?.remove().0)
     }
 
-    /// A table uses the lowest bits of a hash and the highest seven, so the shard comes from the middle.
+    /// The shard is chosen by the middle bits of the hash, because each shard's table uses the lowest bits and the highest seven
+    /// bits.
     fn shard_and_hash(&self, key: &T::Key) -> (usize, u64) {
         let hash = self.hasher.hash_one(key);
         ((hash >> 40) as usize % SHARDS, hash)

@@ -1,8 +1,8 @@
-//! The snapshot format: a header, chunks that are hashed in a chain, and an end. A node sends a snapshot to another that is too
-//! far behind, and an operator keeps one in a file. All of it is ciphertext, as on the disk. See `docs/formats.md`, section 12.
+//! The snapshot format: a header, hash-chained chunks, and an end marker. A node sends a snapshot to a peer that is too far behind,
+//! and operators keep snapshots in files. The data is encrypted, as it is on disk. See `docs/formats.md`, section 12.
 //!
-//! A snapshot between nodes is not signed: its config chain and its state hashes prove it. In a file, it is signed by the node
-//! that exported it.
+//! A snapshot that is sent between nodes is not signed, because its config chain and its state hashes authenticate it. A snapshot
+//! file is signed by the node that exported it.
 
 pub mod file;
 pub mod opened;
@@ -17,12 +17,13 @@ use crate::txn::BATCH_BYTES_MAX;
 
 /// Default size of a chunk, in bytes of keys and values.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Longest chunk, in bytes: one pair of the maximum batch size, plus framing. It fits into one frame between nodes.
+/// Maximum chunk size in bytes: one key-value pair as large as the largest batch, plus framing. Such a chunk fits into one frame of
+/// the peer protocol.
 pub const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX + 4_096;
 pub const CHUNKS_MAX: u64 = 1 << 20;
-/// Keys and values of one snapshot together, in bytes.
+/// Maximum total size of the keys and values in one snapshot, in bytes.
 pub const SNAPSHOT_BYTES_MAX: u64 = 64 << 30;
-/// Longest header, in bytes: for the maximum number of members, in joint consensus.
+/// Maximum header size in bytes. It is enough for the maximum number of members during joint consensus.
 pub const HEADER_BYTES_MAX: usize = 4_096;
 /// The first bytes of a snapshot file.
 pub const MAGIC: &[u8; 4] = b"CLVS";
@@ -85,21 +86,21 @@ impl Canonical for SnapshotMembership {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHeader {
     pub lineage: Lineage,
-    /// From the newest config of the chain.
+    /// The generation in the newest config of the config chain.
     pub generation: u64,
     /// The last log entry that was applied.
     pub last: SnapshotLogId,
     /// Raft's membership at that entry.
     pub members: SnapshotMembership,
-    /// Transactions accepted.
+    /// Number of transactions that were accepted.
     pub revision: u64,
-    /// Transactions applied.
+    /// Number of transactions that were applied.
     pub txn_count: u64,
     /// Cluster time.
     pub time: UnixMs,
     /// State hash of the records that are the same in every region.
     pub shared: Digest,
-    /// State hash of everything else.
+    /// State hash of the rest of the state, which `shared` does not cover.
     pub local: Digest,
 }
 
@@ -135,7 +136,7 @@ impl Canonical for SnapshotHeader {
     }
 }
 
-/// The table of a pair, in the order in which a snapshot has them.
+/// The table that a key-value pair belongs to. A snapshot holds the tables in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum SnapshotTable {
@@ -152,7 +153,7 @@ pub struct SnapshotPair {
 }
 
 impl SnapshotPair {
-    /// The pairs of a snapshot are sorted by this.
+    /// Returns the key by which the pairs of a snapshot are sorted.
     pub fn sort_key(&self) -> (SnapshotTable, &[u8]) {
         (self.table, &self.key)
     }
@@ -179,7 +180,7 @@ impl Canonical for SnapshotPair {
 /// A chunk of a snapshot: at least one pair, in strictly ascending order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunk {
-    /// From 0, without gaps.
+    /// Chunks are numbered from 0, without gaps.
     pub number: u64,
     pub pairs: Vec<SnapshotPair>,
 }
@@ -193,7 +194,7 @@ pub struct SnapshotEnd {
     pub bytes: u64,
 }
 
-/// What follows the header: chunks, then one end.
+/// A part of a snapshot after the header. The chunks come first, followed by one end marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotPart {
     Chunk(SnapshotChunk),
@@ -230,11 +231,11 @@ impl Canonical for SnapshotPart {
 /// The progress of a snapshot: totals, and a hash chain over the header and all parts so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotProgress {
-    /// Chunks so far, which is also the number of the next one.
+    /// Number of chunks so far, which is also the number of the next chunk.
     pub chunks: u64,
     /// Pairs so far.
     pub pairs: u64,
-    /// Bytes of their keys and values.
+    /// Total size of the keys and values so far, in bytes.
     pub bytes: u64,
     /// The newest hash of the chain: `d' = SHA-256(d, part)`, starting with SHA-256(header).
     pub digest: Digest,
@@ -242,11 +243,11 @@ pub struct SnapshotProgress {
     pub last: Option<(SnapshotTable, Vec<u8>)>,
 }
 
-/// Why a part is rejected as the next one.
+/// Why the next part of a snapshot was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotPartError {
     Malformed,
-    /// Not the next chunk, or the end comes too early or too late.
+    /// The chunk does not have the next number, or the end marker comes too early or too late.
     OutOfOrder,
     /// The hash is not the one that the sender gave.
     OtherDigest,
@@ -266,7 +267,7 @@ impl SnapshotProgress {
         SnapshotProgress { chunks: 0, pairs: 0, bytes: 0, digest: snapshot_id, last: None }
     }
 
-    /// The hash after this part, which must be in canonical form.
+    /// Returns the chained hash that results from adding `part`, which must be in canonical form.
     pub fn digest_after_part(&self, part: &[u8]) -> Digest {
         crypto::sha256(&[&self.digest.0, part])
     }
@@ -294,7 +295,7 @@ impl SnapshotProgress {
         Ok(read)
     }
 
-    /// The end of a snapshot that has no more chunks.
+    /// Returns the end marker with the current totals. Call this after the last chunk.
     pub fn totals(&self) -> SnapshotEnd {
         SnapshotEnd { chunks: self.chunks, pairs: self.pairs, bytes: self.bytes }
     }
@@ -310,7 +311,7 @@ impl SnapshotProgress {
         Ok((part, self.digest))
     }
 
-    /// The end in canonical form, and the hash after it.
+    /// Returns the end marker in canonical form, and the chained hash that includes it.
     pub fn encode_end(&self) -> (Vec<u8>, Digest) {
         let part = SnapshotPart::End(self.totals()).to_bytes();
         let digest = self.digest_after_part(&part);

@@ -1,14 +1,15 @@
-//! The names that hold rights: Claviger's own identities, the SPIFFE IDs of workloads, and patterns for workloads. All are
-//! accepted or refused, never normalized, and are stored as their text.
+//! The names that can hold rights: Claviger's own identities, the SPIFFE IDs of workloads, and patterns for workloads. A name is
+//! accepted or rejected, but never normalized. It is stored as text.
 //!
-//! Roles, shares and membership need an [`Identity`], so a workload can never have one of those.
+//! Only an [`Identity`] can have a role, hold a share or be a member, so a workload can do none of these.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::sha256;
 use crate::name::{BadName, IDENTITY_BYTES_MAX, Identity, KeyHash};
 use std::{fmt, str::FromStr, sync::Arc};
 
-/// Each segment of a pattern costs one read when a caller's rights are looked up.
+/// Maximum number of path segments in a pattern. It is small, because each segment costs one read when a caller's rights are looked
+/// up.
 pub const PATTERN_SEGMENTS_MAX: usize = 6;
 
 const SCHEME: &str = "spiffe://";
@@ -98,7 +99,7 @@ impl FromStr for WorkloadPattern {
         if has_own_path(start) || path.split('/').count() > PATTERN_SEGMENTS_MAX {
             return Err(BAD_PATTERN);
         }
-        // The shortest ID that the pattern covers has the pattern's own length.
+        // Validate the shortest ID that the pattern covers. That ID has the same length as the pattern.
         format!("{start}/x").parse::<WorkloadId>()?;
         Ok(WorkloadPattern(text.into()))
     }
@@ -118,12 +119,13 @@ pub enum SpiffeId {
 }
 
 impl SpiffeId {
-    /// Returns a hash for limits that count all keys and credentials with this ID together. It is never stored.
+    /// Returns a hash of this ID, so that a limit can count all certificate keys and credentials of the ID together. The hash is
+    /// never stored.
     pub fn limit_hash(&self) -> KeyHash {
         KeyHash(sha256(&[&self.to_bytes()]).0)
     }
 
-    /// None for a workload.
+    /// Returns None if this is the ID of a workload.
     pub fn as_identity(&self) -> Option<&Identity> {
         match self {
             SpiffeId::Claviger(identity) => Some(identity),
@@ -180,7 +182,7 @@ pub enum Grantee {
 }
 
 impl Grantee {
-    /// None for a workload or a pattern.
+    /// Returns None if the grantee is a workload or a pattern.
     pub fn as_identity(&self) -> Option<&Identity> {
         match self {
             Grantee::One(id) => id.as_identity(),
@@ -188,7 +190,7 @@ impl Grantee {
         }
     }
 
-    /// True if the grants of this grantee count for that caller.
+    /// Returns true if this grantee's grants apply to the caller `id`.
     pub fn covers(&self, id: &SpiffeId) -> bool {
         self.includes(&Grantee::One(id.clone()))
     }
@@ -204,7 +206,7 @@ impl Grantee {
     /// This grantee, and then every pattern that includes it, the narrowest first.
     pub fn with_patterns_above(&self) -> Vec<Grantee> {
         let text = self.workload_text().unwrap_or_default();
-        // The first three slashes are those of the scheme and of the domain.
+        // Skip the first three slashes: two belong to the scheme, and one ends the trust domain.
         let starts = text.match_indices('/').skip(3).take(PATTERN_SEGMENTS_MAX).map(|(at, _)| &text[..at]);
         let patterns = starts.map(|start| Grantee::Pattern(WorkloadPattern(format!("{start}{PATTERN_END}").into())));
         let mut all: Vec<Grantee> = patterns.filter(|pattern| pattern != self).chain([self.clone()]).collect();

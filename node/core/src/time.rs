@@ -13,7 +13,7 @@ impl UnixMs {
         UnixMs(self.0.saturating_add(ms))
     }
 
-    /// 0 if `earlier` is not earlier.
+    /// Returns the milliseconds since `earlier`, or 0 if `earlier` is not before this time.
     pub fn ms_since(self, earlier: UnixMs) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -37,8 +37,8 @@ impl fmt::Display for UnixMs {
         let minute = ms / 60_000 % 60;
         let second = ms / 1_000 % 60;
 
-        // Format by hand: an audit log export prints two times per record, and padded numbers took a quarter of its formatting
-        // time.
+        // Format the digits by hand for speed. An audit log export prints two timestamps per record, and the standard zero-padded
+        // formatting took a quarter of the export's formatting time.
         let mut text = *b"0000-00-00T00:00:00.000Z";
         let fields = [
             (year, 0..4),
@@ -84,7 +84,7 @@ fn date_from_days_since_1970(days: u64) -> (u64, u64, u64) {
 
 pub const DAY_MS: u64 = 86_400_000;
 
-/// A disk counts as slow if its syncs take longer. The alert ClavigerDiskSlow has the same limit.
+/// A disk counts as slow if its syncs take longer than this. The alert ClavigerDiskSlow has the same limit.
 pub const SLOW_SYNC: std::time::Duration = std::time::Duration::from_millis(100);
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Transactions, which Raft orders: encrypted records to put or delete, preconditions, and the author's signature over the whole
-//! batch. `apply` only compares and writes.
+//! Transactions, which Raft orders. A transaction holds preconditions, and encrypted records to put or delete. The author signs a
+//! whole batch of transactions. `apply` only compares and writes.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::name::{Digest, Lineage, NodeId, Signature, TxnId, VerifyingKey};
@@ -10,7 +10,8 @@ pub const BATCH_TXNS_MAX: usize = 1_024;
 pub const PRECONDITIONS_MAX: usize = 1_024;
 /// Maximum number of puts in one transaction. The same limit applies to deletes.
 pub const WRITES_MAX: usize = 512;
-/// Once this many later transactions have been applied, a transaction is refused as too old, and its stored outcome is deleted.
+/// The outcome of a transaction is kept until this many later transactions have been applied. After that, the outcome is deleted,
+/// and the transaction is refused as too old.
 pub const OUTCOME_RETENTION_TXNS: u64 = 65_536;
 /// Longest batch on the wire and in the log, in bytes.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
@@ -25,7 +26,7 @@ const BATCH_DOMAIN: &[u8] = b"claviger/v1/batch\0";
 pub enum Precondition {
     /// The record still has the version that was read; 0 if there was none.
     Exact(RecordKey, Version),
-    /// Cluster time is at least this.
+    /// Cluster time has reached this time.
     AtLeast(UnixMs),
     /// No record was added to or removed from the collection since it was read.
     Members(Collection, Version),
@@ -62,7 +63,7 @@ impl Canonical for Precondition {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Put {
     pub key: RecordKey,
-    /// Ciphertext in a sealed table.
+    /// The value to store. It is ciphertext if the table is sealed.
     pub value: Vec<u8>,
 }
 
@@ -80,7 +81,7 @@ impl Canonical for Put {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     Records,
-    /// The same records, sealed under a newer barrier term. Each keeps its version, because its content is the same.
+    /// Rewrites records under a newer barrier term. Each record keeps its version, because its content does not change.
     Reseal,
     /// Sets the outcome of another transaction to `Cancelled` if it has none yet, so that the change can be decided again.
     Cancel(TxnId),
@@ -90,10 +91,10 @@ pub enum Effect {
         before: UnixMs,
         now: UnixMs,
     },
-    /// Reports the state. A node whose own state differs stops.
+    /// Reports the author's state hashes. A node stops if its own state differs.
     Checkpoint(Checkpoint),
-    /// The first transaction of a lineage. Its batch must be the first in the log. Its put of the genesis record is the only one
-    /// that needs no earlier config.
+    /// The first transaction of a lineage. Its batch must be the first in the log. It writes the genesis record, which is the only
+    /// write that needs no earlier cluster config.
     Init,
 }
 
@@ -102,12 +103,12 @@ pub enum Effect {
 pub struct Checkpoint {
     /// Log index of the last entry applied when the hashes were taken.
     pub index: u64,
-    /// Transactions accepted up to there.
+    /// Number of transactions that were accepted up to that log index.
     pub revision: u64,
-    /// SHA-256 of the LtHash over the lineage records: equal in every region at equal `revision`.
+    /// SHA-256 of the LtHash over the lineage records. All regions have the same value at the same `revision`.
     pub shared: Digest,
-    /// SHA-256 over the LtHash of everything else, `txn_count` and cluster time. Like `shared`, it is equal in all replicas at the
-    /// same log index.
+    /// SHA-256 over three inputs: the LtHash of the rest of the state, `txn_count`, and the cluster time. Like `shared`, it is
+    /// equal in all replicas at the same log index.
     pub local: Digest,
 }
 
@@ -157,7 +158,7 @@ impl Canonical for Effect {
     }
 }
 
-/// One decision, in the form that is proposed.
+/// A transaction: one decided change, in the form in which it is proposed to Raft.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Txn {
     /// Drawn at random. The outcome is stored under this id, so that the transaction can safely be sent again.
@@ -226,9 +227,9 @@ pub struct TxnBatch {
     pub generation: u64,
     /// The node that signs.
     pub author: NodeId,
-    /// Number of the transaction key T that signs.
+    /// The number of the transaction key that signs the batch.
     pub signer: u32,
-    /// In the order in which they are applied.
+    /// The transactions, in the order in which they are applied.
     pub txns: Vec<Txn>,
 }
 
@@ -264,7 +265,7 @@ impl Canonical for TxnBatch {
 #[derive(Clone, PartialEq, Eq)]
 pub struct SignedBatch {
     pub batch: TxnBatch,
-    /// Ed25519 by T over [`TxnBatch::signed_bytes`].
+    /// The Ed25519 signature over [`TxnBatch::signed_bytes`], made with the transaction key.
     pub signature: Signature,
 }
 
@@ -281,7 +282,7 @@ impl Canonical for SignedBatch {
 /// The transaction key that a config names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TxnKey {
-    /// From 1, incremented when T is replaced.
+    /// The key's number. It starts at 1, and is incremented whenever the transaction key is replaced.
     pub number: u32,
     pub public: VerifyingKey,
 }
@@ -305,13 +306,13 @@ pub enum Conflict {
     Time(UnixMs),
     /// Signed with a transaction key that has been replaced.
     Superseded,
-    /// Decided too many transactions ago: see [`OUTCOME_RETENTION_TXNS`].
+    /// The transaction is too old, because too many transactions were applied since it was decided. See [`OUTCOME_RETENTION_TXNS`].
     TooOld,
     /// Cancelled before it was applied.
     Cancelled,
     /// A `Cancel` came too late: the transaction was applied before.
     Decided,
-    /// Breaks a rule that every correct author keeps.
+    /// The transaction breaks a rule that a correctly working node never breaks.
     Unlawful,
     /// The transaction names a new member list, but Raft's membership has not yet caught up with the previous list.
     Moving,

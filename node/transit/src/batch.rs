@@ -1,4 +1,4 @@
-//! The time limit and the answer of a request with `batch_input`.
+//! Enforces the time limit for a request with `batch_input`, and builds its response.
 
 use crate::fields::{RequestFields, ignored_fields_warning};
 use crate::reply::{RouteResult, TransitReply, http_status_for_error};
@@ -7,7 +7,7 @@ use claviger_core::time::UnixMs;
 use claviger_server::Session;
 use serde_json::{Value, json};
 
-/// Vault's default for a whole request. Only long batches of slow keys take that long.
+/// Time limit for a batch, equal to Vault's default limit for a whole request. Only long batches with slow keys take this long.
 const BATCH_MS_MAX: u64 = 90_000;
 
 /// How a route reports the items that failed.
@@ -20,7 +20,7 @@ pub struct BatchStyle {
     pub repeats_error: bool,
 }
 
-/// Call this between the parts of a batch.
+/// Fails if the batch has exceeded its time limit. Call this between the parts of a batch.
 pub fn check_batch_time(session: &Session, began: UnixMs) -> Result<(), InvalidRequest> {
     if session.now().0.saturating_sub(began.0) > BATCH_MS_MAX {
         return Err(InvalidRequest::TooManyInRequest("the batch took more than 90 seconds; send fewer items"));
@@ -64,7 +64,8 @@ pub fn batch_reply(
             Some(Value::Number(number)) if style.failure_status == 200 => number.to_string(),
             Some(_) => return Err(InvalidRequest::BadField("reference", "must be a string").into()),
         };
-        // Check only successful items for unknown fields. A failed item was not read completely, so it still has known fields.
+        // Check only successful items for unknown fields. A failed item was not read completely, so its valid fields would be
+        // reported as unknown.
         succeeded.extend(result.is_ok().then_some(item));
 
         let mut one = result.unwrap_or_else(|error| {
@@ -76,7 +77,7 @@ pub fn batch_reply(
         shown.push(one);
     }
 
-    // `json!` would copy the results.
+    // Insert the results separately, because `json!` would copy them.
     let mut data = json!({});
     data["batch_results"] = shown.into();
 

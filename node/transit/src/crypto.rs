@@ -25,8 +25,8 @@ enum CipherRoute {
     Rewrap,
 }
 
-/// Defines a route that takes one item or `batch_input`. Before it encrypts, the route waits for the version in `key_version`, so
-/// that a stale read does not miss that version.
+/// Defines a route that takes one item or `batch_input`. Before it encrypts, the route waits until this node has the version named
+/// in `key_version`, because the node's records may be stale.
 macro_rules! route {
     ($function:ident, $route:ident, $one:ident $call_one:ident, $many:ident $call_many:ident, $parse:expr, $show:expr) => {
         pub async fn $function(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
@@ -241,7 +241,7 @@ fn encrypted_to_json(
 ) -> Result<Value, Error> {
     let asked = fields.take_number("key_version")?.unwrap_or(0);
     if asked > version {
-        // Do not report a malformed request: a partitioned node may not know that version yet.
+        // Do not report this as a malformed request. The version may exist, but a partitioned node may not know it yet.
         let problem = "key_version must be the key's latest_version, or left out: the key has no newer version";
         return Err(claviger_core::error::InvalidRequest::FailedPrecondition(problem).into());
     }

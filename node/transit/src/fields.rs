@@ -1,5 +1,5 @@
 //! The fields of a request's JSON body or query. Numbers and booleans may be strings, because the `vault` and `bao` commands send
-//! them so.
+//! them as strings.
 
 use claviger_core::error::InvalidRequest::{self, BadField, BadRequest, FieldTooLong, TooManyInRequest};
 use data_encoding::{BASE64_MIME_PERMISSIVE, BASE64_NOPAD};
@@ -14,13 +14,13 @@ const BATCH_ITEMS_MAX: usize = 50_000;
 /// A request within both of these limits needs so little memory that its memory is not counted.
 const UNCOUNTED_CONTAINERS_MAX: usize = 1_024;
 const UNCOUNTED_VALUES_MAX: usize = 16_384;
-/// The memory for an item and for its result: two nodes of a B-tree, and an error's message.
+/// Estimated memory for one item and its result. It covers two B-tree nodes and an error message.
 const CONTAINER_BYTES: usize = 1_536;
 const VALUE_BYTES: usize = 128;
 
 type FieldResult<T> = Result<T, InvalidRequest>;
 
-/// A field is removed when it is read, so that the unknown ones remain.
+/// The unread fields of a request. Reading a field removes it, so only unknown fields remain at the end.
 #[derive(Clone, Default)]
 pub struct RequestFields(Map<String, Value>);
 
@@ -59,7 +59,7 @@ impl RequestFields {
             .is_none_or(|value| value.is_null() || value.as_str().is_some_and(|text| text.trim_ascii().is_empty()))
     }
 
-    /// Does not remove the field.
+    /// Returns true if the field is set to true. Does not remove the field.
     pub fn is_true(&self, name: &str) -> bool {
         match self.0.get(name) {
             Some(Value::String(text)) => parse_bool(text) == Some(true),
@@ -132,7 +132,7 @@ impl RequestFields {
         Ok(limit.filter(|limit| *limit > 0).map_or(usize::MAX, isize::unsigned_abs))
     }
 
-    /// Seconds, or a text such as `720h`.
+    /// Takes a duration, given in seconds or as a text such as `720h`, and returns it in milliseconds.
     pub fn take_duration_ms(&mut self, name: &'static str) -> FieldResult<Option<u64>> {
         self.take_and_parse_scalar(name, "must be seconds, or a time such as 720h or 30d", parse_duration_ms)
     }
@@ -176,7 +176,7 @@ impl RequestFields {
     }
 }
 
-/// A warning that begins with `what`, and names the fields that were not read.
+/// Returns a warning that lists the fields that were not read, if there are any. The warning begins with `what`.
 pub fn ignored_fields_warning<'a>(what: &str, all: impl IntoIterator<Item = &'a RequestFields>) -> Option<String> {
     let given = all.into_iter().flat_map(|fields| &fields.0).filter(|(_, value)| !value.is_null());
     let names: BTreeSet<&str> = given.map(|(name, _)| if looks_like_field_name(name) { name } else { "?" }).collect();
@@ -191,7 +191,7 @@ fn looks_like_field_name(name: &str) -> bool {
     name.len() <= 32 && (is_snake_case || ["context", "associateddata", "additionaldata", "aad"].contains(&&*letters))
 }
 
-/// Seconds, or a text such as `720h`.
+/// Parses a duration, given in seconds or as a text such as `720h`, into milliseconds.
 pub fn parse_duration_ms(text: &str) -> Option<u64> {
     match text.parse::<u64>() {
         Ok(seconds) => seconds.checked_mul(1_000),
@@ -199,7 +199,7 @@ pub fn parse_duration_ms(text: &str) -> Option<u64> {
     }
 }
 
-/// The spellings of Go's `strconv.ParseBool`.
+/// Accepts the same spellings as Go's `strconv.ParseBool`.
 fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" => Some(true),
@@ -208,8 +208,8 @@ fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Accepts missing padding, and the line breaks that the `base64` command writes. Rejects the URL-safe alphabet: otherwise an
-/// unencoded password could be accepted, and would come back changed.
+/// Decodes base64. Accepts missing padding, and the line breaks that the `base64` command writes. Rejects the URL-safe alphabet,
+/// because a password that the caller forgot to encode could then pass as base64, and would come back changed.
 pub fn decode_base64(name: &'static str, text: &str, bytes_max: usize) -> FieldResult<Vec<u8>> {
     let too_long = FieldTooLong(name, bytes_max);
     if text.len() > 2 * bytes_max {
@@ -226,7 +226,7 @@ pub fn decode_base64(name: &'static str, text: &str, bytes_max: usize) -> FieldR
 
 /// Estimates the bytes needed to parse and answer `body`, not counting its strings. Returns 0 except for long batches.
 pub fn estimate_working_bytes(body: &[u8]) -> usize {
-    // Each value has at least one byte, and a comma.
+    // A body this short cannot exceed the limits, because each value takes at least one byte plus a comma.
     if body.len() <= 2 * UNCOUNTED_CONTAINERS_MAX {
         return 0;
     }
@@ -241,7 +241,7 @@ pub fn estimate_working_bytes(body: &[u8]) -> usize {
 
 #[derive(Default)]
 struct JsonSize {
-    /// Objects and lists.
+    /// Number of JSON objects and lists.
     containers: usize,
     values: usize,
 }

@@ -1,4 +1,4 @@
-//! Creates keys: at `keys/KEY`, and when `encrypt` names a missing one.
+//! Creates keys, either for a request to `keys/KEY`, or when `encrypt` names a key that does not exist.
 
 use crate::crypto::{has_context_everywhere, new_key_would_serve};
 use crate::fields::RequestFields;
@@ -29,7 +29,7 @@ struct NewKeyOptions {
     transit_move: TransitMove,
 }
 
-/// As in Vault, it is not an error if the key already exists, and a new key cannot be deleted.
+/// Creates a key. As in Vault, the call succeeds if the key already exists, and a new key is protected against deletion.
 pub async fn create_or_return_existing_key(
     session: &Session,
     name: KeyName,
@@ -118,8 +118,8 @@ fn choose_algorithm(
     }
 }
 
-/// Many programs create their key at every start. That request must still succeed after the key is imported, even if it has options
-/// that Claviger does not allow for new keys.
+/// Answers a create request that has invalid options. If an imported key has this name, the request succeeds anyway. Many programs
+/// create their key at every start, possibly with options that Claviger does not allow for new keys.
 async fn reply_with_imported_key(session: &Session, name: KeyName, refusal: InvalidRequest) -> RouteResult {
     if !session.service.has_imported_key(&session.caller()?, &name) {
         return Err(refusal.into());
@@ -158,7 +158,7 @@ pub async fn create_missing_key_for_encryption(
     } else {
         KeyFormat::Claviger { is_derived: derived }
     };
-    // A key name is taken forever, so do not create a key for a request that will be rejected.
+    // A key name can never be reused, so do not create a key for a request that will be rejected.
     if format.check_convergence(&mut request).is_err() || !new_key_would_serve(name, format, is_convergent, request) {
         return Ok(None);
     }

@@ -25,7 +25,7 @@ pub enum KeyFormat {
     Rsa {
         is_imported: bool,
     },
-    /// The key is absent, hidden from the caller, or does not encrypt. The service says which.
+    /// The key is missing, is hidden from the caller, or cannot encrypt. The service call returns the exact error.
     Unusable,
 }
 
@@ -43,7 +43,8 @@ impl KeyFormat {
         }
     }
 
-    /// True if the service needs the number from the prefix `vault:vN:`, and may encrypt with an older version.
+    /// Returns true if the ciphertext has no header. The service then takes the version from the prefix `vault:vN:`, and may also
+    /// encrypt with an older version.
     pub fn is_headerless(self) -> bool {
         matches!(self, KeyFormat::Vault { .. } | KeyFormat::Rsa { .. })
     }
@@ -82,7 +83,8 @@ impl KeyFormat {
         fields.refuse_unsupported_if_set(&["convergent_encryption"])
     }
 
-    /// A caller that asks for another padding must not get OAEP. Keys other than RSA have no padding, and ignore these fields.
+    /// Rejects any padding other than OAEP, so that the caller does not silently get a padding that it did not ask for. Keys other
+    /// than RSA have no padding, and ignore these fields.
     pub fn check_padding(self, fields: &mut RequestFields) -> Result<(), InvalidRequest> {
         if !matches!(self, KeyFormat::Rsa { .. }) {
             return Ok(());
@@ -104,8 +106,8 @@ impl KeyFormat {
     ) -> Result<(), InvalidRequest> {
         self.check_padding(fields)?;
 
-        // Vault ignores a top-level context, so ciphertexts stored with Vault do not depend on it. For other keys, reject it:
-        // otherwise new ciphertexts would not be bound to the context that the caller intended.
+        // Vault ignores a top-level context, so keys from Vault must ignore it too. For other keys, reject a top-level context.
+        // Ignoring it would create ciphertexts that are not bound to the context that the caller intended.
         if !self.answers_like_vault() && self.parse_context(fields)? != EncryptionContext::empty() {
             return Err(BadField("context", "and associated_data must be set in each item of batch_input"));
         }
@@ -114,16 +116,19 @@ impl KeyFormat {
         if self.is_headerless() { Ok(()) } else { fields.move_version_into(items) }
     }
 
-    /// Maps `context` and `associated_data` to context pairs with the same names and base64 values. Stored ciphertexts depend on this.
+    /// Converts the fields `context` and `associated_data` to encryption context pairs, with the same names and base64 values. Do
+    /// not change this mapping, because stored ciphertexts depend on it.
     pub fn parse_context(self, fields: &mut RequestFields) -> Result<EncryptionContext, InvalidRequest> {
         self.check_padding(fields)?;
 
-        // Vault reads this field only for old convergent versions. Clients also send it empty, which needs no warning.
+        // Vault reads `nonce` only for old versions of convergent encryption. Some clients send an empty `nonce`, so drop that
+        // without a warning.
         if fields.is_absent_or_empty("nonce") {
             fields.take("nonce");
         }
 
-        // Vault ignores the context of a key that is not derived. The field stays unread, so the answer has a warning.
+        // Vault ignores the context if the key is not derived. Leave the field unread in that case, so that the response warns
+        // about it.
         let ignores_context = matches!(self, KeyFormat::Vault { is_derived: false } | KeyFormat::Rsa { .. });
         let names: &[&str] = if ignores_context && !fields.is_absent_or_empty("context") {
             &["associated_data"]

@@ -1,4 +1,4 @@
-//! Vault's types of keys, and our algorithms behind them.
+//! Maps Vault's key types to Claviger's algorithms.
 
 use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme, TransitCipher, TransitMode};
 use claviger_core::error::InvalidRequest::{self, BadField};

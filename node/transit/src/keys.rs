@@ -24,13 +24,14 @@ pub fn suggest_auto_rotate_period(failed: ServiceError) -> ServiceError {
     failed.suggest_rotation_setting(|longest| format!("for example, auto_rotate_period = {}", longest.as_secs()))
 }
 
-/// Returns the default on a sealed node, which has no records to read. The next service call then fails and is audited.
+/// Returns the tenant's migration state. A sealed node cannot read records, so it returns the default. The next service call then
+/// fails and is audited.
 pub fn read_transit_move(session: &Session, name: &KeyName) -> TransitMove {
     session.service.read_local_transit_move(&name.tenant).unwrap_or_default()
 }
 
-/// Rejects export settings, because Transit cannot export keys. Programs migrated from Vault had to set these fields before the
-/// import, so in a migrated tenant the fields are ignored with a warning.
+/// Rejects export settings, because this API cannot export keys. In a tenant that migrated from Vault, the settings are ignored
+/// with a warning instead, because programs had to set them in Vault before their keys could be imported.
 pub fn check_export_settings(transit_move: TransitMove, fields: &mut RequestFields) -> Result<(), InvalidRequest> {
     for name in ["exportable", "allow_plaintext_backup"] {
         if transit_move == TransitMove::None || !fields.is_true(name) {
@@ -87,7 +88,7 @@ pub async fn list(session: &Session, tenant: Segment, query: &mut RequestFields)
     Ok(TransitReply::with_data(json!({ "keys": names })))
 }
 
-/// The undeleted keys whose names sort after `after_name`, in no order.
+/// Returns the names of the undeleted keys that sort after `after_name`. The result is not sorted.
 async fn read_key_names_after(
     session: &Session,
     tenant: &Segment,
@@ -181,7 +182,7 @@ fn min_encryption_version(key: &KeyRecord) -> u32 {
 fn with_min_encryption_version(key: &KeyRecord, version: u32) -> Labels {
     let mut labels = key.labels.clone();
     match version {
-        // The service does not let an imported key lose this label.
+        // Remove the label only from other keys. The service does not allow removing it from an imported Transit key.
         0 if !key.algorithm.is_transit() => labels.remove(&parse_label(MIN_ENCRYPTION_LABEL)),
         _ => labels.insert(parse_label(MIN_ENCRYPTION_LABEL), parse_label(&version.to_string())),
     };
@@ -192,7 +193,8 @@ fn is_undeleted_version(version: &KeyVersion) -> bool {
     !version.state.is_scheduled_for_destruction() && !version.state.is_destroyed()
 }
 
-/// The change is already committed, so the response must not be an error: the client would repeat the change.
+/// Builds the response after a key was changed. This never returns an error, because the change is already committed, and an error
+/// would make the client repeat it.
 pub async fn changed_key_reply(session: &Session, key: &KeyRecord) -> TransitReply {
     key_reply(session, key).await.unwrap_or_else(|_| {
         let warning = "the key was changed, but its public keys cannot be read now: read the key again";
@@ -241,7 +243,8 @@ fn describe_key(key: &KeyRecord, versions: Map<String, Value>) -> TransitReply {
     TransitReply::with_data(data)
 }
 
-/// Adds the fields with which Vault described the key. From Vault's point of view the key was generated, not imported.
+/// Adds the fields that Vault returned for this key before the migration. Vault generated the key, so it is not reported as
+/// imported.
 fn add_fields_of_vault(key: &KeyRecord, data: &mut Value) {
     data["imported_key"] = false.into();
     data["soft_deleted"] = false.into();

@@ -1,6 +1,6 @@
 //! claviger-transit: translates the HTTP API of Vault's Transit engine into calls of the service. The mount is the tenant.
 //!
-//! Must not contain: sockets, TLS, rights, states of keys, the checking of tokens.
+//! This crate must not contain sockets, TLS, authorization, key states, or token validation.
 
 mod batch;
 mod crypto;
@@ -67,7 +67,7 @@ pub async fn handle_request(session: &Session, request: &TransitRequest<'_>) -> 
     }
 }
 
-/// Records that a request is refused, unless the service has done that already. Returns `refusal`.
+/// Writes an audit record for a refused request, unless the service has already written one. Returns `refusal`.
 pub async fn audit_refusal(session: &Session, method: &str, path: &str, refusal: TransitReply) -> TransitReply {
     session.audit_refusal_unless_recorded(intended_operation(method, path), refusal.refusal_outcome()).await;
     refusal
@@ -165,7 +165,8 @@ async fn dispatch_by_method_and_path(
             key_creation::create_or_return_existing_key(session, parse_key_name(mount, key)?, fields).await
         }
         ("DELETE", [mount, "keys", key]) => {
-            // Reject extra fields: the caller may expect `version` to limit the deletion, and this reply has no body for a warning.
+            // Reject extra fields, because the caller may expect `version` to limit the deletion. A warning is not possible,
+            // because the reply has no body.
             if fields.take("name").is_some_and(|name| name != *key) || !fields.is_empty() || !query.is_empty() {
                 let message = "DELETE takes no fields, and destroys all versions: to destroy one version, use `claviger key destroy KEY --version N`";
                 return Err(TransitReply::error(400, message));

@@ -1,4 +1,4 @@
-//! The public keys of an asymmetric key's versions: in the answers about a key, and at `export/public-key`.
+//! Returns the public keys of an asymmetric key's versions, for key descriptions and for `export/public-key`.
 
 use crate::fields::RequestFields;
 use crate::key_type::{has_public_keys, is_asymmetric_signing_key, key_type_name, public_key_name};
@@ -23,7 +23,7 @@ const ED25519_KEY_BYTES: usize = 32;
 /// The parameter `format`.
 #[derive(Clone, Copy)]
 enum PublicKeyFormat {
-    /// PEM; for Ed25519 the bare key in base64, as Vault's clients expect.
+    /// PEM, except that an Ed25519 key is the raw key in base64, as Vault's clients expect.
     Default,
     Pem,
     Der,
@@ -37,7 +37,7 @@ fn newest_usable_versions(key: &KeyRecord) -> impl Iterator<Item = &KeyVersion> 
     key.versions.iter().rev().filter(is_published).filter(is_usable).take(VERSIONS_MAX)
 }
 
-/// The field `keys` of an asymmetric key.
+/// Builds the response field `keys` for an asymmetric key.
 pub async fn describe_versions(session: &Session, key: &KeyRecord) -> Result<Map<String, Value>, TransitReply> {
     let mut versions = Map::new();
     for version in newest_usable_versions(key) {

@@ -8,7 +8,7 @@ use data_encoding::{BASE64, Encoding, HEXLOWER};
 use serde_json::json;
 
 const BYTES_DEFAULT: u32 = 32;
-/// As in Vault.
+/// Maximum number of random bytes per request, which is the same as in Vault.
 const BYTES_MAX: usize = 128 << 10;
 
 /// `path` is the part after `random`. It holds a source, a byte count, or both.

@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 
 const DENIED: &str = "permission denied";
 
-/// No Debug: it may hold a plaintext.
+/// A response to a Transit request. It does not implement Debug, because it may hold a plaintext.
 pub struct TransitReply {
     pub status: u16,
-    /// Null for no body.
+    /// The response body, or null if the response has no body.
     pub(crate) json: Value,
-    /// For the audit log: why the request was refused, if the service has a reason for it.
+    /// The service's reason for refusing the request, if there is one. It goes into the audit log.
     cause: Option<OutcomeCode>,
 }
 
@@ -78,7 +78,7 @@ impl<E: Into<ServiceError>> From<E> for TransitReply {
         let failed = failed.into();
         let status = http_status_for_error(&failed.error);
 
-        // Vault returns only these words for this error, and programs log in again when they see them.
+        // Start every 403 message with Vault's own wording, because programs look for that wording to decide when to log in again.
         let message = failed.message();
         let needs_prefix = status == 403 && !message.starts_with(DENIED);
         let reply = TransitReply::error(status, &if needs_prefix { format!("{DENIED}: {message}") } else { message });

@@ -1,7 +1,8 @@
 //! Determines the hash and the padding for a sign or verify request.
 //!
-//! Vault takes both from the request. Some Claviger keys support only one hash and one padding. Such a key rejects a request that
-//! asks for others, explicitly or through Vault's defaults, because the caller's verifiers would reject the signature.
+//! Vault takes the hash and the padding from the request. Some Claviger keys support only one hash and one padding. Such a key
+//! rejects a request that asks for a different hash or padding, either explicitly or through Vault's defaults. Otherwise the
+//! caller's verifiers would reject the signature.
 
 use crate::fields::RequestFields;
 use claviger_core::algorithm::HashAlgorithm::{self, Sha256, Sha384, Sha512};
@@ -23,11 +24,11 @@ pub enum SignatureRoute {
 
 pub struct SigningKey {
     pub algorithm: Algorithm,
-    /// True if the key must give the values that Vault gives for the same request.
+    /// True if the key must produce the same output as Vault does for the same request.
     pub is_from_vault: bool,
     /// True if using the key needs neither a worker thread nor the HSM.
     pub is_fast: bool,
-    /// `min_encryption_version`.
+    /// The key's `min_encryption_version`.
     pub min_version: u32,
 }
 
@@ -49,7 +50,7 @@ pub struct SignatureOptions {
 }
 
 impl SignatureOptions {
-    /// The defaults are Vault's.
+    /// Parses the options of a request. Missing fields get the same defaults as in Vault.
     pub fn parse(
         route: SignatureRoute,
         hash_in_path: Option<&str>,
@@ -60,7 +61,7 @@ impl SignatureOptions {
             hash_in_path: hash_in_path.map(String::from),
             hash_algorithm: fields.take_word("hash_algorithm")?,
             algorithm: fields.take_word("algorithm")?,
-            // cosign names the padding only when it signs.
+            // Use the default padding only for signing. cosign names the padding when it signs, but not when it verifies.
             padding: (route == SignatureRoute::Sign).then(|| "pss".into()),
             salt_length: "auto".into(),
             prehashed: false,

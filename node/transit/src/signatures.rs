@@ -20,10 +20,11 @@ use serde_json::{Value, json};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Each item is a call of the service. Concurrent calls share their read index round and their write to the audit log.
+/// Maximum number of batch items in flight. Each item is one service call. Concurrent calls share a read index round and a write to
+/// the audit log.
 const CONCURRENT_ITEMS_MAX: usize = 64;
 
-/// What all items of one request share.
+/// The state that all items of one request share.
 struct Signer<'a> {
     session: &'a Session,
     name: KeyName,
@@ -109,8 +110,8 @@ impl Signer<'_> {
         }
     }
 
-    /// Malformed items never reach a key, and share one audit record. With one record per item, the rate limit on refused calls
-    /// would stall the batch.
+    /// Answers one item of a batch. Malformed items are rejected before a key is used, and they share one audit record. With one
+    /// record per item, the rate limit on refused calls would stall the batch.
     async fn answer_batch_item(&self, item: &mut RequestFields) -> Result<Value, ServiceError> {
         let malformed = self.key.get().and_then(|key| self.check_item_form(key, item.clone()).err());
 
@@ -140,7 +141,7 @@ impl Signer<'_> {
     }
 
     async fn sign(&self, item: &mut RequestFields) -> Result<Value, ServiceError> {
-        // `Sign` also works while the cluster has members of 0.2.0.
+        // Prefer the plain `Sign` call, because it also works while some members still run release 0.2.0.
         let (VersionedSignature { signature, version }, key) = match self.options.version {
             0 => call!(self.session, Sign, |service, ctx| {
                 let key = self.look_up_key(service, ctx).await?;
@@ -215,7 +216,8 @@ impl Signer<'_> {
         };
         let Some(mut key) = service.inspect_key(ctx, &self.name, describe).await? else { return Ok(None) };
 
-        // `claviger key import` also imports asymmetric keys, and their signatures must not change.
+        // An imported asymmetric key may come from `claviger key import` rather than from Vault, and its signatures must not
+        // change. So imitate Vault only if the tenant is migrating or has migrated from Vault.
         if key.is_from_vault && !key.algorithm.is_transit() {
             key.is_from_vault = service.read_local_transit_move(&self.name.tenant)? != TransitMove::None;
         }
@@ -239,7 +241,7 @@ impl Signer<'_> {
         let bytes_max = if is_from_vault { transit::PLAINTEXT_BYTES_MAX } else { DATA_BYTES_MAX };
         match item.take_base64("input", bytes_max)? {
             Some(input) => Ok(input),
-            // Go's encoder leaves out empty fields, and Vault then signs the empty message.
+            // Go's JSON encoder omits an empty `input`. Vault then signs the empty message, so do the same here.
             None if is_from_vault && !self.is_batch && self.route != SignatureRoute::Hmac => Ok(Vec::new()),
             None => Err(BadField("input", "is missing")),
         }

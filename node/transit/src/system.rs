@@ -13,7 +13,7 @@ use claviger_server::service::{ListKeysParams, ReadOptions};
 use claviger_server::{Session, call};
 use serde_json::{Map, Value, json};
 
-/// Terraform chooses its requests by Vault's version.
+/// The Vault version that nodes report. Terraform uses it to decide which requests to send.
 const VERSION: &str = "1.14.0+claviger";
 const TOKEN: &str = "certificate";
 /// Vault's default lease. The token never expires, but OpenBao's agent treats a lease of 0 as expired and logs in again in a tight loop.
@@ -75,8 +75,8 @@ fn seal_status(session: &Session) -> TransitReply {
     TransitReply::new(200, json)
 }
 
-/// Go's client sends `sealedcode=299`, because it does not read the body of an error status. An open node that cannot serve always
-/// answers 503.
+/// Answers a health check. The query can override the status codes: Go's client sends `sealedcode=299`, because it does not read
+/// the body of an error response. An unsealed node that cannot serve always answers 503.
 fn health(session: &Session, query: &str) -> Result<TransitReply, InvalidRequest> {
     let mut parameters = RequestFields::from_query(query);
     let if_active = take_status(&mut parameters, "activecode")?;
@@ -106,7 +106,7 @@ fn take_status(parameters: &mut RequestFields, name: &'static str) -> Result<Opt
     }
 }
 
-/// Every open node answers calls itself, so clients need not look for an active one.
+/// Reports that high availability is off. Every unsealed node answers calls itself, so clients need not look for an active node.
 fn fixed_no_ha_leader_reply() -> TransitReply {
     TransitReply::new(200, json!({ "ha_enabled": false, "is_self": false, "leader_address": "" }))
 }
@@ -133,7 +133,7 @@ pub async fn list_mounts(session: &Session) -> RouteResult {
     Err(TooMany("there are too many tenants for one response; use `claviger tenant list`").into())
 }
 
-/// Vault repeats the mounts beside `data`, where older programs look for them.
+/// Lists the mounts both inside `data` and at the top level, as Vault does. Older programs look for them at the top level.
 fn reply_with_mounts(mounts: Map<String, Value>) -> TransitReply {
     let mut reply = TransitReply::with_data(mounts.clone().into());
     for (path, mount) in mounts {
@@ -179,7 +179,7 @@ pub fn reply_with_dummy_token(fields: &mut RequestFields) -> TransitReply {
     lease_dummy_token(fields, "increment")
 }
 
-/// Grants the time that the field `lifetime` asks for, and ignores all other fields.
+/// Returns the dummy token, with the lease time from the request field that `lifetime` names. Ignores all other fields.
 fn lease_dummy_token(fields: &mut RequestFields, lifetime: &'static str) -> TransitReply {
     let wanted_ms = take_ttl_ms(fields, lifetime).ok().flatten();
     let seconds = wanted_ms.map_or(LEASE_SECONDS, |ms| ms.div_ceil(1_000).min(LEASE_SECONDS));

@@ -1,4 +1,4 @@
-//! The routes under `auth/` at the port for tokens: logins, and calls on the caller's own token.
+//! The routes under `auth/` on the token port: logins, and calls about the caller's own token.
 //!
 //! Tokens are not stored. A renewal therefore cannot extend a token, and a revocation cannot invalidate a token.
 
@@ -37,14 +37,15 @@ impl StrangerRoute {
     }
 }
 
-/// Authenticates the credential in a login body, and returns the stranger's connection with that caller.
+/// Authenticates the credential in a login body. Returns the connection of the unauthenticated session `stranger`, with the caller
+/// set.
 pub async fn authenticate_login(stranger: &Session, body: &[u8]) -> Result<ClientConnection, TransitReply> {
     let mut fields = RequestFields::parse(body)?;
     let jwt = fields.take_text("jwt")?;
     let id = fields.take_text("role_id")?;
     let secret = fields.take_text("secret_id")?;
 
-    // Clients send files as they are, with their last line break.
+    // Trim the values, because clients send the content of a file unchanged, including its final line break.
     let [jwt, id, secret] =
         [&jwt, &id, &secret].map(|text| text.as_deref().map(str::trim).filter(|text| !text.is_empty()));
     let presented = match (jwt, id, secret) {
@@ -116,12 +117,13 @@ pub async fn handle(
     }
 }
 
-/// In Vault, 0 means the default.
+/// Takes a TTL field. As in Vault, a TTL of 0 means the default.
 pub fn take_ttl_ms(fields: &mut RequestFields, name: &'static str) -> Result<Option<u64>, InvalidRequest> {
     Ok(fields.take_duration_ms(name)?.filter(|ms| *ms > 0))
 }
 
-/// Rejects restrictions on a child token. A child has all rights of its parent, and the caller must not believe that it is weaker.
+/// Rejects restrictions on a child token. A child token has all rights of its parent, so the caller must not be led to believe that
+/// it has fewer.
 pub fn refuse_restrictions_of_child(fields: &mut RequestFields) -> Result<(), InvalidRequest> {
     if fields.take("policies").is_some_and(|policies| policies != json!([]) && policies != "") {
         return Err(BadField("policies", "is not supported: a token has all rights of its identity"));
@@ -139,7 +141,7 @@ pub fn refuse_restrictions_of_child(fields: &mut RequestFields) -> Result<(), In
     fields.refuse_unsupported_if_set(&["num_uses", "no_parent", "id", "entity_alias"])
 }
 
-/// The token lives no longer than any of `limits_ms`.
+/// Issues a login token whose lifetime does not exceed any value in `limits_ms`.
 async fn issue_login_token(session: &Session, limits_ms: &[Option<u64>]) -> RouteResult {
     let lifetime_ms = limits_ms.iter().flatten().min().copied();
     let login = call!(session, Login, |service, ctx| service.login(ctx, lifetime_ms).await)?;
@@ -164,7 +166,8 @@ async fn look_up_own_token(session: &Session, token: &str) -> RouteResult {
     describe_token(session, token, path, created, end)
 }
 
-/// Estimates the path and time of a token's creation. A login token records only its expiry, so this assumes the full lifetime.
+/// Estimates the auth path and the time at which a token was created. A login token records only its expiry, so the estimate
+/// assumes that it was issued with the maximum lifetime.
 fn estimate_origin(credential: &Credential, token: &str, end: Option<UnixMs>, now: UnixMs) -> (&'static str, UnixMs) {
     if matches!(OwnToken::parse(token), Some(OwnToken::AccessKey { .. })) {
         return ("auth/token/create", credential.created);
@@ -208,7 +211,8 @@ fn reply_with_token(session: &Session, token: &str, end: Option<UnixMs>) -> Rout
     Ok(auth_reply(token, &credential_id(session), metadata, seconds_left(session, end)))
 }
 
-/// Spring Vault replaces only tokens that are `renewable`: it logs in again when a renewal leaves little time.
+/// Builds a login response. It marks the token as `renewable`, because Spring Vault replaces only such tokens. Spring Vault logs in
+/// again when a renewal leaves little time.
 pub fn auth_reply(token: &str, accessor: &str, metadata: Value, lease_seconds: u64) -> TransitReply {
     let mut reply = TransitReply::with_data(Value::Null);
     reply.json["auth"] = json!({
@@ -223,7 +227,8 @@ fn credential_id(session: &Session) -> String {
     session.connection.credential().map(|credential| credential.id.to_string()).unwrap_or_default()
 }
 
-/// Returns 0 only for a token that never expires, because Vault's clients read 0 that way.
+/// Returns the token's remaining lifetime in seconds. Returns 0 only if the token never expires, because Vault's clients read 0 as
+/// "no expiry".
 fn seconds_left(session: &Session, end: Option<UnixMs>) -> u64 {
     end.map_or(0, |end| (end.ms_since(session.now()) / 1_000).max(1))
 }

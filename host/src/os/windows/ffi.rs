@@ -1,4 +1,4 @@
-//! The calls for access lists, which the standard library lacks. Lists are in SDDL here.
+//! Wraps the Windows calls for access lists, which the standard library lacks. Access lists are passed as SDDL text.
 
 #![allow(unsafe_code, reason = "Windows's own functions")]
 
@@ -30,7 +30,7 @@ struct Allocation<T>(*mut T);
 
 impl<T> Drop for Allocation<T> {
     fn drop(&mut self) {
-        // SAFETY: the pointer is null, or from a function whose documents name LocalFree.
+        // SAFETY: the pointer is null, or comes from a Windows function whose documentation says to free it with LocalFree.
         unsafe { LocalFree(self.0.cast()) };
     }
 }
@@ -39,7 +39,7 @@ impl Allocation<u16> {
     /// # Safety
     /// A Windows call must have filled this allocation with a null-terminated string.
     unsafe fn to_text(&self) -> String {
-        // SAFETY: no unit after the zero is read.
+        // SAFETY: reading stops at the terminating null.
         let units = (0..).map(|index| unsafe { *self.0.add(index) }).take_while(|unit| *unit != 0);
         String::from_utf16_lossy(&units.collect::<Vec<_>>())
     }
@@ -54,7 +54,7 @@ pub fn current_user() -> io::Result<String> {
         OwnedHandle::from_raw_handle(token)
     };
 
-    // Aligned for a TOKEN_USER, with room for its SID of up to 68 bytes.
+    // The buffer is aligned for a TOKEN_USER, and has room for the user's SID of up to 68 bytes.
     let mut buffer = [0_u64; 32];
     let buffer_bytes = size_of_val(&buffer) as u32;
     let mut text = Allocation(null_mut());

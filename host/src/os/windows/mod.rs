@@ -1,4 +1,4 @@
-//! Windows. A private file has an access list that names only its user and the system.
+//! The implementation for Windows. The access list of a private file names only the file's user and the system.
 
 mod ffi;
 
@@ -53,7 +53,8 @@ pub fn describe_access(path: &Path) -> io::Result<String> {
     Ok(if is_owner_only(path)? { "private" } else { "open to other users" }.into())
 }
 
-/// The command works in PowerShell and in cmd. `/reset` removes the file's own access entries, and `/inheritance:r` removes the inherited ones.
+/// Returns instructions that make a file private, in PowerShell or in cmd. `/reset` removes the file's own access entries, and
+/// `/inheritance:r` removes the inherited entries.
 pub fn make_private_command(path: &Path) -> String {
     let file = path.display();
     let user = ffi::current_user().map_or_else(|_| "YOUR_NAME".into(), |sid| format!("*{sid}"));
@@ -87,12 +88,13 @@ fn expand_tilde(word: &str) -> Option<OsString> {
     Some(expanded)
 }
 
-/// Before version 7.4, PowerShell reads a program's output through a pipe, as text. It does so for `>` too.
+/// Before version 7.4, PowerShell reads a program's output through a pipe and treats it as text, even if `>` redirects it to a
+/// file.
 pub fn may_garble_output() -> bool {
     duplicate_stream(io::stdout()).is_ok_and(|output| ffi::is_pipe(&output))
 }
 
-/// NTFS can flush a folder. Other file systems refuse to and offer no alternative, so a refusal is not an error.
+/// NTFS can flush a folder. Other file systems refuse the flush and offer no alternative, so a refused flush is not an error.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
     let opened = OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(folder);
     let _ = opened.and_then(|folder| folder.sync_all());

@@ -9,11 +9,11 @@ pub enum Unauthenticated {
     NoCertificate,
     BadCertificate,
     NoIdentity,
-    /// It has more than one SAN URI.
+    /// The certificate has more than one SAN URI.
     SeveralIdentities,
-    /// Its SAN URI is not a valid [`crate::spiffe::SpiffeId`].
+    /// The certificate's SAN URI is not a valid [`crate::spiffe::SpiffeId`].
     ForeignIdentity,
-    /// It names a workload, and the cluster's feature level is too low for those.
+    /// The certificate names a workload, but the cluster's feature level is too low to support workloads.
     WorkloadNeedsUpgrade,
     Token(TokenRefused),
 }
@@ -26,9 +26,9 @@ pub enum TokenRefused {
     Conflicting,
     TooLong,
     Malformed,
-    /// A JWT without `kid` or `exp`, or with `crit`.
+    /// The JWT lacks `kid` or `exp`, or has `crit`.
     UnsupportedJwt,
-    /// An unknown id or `kid`, or a wrong secret, MAC or signature. Never says which.
+    /// The ID or `kid` is unknown, or the secret, MAC or signature is wrong. The error never reveals which of these is the cause.
     Invalid,
     Expired,
     CredentialExpired,
@@ -37,7 +37,7 @@ pub enum TokenRefused {
     OtherAudience,
     UnknownSubject,
     OtherClaims,
-    /// Several credentials of the JWT's subject match, and none is narrower than the others.
+    /// The JWT matches several credentials of its subject, and none of them is more specific than the others.
     Ambiguous,
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Error, InvalidRequest};
 
-/// Why a call that needs a security key is not confirmed.
+/// Why the security key confirmation of a call was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfirmationRefused {
     NoKey,

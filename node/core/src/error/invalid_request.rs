@@ -16,17 +16,17 @@ pub enum InvalidRequest {
     /// Returned only to callers that are allowed to know whether the resource exists.
     NotFound,
     Disabled,
-    /// The version is below the lowest one that still decrypts.
+    /// The key version is below the key's minimum decryption version.
     BelowMinimum,
     /// The key has no such version, or the version cannot be chosen.
     BadVersion,
     /// The key or role is not at the revision that the caller expects.
     Stale,
-    /// No administrator who can grant roles would remain.
+    /// After the change, no administrator would be left to grant roles.
     LastAdministrator,
-    /// Too few custodians would remain who may offer their shares. At least the threshold plus one are needed.
+    /// After the change, too few custodians would be allowed to offer their shares. The minimum is the threshold plus one.
     TooFewCustodians,
-    /// Administrators would lock themselves out.
+    /// The caller tried to deny their own certificate, which would lock them out.
     OwnCertificate,
     /// The request id was used for another request.
     RequestReused,
@@ -37,9 +37,9 @@ pub enum InvalidRequest {
     /// A size limit in bytes is exceeded. The text is a whole sentence.
     TooLong(&'static str),
     BadName(BadName),
-    /// An invalid name in this field of the request.
+    /// A request field holds an invalid name. The first value is the field's name.
     BadNameIn(&'static str, BadName),
-    /// A field is unreadable, missing, or contradicts another. A whole sentence.
+    /// A field is unreadable, is missing, or contradicts another field. The text is a whole sentence.
     BadRequest(&'static str),
     /// The cluster never had the requested revision. The value is the cluster's newest revision.
     RevisionNeverReached(u64),
@@ -47,19 +47,19 @@ pub enum InvalidRequest {
     FailedPrecondition(&'static str),
     /// Another node prevents the change. The text gives the reason, and completes a sentence whose subject is that node.
     BlockedByNode(NodeId, &'static str),
-    /// A node in recovery mode has no address for these members, so it cannot ask whether they still run.
+    /// A node in recovery mode has no address for these members, so it cannot check whether they are still running.
     MissingPeerAddresses(BTreeSet<NodeId>),
-    /// Too few voters can use a key in an HSM. Holds the members that cannot.
+    /// Too few voters can use a key that is in an HSM. The set lists the members that cannot use the key.
     HsmKeyNotShared(BTreeSet<NodeId>),
     /// The node number belonged to the cluster before, and cannot be used again.
     NodeIdReused(NodeId),
-    /// A request message, and the number of a field in it that this release does not know.
+    /// The request has a field that this release does not know. The values are the name of the message and the number of the field.
     UnknownField(Box<str>, u32),
     /// Administrators must not use keys: the roles exclude each other.
     RolesExclude,
     /// The ciphertext is damaged, or was encrypted with a different context. The error never says which.
     Undecryptable,
-    /// The ciphertext names this key, but a version that the cluster has not had since its recovery.
+    /// The ciphertext belongs to this key, but its key version was lost when the cluster was recovered.
     VersionLost(u32),
     /// The ciphertext's header has the ID of another key.
     OtherKey {
@@ -73,13 +73,14 @@ pub enum InvalidRequest {
     Unapproved(usize, RequestId),
     /// Requesters cannot approve their own calls.
     OwnRequest,
-    /// This many custodians have not verified their shares yet, so no key may depend on the shares.
+    /// This many custodians have not verified their shares yet. Until they have, no key can be created, because it would depend on
+    /// those shares.
     SharesUnproven(usize),
-    /// Opening the cluster needs custodians and an HSM, and too few nodes with a usable HSM would remain.
+    /// After the change, too few nodes would have a usable HSM. This cluster needs both custodians and an HSM to open.
     LastHsm,
     /// A field of the request, and what is wrong with it. The second text completes a sentence that starts with the field's name.
     BadField(&'static str, &'static str),
-    /// A field of the request, and how many bytes it may have.
+    /// A request field is too long. The values are the field's name and its limit in bytes.
     FieldTooLong(&'static str, usize),
     WrongPurpose(Algorithm, Purpose),
     VersionDisabled,
@@ -121,7 +122,7 @@ labeled_enum! {
         OwnRequest = 21 "own_request",
         SharesUnproven = 22 "shares_unproven",
         LastHsm = 23 "last_hsm",
-        /// [`InvalidRequest::Share`], because enough other shares had been accepted.
+        /// An [`InvalidRequest::Share`] error for a share that was refused only because enough other shares had been accepted.
         ShareNotNeeded = 24 "share_not_needed",
         DestroyScheduled = 25 "destroy_scheduled",
         Destroyed = 26 "destroyed",

@@ -1,4 +1,4 @@
-//! The refusals of the key policy. Each names its rule, and says what the rule allows.
+//! Errors for requests that break the key policy. Each error names the broken rule, and says what the rule allows.
 
 use crate::algorithm::AlgorithmSet;
 use crate::time::DAY_MS;
@@ -16,7 +16,7 @@ pub enum BrokenRule {
 }
 
 impl BrokenRule {
-    /// As in `keys.proto`.
+    /// Returns the rule's name, as spelled in `keys.proto`.
     pub fn name(self) -> &'static str {
         match self {
             BrokenRule::RotationPeriod { .. } | BrokenRule::NextRotation { .. } => "max_rotation_period",

@@ -9,7 +9,7 @@ labeled_enum! {
     ShareRefusalReason {
         Expired = 1 "expired",
         WrongCeremony = 2 "wrong_ceremony",
-        /// The bearer holds no share of this cluster.
+        /// The caller that offered the share is not a custodian of this cluster.
         NotACustodian = 3 "not_a_custodian",
         /// No share has that number, or the encrypted share has a different number.
         WrongIndex = 4 "wrong_index",
@@ -19,22 +19,22 @@ labeled_enum! {
         Duplicate = 6 "duplicate",
         /// Enough shares had been accepted before.
         Complete = 7 "complete",
-        /// Not encrypted to this ceremony's key, or not a share.
+        /// The data is not encrypted to this ceremony's key, or is not a share.
         Unreadable = 8 "unreadable",
-        /// From another cluster, region, epoch or sharing.
+        /// The share belongs to another cluster, region, epoch or set of shares.
         Foreign = 9 "foreign",
-        /// Not the share that was dealt under this number.
+        /// The share differs from the share that was dealt under this number.
         Forged = 10 "forged",
-        /// The proof was not made with this share, for this ceremony, by this bearer.
+        /// The proof does not match this share, this ceremony, or the caller that offered the share.
         WrongProof = 11 "wrong_proof",
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareRefused {
-    /// The share number that the bearer gave.
+    /// The share number that the caller gave.
     pub index: u8,
-    /// The custodian that holds this share, if it exists.
+    /// The custodian that holds the share with this number, or None if there is no such share.
     pub holder: Option<Identity>,
     /// The caller that offered the share.
     pub bearer: Identity,

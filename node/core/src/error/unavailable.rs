@@ -11,19 +11,19 @@ pub enum UnavailableReason {
     NotInitialized,
     /// No majority of nodes can be reached.
     NoQuorum,
-    /// The node is serving without a leader, and its local records refuse the call. Newer records may allow the call.
+    /// The node is serving without a leader, and refused the call based on its local records. Newer records might allow the call.
     CutOff,
-    /// The node uses keys without a leader, and lacks the requested revision.
+    /// The node is serving without a leader, and has not applied the requested revision.
     CutOffAndBehind,
-    /// As `Sealed`, on a node that never opens.
+    /// Like `Sealed`, but the node is a witness, which is never unsealed.
     Witness,
-    /// As `NoQuorum`, on a node whose certificate for peers has expired.
+    /// Like `NoQuorum`, but the node's peer certificate has expired.
     PeerCertificateExpired,
     /// Returned only by health checks, because callers reject the node's certificate before they send a call.
     ServerCertificateExpired,
-    /// Only in health checks: the node has restarted, and another voter has not reached it yet.
+    /// The node has restarted, and at least one other voter has not reached it yet. Only health checks return this reason.
     NotReachedByPeers,
-    /// Like `NoQuorum`, for a step that needs this particular node. The text is the cause.
+    /// Like `NoQuorum`, but the operation needs one particular node, which cannot be reached. The text is the cause.
     NodeUnreachable(NodeId, &'static str),
     /// The deadline passed; nothing was changed.
     Deadline,
@@ -37,11 +37,11 @@ pub enum UnavailableReason {
     AuditLogFull,
     /// Another membership change was made meanwhile, or is still in progress.
     MembersChanging,
-    /// The node received its state from another node, and too few nodes have confirmed that state yet. It cannot be unsealed.
+    /// The node cannot be unsealed yet. It received its state from another node, and too few nodes have confirmed that state.
     Unproven,
-    /// The node would have to retire itself, and would then be unable to tell which nodes know of the retirement.
+    /// The node would have to retire itself. Once retired, it could not find out which other nodes know of the retirement.
     CannotRetireSelf,
-    /// This node is unsealed and did not accept the next root key. Nothing was changed.
+    /// The named node is unsealed, but did not accept the next root key. Nothing was changed.
     RootKeyNotAccepted(NodeId),
     /// The node's HSM does not work.
     HsmUnavailable,
@@ -51,7 +51,7 @@ pub enum UnavailableReason {
     NoSlot,
     /// Opening the cluster needs custodians and an HSM, and this node has no usable HSM.
     WithoutHsm,
-    /// The node's audit log lacks records that the cluster knows, so the node cannot be unsealed.
+    /// The node cannot be unsealed, because its audit log lacks records that the cluster knows it has written.
     AuditLogLost,
     /// The transaction may or may not be applied. The caller must retry with the same request id.
     Unknown(TxnId),
@@ -82,7 +82,7 @@ labeled_enum! {
 }
 
 impl UnavailableReason {
-    /// Parses why a node cannot be unsealed, from the label of its kind, as another node reports it.
+    /// Parses the reason that another node reports for failing to unseal. `code` is the label of the reason's kind.
     pub fn from_unseal_failure_code(code: &str) -> Option<UnavailableReason> {
         let all = [
             UnavailableReason::Sealed,

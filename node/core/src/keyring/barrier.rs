@@ -14,22 +14,22 @@ use crate::record::{RECORD_BYTES_MAX, RecordKey, Table, Version};
 use crate::secret::SecretBytes;
 use std::fmt;
 
-/// Plaintexts, with their length in front, are padded to a multiple of this many bytes.
+/// Each plaintext gets a length prefix, and is then padded to a multiple of this many bytes.
 pub const PAD_BYTES: usize = 64;
 /// Longest plaintext of a sealed record, in bytes.
 pub const RECORD_PLAINTEXT_BYTES_MAX: usize = RECORD_BYTES_MAX - CLEAR_BYTES - SU_BYTES - 4 - (PAD_BYTES - 1);
 
 const FORMAT: u16 = 1;
-/// format u16, term u32, replaces u64.
+/// Length of the unencrypted header: the format (u16), the barrier term (u32), and the replaced version (u64).
 const CLEAR_BYTES: usize = 14;
 
 /// Why a sealed record cannot be decrypted. An operator must investigate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EncryptedRecordError {
     Malformed(Malformed),
-    /// Sealed under a term that the keyring does not have.
+    /// The record is sealed under a barrier term that is not in the keyring.
     Term(u32),
-    /// Changed, moved to another record key, or sealed in another cluster.
+    /// The record was changed, was moved to another record key, or was sealed in another cluster.
     Tampered,
 }
 
@@ -84,7 +84,8 @@ impl Keyring {
         value
     }
 
-    /// Seals the record again under the newest term, with the same replaced version. None if it already has that term.
+    /// Seals the record again under the newest term, and keeps its replaced version. Returns None if the record already uses that
+    /// term.
     pub fn reseal_record(
         &self,
         lineage: &Lineage,
@@ -117,7 +118,7 @@ impl Keyring {
     }
 }
 
-/// The clear part of a value: its term and the version that it replaced.
+/// Parses the unencrypted header of a sealed value. Returns the barrier term, and the record version that the value replaced.
 fn parse_clear_header(value: &[u8]) -> Result<(u32, Version), Malformed> {
     let mut r = Reader::new(value);
     if r.u16()? != FORMAT {
@@ -132,7 +133,7 @@ fn record_kdf_context(lineage: &Lineage, key: &RecordKey, replaces: Version, ter
     ctx.u64(replaces).u32(term)
 }
 
-/// LP(plaintext), then zeroes up to a multiple of [`PAD_BYTES`].
+/// Returns the length-prefixed plaintext, padded with zeroes to a multiple of [`PAD_BYTES`].
 fn pad(plaintext: &[u8]) -> SecretBytes {
     let width = (4 + plaintext.len()).next_multiple_of(PAD_BYTES);
     let mut w = Writer::with_capacity(width);

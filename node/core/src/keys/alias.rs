@@ -1,4 +1,4 @@
-//! An alias: a second name for a key, which can later point to another key of the same tenant. It gives no right.
+//! An alias is a second name for a key. It can be changed to point to another key of the same tenant. An alias grants no rights.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::name::{AliasName, KeyName, ShortKeyName};
@@ -12,8 +12,8 @@ pub struct AliasRecord {
     pub name: AliasName,
     pub key: ShortKeyName,
     pub created: UnixMs,
-    /// Advances with every update, even if the target key stays the same. SPIRE deletes the keys of aliases that it considers
-    /// abandoned.
+    /// Time of the last update. It advances even if an update keeps the same target key, because SPIRE deletes the keys of aliases
+    /// that look abandoned.
     pub updated: UnixMs,
 }
 

@@ -23,7 +23,7 @@ pub struct KeyAnnotations {
     pub tags: BTreeMap<String, String>,
     /// The aliases that point to the key.
     pub aliases: BTreeSet<ShortAliasName>,
-    /// A client's own wording of AWS's default key policy, or empty. It is kept only to be read back.
+    /// The text of AWS's default key policy as a client wrote it, or empty. It is stored only so that the client can read it back.
     pub aws_policy: String,
 }
 
@@ -38,7 +38,7 @@ pub struct AnnotationChange {
 
 impl KeyAnnotations {
     /// # Errors
-    /// `BadField` for `description`, `tags` or the policy.
+    /// Returns `BadField` if the `description`, the `tags` or the policy is invalid.
     pub fn with_change(mut self, change: &AnnotationChange) -> Result<KeyAnnotations, InvalidRequest> {
         if change.remove_tags.iter().any(|name| change.set_tags.contains_key(name)) {
             return Err(BadField("tags", "cannot be set and removed in one call"));
@@ -50,7 +50,7 @@ impl KeyAnnotations {
         self.check_limits().map(|()| self)
     }
 
-    /// The lowest level at which every member reads this record.
+    /// Returns the lowest feature level at which every member can read this record.
     pub fn feature_level(&self) -> FeatureLevel {
         if self.aws_policy.is_empty() { FeatureLevel::ANNOTATIONS } else { FeatureLevel::AWS_POLICY_TEXTS }
     }

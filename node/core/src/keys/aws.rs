@@ -1,4 +1,4 @@
-//! The two formats that users of the API of AWS KMS store: account numbers, and ciphertext blobs.
+//! Account numbers and ciphertext blobs: the two formats that clients of the AWS KMS API store.
 
 use crate::codec::{Canonical, Reader, Writer};
 use crate::crypto::sha256;
@@ -19,7 +19,7 @@ pub fn account_of(tenant: &Segment) -> String {
     format!("{:012}", number % 1_000_000_000_000)
 }
 
-/// Puts the key's name before a ciphertext, because AWS's `Decrypt` need not name a key.
+/// Prefixes a ciphertext with the key's name, because a `Decrypt` request in AWS does not have to name the key.
 pub fn wrap_ciphertext(key: &KeyName, ciphertext: &[u8]) -> Vec<u8> {
     let mut w = Writer::with_capacity(ciphertext.len() + 64);
     key.write(w.raw(BLOB_PREFIX));
@@ -27,7 +27,7 @@ pub fn wrap_ciphertext(key: &KeyName, ciphertext: &[u8]) -> Vec<u8> {
     w.into_bytes()
 }
 
-/// The key and the ciphertext of a blob. None for other bytes.
+/// Splits a blob into its key name and its ciphertext. Returns None if the bytes are not such a blob.
 pub fn split_blob(blob: &[u8]) -> Option<(KeyName, &[u8])> {
     let rest = blob.strip_prefix(BLOB_PREFIX)?;
     let key = KeyName::read(&mut Reader::new(rest)).ok()?;

@@ -36,22 +36,22 @@ pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
 
 const FORMATS: [u8; 2] = [1, 2];
 const HEADER_BYTES: usize = 112;
-/// Everything up to the end of the salt. The message key is derived for these bytes.
+/// Length of the header up to the end of the salt. These bytes are an input to the derivation of the message key.
 const PREFIX_BYTES: usize = 68;
 /// Associated data up to this length is assembled on the stack.
 const AAD_SHORT_BYTES: usize = 256;
 
-/// What follows a header.
+/// The kind of data that follows a ciphertext header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suite {
     /// One ciphertext and its tag (suite 1).
     Message,
-    /// Chunks (suite 2).
+    /// A sequence of encrypted chunks (suite 2).
     Stream,
 }
 
 impl Suite {
-    /// `CLAV`, format, suite, flags 0.
+    /// Returns the first bytes of a header: `CLAV`, the format, the suite, and the flags, which are 0.
     const fn magic_bytes(self, format: u8) -> [u8; 8] {
         let suite = match self {
             Suite::Message => 1,
@@ -68,7 +68,7 @@ impl Suite {
     }
 }
 
-/// Wrong key, wrong context, or changed bytes: there is no way to tell which.
+/// Decryption failed. The key or the context is wrong, or the ciphertext was changed. These causes cannot be told apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Undecryptable;
 
@@ -80,12 +80,12 @@ impl fmt::Display for Undecryptable {
 
 impl std::error::Error for Undecryptable {}
 
-/// The clear part of a ciphertext. Do not trust it before the ciphertext has been opened.
+/// The unencrypted header of a ciphertext. Do not trust it until the ciphertext has been decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CiphertextHeader {
     pub format: u8,
     pub key: KeyId,
-    /// From 1.
+    /// The key version, counted from 1.
     pub version: u32,
     pub material: MaterialId,
     /// The message key is derived with this salt.
@@ -149,7 +149,7 @@ pub struct MessageKey {
     key: AeadKey,
     commitment: [u8; 32],
     prefix: [u8; PREFIX_BYTES],
-    /// None in format 2.
+    /// The tenant's tag. It is None in ciphertext format 2, which is not bound to a tenant.
     tenant: Option<TenantTag>,
 }
 
@@ -228,7 +228,8 @@ pub fn decrypt(
     MessageKey::for_decryption(material, ciphertext.header())?.open(ciphertext, context)
 }
 
-/// "claviger/v1/aad" 00, bytes 0..112, tenant16 in format 1, the context.
+/// Returns the parts of the associated data: "claviger/v1/aad" 00, header bytes 0..112, the 16-byte tenant tag (only in format 1),
+/// and the context.
 fn aad_parts<'a>(head: &'a [u8], tenant: &'a Option<TenantTag>, context: &'a EncryptionContext) -> [&'a [u8]; 5] {
     [label::AAD.as_str().as_bytes(), &[0], head, tenant.as_ref().map_or(&[], |tenant| &tenant.0), context.encoded()]
 }

@@ -27,7 +27,8 @@ pub const VERSIONS_MANY: usize = VERSIONS_MAX / 8 * 7;
 pub const LABELS_MAX: usize = 32;
 /// The label that holds Transit's `min_encryption_version`.
 pub const MIN_ENCRYPTION_LABEL: &str = "transit-min-encryption-version";
-/// The label that holds Transit's `key_size` of an imported HMAC key, unless that is 32. Clients only read it back.
+/// The label that holds Transit's `key_size` for an imported HMAC key, unless the size is 32. It is stored only so that clients can
+/// read it back.
 pub const KEY_SIZE_LABEL: &str = "transit-key-size";
 
 const FORMAT: u16 = 1;
@@ -43,7 +44,7 @@ pub(crate) const AWAITS_HSM_BACKUP: InvalidRequest = InvalidRequest::FailedPreco
      administrator run `claviger key confirm-backup`",
 );
 
-/// Names and values, each a segment.
+/// A key's labels. Each name and each value is a valid segment.
 pub type Labels = BTreeMap<Segment, Segment>;
 
 labeled_enum! {
@@ -58,20 +59,20 @@ labeled_enum! {
 /// One version of a key. Its material is a separate record, so that listing or disabling keys does not touch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyVersion {
-    /// From 1, incremented by each rotation.
+    /// The version number. It starts at 1, and each rotation increments it.
     pub number: u32,
     pub material: MaterialId,
     /// Cluster time when the version was created.
     pub created: UnixMs,
     pub origin: Origin,
     pub state: VersionState,
-    /// True for a version of an encryption key in an HSM, until an administrator has confirmed the backup of its object. Such a
-    /// version decrypts, but does not encrypt.
+    /// True if this version of an encryption key is in an HSM, and no administrator has confirmed a backup of its HSM object yet.
+    /// Such a version decrypts, but does not encrypt.
     pub awaits_hsm_backup: bool,
 }
 
 impl KeyVersion {
-    /// Generated here, and enabled.
+    /// Returns an enabled version whose material was generated in this cluster.
     pub fn new(number: u32, material: MaterialId, created: UnixMs) -> Self {
         KeyVersion {
             number,
@@ -84,7 +85,7 @@ impl KeyVersion {
     }
 }
 
-/// The part that all formats have.
+/// Encodes only the fields of a version that all record formats share.
 impl Canonical for KeyVersion {
     fn write(&self, w: &mut Writer) {
         w.u32(self.number).raw(&self.material.0).u64(self.created.0);
@@ -109,11 +110,11 @@ pub struct KeyRecord {
     pub primary: u32,
     /// The lowest version that decrypts.
     pub min_decrypt: u32,
-    /// 1 to [`VERSIONS_MAX`].
+    /// The key has 1 to [`VERSIONS_MAX`] versions.
     pub versions: Vec<KeyVersion>,
     /// At most [`LABELS_MAX`].
     pub labels: Labels,
-    /// Cluster time.
+    /// Cluster time when the key was created.
     pub created: UnixMs,
     /// Cluster time of the last change.
     pub updated: UnixMs,
@@ -136,13 +137,15 @@ impl KeyRecord {
         same_number.or_else(|| self.versions.iter().rfind(is_imported_again))
     }
 
-    /// The version that encrypts and signs, if it is enabled.
+    /// Returns the primary version, which encrypts and signs. Fails if the key or that version is not enabled, or if the version
+    /// still waits for a backup of the HSM.
     pub fn version_for_encryption(&self) -> Result<&KeyVersion, InvalidRequest> {
         let version = self.version_for_decryption(self.primary)?;
         if version.awaits_hsm_backup { Err(AWAITS_HSM_BACKUP) } else { Ok(version) }
     }
 
-    /// The version that the next rotation of a signing key makes primary. Verifiers can learn it before it signs.
+    /// Returns the version that the next rotation of a signing key will make primary. Verifiers can fetch its public key before it
+    /// signs.
     pub fn prepared_next_version(&self) -> Option<&KeyVersion> {
         self.versions.last().filter(|newest| newest.number > self.primary)
     }
@@ -174,7 +177,7 @@ impl KeyRecord {
         self.version_for_decryption(number)
     }
 
-    /// None if the key has no such label, or its value is not a number.
+    /// Returns the value of a label as a number. Returns None if the key has no such label, or if the value is not a number.
     pub fn number_in_label(&self, label: &str) -> Option<u32> {
         self.labels.iter().find(|(name, _)| name.as_str() == label)?.1.as_str().parse().ok()
     }
@@ -182,7 +185,8 @@ impl KeyRecord {
     /// The version with this number, if it may decrypt and verify.
     ///
     /// # Errors
-    /// `Disabled`; `BadVersion` if there is no such version; `BelowMinimum`; the state of a version that is not enabled.
+    /// Returns `Disabled` if the key is disabled, `BadVersion` if there is no such version, and `BelowMinimum` if the version is
+    /// too old. If the version is not enabled, the error names its state.
     pub fn version_for_decryption(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
         let version = self.require_enabled()?.find_version(number).ok_or(InvalidRequest::BadVersion)?;
         version.state.check_enabled()?;
@@ -214,7 +218,7 @@ impl KeyRecord {
         self.algorithm == Algorithm::Aes256Gcm && self.lowest_format_that_fits() == FORMAT
     }
 
-    /// The lowest format that holds the record.
+    /// Returns the lowest format number that can represent this record.
     fn lowest_format_that_fits(&self) -> u16 {
         if self.policy.exempt_since.is_some() {
             return FORMAT_WITH_EXEMPTION;
@@ -235,7 +239,7 @@ impl KeyRecord {
         }
     }
 
-    /// Checks the rules in the type's documentation. A record that breaks one is not read.
+    /// Checks the invariants in the documentation of `KeyRecord`. Decoding rejects a record that breaks any of them.
     fn is_valid(&self) -> bool {
         self.has_ascending_versions()
             && self.has_one_protection_level()
@@ -254,7 +258,8 @@ impl KeyRecord {
         (!is_mixed || mutation!(HsmKeyRotatedInSoftware)) && (!in_hsm || suits_hsm())
     }
 
-    /// The `VersionReused` mutation gives two versions the same number. The search then finds the last one.
+    /// Equal version numbers are allowed only under the planted bug `VersionReused`. A search by number then finds the last such
+    /// version.
     fn has_ascending_versions(&self) -> bool {
         let strictly = self.versions.is_sorted_by(|a, b| a.number < b.number);
         strictly || (mutation!(VersionReused) && self.versions.is_sorted_by(|a, b| a.number <= b.number))

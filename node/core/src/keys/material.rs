@@ -13,7 +13,7 @@ use crate::object::ObjectRecord;
 use crate::record::TenantTag;
 use crate::secret::{Secret32, SecretBytes};
 
-/// Bucket keys of a cluster. The first 12 bits of a material id choose one.
+/// Number of bucket keys in a cluster. The first 12 bits of a material ID select the bucket key.
 pub const BUCKETS: usize = 4_096;
 
 const FORMAT: u16 = 1;
@@ -58,12 +58,12 @@ impl UsageMask {
 
 labeled_enum! {
     Origin {
-        /// Drawn by a node of this cluster.
+        /// Generated at random by a node of this cluster.
         Generated = 1 "generated",
         Imported = 2 "imported",
-        /// Generated in an HSM at this cluster's request. The material is only a reference.
+        /// Generated in an HSM at this cluster's request. The stored material is only a reference to the HSM object.
         GeneratedInHsm = 3 "generated_in_hsm",
-        /// As `GeneratedInHsm`, but the HSM held the key before.
+        /// Like `GeneratedInHsm`, but the key already existed in the HSM.
         AttachedInHsm = 4 "attached_in_hsm",
     }
 }
@@ -82,9 +82,9 @@ impl Origin {
 pub struct MaterialContext {
     pub tenant: TenantTag,
     pub key: KeyId,
-    /// From 1.
+    /// The key version, counted from 1.
     pub version: u32,
-    /// Its first 12 bits choose the bucket.
+    /// The first 12 bits of this ID select the bucket key.
     pub material: MaterialId,
     pub algorithm: Algorithm,
     pub usage: UsageMask,
@@ -114,7 +114,7 @@ pub fn bucket_index(material: &MaterialId) -> usize {
     usize::from(u16::from_be_bytes([material.0[0], material.0[1]]) >> 4)
 }
 
-/// Key material, and what it is bound to. No Debug, no Clone.
+/// Key material, and the context that it is bound to. This type implements neither Debug nor Clone.
 pub struct Material {
     context: MaterialContext,
     secret: SecretBytes,
@@ -129,7 +129,8 @@ impl Material {
         Material { context, secret }
     }
 
-    /// Fails for a key in an HSM, so that its reference is never mistaken for a private key.
+    /// Returns the secret bytes. Fails for a key in an HSM, so that the reference to the HSM object is never mistaken for a private
+    /// key.
     pub fn secret(&self) -> Result<&SecretBytes, InternalError> {
         let secret = Some(&self.secret).filter(|_| !self.context.origin.is_in_hsm());
         secret.ok_or(InternalError("the secret of a key in an HSM was requested"))
@@ -157,7 +158,7 @@ impl Material {
     }
 }
 
-/// The decrypted bucket keys G. No Debug, no Clone.
+/// The decrypted bucket keys. This type implements neither Debug nor Clone.
 pub struct WrappingKeys(SecretBytes);
 
 impl WrappingKeys {
@@ -169,7 +170,8 @@ impl WrappingKeys {
         WrappingKeys(SecretBytes::from_vec(keys))
     }
 
-    /// The plaintext of the bucket record: format u16, epoch j u32, then each key as SU(`E[j]`; lineage j b).
+    /// Returns the plaintext of the bucket record: the format (u16), the epoch number (u32), and each bucket key. Each bucket key
+    /// is encrypted with SU (see `kdf`) under the epoch key, and is bound to the lineage, the epoch number and the bucket number.
     pub fn seal(&self, keyring: &Keyring, lineage: &Lineage, drbg: &mut Drbg) -> Vec<u8> {
         let (epoch, wrapping) = keyring.current_wrapping_epoch_and_key();
         let mut w = Writer::with_capacity(6 + BUCKETS * WRAPPED_BYTES);
@@ -197,8 +199,8 @@ impl WrappingKeys {
         Some(WrappingKeys(SecretBytes::from_vec(keys)))
     }
 
-    /// The plaintext of a material record: format u16, SU(`G[b]`; tenant key version material-id algorithm usage export
-    /// origin).
+    /// Returns the plaintext of a material record: the format (u16), and the material, encrypted with SU (see `kdf`) under its
+    /// bucket key. The encryption is bound to the tenant, key, version, material ID, algorithm, usage, export flag and origin.
     pub fn seal_material(&self, material: &Material, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
         let mut w = Writer::with_capacity(2 + material.secret.size_bytes() + SU_BYTES);
         w.u16(FORMAT);
@@ -232,8 +234,9 @@ impl WrappingKeys {
         Some(Material::new(*context, opened))
     }
 
-    /// Returns the plaintext of an object's material record: SU(`G[b]`; SHA-256(path spec)). This context cannot collide with a
-    /// key's context, which never has the length of a digest.
+    /// Returns the plaintext of an object's material record. The material is encrypted with SU (see `kdf`) under its bucket key,
+    /// and is bound to the SHA-256 of the object's path and spec. This context cannot collide with a key's context, which never has
+    /// the length of a digest.
     pub fn seal_object_material(
         &self,
         object: &ObjectRecord,
@@ -265,7 +268,7 @@ impl WrappingKeys {
     }
 }
 
-/// The epoch, and exactly one wrapped key for each bucket.
+/// Returns the epoch number and the wrapped bucket keys. Fails unless there is exactly one key for each bucket.
 fn parse_wrapped_bucket_keys(bytes: &[u8]) -> Result<(u32, &[[u8; WRAPPED_BYTES]]), Malformed> {
     let mut r = Reader::new(bytes);
     if r.u16()? != FORMAT {

@@ -1,7 +1,7 @@
 //! The rules that an administrator sets for the keys of the cluster, or of one tenant.
 //!
-//! A rule refuses new keys and new settings. It never refuses a use of a key, or a rotation. Otherwise a new rule could stop running
-//! programs, or keep a leaked version in use.
+//! Rules apply only to new keys and new settings. They never prevent the use or the rotation of a key. Otherwise a new rule could
+//! stop running programs, or keep a leaked version in use.
 
 use super::key::{CLOCKS_APART_MS_MAX, KeyRecord};
 use crate::algorithm::{Algorithm, AlgorithmSet, Curve, Family, HashAlgorithm, TransitCipher};
@@ -24,7 +24,7 @@ pub struct KeyRules {
     pub destroy_wait_min_ms: u64,
 }
 
-/// The names of all rules, as in `keys.proto`. The order is that of the stored [`RuleDates`].
+/// The names of all rules, as in `keys.proto`. They are in the same order as the dates in a stored [`RuleDates`].
 const RULE_NAMES: [&str; 8] = [
     "max_rotation_period",
     "allowed_algorithms",
@@ -48,7 +48,8 @@ pub(crate) struct OtherRuleChanges {
 }
 
 impl RuleDates {
-    /// Dates the rules that differ between `before` and `after`.
+    /// Sets the date of each changed rule to `now`. A rule has changed if it differs between `before` and `after`, or if `others`
+    /// says so.
     pub(crate) fn note_changes(&mut self, before: KeyRules, after: KeyRules, others: OtherRuleChanges, now: UnixMs) {
         let changed = [
             before.rotation_period_max_ms != after.rotation_period_max_ms,
@@ -74,7 +75,8 @@ impl RuleDates {
     }
 }
 
-/// None keeps a rule. 0, false and an empty set remove it.
+/// A change to the key rules. A field that is None leaves its rule unchanged. The values 0, false and the empty set remove the
+/// rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyRulesChange {
     pub rotation_period_max_ms: Option<u64>,
@@ -99,7 +101,7 @@ pub struct KeyProperties {
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectProperties {
     pub kind: ObjectKind,
-    /// KMIP's number.
+    /// The algorithm's number in KMIP.
     pub algorithm: u32,
     pub length_bits: u32,
     pub is_imported: bool,
@@ -118,7 +120,7 @@ impl KeyRules {
         }
     }
 
-    /// The stricter value of each rule.
+    /// Combines two sets of rules by taking the stricter value of each rule.
     #[must_use]
     pub fn combine(self, other: KeyRules) -> KeyRules {
         let algorithms = match (self.algorithms, other.algorithms) {
@@ -146,7 +148,7 @@ impl KeyRules {
         if self.check_rotation_period(period_ms).is_ok() { period_ms } else { self.rotation_period_max_ms }
     }
 
-    /// 0 stands for no rotation.
+    /// Checks a rotation period against these rules. A period of 0 means no rotation.
     pub fn check_rotation_period(self, period_ms: u64) -> Result<(), BrokenRule> {
         let max_ms = self.rotation_period_max_ms;
         if max_ms == 0 || (1..=max_ms).contains(&period_ms) {
@@ -156,7 +158,8 @@ impl KeyRules {
         }
     }
 
-    /// Also checks the time of the next rotation, because Google's API lets callers choose it.
+    /// Checks the key's rotation period. Also checks the time of the next rotation, because Google's API lets callers choose that
+    /// time.
     pub fn check_schedule(self, key: &KeyRecord, now: UnixMs) -> Result<(), BrokenRule> {
         if key.policy.exempt_since.is_some() {
             return Ok(());
@@ -207,7 +210,8 @@ impl KeyRules {
         broken.into_iter().flatten()
     }
 
-    /// `forbid_exportable` does not apply: like a data key, an object exists to be fetched, and the right `export` controls that.
+    /// Returns the rules that a new object breaks. `forbid_exportable` does not apply, because clients are meant to fetch objects,
+    /// like data keys. The right `export` controls who may fetch them.
     pub fn find_rules_broken_by_object(self, object: ObjectProperties) -> impl Iterator<Item = BrokenRule> {
         let unlisted = self.algorithms.filter(|allowed| !allowed.iter().any(|algorithm| object.fits(algorithm)));
 
@@ -221,7 +225,8 @@ impl KeyRules {
 }
 
 impl ObjectProperties {
-    /// True if a key of `algorithm` has the same primitive and size. KMIP 1.4 §9.1.3.2.13 defines the numbers.
+    /// Returns true if a key of `algorithm` has the same primitive and size as this object. KMIP 1.4 §9.1.3.2.13 defines the
+    /// algorithm numbers.
     fn fits(self, algorithm: Algorithm) -> bool {
         const HMAC_SHA256: u32 = 0x09;
         const HMAC_SHA384: u32 = 0x0a;
@@ -231,7 +236,7 @@ impl ObjectProperties {
 
         let bits = self.length_bits as usize;
         match algorithm.family() {
-            // 512 bits are two AES-256 keys, for XTS.
+            // A 512-bit object is a pair of AES-256 keys for XTS mode.
             Family::Aes | Family::Transit(TransitCipher::Aes256Gcm, _) => {
                 self.algorithm == AES && [256, 512].contains(&bits)
             }

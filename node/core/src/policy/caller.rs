@@ -25,7 +25,7 @@ impl Caller {
     /// Takes all SAN URIs (RFC 5280 §4.2.1.6) of a verified leaf certificate, and the hash of its key.
     ///
     /// # Errors
-    /// Unless there is exactly one URI, and it is a SPIFFE ID.
+    /// Fails unless there is exactly one URI, and that URI is a SPIFFE ID.
     pub fn from_certificate_uris(uris: &[String], key_hash: KeyHash) -> Result<Caller, Unauthenticated> {
         match uris {
             [] => Err(Unauthenticated::NoIdentity),
@@ -69,7 +69,7 @@ impl Caller {
         &self.0.credential_records
     }
 
-    /// True if the caller's token would be checked against the same records in `view`.
+    /// Returns true if the records that the caller's token was checked against are unchanged in `view`.
     pub fn is_authentication_current(&self, view: &dyn RecordView) -> bool {
         self.0.credential_records.iter().all(|(key, version)| view.version(key) == *version)
     }
@@ -88,7 +88,8 @@ impl Caller {
         &self.0.id_hash
     }
 
-    /// For calls that only Claviger's own identities can make. `Denied` for a workload.
+    /// Returns the caller's identity, for calls that only Claviger's own identities may make. Returns `Denied` if the caller is a
+    /// workload.
     pub fn identity(&self) -> Result<&Identity, Error> {
         self.0.id.as_identity().ok_or(Error::Denied)
     }

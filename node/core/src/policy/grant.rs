@@ -1,4 +1,4 @@
-//! Grants: rights to the keys and objects of a tenant, and the sealed record that holds those of one grantee.
+//! Grants are rights to the keys and objects of a tenant. All grants of one grantee are stored in one sealed record.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer, labeled_enum};
 use crate::error::InvalidRequest;
@@ -11,9 +11,9 @@ use std::fmt;
 pub const GRANTS_MAX: usize = 256;
 
 const FORMAT: u16 = 1;
-/// A set of uses in place of two booleans.
+/// This format stores a set of uses, where format 1 has two booleans.
 const FORMAT_WITH_USES: u16 = 2;
-/// Any grantee, prefixes, `reencrypt` and `administer`.
+/// This format adds all kinds of grantees, key name prefixes, and the rights `reencrypt` and `administer`.
 const FORMAT_OF_TEAMS: u16 = 3;
 
 const BAD_RESOURCE: BadName = BadName(
@@ -32,7 +32,7 @@ labeled_enum! {
         UseObjects = 6 "use",
         ExportObjects = 7 "export",
         DestroyObjects = 8 "destroy",
-        /// `ReEncrypt` to the same key and context.
+        /// Allows `ReEncrypt` if the key and the context stay the same.
         Reencrypt = 9 "reencrypt",
         /// Administers the whole tenant.
         Administer = 10 "administer",
@@ -59,19 +59,19 @@ impl GrantUse {
     }
 }
 
-/// Stored in 16 bits, so that further rights need no other format.
+/// A set of rights. It is stored in 16 bits, so that more rights can be added without a new format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UseSet(u16);
 
 impl UseSet {
     const FOR_OBJECTS: UseSet = UseSet(0b1111 << GrantUse::CreateObjects as u8);
-    /// The rights that `SetRole`, `GetRole` and `ListRoles` have no fields for.
+    /// The rights that cannot be expressed in the messages of `SetRole`, `GetRole` and `ListRoles`.
     pub const UNKNOWN_TO_ROLES: UseSet = UseSet(0b11 << GrantUse::Reencrypt as u8);
 
     pub fn from_uses(uses: &[GrantUse]) -> Self {
         uses.iter().copied().collect()
     }
-    /// The sets that format 1 holds.
+    /// Builds the set from the two booleans that format 1 stores.
     pub fn from_encrypt_decrypt(encrypt: bool, decrypt: bool) -> Self {
         UseSet(u16::from(encrypt) | u16::from(decrypt) << 1)
     }
@@ -108,7 +108,7 @@ impl FromIterator<GrantUse> for UseSet {
     }
 }
 
-/// Which keys of a tenant a grant covers, future ones too.
+/// Selects the keys of a tenant that a grant covers, including keys that are created later.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeySelector {
     All,
@@ -171,7 +171,8 @@ impl KeyGrant {
     /// The inverse of [`for_grant_scope`](crate::decide::subject::for_grant_scope).
     ///
     /// # Errors
-    /// `BadName`; `BadRequest` if there is no right, or if a right does not fit the resource.
+    /// Returns `BadName` if the resource is not valid. Returns `BadRequest` if there is no right, or if a right does not apply to
+    /// the resource.
     pub fn parse(resource: &str, uses: UseSet) -> Result<KeyGrant, InvalidRequest> {
         if uses.is_empty() {
             return Err(InvalidRequest::BadRequest("a grant has no rights; give at least one right for every key"));
@@ -198,7 +199,7 @@ impl KeyGrant {
         self.tenant == name.tenant && self.keys.matches(&name.key) && !self.is_for_objects()
     }
 
-    /// Such a grant has [`KeySelector::All`], and no rights to keys.
+    /// Returns true if the grant is for the tenant's objects. Such a grant has [`KeySelector::All`], but gives no rights to keys.
     pub fn is_for_objects(&self) -> bool {
         !self.uses.intersection(UseSet::FOR_OBJECTS).is_empty()
     }
@@ -207,12 +208,13 @@ impl KeyGrant {
         self.uses.contains(usage)
     }
 
-    /// Identifies the grant among those of a grantee.
+    /// Returns the tenant, the selected keys, and whether the grant is for objects. These values are unique among a grantee's
+    /// grants.
     pub fn resource(&self) -> (&Segment, &KeySelector, bool) {
         (&self.tenant, &self.keys, self.is_for_objects())
     }
 
-    /// The same resource with other rights. None if `uses` is empty.
+    /// Returns a grant for the same resource with the rights `uses`. Returns None if `uses` is empty.
     pub fn with_uses(&self, uses: UseSet) -> Option<KeyGrant> {
         (!uses.is_empty()).then(|| KeyGrant { uses, ..self.clone() })
     }

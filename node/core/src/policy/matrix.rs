@@ -1,5 +1,5 @@
-//! The authorization matrix: RPC, role and seal state. An RPC without a rule is denied, and a node does not start if
-//! one of its RPCs has no rule.
+//! The authorization matrix says which roles may call each RPC, and in which seal states. An RPC without a rule is denied. A node
+//! does not start if one of its RPCs has no rule.
 
 use super::grant::GrantUse;
 use super::operation::Operation;
@@ -23,7 +23,7 @@ pub enum AllowedCallers {
     Anyone,
     /// Every holder of a token whose credential is not denied.
     AnyToken,
-    /// `Anyone` and `AnyToken`.
+    /// Every caller that `Anyone` or `AnyToken` allows.
     AnyCertificateOrToken,
     /// The identities that the node's configuration names as founders. Roles do not count.
     Founders,
@@ -31,23 +31,24 @@ pub enum AllowedCallers {
     ClusterRoles(&'static [RoleKind]),
     /// Callers with one of these roles, and before initialization the founders.
     ClusterRolesAndFounders(&'static [RoleKind]),
-    /// Callers with one of these roles, and key users for keys in their grants, whatever use those allow.
+    /// Callers with one of these roles. Also key users who have a grant on the key, whichever uses that grant allows.
     ClusterRolesAndKeyUsers(&'static [RoleKind]),
     /// Callers with one of these roles, and the administrators of the tenant.
     ClusterRolesAndTenantAdministrators(&'static [RoleKind]),
     /// Callers with one of these roles, and the administrators of any tenant. Tenant administrators can act only on their own
     /// requests.
     ClusterRolesAndRequesters(&'static [RoleKind]),
-    /// Key users whose grants allow this use of the key. Never administrators of the cluster or of that tenant, whatever
-    /// else they have.
+    /// Key users whose grants allow this use of the key. Administrators of the cluster or of the key's tenant are always excluded,
+    /// even if they have such a grant.
     Users(GrantUse),
-    /// As `Users`, with `decrypt` or `reencrypt`.
+    /// Like `Users`, but either the right `decrypt` or the right `reencrypt` is enough.
     ReEncrypters,
     /// Key users with any grant; each item of the call is then authorized as a call of its own. Never administrators.
     KeyUsers,
     /// Administrators of the cluster or of the tenant, and key users with the right to manage the key.
     KeyManagers,
-    /// As `KeyManagers`, with the right on all keys of the tenant. A prefix is not enough, because an alias redirects other callers.
+    /// Like `KeyManagers`, but a key user needs the right on all keys of the tenant. A grant on a prefix is not enough, because
+    /// changing an alias redirects other callers.
     ManagersOfAllKeys,
     /// Key users with this right to the objects of the tenant. Never administrators.
     ObjectUsers(GrantUse),
@@ -93,14 +94,14 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(BeginUnseal, AllowedStates::Initialized, CEREMONY),
     new_rule(GetCeremony, AllowedStates::Initialized, CEREMONY),
     new_rule(OfferShare, AllowedStates::Initialized, AllowedCallers::ClusterRoles(&[Custodian])),
-    // If most voters are lost, there is no quorum to read roles from. The custodians' signatures decide instead.
+    // If most voters are lost, there is no quorum to read roles from. The custodians' signatures authorize the recovery instead.
     new_rule(
         BeginRecovery,
         AllowedStates::Always,
         AllowedCallers::ClusterRolesAndFounders(&[Operator, Custodian, Administrator]),
     ),
-    // Signing needs a share, so no role is needed. A node that was restored from a snapshot has no record of its
-    // custodians.
+    // These calls need no role, because only the holder of a share can sign. Also, a node that was restored from a snapshot has no
+    // record of its custodians.
     new_rule(GetRecovery, AllowedStates::Always, AllowedCallers::Anyone),
     new_rule(ConsentToRecovery, AllowedStates::Always, AllowedCallers::Anyone),
     new_rule(RestoreSnapshot, AllowedStates::Uninitialized, AllowedCallers::Founders),
@@ -108,7 +109,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(SealAll, AllowedStates::Open, CEREMONY),
     new_rule(RotateRoot, AllowedStates::Open, ADMINISTRATOR),
     new_rule(BeginResharing, AllowedStates::Open, ADMINISTRATOR),
-    // A future holder of a share has no role yet. Signing needs a share, so no role is needed.
+    // These calls need no role, because only the holder of a share can sign. Also, a new custodian has no role yet.
     new_rule(GetResharing, AllowedStates::Open, AllowedCallers::Anyone),
     new_rule(ConsentToResharing, AllowedStates::Open, AllowedCallers::Anyone),
     new_rule(AddSlot, AllowedStates::Open, ADMINISTRATOR),
@@ -158,7 +159,8 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(DeleteAlias, AllowedStates::Open, AllowedCallers::ManagersOfAllKeys),
     new_rule(ListAliases, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
     new_rule(UpdateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
-    // A program that manages a key must not enable a key that an administrator has disabled.
+    // Only administrators may enable a key. Otherwise a program that manages the key could enable it after an administrator
+    // disabled it.
     new_rule(EnableKey, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(DisableKey, AllowedStates::Open, AllowedCallers::KeyManagers),
     new_rule(RotateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
@@ -218,7 +220,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(EncryptRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
     new_rule(DecryptRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
     new_rule(MacRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
-    // A custodian can only ask for a new administrator: `decide::set_role` checks that.
+    // A custodian may use this call only to request a new administrator. `decide::set_role` enforces that.
     new_rule(SetRole, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Administrator, Custodian])),
     new_rule(DeleteRole, AllowedStates::Open, ADMINISTRATOR),
     new_rule(DenyCertificate, AllowedStates::Open, ADMINISTRATOR),
@@ -226,7 +228,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(GetRole, AllowedStates::Open, READER),
     new_rule(ListRoles, AllowedStates::Open, READER),
     new_rule(ListDeniedCertificates, AllowedStates::Open, READER),
-    // Only the cluster's administrators give and take `administer`: `decide::grants` checks that.
+    // Only cluster administrators may grant or revoke the right `administer`. `decide::grants` enforces that.
     new_rule(AddGrants, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(RemoveGrants, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(ListGrants, AllowedStates::Open, TENANT_READER),
@@ -237,7 +239,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(SetIssuer, AllowedStates::Open, ADMINISTRATOR),
     new_rule(DeleteIssuer, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ListIssuers, AllowedStates::Open, READER),
-    // Only the issuer's refresher: `decide::set_issuer_keys` checks that.
+    // Only the issuer's refresher identity may make this call. `decide::set_issuer_keys` enforces that.
     new_rule(SetIssuerKeys, AllowedStates::Open, AllowedCallers::Anyone),
     new_rule(Login, AllowedStates::Open, AllowedCallers::AnyToken),
     new_rule(
@@ -245,7 +247,7 @@ pub const MATRIX: &[AccessRule] = &[
         AllowedStates::Open,
         AllowedCallers::ClusterRolesAndRequesters(&[Administrator, Auditor, Custodian]),
     ),
-    // Stops an operation, so it never needs approvals.
+    // Withdrawing a request only stops an operation, so it never needs approvals.
     new_rule(
         WithdrawRequest,
         AllowedStates::Open,
@@ -264,7 +266,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(GetAuditHead, AllowedStates::Open, READER),
 ];
 
-/// The rules by the number of their operation. Each call looks its rule up three times.
+/// The rules, indexed by operation number. The lookup must be fast, because each call looks up its rule three times.
 static RULES_BY_NUMBER: [Option<&AccessRule>; 256] = {
     let mut rules = [None; 256];
     let mut index = 0;
@@ -300,8 +302,8 @@ impl AccessRule {
         }
     }
 
-    /// True if every holder of a trusted certificate may make the call. A login does not count: it needs a credential, which an
-    /// administrator has created.
+    /// Returns true if every holder of a trusted certificate may make the call. Returns false for a login, because a login needs a
+    /// credential that an administrator has created.
     pub fn needs_no_right(&self) -> bool {
         matches!(self.callers, AllowedCallers::Anyone | AllowedCallers::AnyCertificateOrToken)
     }

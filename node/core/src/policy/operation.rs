@@ -1,4 +1,4 @@
-//! All RPCs: as an enum with names and audit log numbers, and as types for permits.
+//! Defines every RPC twice: as an enum variant with a name and an audit log number, and as a type for use in permits.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::feature_level::FeatureLevel;
@@ -49,7 +49,7 @@ impl Scope for ObjectPath {
 /// An RPC as a type. There is one for each [`Operation`], in [`action`]. Other modules cannot add more.
 pub trait Action: sealed::Sealed {
     const OPERATION: Operation;
-    /// What one call covers.
+    /// The scope of one call: the cluster, a tenant or a key.
     type On: Scope;
 }
 
@@ -65,22 +65,25 @@ mod sealed {
 /// What a call may need besides the caller's rights. `decide::approvals` adds the cases that depend on the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Safeguard {
-    /// No safeguard. Calls that stop something (seal, deny, disable) never wait. For resharing and recovery, custodians consent
-    /// with their shares instead.
+    /// No safeguard. Calls that stop something (seal, deny, disable) never wait for approvals. Resharing and recovery are also in
+    /// this group, because custodians consent to them with their shares.
     Unguarded,
-    /// A security key if the cluster requires one, or custodians in its place. No approval policy can list the call.
+    /// If the cluster requires security keys, the call needs a security key, or the approval of custodians instead. An approval
+    /// policy cannot list the call.
     SecurityKey,
-    /// A security key if the cluster requires one, and approvals if the policy lists the call.
+    /// The call needs a security key if the cluster requires one. It also needs approvals if the approval policy lists the call.
     Approvable,
     /// Like `Approvable`, but custodians must approve under every policy, because the call gives out a key or can make shares
     /// useless.
     AlwaysApproved,
 }
 
-/// How audit searches, reports and the detection of unusual use count a call. Each item of a batch has a record of its own.
+/// The category of a call in audit searches, in reports, and in the detection of unusual use. Each item of a batch has its own
+/// audit record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditCategory {
-    /// Gives out plaintext or a secret. A caller who re-encrypts under a key of their own can read the result.
+    /// The call reveals plaintext or a secret. This includes re-encryption, because a caller who re-encrypts under their own key
+    /// can read the result.
     Decryption,
     Encryption,
     /// Makes a signature, or an HMAC with a key.
@@ -92,7 +95,8 @@ pub enum AuditCategory {
     /// Changes who may act as an identity.
     CredentialChange,
     SecurityKeyChange,
-    /// Includes looking up a key. A lookup does not count as a use, because a thief would look a key up before using it.
+    /// All other calls, including key lookups. A lookup does not count as a use of the key, because a thief would look the key up
+    /// before using it.
     Other,
 }
 
@@ -162,7 +166,8 @@ macro_rules! operations {
                 match self { $(Operation::$name => AuditCategory::$category),+ }
             }
 
-            /// False for the services that programs call, whose answers do not depend on audit heads.
+            /// Returns false for the services `Crypto`, `Keys` and `Objects`, because their responses do not depend on the heads of
+            /// the audit logs.
             pub fn may_read_audit_heads(self) -> bool {
                 match self { $(Operation::$name => !matches!(stringify!($service), "Crypto" | "Keys" | "Objects")),+ }
             }
@@ -177,7 +182,7 @@ macro_rules! operations {
             }
         }
 
-        /// The RPCs as types, for [`Permit`](super::Permit). They have no values.
+        /// One marker type for each RPC, for use with [`Permit`](super::Permit). These types have no values.
         pub mod action {
             use super::*;
             $(
@@ -325,7 +330,7 @@ operations! {
     134 Crypto       BatchSign              Cluster,    10 Sign,               Unguarded      Other;
 }
 
-/// The highest number that 0.1.0 reads.
+/// The highest operation number that release 0.1.0 can read.
 const LAST_OF_FIRST_LEVEL: u16 = 65;
 
 const _: () = {

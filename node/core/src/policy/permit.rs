@@ -57,12 +57,12 @@ impl<A: Action> Permit<A> {
         self.rights.caller()
     }
 
-    /// The cluster, tenant or key that it covers.
+    /// Returns the cluster, tenant or key that the permit covers.
     pub fn scope(&self) -> &A::On {
         &self.on
     }
 
-    /// The preconditions of the caller's rights. Every transaction made with this permit includes them.
+    /// Returns the preconditions under which the caller's rights are valid. Every transaction made with this permit includes them.
     pub fn preconditions(&self) -> &[Precondition] {
         self.rights.preconditions()
     }
@@ -80,8 +80,8 @@ impl<A: Action> Permit<A> {
         self.rights.has_role(kind)
     }
 
-    /// True if the caller has the permit only as a tenant administrator. The permit then covers only the caller's own waiting
-    /// calls.
+    /// Returns true if the caller has the permit only as a tenant administrator. Such a permit covers only the caller's own calls
+    /// that wait for approval.
     pub fn is_limited_to_own_requests(&self) -> bool {
         match AccessRule::for_operation(A::OPERATION).map(|rule| rule.callers) {
             Some(AllowedCallers::ClusterRolesAndRequesters(kinds)) => !kinds.iter().any(|kind| self.has_role(*kind)),
@@ -107,8 +107,8 @@ impl<A: Action<On = Segment>> Permit<A> {
 }
 
 impl<A: Action> Permit<A> {
-    /// True if the caller may decrypt or sign with this key, but not with every key of the tenant. By redirecting other callers to
-    /// this key, it could then read or forge their data.
+    /// Returns true if the caller may decrypt or sign with this key, but not with every key of the tenant. Such a caller could read
+    /// or forge the data of other callers by redirecting them to this key.
     pub fn gains_by_redirecting_to(&self, key: &KeyName) -> bool {
         let gains =
             |usage| self.rights.can_use_key(key, usage) && !self.rights.has_grant_for_all_keys(&key.tenant, usage);
@@ -124,7 +124,8 @@ impl Permit<ReEncrypt> {
 }
 
 impl Permit<GetCaller> {
-    /// The caller's roles; its own grants, and then those of the patterns that cover it.
+    /// Returns the caller's roles and grants. The caller's own grants come first, followed by the grants of the patterns that cover
+    /// the caller.
     pub fn roles_and_grants(&self) -> (RoleSet, Vec<GrantRecord>) {
         (self.rights.roles(), self.rights.grant_records().to_vec())
     }
@@ -147,13 +148,13 @@ impl<A: Action<On = KeyName>> Permit<A> {
 /// Why a call is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DenialReason {
-    /// The key of the certificate, or the credential, is denied.
+    /// The certificate's key or the credential is on the deny list.
     Certificate,
     /// The credential was deleted after the caller's token was checked.
     CredentialDeleted,
     /// The issuers have changed since the caller's token was checked. A repeated call is authenticated again.
     IssuersChanged,
-    /// The caller has a token, and its identity has a cluster role or administers a tenant.
+    /// The caller used a token, but needs a certificate because its identity has a cluster role or administers a tenant.
     NeedsCertificate,
     /// No role or grant of the caller allows it.
     Role,
@@ -178,7 +179,7 @@ impl From<DenialReason> for Error {
     }
 }
 
-/// Makes a permit to do `A` on `on`, if the matrix allows it for these rights in this seal state.
+/// Returns a permit for action `A` on the resource `on`, if the matrix allows the action for these rights in this seal state.
 pub fn authorize<A: Action>(rights: &Rights, on: A::On, seal: NodeSealState) -> Result<Permit<A>, DenialReason> {
     let rule = AccessRule::for_operation(A::OPERATION).ok_or(DenialReason::Role)?;
     if let Some(reason) = rights.barred_reason() {
@@ -236,7 +237,7 @@ fn is_among_allowed_callers(callers: AllowedCallers, rights: &Rights, on: &impl 
     }
 }
 
-/// True if a grant covers that key, or any key of that tenant.
+/// Returns true if a grant covers the key that `on` names. If `on` is a tenant, a grant on any of its keys is enough.
 fn has_grant_in_scope(rights: &Rights, on: &impl Scope) -> bool {
     match on.tenant_and_key() {
         (_, Some(key)) => rights.grants().any(|g| g.covers_key(key)),

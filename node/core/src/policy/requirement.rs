@@ -1,4 +1,4 @@
-//! The rules of the matrix in words, for denied callers.
+//! Describes the rules of the authorization matrix in words, to tell a denied caller what is missing.
 
 use super::matrix::{AccessRule, AllowedCallers};
 use super::operation::Operation;
@@ -6,7 +6,7 @@ use super::role::RoleKind;
 
 const FOUNDER: &str = "an identity that `[founders]` names in the node's configuration";
 
-/// The right or role that a call needs. Completes "that needs".
+/// Describes the right or role that a call needs. The result is meant to follow the words "that needs" in a message.
 pub fn describe_required_right(operation: Operation) -> String {
     let Some(rule) = AccessRule::for_operation(operation) else { return "a rule that this release lacks".to_owned() };
 
@@ -19,9 +19,10 @@ pub fn describe_required_right(operation: Operation) -> String {
             "the role `administrator`; the right `administer` to the tenant is enough for all rights except `administer`"
                 .to_owned()
         }
-        // Every caller may sign for new shares. This call is denied only if it would finish the resharing without some proofs.
+        // Every caller may sign for new shares. The administrator role is needed only to finish the resharing while some proofs are
+        // missing.
         (Operation::ConsentToResharing, _) => describe_roles(&[RoleKind::Administrator]),
-        // The custodian's role allows only an appointment.
+        // Do not mention custodians here, because they may use this call only to appoint an administrator.
         (Operation::SetRole, _) => describe_roles(&[RoleKind::Administrator]),
         (Operation::SetIssuerKeys, _) => "the certificate of that issuer's refresher".to_owned(),
         (_, AllowedCallers::Anyone | AllowedCallers::AnyCertificateOrToken) => "a certificate that is not denied".to_owned(),

@@ -25,13 +25,13 @@ struct RightsInner {
     barred: Option<DenialReason>,
     founder: bool,
     roles: RoleSet,
-    /// The caller's own grants, and the grants of each pattern that covers the caller. Rights add up.
+    /// The caller's own grants, and the grants of each pattern that covers the caller. The caller has the union of these rights.
     records: Vec<GrantRecord>,
     preconditions: Vec<Precondition>,
 }
 
 impl Rights {
-    /// `encrypted_records` is none on a sealed node, which cannot read grants.
+    /// Reads the caller's rights. `encrypted_records` is None on a sealed node, which cannot read grants.
     ///
     /// # Errors
     /// If any record cannot be read. Rights are never computed from only some of the records.
@@ -98,8 +98,8 @@ impl Rights {
         })))
     }
 
-    /// The rights of a caller before the cluster is initialized: none, except for the founders that the configuration
-    /// names.
+    /// Returns the rights of a caller before the cluster is initialized. Only the founders in the node's configuration have any
+    /// rights.
     pub fn for_uninitialized_cluster(founders: &[Identity], caller: &Caller) -> Rights {
         Rights(Arc::new(RightsInner {
             caller: caller.clone(),
@@ -121,8 +121,8 @@ impl Rights {
         self.has_cluster_role() || !self.0.records.is_empty()
     }
 
-    /// True for administrators, operators, auditors and custodians, and before initialization for the founders. A sealed
-    /// node knows this too.
+    /// Returns true for administrators, operators, auditors and custodians. Before initialization, returns true for the founders.
+    /// This also works on a sealed node.
     pub fn has_cluster_role(&self) -> bool {
         self.0.founder || !self.0.roles.is_empty()
     }
@@ -143,7 +143,8 @@ impl Rights {
         &self.0.preconditions
     }
 
-    /// True if these rights are still current in `view`. For rights that a sealed node read, without grants.
+    /// Returns true if the records that these rights were read from are unchanged in `view`. Rights that a sealed node read do not
+    /// include grants.
     pub fn is_current(&self, view: &dyn RecordView) -> bool {
         self.0.preconditions.iter().all(|precondition| match precondition {
             Precondition::Exact(key, version) => view.version(key) == *version,
@@ -185,7 +186,8 @@ impl Rights {
         self.has_role(RoleKind::Administrator) || tenant.is_some_and(|tenant| self.is_tenant_administrator(tenant))
     }
 
-    /// False for the key's administrators, whatever their grants say.
+    /// Returns true if a grant allows this use of the key. Always returns false for the key's administrators, even if they have
+    /// such a grant.
     pub(super) fn can_use_key(&self, key: &KeyName, usage: GrantUse) -> bool {
         !self.administers(Some(&key.tenant)) && self.grants().any(|grant| grant.allows(usage) && grant.covers_key(key))
     }
@@ -212,7 +214,7 @@ fn read_cluster_roles(view: &dyn RecordView, key: &RecordKey, identity: &Identit
     }
 }
 
-/// `key` is the grantee's record key. Empty if there is no record.
+/// Reads a grantee's grants from the record at `key`. The result is empty if there is no such record.
 pub(crate) fn read_grants(
     encrypted_records: &EncryptedRecords<'_>,
     view: &dyn RecordView,

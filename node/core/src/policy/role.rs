@@ -12,13 +12,13 @@ labeled_enum! {
     RoleKind {
         /// Manages roles, denied certificates and keys; never sees plaintext or ciphertext.
         Administrator = 1 "administrator",
-        /// Ceremonies, sealing, status, leader transfer.
+        /// Runs ceremonies, seals nodes, reads the status, and transfers leadership.
         Operator = 2 "operator",
         /// Offers a share in ceremonies.
         Custodian = 3 "custodian",
         /// Reads the audit log, roles and key metadata.
         Auditor = 4 "auditor",
-        /// Uses the keys of its grants.
+        /// Uses the keys that its grants cover.
         KeyUser = 5 "key_user",
     }
 }
@@ -67,7 +67,7 @@ pub struct RoleBinding {
 }
 
 impl RoleBinding {
-    /// The tag is the SHA-256 of the identity's URI.
+    /// Returns the record key of an identity's role binding. The key's tag is the SHA-256 of the identity's URI.
     pub fn record_key(identity: &Identity) -> RecordKey {
         RecordKey::from_hash(Table::RoleBinding, crypto::sha256(&[identity.to_string().as_bytes()]).0)
     }

@@ -6,7 +6,7 @@
 
 use zeroize::zeroize_stack;
 
-/// Unoptimized code has larger frames.
+/// Returns the stack size for this build in bytes. Debug builds need more, because unoptimized code has larger frames.
 const fn choose_bytes(release_kib: usize, debug_kib: usize) -> usize {
     (if cfg!(debug_assertions) { debug_kib } else { release_kib }) << 10
 }

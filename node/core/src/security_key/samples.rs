@@ -1,4 +1,5 @@
-//! For tests and fuzzing: keys and signatures that `ssh-keygen` of OpenSSH 9.2 wrote, with the key of the harness's `security_key.c`.
+//! Sample keys and signatures for tests and fuzzing. `ssh-keygen` of OpenSSH 9.2 wrote them, using the security key in the test
+//! harness's `security_key.c`.
 
 use super::SshPublicKey;
 use data_encoding::BASE64;

@@ -1,6 +1,7 @@
 //! Public keys and signatures of security keys, as OpenSSH writes them (its `PROTOCOL.u2f` and `PROTOCOL.sshsig`).
 //!
-//! An SSH `string` is our `LP`. `ssh-keygen -Y verify` accepts a signature without touch or PIN; this file does not.
+//! An SSH `string` has the same encoding as our length-prefixed field (`LP`). This module rejects a signature that was made without
+//! a touch or without a PIN, although `ssh-keygen -Y verify` accepts it.
 
 use crate::algorithm::HashAlgorithm;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
@@ -10,16 +11,17 @@ use crate::name::{BadName, Signature, VerifyingKey};
 use data_encoding::{BASE64, BASE64_NOPAD};
 use std::{fmt, str::FromStr};
 
-/// Longest public key and signature, in bytes.
+/// Maximum sizes of a public key and of a signature, in bytes.
 const KEY_BYTES_MAX: usize = 512;
 pub const SIGNATURE_BYTES_MAX: usize = 1_024;
 
 const ED25519: &str = "sk-ssh-ed25519@openssh.com";
 const P256: &str = "sk-ecdsa-sha2-nistp256@openssh.com";
 const MAGIC: &[u8; 6] = b"SSHSIG";
-/// `ssh-keygen -Y sign -n claviger`. Signatures for logins or commits have other namespaces.
+/// The signature namespace, as in `ssh-keygen -Y sign -n claviger`. Signatures for logins or commits have other namespaces.
 const NAMESPACE: &[u8] = b"claviger";
-/// Flags of the authenticator data (WebAuthn §6.1): the key was touched; it has checked a PIN or a fingerprint.
+/// Flags of the authenticator data (WebAuthn §6.1). The first says that the user touched the key. The second says that the key has
+/// checked a PIN or a fingerprint.
 const USER_PRESENT: u8 = 0x01;
 const USER_VERIFIED: u8 = 0x04;
 
@@ -27,7 +29,7 @@ const USER_VERIFIED: u8 = 0x04;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SshPublicKey {
     point: Point,
-    /// FIDO's relying party: `ssh:`, unless another was chosen.
+    /// The FIDO relying party. It is `ssh:` unless the user chose another value.
     application: Vec<u8>,
 }
 
@@ -39,7 +41,7 @@ enum Point {
 }
 
 impl SshPublicKey {
-    /// As `ssh-keygen -l` prints it.
+    /// Returns the fingerprint in the form that `ssh-keygen -l` prints.
     pub fn fingerprint(&self) -> String {
         format!("SHA256:{}", BASE64_NOPAD.encode(&sha256(&[&self.to_blob()]).0))
     }

@@ -21,10 +21,11 @@ use data_encoding::HEXLOWER;
 use std::sync::LazyLock;
 
 const ANSWERS: &str = include_str!("known_answers.txt");
-/// The modulus length of the wrapping key. OAEP is randomized, so only the bytes after it can be compared.
+/// The modulus length of the wrapping key. A wrapped key starts with an OAEP block of this length. That block is randomized, so the
+/// test compares only the bytes after it.
 const MODULUS_BYTES: usize = 512;
 
-/// Runs once in a process: the simulator and the tests open thousands of nodes.
+/// Runs the tests only once per process, because the simulator and the test suite open thousands of nodes.
 pub(super) fn test_user_algorithms_once() -> Result<(), InternalError> {
     static OUTCOME: LazyLock<Result<(), String>> =
         LazyLock::new(|| all_cases().into_iter().try_for_each(|case| case.run(ANSWERS)));
@@ -34,7 +35,7 @@ pub(super) fn test_user_algorithms_once() -> Result<(), InternalError> {
 #[derive(Clone, Copy)]
 enum KnownAnswerCase {
     Key(Algorithm),
-    /// With the length of the key, in bits.
+    /// The number is the key length in bits.
     RawAes(u32, CipherMode),
 }
 
@@ -107,7 +108,7 @@ impl KnownAnswer {
             Family::Ed25519 | Family::Rsa(RsaScheme::Pkcs1, ..) => {
                 self.verify_known_and_make_new_signature(&key)? == self.output
             }
-            // These signatures are randomized.
+            // These signatures are randomized, so they cannot be compared with a known answer.
             Family::Ecdsa(_) | Family::MlDsa(_) | Family::Rsa(RsaScheme::Pss, ..) => {
                 self.verify_known_and_make_new_signature(&key).is_some()
             }
@@ -121,7 +122,8 @@ impl KnownAnswer {
         Some(good && sha256(&[key.public_key()]).0[..] == self.parameter)
     }
 
-    /// Returns a new signature if it verifies, the known signature verifies, and the known signature fails for a different message.
+    /// Makes a new signature, and returns it if three checks pass: the new signature verifies, the known signature verifies, and
+    /// the known signature is rejected for a different message.
     fn verify_known_and_make_new_signature(&self, key: &PrivateKey) -> Option<Vec<u8>> {
         let message = SignInput::Data(self.input.clone());
         let scheme = SignatureScheme::default();

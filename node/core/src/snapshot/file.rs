@@ -21,7 +21,7 @@ use crate::record::{RecordKey, Table};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Begins the signed bytes.
+/// The domain separator at the start of the signed bytes.
 const SIGN_DOMAIN: &[u8] = b"claviger/v1/snapshot\0";
 /// Prefix of the keys that hold the position in Raft's log.
 const LOG_POSITION_PREFIX: &[u8] = b"p/";
@@ -33,14 +33,14 @@ const PART_HASH_BYTES: usize = 32;
 /// Bytes at the end of the file: node number and signature.
 const TRAILER_BYTES: usize = 8 + 64;
 
-/// The beginning of a file: the length and the snapshot header.
+/// Encodes the beginning of a file: the header's length, followed by the header.
 pub fn encode_header(header: &SnapshotHeader) -> Vec<u8> {
     let mut w = Writer::default();
     w.len_prefixed(&header.to_bytes());
     w.into_bytes()
 }
 
-/// A part in canonical form, with its length before it and its chained hash behind it.
+/// Frames a part that is in canonical form. The part's length comes before it, and its chained hash comes after it.
 pub fn encode_part(part: &[u8], digest: &Digest) -> Vec<u8> {
     let mut w = Writer::default();
     w.len_prefixed(part).raw(&digest.0);
@@ -141,21 +141,21 @@ impl SnapshotFileError {
 
 /// The content of a verified file.
 pub struct VerifiedSnapshotFile {
-    /// Matches the content.
+    /// The header, which was verified against the file's content.
     pub header: SnapshotHeader,
     /// The cluster config chain, from the genesis to the newest member list.
     pub chain: ConfigChain,
     /// The cluster configs of that chain.
     pub configs: Vec<SignedConfig>,
-    /// None for a cluster with a static slot.
+    /// The custodians, or None if the cluster uses a static slot.
     pub custodians: Option<Custodians>,
-    /// In order of number.
+    /// The key slots, sorted by number.
     pub slots: Vec<KeySlot>,
     /// The newest heads of audit logs. Their signatures are not verified here.
     pub audit_heads: Vec<SignedHead>,
     /// Number of records of each table.
     pub records: BTreeMap<Table, u64>,
-    /// Number of records in tables of later releases.
+    /// Number of records in tables that this release does not know.
     pub unknown_records: u64,
     /// Number of chunks, pairs and bytes.
     pub progress: SnapshotProgress,
@@ -196,8 +196,8 @@ enum ReadStage {
 }
 
 impl SnapshotFileReader {
-    /// For programs that store or inspect snapshots. The tables of later releases are verified like all others. The default
-    /// reader refuses them, because a node cannot restore them.
+    /// Returns a reader for programs that store or inspect snapshots. It accepts tables from later releases, and verifies them like
+    /// all other tables. The default reader rejects such tables, because a node cannot restore them.
     pub fn accepting_unknown_tables() -> SnapshotFileReader {
         let contents = SnapshotContents { accepts_unknown_tables: true, ..Default::default() };
         SnapshotFileReader { contents, ..Default::default() }
@@ -206,7 +206,7 @@ impl SnapshotFileReader {
     /// Adds the next bytes, and returns the chunks that they complete.
     ///
     /// # Errors
-    /// The file is not valid. Do not call `feed` again then.
+    /// Fails if the file is not valid. Do not call `feed` again after an error.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<SnapshotChunk>, SnapshotFileError> {
         self.unread.extend_from_slice(bytes);
 
@@ -221,7 +221,7 @@ impl SnapshotFileReader {
         Ok(chunks)
     }
 
-    /// Reads one unit at `from`, if all of it is there, and returns its length.
+    /// Reads the header, part or trailer that starts at `from`, if it has arrived completely. Returns its length.
     fn read_next_header_part_or_trailer(
         &mut self,
         from: usize,
@@ -280,7 +280,7 @@ impl SnapshotFileReader {
         Ok(length)
     }
 
-    /// Ends the file, and verifies hashes, cluster config chain and signature.
+    /// Call this at the end of the file. Verifies the hashes, the cluster config chain and the signature.
     pub fn finish_and_verify(self) -> Result<VerifiedSnapshotFile, SnapshotFileError> {
         let ReadStage::Done(image, node, signature) = self.stage else {
             return Err(SnapshotFileError::Torn { length: self.unread_offset + self.unread.len() as u64 });
@@ -347,21 +347,21 @@ impl SnapshotFileReader {
     }
 }
 
-/// The bytes after a length field, if all of them are there.
+/// Returns the bytes that a length prefix announces, or None if they have not all arrived yet.
 fn peek_len_prefixed(rest: &[u8], max: usize) -> Result<Option<&[u8]>, SnapshotFileError> {
     let Some((length, rest)) = rest.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| SnapshotFileError::TooLong)?;
     if length > max { Err(SnapshotFileError::TooLong) } else { Ok(rest.get(..length)) }
 }
 
-/// A part with its chained hash, if all of it is there.
+/// Returns a part and its chained hash, or None if they have not arrived completely yet.
 fn peek_part_and_digest(rest: &[u8]) -> Result<Option<(&[u8], Digest)>, SnapshotFileError> {
     let Some(part) = peek_len_prefixed(rest, CHUNK_BYTES_MAX)? else { return Ok(None) };
     let digest = rest[LENGTH_BYTES + part.len()..].first_chunk::<PART_HASH_BYTES>();
     Ok(digest.map(|digest| (part, Digest(*digest))))
 }
 
-/// What the pairs contained so far.
+/// The information collected from the key-value pairs that were read so far.
 #[derive(Default)]
 struct SnapshotContents {
     hashes: StateHashes,

@@ -1,4 +1,4 @@
-//! Opens the keys of a snapshot with custodians' shares alone, for the case that no cluster is left.
+//! Decrypts the keys in a snapshot using only the custodians' shares. This is for the case that the whole cluster is lost.
 
 use super::file::VerifiedSnapshotFile;
 use super::{SnapshotChunk, SnapshotTable};
@@ -23,7 +23,8 @@ use std::fmt;
 pub struct EncryptedKeys(BTreeMap<RecordKey, Record>);
 
 impl EncryptedKeys {
-    /// Keeps the records of a chunk that are needed. Skips unknown tables, and leaves damaged records to the check of the file.
+    /// Keeps those records of a chunk that are needed to open keys. Skips unknown tables. Damaged records are reported when the
+    /// file is verified.
     pub fn keep_key_records_of_chunk(&mut self, chunk: SnapshotChunk) {
         for pair in chunk.pairs.into_iter().filter(|pair| pair.table == SnapshotTable::Records) {
             let Ok(key) = RecordKey::from_bytes(&pair.key) else { continue };
@@ -38,7 +39,7 @@ impl EncryptedKeys {
 /// Why shares do not open a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenSnapshotError {
-    /// Only a key file opens it.
+    /// The snapshot has no custodians, so only a key file can open it.
     NoCustodians,
     /// Opening needs the shares and the HSM of a node.
     WantsHsm,
@@ -73,12 +74,12 @@ pub struct OpenedSnapshot {
     keyring: Keyring,
     wrapping_keys: WrappingKeys,
     lineage: Lineage,
-    /// A list per id, because an imported key may have the same id as another key.
+    /// Each key ID maps to a list, because an imported key may have the same ID as another key.
     keys: BTreeMap<KeyId, Vec<KeyRecord>>,
 }
 
 impl OpenedSnapshot {
-    /// Opens a verified snapshot. `shares` are of the share epoch of the snapshot, at least as many as its threshold.
+    /// Opens a verified snapshot. `shares` must belong to the snapshot's share epoch, and their number must reach the threshold.
     pub fn open_with_shares(
         snapshot: &VerifiedSnapshotFile,
         sealed: EncryptedKeys,
@@ -130,8 +131,8 @@ impl OpenedSnapshot {
         self.keys.values().flatten()
     }
 
-    /// The key of a ciphertext, with the material of its version. None if the snapshot has no such key or version, or the version
-    /// was destroyed before.
+    /// Returns the key that made a ciphertext, and the material of the key version. Returns None if the snapshot has no such key or
+    /// version, or if the version was already destroyed.
     pub fn find_key_and_material_for_ciphertext(
         &self,
         ciphertext: &CiphertextHeader,

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 pub const CONTEXT_PAIRS_MAX: usize = 64;
-/// Names and values of one context together, in bytes.
+/// Maximum total size of the names and values of one context, in bytes.
 pub const CONTEXT_BYTES_MAX: usize = 8_192;
 
 /// Why a context is invalid. Contains no input.
@@ -35,7 +35,8 @@ impl fmt::Display for ContextError {
 
 impl std::error::Error for ContextError {}
 
-/// A context in canonical form: u32 count, then LP(name) LP(value) sorted by the bytes of the names, UTF-8 as given.
+/// An encryption context in canonical form: the number of pairs (u32), and then each name and value with a length prefix. The pairs
+/// are sorted by the bytes of their names. The UTF-8 text is not normalized.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncryptionContext(Cow<'static, [u8]>);
 
@@ -70,7 +71,7 @@ impl EncryptionContext {
 
     /// The pairs, sorted by name.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        // The count comes first.
+        // Skip the number of pairs, which takes the first four bytes.
         let mut r = Reader::new(&self.0[4..]);
         std::iter::from_fn(move || Some((r.text(CONTEXT_BYTES_MAX).ok()?, r.text(CONTEXT_BYTES_MAX).ok()?)))
     }

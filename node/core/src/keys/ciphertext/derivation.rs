@@ -1,7 +1,8 @@
-//! Derives the key of a message or a stream from a version's secret, in software or in an HSM. Both give the same bytes.
+//! Derives the key of a message or a stream from a key version's secret. Software and an HSM derive the same key.
 //!
-//! okm64 = KDF(secret, "claviger/v1/message", ctx(bytes 0..68, tenant16), 64) yields the key and its commitment. A key that is
-//! bound to a context uses a different label, and has the context's digest as an extra last field.
+//! The 64 bytes of KDF(secret, "claviger/v1/message", ctx(header bytes 0..68, 16-byte tenant tag), 64) are the key and its
+//! commitment. A key that is bound to an encryption context uses a different label, and has the context's digest as an extra last
+//! field.
 
 use super::{CiphertextHeader, PREFIX_BYTES, Suite, Undecryptable};
 use crate::codec::Writer;
@@ -16,19 +17,20 @@ use crate::record::TenantTag;
 use crate::secret::Secret32;
 use zeroize::Zeroizing;
 
-/// The public input from which a version's secret derives one key. No Clone, because a new salt must be used only once.
+/// The public inputs for deriving one key from a key version's secret. This type is not Clone, because a new salt must be used only
+/// once.
 pub struct KeyDerivation {
     suite: Suite,
     prefix: [u8; PREFIX_BYTES],
-    /// None in format 2.
+    /// The tenant's tag. It is None in ciphertext format 2, which is not bound to a tenant.
     tenant: Option<TenantTag>,
     /// SHA-256 of the context, if the key depends on it.
     context_digest: Option<Digest>,
-    /// From the header of an existing ciphertext. None for a new one.
+    /// The key commitment from the header of an existing ciphertext. It is None for a new ciphertext.
     commitment: Option<[u8; 32]>,
 }
 
-/// The AES key and its commitment, for one material, suite and salt. No Debug, no Clone.
+/// The derived AES key and its commitment, for one material, suite and salt. This type implements neither Debug nor Clone.
 pub struct DerivedKey {
     pub(super) secret: Secret32,
     pub(super) commitment: [u8; 32],
@@ -39,9 +41,9 @@ pub struct DerivedKey {
 /// The outcome of a derivation in an HSM.
 pub enum HsmDerived {
     Key(DerivedKey),
-    /// The object is the right one, so the ciphertext is at fault.
+    /// The HSM object is the right one, so the ciphertext must be invalid.
     Undecryptable,
-    /// The object is not the version's secret.
+    /// The HSM object does not hold the secret of this key version.
     WrongObject,
     /// The device gave two different answers to the same input.
     Unreliable,
@@ -86,13 +88,14 @@ impl KeyDerivation {
         Ok(KeyDerivation { commitment: Some(header.commitment), ..derivation })
     }
 
-    /// True if many callers may encrypt with the key, because each message has a random nonce of full length.
+    /// Returns true if the key is for encrypting new messages. Many callers may share such a key, because each message gets a
+    /// full-length random nonce.
     pub fn is_for_new_message(&self) -> bool {
         self.suite == Suite::Message && self.commitment.is_none()
     }
 
-    /// Two derivations have the same fingerprint if their keys are interchangeable. For new ciphertexts, all fresh salts are
-    /// equivalent.
+    /// Returns a digest that is equal for two derivations if their keys are interchangeable. For new ciphertexts, the digest omits
+    /// the salt, because any fresh salt will do.
     pub fn fingerprint(&self) -> Digest {
         let (version, salt) = self.prefix.split_at(PREFIX_BYTES - SALT_BYTES);
         let existing = self.commitment.map_or_else(Vec::new, |commitment| [salt, &commitment].concat());
@@ -117,7 +120,8 @@ impl KeyDerivation {
     /// `hmac` computes HMAC-SHA256 with the HSM object that is expected to be `key`. For a valid ciphertext, `hmac` is called
     /// twice, and the matching commitment proves that the object is the right one. Otherwise a third call compares the check value.
     ///
-    /// The key of a new ciphertext is derived twice. If the device gave a wrong answer once, that key could never be derived again.
+    /// For a new ciphertext, the key is derived twice and the results are compared. If the HSM gave a wrong answer unnoticed, the
+    /// key could never be derived again to decrypt the ciphertext.
     pub fn run_in_hsm<E>(&self, key: &HsmKey, hmac: impl Fn(&[u8]) -> Result<Secret32, E>) -> Result<HsmDerived, E> {
         let derive = || {
             let mut okm = Zeroizing::new([0; 64]);

@@ -1,7 +1,8 @@
 //! A sample is the start of a ciphertext whose key version was lost. It contains the version's IDs, and its commitment shows
 //! whether a secret is the right one. It reveals no plaintext.
 //!
-//! sample = bytes 0..112 of the ciphertext, and for a stream whose key depends on its context, SHA-256 of that context.
+//! A sample consists of bytes 0..112 of the ciphertext. For a stream whose key depends on its context, the SHA-256 of that context
+//! follows.
 
 use super::{
     CiphertextHeader, EncryptionContext, HEADER_BYTES, KeyDerivation, StreamHeader, StreamKeyBinding, Suite,
@@ -21,7 +22,7 @@ pub struct CiphertextSample {
 }
 
 impl CiphertextSample {
-    /// `ciphertext` may be only the start of a long file.
+    /// Builds the sample of a ciphertext. For a long file, it is enough to pass the start of the file.
     pub fn encode(ciphertext: &[u8], context: &EncryptionContext) -> Result<Vec<u8>, Malformed> {
         let head = ciphertext.first_chunk::<HEADER_BYTES>().ok_or(Malformed::Short)?;
         let (_, binding) = parse_header(head)?;
@@ -55,7 +56,8 @@ impl CiphertextSample {
         self.derivation(&context).and_then(|derivation| derivation.run_in_software(&material)).is_ok()
     }
 
-    /// An HSM object can complete this derivation only if the ciphertext was made with that object, for this tenant.
+    /// Returns the derivation with which to test an HSM object. It succeeds only if the ciphertext was made with that object and
+    /// for this tenant.
     pub fn derivation_for_hsm(&self, tenant: TenantTag) -> Result<KeyDerivation, Undecryptable> {
         self.derivation(&self.material_context(tenant, Origin::AttachedInHsm))
     }

@@ -6,8 +6,8 @@
 //! has [`CHUNK_BYTES`] of plaintext. The last has at least one byte, unless the whole stream is empty. So each plaintext is cut
 //! in exactly one way, and a stream that was truncated, reordered or extended does not open.
 //!
-//! For each chunk, the caller of a sealer or an opener checks the rights and the key's state, and passes the material. Sealers and
-//! openers do not keep a key, unless an HSM has derived it.
+//! For each chunk, the code that calls a sealer or an opener must check the rights and the key's state, and pass in the key
+//! material. Sealers and openers keep the stream's key between chunks only if an HSM derived it.
 
 use super::derivation::bound_tenant_tag;
 use super::{
@@ -34,12 +34,12 @@ pub const STREAM_HEADER_BYTES: usize = HEADER_BYTES;
 /// Random bytes at the start of every nonce of a stream.
 pub const NONCE_PREFIX_BYTES: usize = 7;
 
-/// What a stream's key is derived from, besides its material and salt. It is stored in the byte after the nonce prefix,
-/// not in the format number, because `claviger` 0.2.0 recognizes streams only by the formats that it knows.
+/// Says whether a stream's key depends on anything besides its material and salt. The value is stored in the byte after the nonce
+/// prefix. It is not a new format number, because `claviger` 0.2.0 would not recognize a stream with an unknown format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKeyBinding {
-    /// The key depends on nothing else. A caller with the key can read the stream without its context, because only the tags depend
-    /// on the context.
+    /// The key depends only on the material and the salt. A caller with the key can read the stream without its context, because
+    /// only the authentication tags depend on the context.
     None = 0,
     /// The key also depends on the context. Nodes can read such streams from feature level 7 on.
     Context = 1,
@@ -57,7 +57,7 @@ pub enum ChunkSealError {
     /// Every chunk but the last must have [`CHUNK_BYTES`]. The last must not have more, and may be empty only if it is also the
     /// first.
     WrongLength,
-    /// No number is left for the next chunk: a stream has at most 2^32 chunks, which are 256 TiB.
+    /// The chunk numbers are used up. A stream can have up to 2^32 chunks, which is 256 TiB.
     TooLong,
     /// The stream was started with different key material.
     OtherMaterial,
@@ -75,7 +75,7 @@ impl fmt::Display for ChunkSealError {
 
 impl std::error::Error for ChunkSealError {}
 
-/// The clear part of a stream, in a valid format. Do not trust it before a chunk has been opened.
+/// The unencrypted header of a stream, with a valid format. Do not trust it until a chunk has been decrypted.
 #[derive(Clone, Copy)]
 pub struct StreamHeader {
     header: CiphertextHeader,
@@ -84,7 +84,8 @@ pub struct StreamHeader {
 }
 
 impl StreamHeader {
-    /// Accepts exactly 112 bytes of suite 2. The nonce ends with the binding and four zeros.
+    /// Parses a header of suite 2, which must have exactly 112 bytes. Its nonce field must end with the binding byte and four
+    /// zeros.
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let head = *bytes.first_chunk::<HEADER_BYTES>().ok_or(Malformed::Short)?;
         if bytes.len() > HEADER_BYTES {
@@ -133,13 +134,14 @@ impl KeyDerivation {
 /// The position in a stream.
 struct StreamState {
     header: StreamHeader,
-    /// The AAD of every chunk: SHA-256 of a message's AAD.
+    /// The associated data of every chunk. It is the SHA-256 of the associated data that a single message would have.
     aad: Digest,
     /// SHA-256 of the context, if the key depends on it.
     context_digest: Option<Digest>,
     /// Number of the next chunk.
     number: u32,
-    /// Set if the material is in an HSM, which is too slow to ask for each chunk.
+    /// The cached key of the stream. It is set if the material is in an HSM, because an HSM is too slow to derive the key for each
+    /// chunk.
     kept_key: Option<Arc<DerivedKey>>,
 }
 
@@ -155,7 +157,7 @@ impl StreamState {
         StreamState { header, aad, context_digest: header.binding.context_digest(context), number: 0, kept_key: None }
     }
 
-    /// The stream's key. Fails if `material` is not the stream's own.
+    /// Returns the stream's key. Fails if the stream was started with different material.
     fn derive_key(&self, material: &Material) -> Result<Arc<DerivedKey>, Undecryptable> {
         let derivation =
             KeyDerivation::for_header(material.context(), self.header.header(), Suite::Stream, self.context_digest)?;
@@ -166,7 +168,7 @@ impl StreamState {
         }
     }
 
-    /// Prefix 7, u32 i, u8 last.
+    /// Returns a chunk's nonce: the 7-byte prefix, the chunk number (u32), and a flag (u8) that marks the last chunk.
     fn chunk_nonce(&self, position: ChunkPosition) -> [u8; NONCE_BYTES] {
         let mut nonce = [0; NONCE_BYTES];
         let (prefix, rest) = nonce.split_at_mut(NONCE_PREFIX_BYTES);
@@ -184,7 +186,7 @@ impl StreamState {
         }
     }
 
-    /// The position after one more chunk. None if no number is left, because a nonce must not be used twice.
+    /// Returns the state for the next chunk. Returns None if the chunk numbers are used up, because a nonce must not be used twice.
     fn advance(self) -> Option<Self> {
         Some(StreamState { number: self.number.checked_add(1)?, ..self })
     }
@@ -237,7 +239,7 @@ impl StreamSealer {
         &self.0.header
     }
 
-    /// Seals a chunk that is not the last: [`CHUNK_BYTES`] of plaintext.
+    /// Seals any chunk except the last one. The chunk must have exactly [`CHUNK_BYTES`] of plaintext.
     pub fn seal_middle_chunk(
         self,
         material: &Material,
@@ -272,8 +274,8 @@ impl StreamSealer {
     }
 }
 
-/// Opens a stream chunk by chunk. The last chunk consumes the opener, and so does an error. Until the last chunk has been opened,
-/// the stream may be truncated.
+/// Decrypts a stream chunk by chunk. The last chunk consumes the opener, and so does an error. Only a valid last chunk proves that
+/// the stream was not truncated.
 pub struct StreamOpener(StreamState);
 
 impl StreamOpener {
@@ -302,7 +304,7 @@ impl StreamOpener {
         &self.0.header
     }
 
-    /// Opens a chunk that is not the last: [`SEALED_CHUNK_BYTES`].
+    /// Opens any chunk except the last one. The chunk must have exactly [`SEALED_CHUNK_BYTES`].
     pub fn open_middle_chunk(self, material: &Material, sealed: &[u8]) -> Result<(SecretBytes, Self), Undecryptable> {
         let chunk = self.open_chunk(material, sealed, ChunkPosition::Middle)?;
         Ok((chunk, StreamOpener(self.0.advance().ok_or(Undecryptable)?)))
@@ -399,7 +401,7 @@ impl Chunker {
     }
 }
 
-/// Allocates the whole buffer at once: one that grows would leave copies of the plaintext behind.
+/// Allocates the whole buffer at once, because a growing buffer would leave copies of the plaintext in memory.
 fn allocate_buffer(bytes: usize) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(Vec::with_capacity(bytes))
 }

@@ -13,11 +13,12 @@ const FORMAT_WITH_OLD_SIGNATURES: u16 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UseKind {
     Any,
-    /// A signature or a MAC made with a version older than the primary version. A rotation has no effect on such a caller.
+    /// A signature or a MAC made with a version older than the primary version. Rotating the key does not move such a caller to a
+    /// new version.
     OldSignature,
 }
 
-/// Days since 1970 in UTC, by version.
+/// Maps a version number to a day, counted since 1970 in UTC.
 type DaysByVersion = BTreeMap<u32, u32>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,14 +8,14 @@ use crate::time::{DAY_MS, UnixMs};
 
 /// The default wait between the request to destroy a version and its destruction. A key or its tenant can set a different wait.
 pub const DESTROY_WAIT_MS: u64 = 30 * DAY_MS;
-/// Dates may be this far ahead before they count as wrong.
+/// Allowed clock skew. A timestamp counts as wrong only if it is more than this far in the future.
 pub const CLOCKS_APART_MS_MAX: u64 = 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionState {
     Enabled,
     Disabled,
-    /// Can be restored until it is destroyed, which is not before this time.
+    /// The version will be destroyed at this time or later. It can be restored until it is destroyed.
     DestroyScheduled(UnixMs),
     /// The material was deleted at this time.
     Destroyed(UnixMs),
@@ -43,14 +43,15 @@ impl VersionState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyPolicy {
-    /// Never changes: the encryption of the material is bound to it.
+    /// True if the key may be exported. This never changes, because the encryption of the material is bound to this flag.
     pub exportable: bool,
-    /// No version can be scheduled for destruction.
+    /// If true, no version can be scheduled for destruction.
     pub protected: bool,
-    /// Never changes, so that an administrator cannot shorten it.
+    /// The wait before a version is destroyed. It never changes, so that an administrator cannot shorten it.
     pub destroy_wait_ms: u64,
     pub rotation: Option<RotationSchedule>,
-    /// When custodians exempted the key from the rule `max_rotation_period`. The key's record stores this after its versions.
+    /// The time at which custodians exempted the key from the rule `max_rotation_period`. In the key's record, this field follows
+    /// the versions.
     pub exempt_since: Option<UnixMs>,
 }
 
@@ -73,14 +74,14 @@ pub struct RotationSchedule {
 }
 
 impl RotationSchedule {
-    /// None for a period of 0.
+    /// Returns None if `period_ms` is 0, which means no rotation.
     pub fn starting_at(at: UnixMs, period_ms: u64) -> Option<RotationSchedule> {
         (period_ms > 0).then_some(RotationSchedule { period_ms, next: at.plus_ms(period_ms) })
     }
 }
 
 impl KeyRecord {
-    /// 0 if the key has no schedule.
+    /// Returns the rotation period, or 0 if the key has no rotation schedule.
     pub fn rotation_period_ms(&self) -> u64 {
         self.policy.rotation.map_or(0, |rotation| rotation.period_ms)
     }
@@ -90,13 +91,14 @@ impl KeyRecord {
         self.versions.last().map_or(self.created, |newest| newest.created)
     }
 
-    /// A key that cannot encrypt is never due, because a new version would undo an administrator's decision.
+    /// Returns true if a scheduled rotation is due. A key that cannot encrypt is never due, because a new version would make it
+    /// encrypt again, against an administrator's decision.
     pub fn is_rotation_due(&self, now: UnixMs) -> bool {
         self.policy.rotation.is_some_and(|rotation| rotation.next <= now) && self.version_for_encryption().is_ok()
     }
 
-    /// True if the newest version was dated by a clock that ran ahead, so that the next rotation is more than a period
-    /// away.
+    /// Returns true if the newest version has a creation time in the future, and the next rotation is more than one period away.
+    /// This happens if a clock was ahead when the version was created.
     pub fn is_rotation_too_far_ahead(&self, now: UnixMs) -> bool {
         let latest = now.plus_ms(CLOCKS_APART_MS_MAX);
         self.versions.last().is_some_and(|newest| newest.created > latest)

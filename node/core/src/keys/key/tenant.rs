@@ -24,26 +24,27 @@ pub enum TransitMove {
     None,
     /// The old server still serves the tenant's keys.
     Shared,
-    /// Keys that Transit creates have Vault's format.
+    /// The migration is complete. Keys that are created through the Transit API use Vault's ciphertext format.
     Finished,
 }
 
 /// In every field, 0 means "not set". If a tenant has no record, no field is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TenantPolicy {
-    /// For new AES keys.
+    /// The default rotation period for new AES keys.
     pub rotation_period_ms: u64,
-    /// The default for new keys, and the minimum for all.
+    /// The wait before destruction. It is the default for new keys, and the minimum for all keys.
     pub destroy_wait_ms: u64,
     pub keys_max: u32,
-    /// Keys are counted only while `keys_max` is set, because counting prevents concurrent key creation in the tenant.
+    /// The number of keys in the tenant. It is updated only while `keys_max` is set, because updating it makes concurrent key
+    /// creations conflict.
     pub keys: u32,
     pub objects_max: u32,
-    /// Counted like `keys`. Destroyed objects do not count.
+    /// The number of objects that are not destroyed. Like `keys`, it is updated only while its quota is set.
     pub objects: u32,
     /// The number of destroyed objects whose material is still kept. None until the first object is created under an object quota.
     pub restorable_objects: Option<u32>,
-    /// How many former names were stored because of grants by the tenant's administrators.
+    /// The number of distinct names that the tenant's administrators have used in grants. Each of them is stored as a former name.
     pub granted_names: u32,
     /// These rules apply in addition to the cluster's rules.
     pub rules: KeyRules,
