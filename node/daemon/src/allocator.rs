@@ -8,16 +8,16 @@ use std::ffi::{c_int, c_void};
 #[global_allocator]
 static ALLOCATOR: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 
-/// Call it before any thread starts.
+/// Configures both allocators. Call this before any thread starts.
 pub fn configure() {
     turn_off_huge_pages();
     #[cfg(target_env = "gnu")]
     keep_large_blocks_out_of_the_heap();
 }
 
-/// glibc gives each large block its own mapping, and unmaps it when the block is freed. After that, glibc raises its threshold for
-/// "large", unless the threshold was set explicitly. RocksDB's write buffers would then come from the heap, which does not release
-/// them after a flush.
+/// Pins glibc's mmap threshold. glibc gives each block above the threshold its own mapping, and unmaps the block when it is freed.
+/// Unless the threshold was set explicitly, glibc then raises it. RocksDB's later write buffers would come from the heap, and the
+/// heap would not return their memory after a flush.
 #[cfg(target_env = "gnu")]
 fn keep_large_blocks_out_of_the_heap() {
     /// glibc's initial mmap threshold.
@@ -27,8 +27,8 @@ fn keep_large_blocks_out_of_the_heap() {
     unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE_BYTES) };
 }
 
-/// mimalloc asks for transparent huge pages. With them, Linux refills the pages that the node has returned, and a page fault can
-/// wait for memory compaction.
+/// Turns off transparent huge pages, which mimalloc requests by default. With huge pages, Linux refills memory that the node has
+/// returned to the system, and a page fault can wait for memory compaction.
 fn turn_off_huge_pages() {
     // Emulators and some sandboxes reject this call. Ignore the error, because the node works without it.
     let _ = rustix::thread::disable_transparent_huge_pages(true);

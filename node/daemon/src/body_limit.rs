@@ -1,6 +1,6 @@
 //! Limits on request bodies. Each part of a message must arrive before a timeout. Long messages and long responses count against a
-//! byte budget, both per node and per caller, until the response has been sent. So a caller cannot fill the memory or lock others
-//! out by never finishing a message or never reading a response.
+//! byte budget, both per node and per caller, until the response has been sent. These limits stop a caller that never finishes a
+//! message, or never reads a response, from filling the memory or locking out other callers.
 
 use crate::shares::{Holder, ShareRules, Shares};
 use bytes::Bytes;
@@ -24,11 +24,12 @@ const PART_MS_MAX: u64 = 30_000;
 const PART_BYTES: usize = 256 << 10;
 /// Maximum total size of long messages that a node has not answered yet. One certificate may use half of this budget.
 const LONG_BYTES_MAX: usize = 256 << 20;
-/// Maximum total size of unsent long responses to short messages, such as lists: per node, and per certificate.
+/// Maximum total size of long responses that wait to be sent: per node, and per certificate. Only responses to short requests count
+/// here, for example a long list.
 const ANSWERS_BYTES_MAX: usize = 256 << 20;
 const ANSWERS_BYTES_PER_KEY_MAX: usize = 32 << 20;
-/// Maximum size of a short message or response, in bytes. Load from other callers never causes a short one to be rejected. Every
-/// encryption is short.
+/// A message or response of up to this many bytes counts as short. A short message is never rejected because of load from other
+/// callers. The messages of an encryption are always short.
 pub const SHORT_BYTES: usize = 128 << 10;
 
 /// Counts the bytes of long messages or answers in flight.
@@ -49,7 +50,7 @@ impl ByteBudget {
     }
 }
 
-/// The bytes of one message or answer, counted in a [`ByteBudget`] until this is dropped.
+/// Counts the bytes of one message or response in a [`ByteBudget`] until the reservation is dropped.
 pub struct ByteReservation {
     holder: Holder,
     budget: Arc<ByteBudget>,
@@ -85,7 +86,7 @@ impl Drop for ByteReservation {
     }
 }
 
-/// The body of a request that is not a stream.
+/// Wraps the body of a non-streaming request, and enforces the timeout and the byte budget.
 pub struct BodyLimit {
     body: tonic::body::Body,
     /// Fires when the next part is late. None until a read has to wait, because most messages arrive together with their headers.

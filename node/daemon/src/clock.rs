@@ -19,7 +19,7 @@ impl Clock for MachineClock {
     }
 }
 
-/// A time before the epoch becomes the epoch.
+/// Returns the time since the epoch. A time before the epoch is treated as the epoch.
 fn timespec_to_duration(at: Timespec) -> Duration {
     let seconds = u64::try_from(at.tv_sec);
     let nanos = u32::try_from(at.tv_nsec);

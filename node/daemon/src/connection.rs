@@ -23,8 +23,8 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-/// Minimum lifetime of a connection with a certificate, in milliseconds, so that the caller learns why its calls are rejected. This
-/// does not apply if the certificate expires or its CA is no longer trusted.
+/// Grace period for a new connection with a certificate, in milliseconds. The connection stays open this long, so that the caller can
+/// learn why its calls are rejected. There is no grace period if the certificate expires or its CA is no longer trusted.
 pub const CLOSE_GRACE_MS: u64 = 5_000;
 
 pub struct AcceptedConnection<I> {
@@ -91,7 +91,8 @@ impl<I> AcceptedConnection<I> {
         (config.close_reason)(&self.info)
     }
 
-    /// Writes check this too, so that an unauthenticated client cannot keep its connection by never reading.
+    /// Fails if the connection was evicted. Both reads and writes call this. Otherwise an unauthenticated client could keep its
+    /// connection open by never reading the responses.
     fn check_not_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         match &mut self.proof {
             Proof::Certificate(_) => Ok(()),

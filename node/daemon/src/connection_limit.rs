@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Connections or requests that a certificate with a cluster role always gets.
+/// The number of connections or requests that are reserved for each certificate with a cluster role.
 const RESERVED_PER_KEY: usize = 16;
-/// Refusals are logged only this often, because refused clients reconnect at once and would fill the log.
+/// Minimum time between two log lines about refusals. Refused clients reconnect at once, and would otherwise fill the log.
 const LOG_REFUSAL_EVERY: Duration = Duration::from_secs(1);
 
 pub struct ConnectionLimit {
@@ -24,14 +24,14 @@ pub struct ConnectionPermit {
     holder: Holder,
 }
 
-/// Counts one connection, under the limit and in the metrics, until it is dropped.
+/// Counts one connection against the limit and in the metrics, until the slot is dropped.
 pub struct ConnectionSlot {
     _permit: ConnectionPermit,
     _counted: GaugeGuard,
 }
 
 impl ConnectionLimit {
-    /// `per_key_max`: see [`ShareRules`]. Without a `service`, all holders have the same priority.
+    /// Creates a limit. [`ShareRules`] explains `per_key_max`. If `service` is None, all callers have the same priority.
     pub fn new(total_max: usize, per_key_max: Option<usize>, service: Option<Arc<Service>>) -> Arc<ConnectionLimit> {
         let rules = ShareRules { total_max, per_key_max, reserved_per_key: RESERVED_PER_KEY };
         Arc::new(ConnectionLimit { shares: Shares::new(rules, service), refusal_logged_at: Mutex::default() })

@@ -1,5 +1,5 @@
-//! Checks that the data folder is still at its path. The database does not notice when the folder is deleted: its files
-//! stay open without a name, and everything written to them is lost when the process ends.
+//! Checks that the data folder is still at its path. The database does not notice when the folder is deleted. It keeps writing to its
+//! open, unlinked files, and all that data is lost when the process ends.
 
 use claviger_rocks::RocksDisk;
 use claviger_server::Node;
@@ -30,8 +30,8 @@ impl fmt::Display for FolderGone {
 
 impl error::Error for FolderGone {}
 
-/// Checks that a node can start in that folder. The node creates the folder itself, but not its parent: a missing
-/// parent is a typo, or a disk that is not mounted.
+/// Checks that `folder` exists or can be created. The node creates the folder but not its parent, because a missing parent indicates
+/// a typo or an unmounted disk.
 pub fn check_exists_or_can_be_created(folder: &Path) -> Result<(), String> {
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match (folder.metadata(), parent.is_dir()) {

@@ -1,4 +1,4 @@
-//! The development node: creates its folder with authorities, certificates and a slot key.
+//! The development node. This module creates the node's folder with CAs, certificates and a slot key.
 
 use crate::{
     config::{
@@ -86,7 +86,8 @@ impl DevFolder {
         Ok(DevFolder { config, short_periods, keys, folder })
     }
 
-    /// Acts as the administrator, so that key policies apply and the audit log names a caller.
+    /// Creates the keys given with `--key`. Calls the service as the administrator, so that key policies apply and the audit log
+    /// names a caller.
     pub async fn create_keys(&self, node: &Node) -> Result<(), BoxError> {
         if self.keys.is_empty() {
             return Ok(());
@@ -103,8 +104,8 @@ impl DevFolder {
         Ok(())
     }
 
-    /// One administrator, who creates keys, and one program, which may use every key of the tenant `default`. No
-    /// identity has both roles, not even here.
+    /// Returns the request that initializes the cluster with two identities. The administrator creates keys, and the application may
+    /// use every key of the tenant `default`. Even on a development node, no identity has both roles.
     pub fn init_request(&self) -> InitRequest {
         let tenant = TENANT.parse().expect("a constant name");
         let all = KeyGrant {
@@ -134,8 +135,8 @@ impl DevFolder {
         }
     }
 
-    /// Prints a warning, and how to try the node. The lines for the shell are also written to `env` and `env-app` in
-    /// the folder.
+    /// Prints a warning, and instructions for trying the node. Also writes the shell `export` lines to the files `env` and `env-app`
+    /// in the node's folder.
     pub fn write_env_files_and_print_banner(&self, clients: SocketAddr, metrics: SocketAddr) -> Result<(), BoxError> {
         let me = self.shell_exports(clients, "me")?;
         let app = self.shell_exports(clients, "app")?;
@@ -172,7 +173,7 @@ impl DevFolder {
     }
 }
 
-/// Some systems do not let a client connect to `0.0.0.0` or `[::]`.
+/// Replaces a wildcard address with loopback, because some systems do not let a client connect to `0.0.0.0` or `[::]`.
 fn address_to_dial(listen: SocketAddr) -> SocketAddr {
     match listen.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, listen.port()).into(),
@@ -196,7 +197,7 @@ fn create_or_verify_dev_folder_marker(folder: &Path) -> Result<(), BoxError> {
     made.map_err(|e| format!("{}: {e}", folder.display()))?;
 
     let marker = folder.join(MARKER);
-    // If a mounted folder does not exist, a container engine creates it with root as the owner.
+    // The folder may belong to root: a container engine creates a missing mount folder with root as the owner.
     let not_ours =
         |e: io::Error| format!("{}: {e}; the node's user must be able to write this folder", folder.display());
 
@@ -254,7 +255,7 @@ fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// An authority whose key is never saved, so it cannot issue further certificates later.
+/// A CA for the development node. Its key is never saved, so it cannot issue more certificates later.
 struct DevAuthority {
     pem: String,
     issuer: Issuer<'static, KeyPair>,

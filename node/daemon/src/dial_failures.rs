@@ -6,7 +6,7 @@ use rustls::AlertDescription;
 use std::collections::BTreeMap;
 use std::io;
 
-/// A cluster has fewer addresses, so only a mistake can reach this limit.
+/// Maximum number of addresses that are remembered. A cluster has fewer addresses, so only a mistake can reach this limit.
 const ADDRESSES_MAX: usize = 256;
 
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! Measures the data disk for the node's reserve, and exports how the audit log uses the disk.
+//! Measures the data disk so that the node can keep a reserve of free space, and exports metrics on the audit log's disk usage.
 
 use crate::config::{DaemonConfig, follow_audit_retention};
 use claviger_rocks::{DiskSpace, RocksDisk};
@@ -9,14 +9,14 @@ use std::sync::{Arc, atomic::AtomicU64};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// At 100,000 calls per second, the audit log takes 14 MB of the reserve in this time.
+/// Time between two measurements. At 100,000 calls per second, the audit log uses 14 MB of the disk reserve in this time.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 /// The metric's value if the disk is not filling up: 100 years.
 const DAYS_MAX: f64 = 36_500.0;
 
 type FloatGauge = Gauge<f64, AtomicU64>;
 
-/// The tasks end when the result is dropped.
+/// Starts the background tasks that watch the disk and limit the audit log. The tasks end when the returned set is dropped.
 pub fn start_tasks(config: &DaemonConfig, node: &Arc<Node>, disk: &Arc<RocksDisk>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(report_disk_usage_forever(node.clone(), disk.clone()));
@@ -35,7 +35,7 @@ async fn report_disk_usage_forever(node: Arc<Node>, disk: Arc<RocksDisk>) {
     loop {
         let node = node.clone();
         let disk = disk.clone();
-        // After a failure, the last measurement stays in force.
+        // If a measurement fails, the node keeps using the previous measurement.
         let _ = tokio::task::spawn_blocking(move || measure(&disk).map(|usage| node.set_disk_usage(usage))).await;
 
         tokio::time::sleep(MEASURE_INTERVAL).await;

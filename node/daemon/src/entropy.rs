@@ -1,10 +1,10 @@
-//! The machine's random generator: one for each thread, often reseeded by the system.
+//! The machine's random generator. Each thread has its own generator, which is frequently reseeded from the operating system.
 //!
-//! It is ChaCha20 with fast key erasure. Each refill first replaces the key, and bytes that were handed out are wiped
-//! from the buffer, so a stolen memory image does not reveal earlier output. Seeds are at most two seconds old, so the
-//! outputs of two copies of a virtual machine differ after that time at the latest. A forked process could continue
-//! with a copy of the generator, but a fork without exec needs unsafe code, which our crates forbid. Checking the
-//! process id on each call would cost more than a nonce.
+//! The generator is ChaCha20 with fast key erasure. Each refill first replaces the key, and bytes are wiped from the buffer when they
+//! are handed out, so a stolen memory image does not reveal earlier output. A seed is used for up to two seconds, so two clones of a
+//! virtual machine produce different output after two seconds at the latest. The generator does not detect forks, because checking
+//! the process ID on each call would cost more than generating a nonce. A forked process could continue with a copy of the generator,
+//! but a fork without exec needs unsafe code, which our crates forbid.
 
 use claviger_core::secret::{StackUse, with_wiped_stack};
 use claviger_env::entropy::Entropy;
@@ -21,8 +21,8 @@ use zeroize::Zeroize;
 const RESEED_BYTES_MAX: u64 = 1 << 20;
 /// Maximum age of a seed, in whole seconds of [`CLOCK`]. The real age can be up to one second more.
 const RESEED_SECONDS_MAX: i64 = 1;
-/// Wall clock with the resolution of the kernel's tick: it is read for each nonce, so it must be cheap. It includes the
-/// time in which the machine is suspended. If the clock is set, forward or back, the generator is reseeded.
+/// The clock that measures the age of a seed. It is read for each nonce and must be cheap, so it is the wall clock at the resolution
+/// of the kernel's tick. It keeps counting while the machine is suspended. Setting it forward or back causes a reseed.
 const CLOCK: ClockId = ClockId::RealtimeCoarse;
 const KEY_BYTES: usize = 32;
 const BUFFER_BYTES: usize = 1_024;
@@ -42,7 +42,7 @@ thread_local! {
 struct ThreadRng {
     key: [u8; KEY_BYTES],
     buffer: [u8; BUFFER_BYTES],
-    /// Start of the bytes that were not handed out yet. All bytes before it are zero.
+    /// Offset of the first byte in `buffer` that has not been handed out yet. All bytes before this offset are zero.
     unused: usize,
     drawn_bytes: u64,
     /// The time of the last reseed, in seconds of [`CLOCK`]. None before the first seed.
@@ -108,7 +108,7 @@ impl ThreadRng {
     }
 
     fn replace_key_and_refill_buffer(&mut self) {
-        // The first 32 bytes of a key's stream are the next key; the buffer is the rest.
+        // The first 32 bytes of the key stream become the next key. The bytes after them fill the buffer.
         let mut stream = ChaCha20Rng::from_seed(self.key);
         stream.fill_bytes(&mut self.key);
         stream.fill_bytes(&mut self.buffer);

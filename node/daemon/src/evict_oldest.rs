@@ -36,7 +36,8 @@ impl EvictOldest {
     pub async fn reap_finished_task(&mut self) {
         match self.tasks.join_next().await {
             Some(Ok(number)) => _ = self.by_age.remove(&number),
-            // An aborted task has already been removed. A task that panicked is removed when it becomes the oldest.
+            // The task was aborted or has panicked. An aborted task is no longer in `by_age`. A task that panicked stays in `by_age`
+            // until it is evicted as the oldest.
             Some(Err(_)) => {}
             None => std::future::pending().await,
         }

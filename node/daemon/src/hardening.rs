@@ -40,8 +40,8 @@ fn describe_low_open_files_limit(limit: Option<u64>, sockets: usize) -> Option<S
     ))
 }
 
-/// Locks all memory of the process to keep it out of swap, because plaintexts also pass through library buffers. Logs the result,
-/// or what is missing.
+/// Locks all memory of the process to keep it out of swap. Locking only our own buffers is not enough, because plaintexts also pass
+/// through library buffers. Logs the result, and what to change if memory could be swapped out.
 pub fn try_lock_memory_and_log() {
     match lock_memory() {
         Ok(()) => tracing::info!("memory is locked: keys cannot be written to swap"),
@@ -55,7 +55,7 @@ pub fn try_lock_memory_and_log() {
     }
 }
 
-/// Fails if there is a limit on locked memory, because reaching that limit later would end the process.
+/// Locks all memory. Fails if a limit on locked memory applies, because the process would end when it later reached that limit.
 fn lock_memory() -> io::Result<()> {
     let bound = getrlimit(Resource::Memlock).maximum;
     let exempt = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
@@ -69,7 +69,7 @@ fn lock_memory() -> io::Result<()> {
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
 }
 
-/// Also true if the swap configuration cannot be read.
+/// Returns true if the host has swap, or if the swap configuration cannot be read.
 fn has_swap() -> bool {
     fs::read_to_string("/proc/swaps").map_or(true, |swaps| swaps.lines().count() > 1)
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// standard input. If `[hsm]` names a program, this function only tests the program.
 ///
 /// # Errors
-/// The section or the PIN is missing, the token refuses, or the new key does not decrypt what it has encrypted.
+/// Fails if the `[hsm]` section or the PIN is missing, if the token refuses, or if the new key cannot decrypt its own ciphertext.
 pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<String> {
     let (config, section) = load_config(file)?;
     let hsm = match section {
@@ -31,8 +31,8 @@ pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<S
     ))
 }
 
-/// Prints each result as soon as it is known, because a slow device takes minutes. The lines are printed as comments, because they
-/// follow the printed settings.
+/// Tests the HSM, and prints each result as soon as it is known, because a slow device takes minutes. The results are printed as TOML
+/// comments, because they appear after the settings in the same output.
 ///
 /// # Errors
 /// Fails if the login fails. It is not an error if the device lacks a mechanism.

@@ -1,6 +1,6 @@
-//! `node.pub` in the data folder: the number and the public key of the node that last started there. `clavigerd check`
-//! cannot open the database of a running node, so it uses this file to detect a replaced key while the node can still
-//! be saved.
+//! The file `node.pub` in the data folder holds the number and the public key of the node that last started there. `clavigerd check`
+//! reads this file to detect that the node's key was replaced, while the node is still running and can be saved. It cannot use the
+//! database for this, because the running node has the database open.
 
 use crate::config::DaemonConfig;
 use claviger_env::network::PeerCertificate;
@@ -37,8 +37,8 @@ fn format_identity_line(identity: &PeerCertificate) -> String {
     format!("node {} ed25519 {}\n", identity.claimed_id, hex::encode(identity.key.0))
 }
 
-/// Compares the node's key with the key in the file. The check passes if the file is missing, damaged or from another node: the
-/// node later compares its key with the member list. The outer error means that the file cannot be read.
+/// Compares the node's key with the key in `node.pub`. The check passes if that file is missing, damaged or from another node,
+/// because the node later compares its key with the member list anyway. The outer error means that the file cannot be read.
 pub fn check_key_matches(
     config: &DaemonConfig,
     identity: &PeerCertificate,
@@ -66,7 +66,7 @@ pub fn read_node_number(config: &DaemonConfig) -> Option<u64> {
     number.parse().ok()
 }
 
-/// Writes the file after a successful start. The node also runs without the file.
+/// Writes `node.pub` after a successful start. A failure is only logged, because the node can run without this file.
 pub fn save_node_public_key(config: &DaemonConfig, identity: &PeerCertificate) {
     let path = identity_file_path(config);
     let line = format_identity_line(identity);

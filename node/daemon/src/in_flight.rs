@@ -22,15 +22,15 @@ use std::{
 };
 use tonic::Status;
 
-/// Health checks and seal requests have limits of their own: an administrator must be able to inspect and seal a
-/// flooded node. A health watch can last as long as its caller likes.
+/// Health checks and seal requests have separate limits, because an administrator must be able to inspect and seal a flooded node. A
+/// health watch stays in flight until its caller ends it.
 pub const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
 const SEAL_PATH_PREFIX: &str = "/claviger.v1.Seal/";
 /// Maximum requests in flight under [`SEAL_PATH_PREFIX`]: in total, and per certificate.
 const SEAL_MAX: usize = 1_024;
 const SEAL_PER_KEY_MAX: usize = 16;
 
-/// The limit as a layer, shared by all connections.
+/// A tower layer that limits the requests in flight. All connections share it.
 #[derive(Clone)]
 pub struct InFlightLimit {
     general: Arc<ConnectionLimit>,
@@ -43,7 +43,7 @@ pub struct InFlightLimit {
 }
 
 impl InFlightLimit {
-    /// Allows up to `total_max` requests. One certificate may use half of them. `service` knows the callers' rights.
+    /// Allows up to `total_max` requests. One certificate may use half of them. `service` is used to look up the callers' rights.
     pub fn new(total_max: usize, service: Option<Arc<Service>>, traffic: ListenerMetrics) -> Self {
         InFlightLimit::with_per_key_max(total_max, total_max.div_ceil(2), service, traffic)
     }
@@ -163,9 +163,9 @@ pub fn too_many_requests_response() -> Response {
     Status::resource_exhausted("this node is handling too many requests; try again").into_http()
 }
 
-/// A call that passes its permit to the body of its response.
+/// The future of a call. It holds the call's permit, and passes the permit on to the response body.
 pub struct PermitHoldingFuture<F> {
-    /// None once the call has begun.
+    /// Completes when the pacer lets the call begin. None once the call has begun.
     turn: Option<Turn>,
     answer: Pin<Box<F>>,
     /// None after the resources have moved to the response body.

@@ -1,5 +1,5 @@
-//! A program in place of an HSM: `[hsm] program` prints a key that a TPM or another key store has unwrapped, and that
-//! key locks the node's slot. The key is wiped after each use.
+//! Uses an external program instead of an HSM. The program in `[hsm] program` prints a key that a TPM or another key store has
+//! unwrapped. That key locks the node's slot, and is wiped after each use.
 
 mod output;
 mod process;
@@ -19,14 +19,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longest run of the program. A hardware TPM can need many seconds to derive its primary key.
+/// Time limit for one run of the program. A hardware TPM can need many seconds to derive its primary key.
 pub const RUN_TIME_MAX: Duration = Duration::from_secs(30);
-/// Minimum time between probe runs of a working program. Each run may be billed, and leaves a record in the external key store.
+/// While the program works, a probe runs it again only after this time. The external key store may bill and log each run.
 const RECHECK_AFTER: Duration = Duration::from_secs(300);
-/// The pause before a retry doubles from the first value to the second.
+/// The first and the longest pause before a retry. The pause doubles with each retry.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const LOCK_RETRY_AFTER: Duration = Duration::from_secs(15);
-/// How many consecutive runs for `slot add` may fail before the retry pause applies. A repaired program can thus be tried at once.
+/// `slot add` may rerun a failing program this many times in a row before it must wait for the retry pause. This lets an operator try
+/// a repaired program at once.
 const LOCK_FAILURES_MAX: u32 = 3;
 const KEY_ID_DOMAIN: &[u8] = b"claviger/v1/program-key-id\0";
 
@@ -50,7 +51,7 @@ struct Shared {
 struct LastRun {
     result: Result<KeyId, HsmFailed>,
     ended: Instant,
-    /// True if, since this run, a slot was rejected because it needs a different key.
+    /// True if a slot was rejected after this run because the slot needs a different key than the program printed.
     is_other_key_wanted: bool,
     retry_after: Duration,
     /// Failed runs for `slot add` since the program last worked.
@@ -79,10 +80,10 @@ impl KeyProgram {
         }))
     }
 
-    /// Runs the program twice.
+    /// Runs the program twice, and checks that it prints the same key both times.
     ///
     /// # Errors
-    /// A run fails, or the two keys differ.
+    /// Fails if a run fails, or if the two keys differ.
     pub async fn check_prints_one_key(&self) -> Result<(), HsmFailed> {
         if key_id(&self.fetch_key().await?) == key_id(&self.fetch_key().await?) {
             return Ok(());
@@ -104,7 +105,8 @@ impl KeyProgram {
         key
     }
 
-    /// Older clients repeat `slot add` five times a second, and each run may be a failed login at the other key store.
+    /// Limits how often `slot add` runs a failing program. Older clients repeat `slot add` five times per second, and each run may
+    /// count as a failed login at the external key store.
     fn limit_runs_of_failing_program(&self) -> Result<(), HsmFailed> {
         let mut last_run = self.0.last_run.lock();
         let Some(last) = last_run.as_mut().filter(|last| last.result.is_err()) else { return Ok(()) };

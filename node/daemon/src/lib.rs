@@ -1,8 +1,8 @@
-//! clavigerd: the node as a process. It gives the node a real clock, randomness, disk and network, and adds
-//! configuration, TLS and hardening. The node itself is `claviger-server`; `wiring` connects the two. Nearly all of it
-//! is a library, so that a test can run the same process on a faulty disk.
+//! clavigerd: the node as a process. This crate gives the node a real clock, randomness, disk and network, and adds configuration,
+//! TLS and hardening. The node's logic is in `claviger-server`, and the module `wiring` connects it to these parts. Nearly all of
+//! this crate is a library, so that a test can run the same process on a faulty disk.
 //!
-//! Must not contain decisions of the node: the simulator runs the node without this crate.
+//! This crate must not contain any of the node's decision logic, because the simulator runs the node without this crate.
 
 pub mod args;
 mod body_limit;
@@ -68,7 +68,7 @@ pub type CommandResult<T = ()> = Result<T, Box<dyn Error>>;
 /// joins the cluster that issued the ticket.
 ///
 /// # Errors
-/// Why the node could not start, or had to end.
+/// Fails if the node cannot start, or if an error forces it to stop.
 pub fn run_node(file: &Path, ticket: Option<&Path>) -> CommandResult {
     let config = DaemonConfig::load(file)?;
     logs::init_logging(&config.log);
@@ -106,7 +106,7 @@ pub fn run_node_with_hooks(file: &Path, hooks: Hooks) -> CommandResult {
 /// As [`run_node`].
 pub fn run_dev_node(data: &Path, options: DevOptions) -> CommandResult {
     hardening::harden_process()?;
-    // The shell does not replace `~` in `--data=~/dev`.
+    // Expand `~` here, because the shell does not expand it in `--data=~/dev`.
     let data = data
         .to_str()
         .and_then(|text| home::resolve_against_home_or_base(Path::new(""), text))
@@ -119,7 +119,7 @@ pub fn run_dev_node(data: &Path, options: DevOptions) -> CommandResult {
 /// Checks a configuration and all files that it names. Returns the effective settings, without secrets.
 ///
 /// # Errors
-/// What is wrong with the configuration or a file.
+/// Fails if the configuration is invalid, or if a file that it names cannot be used.
 pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     let config = DaemonConfig::load(file)?;
     let now = clock::MachineClock.now();
@@ -130,12 +130,12 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     data_folder::check_exists_or_can_be_created(&config.node.data_dir)?;
     let mut text = config.to_string();
     match identity_file::check_key_matches(&config, &configs.identity) {
-        // Convert the error to text, so that the exit status is not 3. That status is only for a node that was started.
+        // Convert the error to text, so that `check` does not exit with status 3. Only a node that was started uses that status.
         Ok(compared) => compared.map_err(|other| other.to_string())?,
         Err(e) => writeln!(text, "# tls.peers: the key was not compared with the key in the data folder: {e}")?,
     }
-    // Only warn. If a service runs this check before each start, it must get as far as the start, because exit status 3 from the
-    // start is what stops the service's retries.
+    // Only warn about an unusable data folder. A service may run this check before each start. The check must pass so that the start
+    // itself fails with exit status 3, because only that status stops the service from retrying.
     let obstacle = describe_unusable_data_folder(&config);
     if let Some(obstacle) = &obstacle {
         writeln!(text, "# node: {obstacle}")?;
@@ -152,8 +152,8 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
         writeln!(text, "# hsm: the program was not run; `clavigerd hsm-key` tries it")?;
     }
     if let Some(HsmSection::Pkcs11(hsm)) = &config.hsm {
-        // Only warn, because a node can still vote without its HSM. Do not log in to the HSM: if a service runs this check before
-        // each start, a wrong PIN would be tried twice.
+        // Only warn, because a node can still vote without its HSM. Do not log in to the HSM here. A service may run this check
+        // before each start, and a wrong PIN would then be tried twice: by the check and by the node.
         let pin = tls::read_pin(&hsm.pin_file).map(drop).map_err(|error| error.to_string());
         let module_exists =
             std::fs::metadata(&hsm.module).map(drop).map_err(|e| format!("{}: {e}", hsm.module.display()));
@@ -161,7 +161,7 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
             writeln!(text, "# hsm: {error}; until that is corrected, custodians must open the node")?;
         }
     }
-    // Only a warning, because a name in a context may be any text.
+    // These characters suggest a list or a pattern instead of one name. Only warn, because a context name may be any text.
     for name in config.audit_context.iter().filter(|name| name.contains([',', ';', ' ', '"', '*'])) {
         writeln!(
             text,

@@ -46,13 +46,14 @@ use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{service::Routes, transport::Server};
 
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
-/// Connections that the system holds for us before we accept them.
+/// Maximum number of connections that the kernel queues until we accept them.
 const BACKLOG: u32 = 4_096;
 /// Maximum authenticated connections that wait for the gRPC server to take them.
 const QUEUED_CONNECTIONS_MAX: usize = 64;
-/// Pause when the process has no file descriptor left, in milliseconds: no event signals that one is free.
+/// How long to pause accepting when the process is out of file descriptors, in milliseconds. The listener has to poll, because no
+/// event signals that a descriptor is free again.
 const NO_FILES_PAUSE_MS: u64 = 10;
-/// The protocol name of callers in TLS (ALPN).
+/// The ALPN protocol name that callers negotiate in TLS.
 pub const HTTP2: &[u8] = b"h2";
 /// No ALPN name. KMIP does not have one, and HTTP clients use HTTP/1.1 if none is negotiated.
 pub const NO_ALPN: &[u8] = b"";
@@ -63,22 +64,22 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const STRANGER_HTTP2_BYTES_MAX: usize = 64 << 10;
 /// Maximum total size of one request's headers.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// A caller may always cancel this many calls that the node has not read yet. This is h2's default.
+/// A caller may always cancel at least this many calls before the node has read them. This is the default of the h2 crate.
 const PENDING_RESETS_MIN: usize = 20;
-/// A silent connection gets a ping after this time, and is dropped if it does not answer; in milliseconds.
+/// An idle connection is pinged after this many milliseconds, and is dropped if it does not answer.
 const KEEP_ALIVE_MS: u64 = 20_000;
 const KEEP_ALIVE_ANSWER_MS_MAX: u64 = 10_000;
 
 /// Becomes true when the process must stop.
 pub type StopSignal = watch::Receiver<bool>;
 
-/// Completes on a stop, or when the sender is dropped.
+/// Completes when a stop is signalled, or when the signal's sender is dropped.
 pub async fn wait_for_stop(mut stop: StopSignal) {
     // The error means that the sender was dropped, which is a stop too.
     let _ = stop.wait_for(|s| *s).await;
 }
 
-/// Returns the reason if a connection must be closed now. `I` describes its other end.
+/// Returns the reason if a connection must be closed now. `I` describes the client at the other end of the connection.
 pub type CloseReasonFn<I> = dyn Fn(&I) -> Option<&'static str> + Send + Sync;
 
 /// Takes the DER leaf certificate and the client's address, and builds the value that handlers find in a request's extensions.
@@ -88,13 +89,13 @@ pub type AdmitFn<I> = dyn Fn(Bytes, IpAddr) -> Option<I> + Send + Sync;
 /// Settings of a listener. `I` is what gRPC handlers learn about the certificate of a connection.
 pub struct ListenerConfig<I> {
     pub tls: Arc<LiveTls>,
-    /// Chooses the TLS configuration and the authorities.
+    /// The kind of listener. It determines the TLS configuration and the trusted CAs.
     pub port: ListenerKind,
     /// The protocol name that TLS must have negotiated (ALPN).
     pub protocol: &'static [u8],
-    /// While this service cannot answer calls, connections are closed before their handshake.
+    /// If set, new connections are closed before their handshake whenever this service cannot answer calls.
     pub only_while_healthy: Option<Arc<Service>>,
-    /// Knows the callers' rights, and records refused certificates in its audit log. None at the port for peers.
+    /// Used to look up the callers' rights, and to record refused certificates in the audit log. None on the peer port.
     pub service: Option<Arc<Service>>,
     pub admit: Box<AdmitFn<I>>,
     /// Decides whether to close a connection. It is not called during a short grace period after connecting, so that callers learn
@@ -102,7 +103,7 @@ pub struct ListenerConfig<I> {
     pub close_reason: Box<CloseReasonFn<I>>,
     /// Returns true if more responses are about to be written. A small write is then delayed and sent together with them.
     pub more_follows: Box<dyn Fn() -> bool + Send + Sync>,
-    /// To check whether a certificate has expired.
+    /// Used to check whether a certificate has expired.
     pub clock: Arc<dyn Clock>,
     pub limits: LimitsSection,
     pub traffic: ListenerMetrics,
@@ -152,13 +153,14 @@ where
     served
 }
 
-/// A gRPC server with the limits and timeouts of every connection.
+/// Returns a gRPC server builder with the limits and timeouts that apply to every connection.
 pub fn configure_grpc_server(limits: &LimitsSection) -> Server {
-    // During a stall, every call in flight may time out before the node reads it, so allow one pending reset per stream. More
-    // resets close the connection, as a defence against rapid resets (CVE-2023-44487).
+    // While the node is stalled, a client may time out and reset all of its calls before the node reads them. So allow one pending
+    // reset per stream. More resets close the connection, as a defence against the rapid reset attack (CVE-2023-44487).
     let pending_resets_max = (limits.streams_per_connection as usize).max(PENDING_RESETS_MIN);
 
-    // Set no grace period: if one is set, tonic 0.14.9 never sends GOAWAY. Calls and streams in flight continue.
+    // Do not set a grace period for the connection age: with a grace period, tonic 0.14.9 never sends GOAWAY. Without one, calls and
+    // streams in flight continue after the age limit.
     let server = match limits.connection_age_seconds {
         0 => Server::builder(),
         seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),
@@ -173,7 +175,8 @@ pub fn configure_grpc_server(limits: &LimitsSection) -> Server {
         .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_ANSWER_MS_MAX)))
 }
 
-/// Accepts connections until `stop`. Returns those that have passed their handshake, and the task that accepts them.
+/// Starts a task that accepts connections until `stop`. Returns a channel with the connections that have completed their handshake,
+/// and the task's handle.
 pub fn spawn_tls_accept_loop<I: ToHolder + Send + Sync + 'static>(
     listener: TcpListener,
     listener_config: ListenerConfig<I>,
@@ -186,8 +189,8 @@ pub fn spawn_tls_accept_loop<I: ToHolder + Send + Sync + 'static>(
 pub type Request = tonic::codegen::http::Request<tonic::body::Body>;
 pub type Response = tonic::codegen::http::Response<tonic::body::Body>;
 
-/// Answers requests that are not gRPC with status 415, as gRPC's specification asks. gRPC's own errors have status 200,
-/// which an HTTP client takes for success.
+/// Answers non-gRPC requests with HTTP status 415, as the gRPC specification asks. A normal gRPC error has HTTP status 200, which a
+/// plain HTTP client would mistake for success.
 #[derive(Clone)]
 pub struct GrpcOnly<S>(pub S);
 
@@ -253,7 +256,7 @@ fn is_per_connection_error(e: &io::Error) -> bool {
     matches!(e.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset | io::ErrorKind::Interrupted)
 }
 
-/// Takes a new connection through its handshake. A failed handshake ends the connection, and is counted.
+/// Performs the handshake of a new connection. If the handshake fails, closes the connection and counts the failure.
 async fn handshake_and_admit<I: ToHolder>(
     stream: TcpStream,
     address: IpAddr,
@@ -286,7 +289,8 @@ async fn handshake_and_admit<I: ToHolder>(
     }
 
     if port.is_for_tokens() {
-        // HTTP/1.1 reads a body only when it is asked for. HTTP/2 would read as much as its windows allow.
+        // Only HTTP/2 needs a read limit, because it buffers as much as its windows allow. HTTP/1.1 reads a body only when the
+        // handler asks for it.
         let read_bytes_max = if listener_config.protocol == HTTP2 { STRANGER_HTTP2_BYTES_MAX } else { usize::MAX };
         let (watch, slot) = AdmissionWatch::new(connection_limit, listener_config.traffic.clone(), read_bytes_max);
         let Some(info) = (listener_config.admit)(Bytes::new(), address) else { return };
@@ -317,7 +321,8 @@ async fn handshake_and_admit<I: ToHolder>(
     let _ = accepted_tx.send(AcceptedConnection::new(stream, listener_config, info, Proof::Certificate(proven))).await;
 }
 
-/// Writes no audit record for a client without a certificate, such as a port scanner or a load balancer's probe.
+/// Writes an audit record if the handshake failed because the client's certificate was refused. Clients without a certificate, such
+/// as port scanners and load balancer probes, are not audited.
 fn audit_if_certificate_refused<I>(listener_config: &ListenerConfig<I>, address: IpAddr, error: &io::Error) {
     let Some(service) = &listener_config.service else { return };
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -363,7 +368,8 @@ fn log_tls_incompatibility(port: ListenerKind, address: IpAddr, error: &io::Erro
         NoSignatureSchemesInCommon => {
             "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens], or RSA in [tls.kmip]"
         }
-        // A client with only RSA key exchange sends no groups, and rustls notices that first.
+        // If a client supports only RSA key exchange, it sends no key exchange groups. rustls reports the missing groups before it
+        // compares the cipher suites.
         NoCipherSuitesInCommon | NoKxGroupsInCommon => {
             "it has no cipher suite in common with this node, which needs ECDHE with AES-GCM or ChaCha20; the client may \
              also need an RSA server certificate, which [tls.kmip] can hold"

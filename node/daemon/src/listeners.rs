@@ -19,13 +19,13 @@ use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 
 /// How long a stopping node waits for caller requests to finish, in milliseconds.
 pub const DRAIN_MS_MAX: u64 = 5_000;
-/// Longest wait until the node has handed over its leadership and sealed itself, in milliseconds.
+/// How long to wait for the node to hand over its leadership and seal itself, in milliseconds.
 const SHUTDOWN_MS_MAX: u64 = 15_000;
 /// Maximum peer requests in flight: in total, and per certificate. The second limit keeps one peer from blocking the votes of others.
 const PEER_REQUESTS_MAX: usize = 4_096;
 const PEER_REQUESTS_PER_KEY_MAX: usize = 512;
 
-/// The sockets, bound before the data folder is touched.
+/// The listening sockets. They are bound before the node touches its data folder.
 pub struct Sockets {
     clients: TcpListener,
     peers: TcpListener,
@@ -37,7 +37,7 @@ pub struct Sockets {
     token_aws: Option<TcpListener>,
 }
 
-/// The addresses that the system has bound. They differ from the configuration if that names port 0.
+/// The addresses that were actually bound. They differ from the configured addresses where the configured port is 0.
 pub struct BoundAddresses {
     pub clients: SocketAddr,
     pub peers: SocketAddr,
@@ -70,7 +70,7 @@ impl Sockets {
     }
 }
 
-/// The running listeners. The caller listeners stop first, so that peers can still take over.
+/// The running listeners. The caller listeners stop before the peer listener, so that peers can still take over from this node.
 pub struct RunningListeners {
     callers: ListenerGroup,
     peers: ListenerGroup,
@@ -216,7 +216,8 @@ impl CallerListeners<'_> {
             tls: self.tls.clone(),
             port,
             protocol: if is_grpc { listen::HTTP2 } else { listen::NO_ALPN },
-            // A KMIP client tries its next server only when it cannot connect.
+            // Turn away KMIP connections while the node is unhealthy, because a KMIP client tries its next server only if it cannot
+            // connect.
             only_while_healthy: (port == ListenerKind::Kmip).then(|| service.clone()),
             service: Some(service.clone()),
             admit: Box::new(move |leaf, address| {

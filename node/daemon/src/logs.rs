@@ -24,10 +24,10 @@ impl<S: Subscriber> Layer<S> for RaftMuter {
     }
 }
 
-/// Must be called once.
+/// Sets up logging. Call this exactly once.
 pub fn init_logging(log: &LogSection) {
-    // At `debug`, these libraries log every frame, which may contain a secret: they stay at `warn`. openraft warns of
-    // every heartbeat that fails or is slow; `discovery.rs` reports once which nodes do not answer.
+    // Keep the network libraries at `warn`: at `debug` they log every frame, and a frame may contain a secret. Keep openraft at
+    // `error`: it warns about every failed or slow heartbeat, and `discovery.rs` already reports unresponsive nodes once.
     let filter =
         EnvFilter::new(format!("{0},h2=warn,hyper=warn,rustls=warn,tower=warn,tonic=warn,openraft=error", log.level));
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr);
@@ -37,7 +37,7 @@ pub fn init_logging(log: &LogSection) {
     }
 }
 
-/// As https://no-color.org says.
+/// Returns true if `NO_COLOR` is set and not empty, as specified at https://no-color.org.
 fn wants_no_color() -> bool {
     std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
 }

@@ -1,4 +1,4 @@
-//! `clavigerd`: runs the verb of the command line, and turns its result into an exit status.
+//! `clavigerd`: runs the subcommand given on the command line, and turns its result into an exit status.
 
 mod allocator;
 

@@ -90,8 +90,8 @@ fn wants_prometheus_text<T>(request: &Request<T>) -> bool {
     names("text/plain") && !names("application/openmetrics-text")
 }
 
-/// Converts OpenMetrics to the older Prometheus format. In that format, a counter's description also has the suffix `_total`, and
-/// there are no `# UNIT` or `# EOF` lines.
+/// Converts OpenMetrics to the older Prometheus text format. In the older format, a counter's name also ends in `_total` in the lines
+/// that describe the counter, and there are no `# UNIT` or `# EOF` lines.
 fn to_prometheus_text(openmetrics: &str) -> String {
     let mut text = String::with_capacity(openmetrics.len());
     let mut help = "";

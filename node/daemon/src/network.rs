@@ -42,13 +42,13 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// Longest time for TCP and TLS together, in milliseconds.
+/// Time limit for the TCP connect and the TLS handshake together, in milliseconds.
 const CONNECT_MS_MAX: u64 = 2_000;
-/// After a failure an address is not dialled again for this time, in milliseconds.
+/// After a failed dial, the address is not dialled again for this many milliseconds.
 const REDIAL_PAUSE_MS: u64 = 50;
-/// New calls move to a new connection if the current one has answered nothing for this long, which is twice the longest round trip.
-/// TCP doubles its retransmission delay after each lost packet, so an old connection can stay silent twice as long as the outage
-/// lasts. A new connection retries every second.
+/// If a connection has answered nothing for this long, new calls move to a new connection. The value is twice the longest round trip.
+/// A new connection recovers sooner, because it retries every second. On the old connection, TCP doubles its retransmission delay
+/// after each lost packet, so the silence can last twice as long as the outage.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// A connection that is silent for this long is dropped.
 const DROPPED_AFTER: Duration =
@@ -64,7 +64,7 @@ pub struct PeerNetwork(Arc<PeerConnectionPool>);
 struct PeerConnectionPool {
     tls: Arc<LiveTls>,
     clock: Arc<dyn Clock>,
-    /// The last attempt to connect for each address and kind of frame, in flight or done.
+    /// The latest connection attempt, running or finished, for each address and frame size (short or long).
     dials: Mutex<BTreeMap<PoolKey, SharedDial>>,
     failures: Arc<DialFailures>,
 }
@@ -108,7 +108,8 @@ impl Network for PeerNetwork {
                 }
                 let connection =
                     pool.reuse_connection_or_dial(&pool_key)?.await.map_err(|_| PeerCallFailed::Unreachable)?;
-                // The connection may be old, because the call that opened it may have given up long ago.
+                // Check even a connection that was just returned. An earlier call may have opened it long ago, and given up before
+                // using it.
                 if !connection.is_usable(pool.clock.now()) {
                     return Err(PeerCallFailed::Unreachable);
                 }
@@ -191,10 +192,12 @@ impl PeerConnectionPool {
         Ok(dial)
     }
 
-    /// Returns a replacement only after the replacement has connected, because the old connection may just be congested.
+    /// Dials a replacement if `old` is stalled. Returns the replacement only after it has connected, because `old` may just be
+    /// congested.
     fn replace_if_stalled(self: &Arc<Self>, old: &OutboundConnection, pool_key: &PoolKey) -> Option<SharedDial> {
         let mut replacement = old.replacement.lock().unwrap_or_else(PoisonError::into_inner);
-        // On a slow link, a long frame may take this long even though the connection is not stalled.
+        // Never replace the connection for long frames. On a slow link, a long frame can exceed the stall timeout on a working
+        // connection.
         if pool_key.long || !old.pending.is_stalled() {
             *replacement = None;
             return None;
@@ -220,7 +223,7 @@ impl PeerConnectionPool {
         async move { task.await.unwrap_or_else(|_| Err(DialFailedAt(Instant::now()))) }.boxed().shared()
     }
 
-    /// Before each step, sets `cause` to what a failure or a timeout would mean.
+    /// Connects to `to`. Before each step, sets `cause` to the cause that should be reported if that step fails or times out.
     async fn connect(&self, to: &str, cause: &mut DialFailure) -> io::Result<OutboundConnection> {
         let generation = self.tls.reload_generation();
         let configs = self.tls.configs();
@@ -234,7 +237,8 @@ impl PeerConnectionPool {
         stream.set_nodelay(true)?;
 
         *cause = DialFailure::NoTls;
-        // rustls needs a name here. `PeerVerifier` ignores it, and an IP address is not sent to the peer.
+        // rustls requires a server name, so pass the IP address. `PeerVerifier` ignores the name, and TLS does not send an IP address
+        // to the peer.
         let name = ServerName::from(stream.peer_addr()?.ip());
         let stream = TlsConnector::from(configs.dial.clone()).connect(name, stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(peer_framing::PROTOCOL) {
@@ -248,7 +252,8 @@ impl PeerConnectionPool {
         let expires_at = parse_leaf_certificate(leaf).map_or(UnixMs(0), |f| f.expires_at);
         let chain = ProvenChain::new(stream.get_ref().1, self.tls.clone(), ListenerKind::Peers, generation);
 
-        // In TLS 1.3, a peer refuses our certificate only after our side of the handshake has ended.
+        // Record later errors as dial failures too. In TLS 1.3, a peer refuses our certificate only after our side of the handshake
+        // has ended.
         let failures = self.failures.clone();
         let to = to.to_owned();
         let on_error = move |error: io::Error| match dial_failures::classify(&error) {
@@ -270,7 +275,7 @@ struct OutboundConnection {
     /// Closed when the connection's task ends.
     ended: watch::Receiver<()>,
     pending: Arc<PendingRequests>,
-    /// The attempt to connect again, while this connection is stalled.
+    /// The attempt to open a replacement connection. Set only while this connection is stalled.
     replacement: Arc<Mutex<Option<SharedDial>>>,
     from: PeerCertificate,
     chain: Arc<ProvenChain>,
@@ -322,12 +327,12 @@ impl OutboundConnection {
     }
 }
 
-/// A frame to send, and where its answer goes.
+/// A frame that waits to be sent, and the channel for its answer.
 struct QueuedRequest {
     kind: u32,
     body: Bytes,
     deadline: Duration,
-    /// None for a ping: any answer shows that the peer is alive.
+    /// None for a ping. No caller waits for a ping's answer, because any answer shows that the peer is alive.
     answer: Option<oneshot::Sender<Option<WireResult>>>,
 }
 
@@ -336,9 +341,10 @@ struct PendingRequests {
     last_call_id: AtomicU64,
     /// When the peer last read or sent something.
     last_activity: Mutex<Instant>,
-    /// The send time of the first request after the last response.
+    /// When the oldest request since the last response was sent. None if no request was sent since then.
     unanswered_since: Mutex<Option<Instant>>,
-    /// The latest deadline of a long frame. Until then the peer may be silent, because the frame may still be in a buffer or proxy.
+    /// The latest deadline of any long frame that was sent. Until this time, a silent peer is not considered dead, because the frame
+    /// may still be in a buffer or a proxy.
     transfer_until: Mutex<Instant>,
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<Option<WireResult>>>>,
 }
@@ -354,8 +360,8 @@ impl PendingRequests {
         }
     }
 
-    /// Called for each response. Also called for each written part of a long frame, because on a slow connection the response to
-    /// such a frame arrives much later.
+    /// Records that the peer is alive. This is called for each response. It is also called for each written part of a long frame,
+    /// because on a slow connection the response to a long frame arrives much later.
     fn record_activity(&self) {
         *self.last_activity.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
@@ -383,7 +389,8 @@ impl PendingRequests {
         requests: mpsc::WeakSender<QueuedRequest>,
     ) -> io::Result<()> {
         let (replies, mut out) = peer_framing::split_into_frame_reader_and_writer(stream);
-        // When one direction ends, the other one is dropped. Callers that still wait see their channel close.
+        // When either reading or writing ends, the other future is dropped. Callers that are still waiting then see their channel
+        // close.
         let ended = tokio::select! {
             written = peer_framing::write_queued_messages_in_batches(&mut out, &mut queue, |request| Some((self.register_and_build_wire_request(request)?, ())), || self.record_activity()) => written,
             heard = self.deliver_replies_and_keep_alive(replies, requests) => heard,
@@ -402,7 +409,8 @@ impl PendingRequests {
         }
 
         self.lock_unanswered_since().get_or_insert_with(Instant::now);
-        // Do not extend the deadline on a silent connection: retried frames would keep a dead connection open forever.
+        // A long frame extends `transfer_until`, except on a connection that is already silent. Otherwise retried frames would keep a
+        // dead connection open forever.
         if body.len() > SHORT_BYTES_MAX && self.idle_time() <= DROPPED_AFTER {
             let mut transfer_until = self.lock_transfer_until();
             *transfer_until = (*transfer_until).max(Instant::now() + deadline);
@@ -460,7 +468,7 @@ impl PendingRequests {
         {
             let ping =
                 QueuedRequest { kind: peer_framing::PING, body: Bytes::new(), deadline: Duration::ZERO, answer: None };
-            // If the queue is full, the frames in it serve as a ping.
+            // If the queue is full, no ping is needed: the queued frames also make the peer answer.
             let _ = requests.try_send(ping);
         }
         Ok(())

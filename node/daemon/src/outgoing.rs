@@ -1,5 +1,5 @@
-//! The body of a response on its way out. HTTP/2 buffers what the caller does not read, so a call counts under its
-//! limit until the last byte was sent.
+//! The body of a response that is being sent. HTTP/2 buffers data that the caller has not read, so a call counts against the limit on
+//! requests in flight until its last byte is sent.
 
 use crate::{
     body_limit::{ByteReservation, SHORT_BYTES},
@@ -30,13 +30,13 @@ pub struct CallResources {
 
 pub struct OutgoingBody {
     body: tonic::body::Body,
-    /// Produced, but not handed to HTTP/2 yet.
+    /// Bytes that the body has produced, but that were not passed to HTTP/2 yet.
     rest: Bytes,
     held: Arc<CallResources>,
     refused: bool,
 }
 
-/// HTTP/2 drops these bytes after sending them, or when the connection ends.
+/// One piece of a response. It holds the call's resources until HTTP/2 drops it, either after sending it or when the connection ends.
 struct BodyPiece {
     bytes: Bytes,
     _sending: SendGuard,
@@ -60,8 +60,8 @@ impl OutgoingBody {
         Frame::data(Bytes::from_owner(BodyPiece { bytes, _sending: sending, _held: self.held.clone() }))
     }
 
-    /// Takes a frame of the response. A long response to a short message must fit into the byte budget; otherwise the caller gets
-    /// an error.
+    /// Accepts a data frame of the response, and returns its first piece. If a long response to a short request does not fit into the
+    /// byte budget, returns an error for the caller instead.
     fn first_piece_or_over_budget_error(&mut self, data: Bytes) -> Frame<Bytes> {
         let CallResources { message, answer, sent, .. } = &*self.held;
         let needs_room = data.len() > SHORT_BYTES && *sent == SendKind::Response && !message.has_reserved_bytes();

@@ -1,21 +1,21 @@
-//! Lets a flood of requests begin a few at a time.
+//! Paces a flood of requests, so that only a few of them begin at a time.
 //!
-//! tokio runs ready tasks in order. If thousands of requests are ready, each step of Raft and of every other caller waits for all
-//! of them. So on a busy port, only a few requests begin in each pass through the runtime's queue. Callers with many requests wait
-//! in a separate lane. A request leaves its lane before it begins, so a request that waits for a distant leader or an HSM does not
-//! delay others.
+//! tokio runs ready tasks in order. If thousands of requests are ready, Raft and all other callers wait behind them at every step. So
+//! on a busy port, only a few requests begin in each pass through the runtime's queue. The other requests wait in two queues, called
+//! lanes: one for callers with many requests, and one for all other callers. A request leaves its lane before it begins, so it does
+//! not delay other requests while it waits for a distant leader or an HSM.
 
 use crate::shares::Load;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// No request waits while the number of requests in flight is within this limit.
+/// Requests are paced only while more than this many are in flight.
 const UNPACED_REQUESTS_MAX: usize = 80;
-/// A SPIFFE ID with more requests in flight uses the lane for floods.
+/// If a SPIFFE ID has more than this many requests in flight, its requests wait in the `flooding` lane.
 const MODEST_REQUESTS_MAX: usize = 32;
-/// How many requests per lane and runtime thread begin in one pass. During a flood of 2,000 encryptions, another caller waits 0.11
-/// times as long as the flood's requests do. With the value 6, that ratio is 0.14.
+/// How many requests begin in one pass, per lane and runtime thread. Measured during a flood of 2,000 encryptions: with this value,
+/// another caller's latency is 0.11 times the latency of the flood's requests. With the value 6, the ratio is 0.14.
 const STARTS_PER_THREAD: usize = 3;
 
 /// Completes when a request may begin.
@@ -43,7 +43,7 @@ impl Pacer {
         Some(Box::pin(async move {
             let lane = if load.of_id <= MODEST_REQUESTS_MAX { &pacer.modest } else { &pacer.flooding };
             let _place = lane.acquire().await;
-            // Returns after the runtime has polled its sockets and timers.
+            // `yield_now` returns only after the runtime has polled its sockets and timers.
             tokio::task::yield_now().await;
         }))
     }

@@ -28,13 +28,13 @@ use tokio::{
 
 /// Longest reason for a refusal, in bytes.
 const REASON_BYTES_MAX: usize = 1_024;
-/// A response larger than this many bytes keeps its permit until it is written, which limits how many large responses can wait. A
-/// smaller response frees its permit at once, so that a peer that reads no responses cannot block other peers.
+/// A response larger than this many bytes keeps its permit until it is written. This limits how many large responses can be queued. A
+/// smaller response frees its permit at once, so that a peer cannot block other peers by not reading its responses.
 const SHORT_BYTES_MAX: usize = 4 << 10;
-/// A connection is dropped if the peer reads nothing of an answer for this time, in milliseconds.
+/// A connection is dropped if the peer makes no progress reading a response for this many milliseconds.
 const WRITE_STALL_MS_MAX: u64 = peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP_ALIVE_ANSWER_MS_MAX;
-/// A connection without requests and answers is dropped after this time, in milliseconds: a living peer would have sent
-/// a ping. On a narrow link, the ping may wait behind a long frame.
+/// A connection is dropped after this many milliseconds without requests or responses, because a live peer would have sent a ping.
+/// The value allows for a slow link, on which the ping may wait behind a long frame.
 const SILENCE_MS_MAX: u64 = peer_framing::KEEP_ALIVE_MS + PEER_CALL_MS_MAX;
 
 /// Serves peers until `stop`, then finishes the frames in flight.
@@ -99,7 +99,7 @@ impl PeerHandler {
         }
     }
 
-    /// Frames in flight are dropped when the connection breaks.
+    /// Reads and handles the peer's requests. If the connection breaks, the requests in flight are dropped.
     async fn read_and_handle_requests(
         &self,
         from: PeerCertificate,
@@ -227,7 +227,7 @@ fn decode_request(req: Option<io::Result<BytesMut>>) -> io::Result<Ask> {
     Ask::decode(req.freeze()).map_err(io::Error::other)
 }
 
-/// Fails after a long silence, but only if no frame is in flight.
+/// Fails if the connection has been silent for too long and no frame is in flight.
 fn check_idle_timeout(last_activity: Instant, idle: bool) -> io::Result<()> {
     let silent = idle && last_activity.elapsed() > Duration::from_millis(SILENCE_MS_MAX);
     if silent { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }

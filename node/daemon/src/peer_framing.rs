@@ -1,8 +1,8 @@
-//! The protocol between nodes, for both ends of a connection: messages with a length prefix, many of them written at
-//! once.
+//! The protocol between nodes, used by both ends of a connection. Each message has a length prefix, and queued messages are combined
+//! into one write.
 //!
-//! It is not gRPC: one gRPC call for each frame costs several times as much as the Raft frames themselves, and every
-//! read waits for such a frame.
+//! The protocol is not gRPC, because a gRPC call per frame would cost several times as much as the Raft frame itself. That cost
+//! matters, because every read waits for such a frame.
 
 use bytes::{Buf, BufMut, BytesMut};
 use claviger_env::network::FRAME_BYTES_MAX;
@@ -18,7 +18,7 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 pub const PROTOCOL: &[u8] = b"claviger-peer/1";
 /// Longest message, in bytes: a frame and its overhead.
 pub const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX + 1_024;
-/// After this long without traffic, in milliseconds, the end that dialled sends a ping.
+/// The dialling node sends a ping after this many milliseconds without traffic.
 pub const KEEP_ALIVE_MS: u64 = 5_000;
 /// If nothing arrives within this many milliseconds after the ping, the end that dialled drops the connection.
 pub const KEEP_ALIVE_ANSWER_MS_MAX: u64 = 3_000;
@@ -29,9 +29,9 @@ pub const PING: u32 = 0;
 
 /// Maximum messages that wait to be written on one connection.
 pub const QUEUED_MESSAGES_MAX: usize = 256;
-/// Messages are gathered up to this size, in bytes, and written at once.
+/// Queued messages are combined into one write, up to this many bytes.
 const WRITE_BATCH_BYTES: usize = 64 << 10;
-/// A buffer that grew beyond this size, in bytes, is not kept.
+/// If the write buffer has grown beyond this many bytes, it is freed instead of reused.
 const BUFFER_BYTES_KEPT: usize = 256 << 10;
 
 pub type FrameReader<S> = FramedRead<ReadHalf<S>, LengthDelimitedCodec>;
@@ -42,9 +42,9 @@ pub fn split_into_frame_reader_and_writer<S: AsyncRead + AsyncWrite>(stream: S) 
     (FramedRead::new(read, codec), write)
 }
 
-/// Writes the items that arrive in `from`, batching those that are queued, until all senders are dropped. `message`
-/// turns each item into a message and a guard that is dropped after the message is written; None skips the item.
-/// `on_progress` is called whenever a part was written and more is left.
+/// Writes the items that arrive in `from` until all senders are dropped. Items that are already queued are written as one batch.
+/// `message` converts each item into a message and a guard, or returns None to skip the item. The guard is dropped after the message
+/// is written. `on_progress` is called after each partial write.
 ///
 /// # Errors
 /// Fails if writing to the connection fails.
@@ -71,7 +71,8 @@ pub async fn write_queued_messages_in_batches<S: AsyncWrite, T, M: Message, P>(
             if to.write_buf(&mut out).await? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            // A message written in one piece does not show that the peer is reading, because the kernel has only buffered it.
+            // Report progress only after a partial write. A write that completes at once does not show that the peer is reading,
+            // because the kernel may only have buffered it.
             if out.has_remaining() {
                 on_progress();
             }

@@ -15,8 +15,8 @@ const DOMAIN: &[u8] = b"claviger/v1/refused-pin\0";
 /// Longest PIN on standard input, in bytes.
 const PIN_BYTES_MAX: usize = 4_096;
 
-/// Identifies each rejected PIN by the hash of a signature made with the node's identity key. Only this node can therefore check a
-/// PIN against the marker.
+/// A marker file that remembers rejected PINs. For each PIN, it stores the hash of a signature made with the node's identity key. So
+/// only this node can check whether a PIN is in the file.
 struct RefusedPinMarker {
     file: PathBuf,
     identity: SigningKey,
@@ -29,7 +29,7 @@ pub struct PinSource {
 }
 
 impl PinSource {
-    /// Reads the file again for each login.
+    /// Returns a source that reads the PIN from `file` again for each login.
     pub fn from_file(file: PathBuf) -> PinSource {
         let from = file.display().to_string();
         PinSource { from, read: Box::new(move || tls::read_pin(&file).map_err(|error| error.to_string())) }
@@ -38,9 +38,9 @@ impl PinSource {
     /// Reads the first line of standard input now.
     ///
     /// # Errors
-    /// The line is empty or cannot be read.
+    /// Fails if the line is empty or cannot be read.
     pub fn from_stdin() -> Result<PinSource, String> {
-        // Allocated in full: a growing buffer would leave copies of the PIN behind.
+        // Allocate the full capacity now, because a growing buffer would leave copies of the PIN in memory.
         let mut line = Vec::with_capacity(PIN_BYTES_MAX);
         let read = io::stdin().lock().take(PIN_BYTES_MAX as u64).read_until(b'\n', &mut line);
         let line = SecretBytes::from_vec(line);

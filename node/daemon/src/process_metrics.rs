@@ -1,4 +1,4 @@
-//! Metrics of the process and its host, beside those of the node.
+//! Metrics of the process and its host. They are exported together with the node's own metrics.
 
 use crate::{disk_budget::BudgetMetrics, metrics_server, tls::LiveTls};
 use claviger_rocks::RocksDisk;

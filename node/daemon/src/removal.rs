@@ -1,10 +1,10 @@
-//! The file `removed` in the data folder records that the node has left its cluster. Without the file, a removed node that restarts
-//! and reaches no member would not know this, and could be opened as a second cluster.
+//! The file `removed` in the data folder records that the node has left its cluster. A removed node needs this file if it restarts
+//! and cannot reach any member. Without the file, the node would not know about its removal, and could be opened as a second cluster.
 
 use std::path::{Path, PathBuf};
 use std::{error, fmt, fs};
 
-/// The node must not start.
+/// The node was removed from its cluster or missed a recovery, so it must not start.
 #[derive(Debug)]
 pub struct NodeRemoved(PathBuf);
 

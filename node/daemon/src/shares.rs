@@ -1,5 +1,5 @@
-//! Divides a limit on connections, requests or bytes among callers. Usage is counted per key and also per SPIFFE ID, because every
-//! pod of a workload has its own key and can get new keys freely.
+//! Divides a limit on connections, requests or bytes among callers. Usage is counted per caller key. It is also counted per SPIFFE
+//! ID, because a workload can have any number of keys: every pod has its own key, and can get new keys freely.
 
 use claviger_core::name::Digest;
 use claviger_core::policy::Caller;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, hash_map::Entry};
 use std::sync::Arc;
 
-/// The caller or peer that a connection, a request or a message is counted for.
+/// The caller or peer whose share is charged for a connection, a request or a message.
 #[derive(Clone)]
 pub struct Holder {
     /// The digest that identifies the certificate or the credential.
@@ -33,7 +33,7 @@ impl Holder {
     }
 }
 
-/// The other end of a connection.
+/// Identifies the client at the other end of a connection, so that its usage can be counted.
 pub trait ToHolder {
     fn to_holder(&self) -> Holder;
 }
@@ -50,12 +50,12 @@ impl ToHolder for PeerCertificate {
     }
 }
 
-/// The size of a limit.
+/// The total size of a limit, and how much of it one key may use.
 #[derive(Clone, Copy)]
 pub struct ShareRules {
     pub total_max: usize,
-    /// The limit per key. If None, a key may take half of what other keys leave free; use this for resources that can be held
-    /// forever. If set, a key's first request or message is always allowed.
+    /// The limit per key. If None, a key may take half of the capacity that other keys leave free. Use None for resources that can be
+    /// held forever. If a limit is set, a key's first request or message is always allowed.
     pub per_key_max: Option<usize>,
     /// The amount that each key with a cluster role can always take, even beyond `total_max`.
     pub reserved_per_key: usize,
@@ -80,12 +80,12 @@ pub struct Load {
 
 pub struct Shares {
     rules: ShareRules,
-    /// Knows the callers' rights. None at the port for peers.
+    /// Used to look up the callers' rights. None on the peer port.
     service: Option<Arc<Service>>,
     taken: Mutex<Taken>,
 }
 
-/// Only holders that have taken something have entries.
+/// The amounts in use. The maps have entries only for keys and IDs that currently use something.
 #[derive(Default)]
 struct Taken {
     all: usize,
@@ -103,7 +103,7 @@ impl Shares {
     /// # Errors
     /// Fails if there is no room. In that case nothing is taken.
     pub fn try_take(&self, holder: &Holder, so_far: usize, more: usize) -> Result<(), LimitReached> {
-        // The rights are looked up only if they make a difference.
+        // Try with the lowest priority first, so that the caller's rights are looked up only if they make a difference.
         self.try_take_as(holder, Priority::NoRights, so_far, more).or_else(|_| {
             let known = self.service.as_ref().zip(holder.caller());
             let priority = known.map_or(Priority::Normal, |(service, caller)| service.priority_of(caller));
@@ -168,7 +168,8 @@ impl ShareRules {
 
         let left_by_others = |own: usize| self.total_max.saturating_sub(taken.all - own);
         let left = left_by_others(of_id);
-        // An ID with rights may take much more than half, because one workload with many replicas is often a cluster's only user.
+        // An ID with rights may take much more than half of the remaining capacity, because one workload with many replicas is often
+        // a cluster's only user.
         let per_id_max = if !has_rights {
             left.div_ceil(2)
         } else if of_id == of_key {

@@ -22,15 +22,16 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a connection may stay a stranger after its handshake.
 pub const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);
-/// A stranger that was told to leave has this time to read its answers.
+/// When an unauthenticated connection is told to close, the client has this long to read its responses.
 const STRANGER_LEAVE_TIME: Duration = Duration::from_secs(1);
-/// An admitted connection that was told to leave has this long, because a proxy may have calls of other callers in flight on it.
+/// When an admitted connection is told to close, it stays open for up to this long, because a proxy may have other callers' calls in
+/// flight on it.
 const ADMITTED_LEAVE_TIME: Duration = Duration::from_secs(5);
 /// How often the credential of an admitted connection is rechecked. Each request is authenticated separately, so this check only
 /// serves to close connections whose credential is no longer valid.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// Shared by a connection and its requests. `I` describes a caller.
+/// Records whether a connection is admitted. The connection and its requests share this state. `I` describes a caller.
 pub struct Admission<I> {
     admitted: OnceLock<(I, ConnectionSlot)>,
     /// Wakes the connection when it is admitted.
@@ -57,7 +58,7 @@ impl<I: Clone + ToHolder> Admission<I> {
 }
 
 impl<I> Admission<I> {
-    /// The caller of the first good token. None for a stranger.
+    /// Returns the caller that presented the first valid token. Returns None if the connection is not admitted yet.
     pub fn caller(&self) -> Option<&I> {
         self.admitted.get().map(|(caller, _)| caller)
     }
@@ -73,7 +74,7 @@ impl<I> Admission<I> {
     }
 }
 
-/// The socket's side of an [`Admission`]: decides whether the connection may go on.
+/// The part of an [`Admission`] that the socket uses. It decides whether the connection may stay open.
 pub struct AdmissionWatch<I> {
     pub admission: Arc<Admission<I>>,
     /// Set until the connection is admitted. The receiver is in the connection's [`StrangerSlot`].
@@ -81,11 +82,12 @@ pub struct AdmissionWatch<I> {
     /// How many more bytes may be read while the connection is a stranger. Further bytes stay in the socket.
     read_bytes_left: usize,
     checked_at: Instant,
-    /// Since when and why an admitted connection must close.
+    /// Set when an admitted connection is told to close. Holds the time and the reason.
     closing: Option<(Instant, &'static str)>,
 }
 
-/// A stranger's slot among the handshakes of a listener. Dropping the slot closes the connection, unless the connection was admitted.
+/// The slot that an unauthenticated connection occupies in a listener's limit on handshakes. Dropping the slot closes the connection,
+/// unless the connection was admitted.
 pub struct StrangerSlot {
     released: oneshot::Receiver<()>,
     leaving: CancellationToken,
@@ -138,7 +140,7 @@ impl<I> AdmissionWatch<I> {
         Ok(())
     }
 
-    /// False while a stranger has sent too much.
+    /// Returns false if the connection is not admitted yet and has reached its read limit.
     pub fn may_read(&self) -> bool {
         self.slot.is_none() || self.read_bytes_left > 0
     }

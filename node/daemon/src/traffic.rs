@@ -18,8 +18,8 @@ pub struct ListenerMetrics {
     pub connections: Gauge,
     /// Authenticated connections that were closed at once because of the connection limit.
     pub connections_refused: Counter,
-    /// Failed handshakes: certificate refused, timeout, or evicted by newer ones. At a port for tokens, a handshake
-    /// lasts until the first good token.
+    /// Handshakes that failed because of a refused certificate, a timeout, or eviction by newer handshakes. On a token port, the
+    /// handshake lasts until the first valid token.
     pub handshakes_failed: Counter,
     /// Handshakes with a certificate that is due for renewal.
     pub handshakes_expiring: Counter,
@@ -82,7 +82,8 @@ pub struct HandshakeGuard {
 }
 
 impl HandshakeGuard {
-    /// Call this when the certificate is verified, or when a stranger has presented a token or disconnected before its timeout.
+    /// Call this when the certificate is verified. On a token port, call this when the client has presented a token, or has
+    /// disconnected before its timeout.
     pub fn mark_succeeded(mut self) {
         self.done = true;
     }

@@ -29,7 +29,7 @@ use tonic::service::Routes;
 
 type StartError = Box<dyn Error>;
 
-/// The time that systemd allows after draining. The same as `TimeoutStopSec` in our unit.
+/// How long systemd lets the node take to stop after draining. This equals `TimeoutStopSec` in our unit file.
 const STOP_TIME_MAX: Duration = Duration::from_secs(45);
 
 /// Hooks for tests and measurements. By default they change nothing.
@@ -50,7 +50,7 @@ impl Default for Hooks {
 /// Runs a node until a signal or an error ends it.
 ///
 /// # Errors
-/// Why the node could not start, or had to end.
+/// Fails if the node cannot start, or if an error forces it to stop.
 pub fn build_runtime_and_run_node(
     config: DaemonConfig,
     dev_folder: Option<DevFolder>,
@@ -59,7 +59,7 @@ pub fn build_runtime_and_run_node(
 ) -> Result<(), StartError> {
     hardening::try_lock_memory_and_log();
     hardening::check_open_files_limit(config.limits.connections.saturating_add(config.limits.handshakes));
-    // Chosen here: otherwise a library might choose another provider.
+    // Install the TLS crypto provider explicitly. Otherwise a library might choose a different provider.
     aws_lc_rs::default_provider().install_default().map_err(|_| "a TLS provider was installed before ours")?;
 
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -163,7 +163,8 @@ async fn run_node(
     }
     notify_systemd(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     if outcome.as_ref().is_err_and(|error| error.is::<FolderGone>()) {
-        // Skip the graceful shutdown: the node could cast a vote during it, and that vote would not be saved.
+        // The data folder is gone, so skip the graceful shutdown. The node could cast a vote during the shutdown, and that vote would
+        // not be saved.
         return outcome;
     }
 
@@ -244,7 +245,8 @@ fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartEr
     Ok(NodeHsm { hsm: Arc::new(started), required: hsm.needed, extra_wait: Duration::ZERO })
 }
 
-/// After a failed write, the disk's contents are unknown. The node must not send another response, so it skips the graceful shutdown.
+/// Aborts the process without a graceful shutdown. After a failed write, the disk's contents are unknown, so the node must not send
+/// another response.
 fn abort_on_disk_failure(failure: &claviger_env::disk::DiskFailed) {
     tracing::error!(error = %failure, "the disk failed; the process ends at once, so that no answer depends on that \
                                        write");
@@ -279,7 +281,8 @@ impl ShutdownSignals {
     }
 }
 
-/// A sealed node gets no calls, so it need not drain. A second signal ends the wait.
+/// Waits for SIGTERM, and then lets the node drain its calls. A second SIGTERM ends the wait early. A sealed node skips the drain,
+/// because it gets no calls.
 async fn drain_after_signal(terminate: &mut Signal, node: &Node, drain: Duration) {
     terminate.recv().await;
     if drain.is_zero() || !node.is_open() {
@@ -297,7 +300,7 @@ async fn drain_after_signal(terminate: &mut Signal, node: &Node, drain: Duration
 pub async fn run_watchdog_pings(every: Duration) {
     loop {
         notify_systemd(&[NotifyState::Watchdog]);
-        // After a long pause, an interval would flood systemd with all missed pings.
+        // Sleep instead of using a tokio interval. After a long pause, an interval would send all missed pings to systemd at once.
         tokio::time::sleep(every).await;
     }
 }

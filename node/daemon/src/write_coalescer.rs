@@ -1,24 +1,26 @@
 //! Combines answers that follow each other closely into one write. Each write costs a system call, a TLS record and a
 //! wake-up at the other end, which together cost more than an encryption.
 //!
-//! The bytes stay in HTTP/2: it keeps what it could not write, and offers it again together with later answers.
+//! This module buffers nothing itself. When a write is delayed, HTTP/2 keeps the bytes, and offers them again together with later
+//! answers.
 
 use std::pin::pin;
 use std::task::{Context, Poll};
 
-/// A write of at least this many bytes is never delayed. This is half of what HTTP/2 buffers before it must write.
+/// A write of at least this many bytes is never delayed. The value is half of the amount that HTTP/2 can buffer before it has to
+/// write.
 const HELD_BYTES_MAX: usize = 8 << 10;
 
 /// Decides whether a write to one connection waits.
 #[derive(Default)]
 pub(crate) struct WriteCoalescer {
-    /// Bytes of the last write if it had to wait; otherwise 0.
+    /// The size of the last write if that write was delayed, and otherwise 0.
     bytes: usize,
 }
 
 impl WriteCoalescer {
-    /// Returns true if a write of `bytes` should be delayed because more data follows. A write is delayed only while it keeps
-    /// growing. The task is woken after all tasks that are ready now.
+    /// Returns true if a write of `bytes` should be delayed because more data follows. A write is delayed again only if it has grown
+    /// since the last attempt. After a delay, the task is woken once all currently ready tasks have run.
     pub fn should_delay(&mut self, cx: &mut Context<'_>, bytes: usize, more_follows: impl Fn() -> bool) -> bool {
         let waits = bytes > self.bytes && bytes < HELD_BYTES_MAX && more_follows();
         self.bytes = if waits { bytes } else { 0 };
@@ -26,7 +28,7 @@ impl WriteCoalescer {
     }
 }
 
-/// Wakes the task after all tasks that are ready now. One poll of `yield_now` is enough for that.
+/// Schedules the task to be woken after all currently ready tasks have run. Polling `yield_now` once has this effect.
 fn wake_after_ready_tasks(cx: &mut Context<'_>) -> bool {
     matches!(pin!(tokio::task::yield_now()).poll(cx), Poll::Pending)
 }

@@ -7,7 +7,7 @@ pub trait Clock: Send + Sync + 'static {
     /// Calendar time. It may jump in both directions.
     fn now(&self) -> UnixMs;
 
-    /// Time since some fixed point. It never goes back, and counts while the machine is suspended (`CLOCK_BOOTTIME`).
-    /// For checks of freshness.
+    /// Returns the time since some fixed point, for checking how fresh data is. This clock never goes back, and keeps counting while
+    /// the machine is suspended (`CLOCK_BOOTTIME`).
     fn boottime(&self) -> Duration;
 }

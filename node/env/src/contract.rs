@@ -24,7 +24,7 @@ pub async fn check_disk(mut open: impl FnMut() -> Arc<dyn Disk>) {
 /// Tests a clock.
 ///
 /// # Panics
-/// If the stopwatch goes back.
+/// Panics if the clock's boot time goes back.
 pub fn check_boottime_never_goes_back(clock: &dyn Clock) {
     let mut last = clock.boottime();
     for _ in 0..1_000 {
@@ -37,7 +37,7 @@ pub fn check_boottime_never_goes_back(clock: &dyn Clock) {
 /// Tests a source of random bytes, as far as that is possible.
 ///
 /// # Panics
-/// If it repeats itself, or does not fill all bytes.
+/// Panics if the source repeats its output, or does not fill all bytes.
 pub fn check_entropy(entropy: &dyn Entropy) {
     let mut seen = std::collections::BTreeSet::new();
     for _ in 0..1_000 {
@@ -128,7 +128,7 @@ async fn check_batches_apply_in_call_order(disk: Arc<dyn Disk>) {
         })
         .collect();
 
-    // Await them in reverse order on purpose.
+    // Await the writes in reverse order, to check that they are applied in the order of the calls.
     for write in writes.into_iter().rev() {
         write.await.expect("a disk that works takes a batch");
     }

@@ -13,13 +13,12 @@ pub enum Space {
     Node = 0,
     /// Raft's log, by index.
     Log = 1,
-    /// Raft's vote, committed and purged positions.
+    /// Raft's vote, and the committed and purged positions in the log.
     Raft = 2,
-    /// Records, by record key. `Records` and `Machine` each have an even and an odd copy. One copy holds the current state, and the
-    /// other copy receives snapshots. This is the even copy.
+    /// The records, by record key. `Records` and `Machine` each exist in two copies, called even and odd. One copy holds the current
+    /// state, while an incoming snapshot is written to the other copy. This variant is the even copy.
     Records = 3,
-    /// Internal data of the state machine: applied position, outcomes, tombstones, collection versions, hashes. Even
-    /// copy.
+    /// The even copy of the state machine's internal data: applied position, outcomes, tombstones, collection versions and hashes.
     Machine = 4,
     /// The odd copy of `Records`.
     RecordsOdd = 5,
@@ -41,7 +40,7 @@ pub enum DiskChange {
     DeleteRange(Space, Bytes, Bytes),
 }
 
-/// Changes that are applied in this order, all or none.
+/// A list of changes that are applied atomically and in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch(pub Vec<DiskChange>);
 
@@ -81,7 +80,7 @@ impl fmt::Display for DiskFailed {
 
 impl std::error::Error for DiskFailed {}
 
-/// Why table files may still contain outdated values. The caller tries again later.
+/// Why a compaction failed. Table files may then still contain outdated values, so the caller tries again later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompactionFailed {
     /// The compaction has not begun, because it could fill the disk.
@@ -127,15 +126,15 @@ pub type KeyValue = (Bytes, Bytes);
 pub trait DiskReader: Send + Sync {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed>;
 
-    /// Up to `limit` pairs with `from <= key < to`, in key order. Without `to`, up to the end of the space.
+    /// Returns up to `limit` pairs with `from <= key < to`, in key order. If `to` is None, scans to the end of the space.
     fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed>;
 }
 
 /// The node's disk.
 ///
-/// Contract, tested by [`contract`](crate::contract): a batch is applied as a whole or not at all, also after a crash.
-/// Batches are applied in the order of the calls of `write`, not of the first polls. A batch is durable and readable
-/// when its future completes. A pinned view never changes.
+/// [`contract`](crate::contract) tests these guarantees. A batch is applied completely or not at all, even after a crash. Batches are
+/// applied in the order in which `write` was called, regardless of when their futures are first polled. A batch is durable and
+/// readable when its future completes. A pinned view never changes.
 pub trait Disk: DiskReader + 'static {
     /// Queues a batch immediately. The future completes when the batch is durable; dropping it does not cancel the
     /// batch.
@@ -150,9 +149,9 @@ pub trait Disk: DiskReader + 'static {
         Box::pin(async { Ok(()) })
     }
 
-    /// Marks the disk durably, so that a release without support for this feature level refuses to open it. This includes releases
-    /// from before feature levels existed. Marking the same level again is allowed. A disk that no other release opens need not
-    /// implement this.
+    /// Durably marks the disk with a feature level. A release that does not support this level then refuses to open the disk, even if
+    /// the release predates feature levels. Marking the same level again is allowed. An implementation may omit this method if no
+    /// other release ever opens its disk.
     fn mark_feature_level(&self, _: u32) -> BoxFuture<'static, Result<(), DiskFailed>> {
         Box::pin(async { Ok(()) })
     }
@@ -187,16 +186,17 @@ pub trait AppendFile: Send + Sync {
         Ok(self.len()? == 0)
     }
 
-    /// Up to `count` bytes from `offset`; fewer only at the end of the file.
+    /// Reads up to `count` bytes at `offset`. Returns fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, count: usize) -> Result<Vec<u8>, DiskFailed>;
 
     /// Truncates the file to `length`. Use this only to remove a torn write that was found at startup.
     fn truncate(&self, length: u64) -> Result<(), DiskFailed>;
 
-    /// If an open file was deleted from the disk, writes it again, completely and durably. Returns true in that case.
+    /// Restores this open file if it was deleted from the disk, by writing all of it again durably. Returns true if the file was
+    /// restored.
     ///
     /// # Errors
-    /// Another file has the name now, or another program has changed the file's length.
+    /// Fails if a different file now exists under the same name, or if another program has changed the file's length.
     fn restore_if_removed(&self) -> Result<bool, DiskFailed> {
         Ok(false)
     }

@@ -11,7 +11,7 @@ pub fn draw_fresh<const N: usize>(entropy: &dyn Entropy) -> Fresh<N> {
     Fresh::drawn_by(|bytes| entropy.fill(bytes))
 }
 
-/// A separate random generator for one decision.
+/// Returns a freshly seeded random generator, to be used for a single decision.
 pub fn new_drbg(entropy: &dyn Entropy) -> Drbg {
     Drbg::from_seed(draw_fresh(entropy))
 }

@@ -26,7 +26,7 @@ pub trait Hsm: Send + Sync + 'static {
     /// Checks that the HSM can use its key now.
     fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>>;
 
-    /// False if the HSM holds only the callers' keys, and no key that locks slots.
+    /// Returns false if the HSM holds only the callers' keys, and has no key for locking slots.
     fn has_slot_key(&self) -> bool {
         true
     }
@@ -37,11 +37,11 @@ pub trait Hsm: Send + Sync + 'static {
     }
 }
 
-/// The future does not have to be polled: the work is queued by the call.
+/// The result of a key operation. The call itself queues the work, so the work does not depend on this future being polled.
 pub type HsmKeyFuture<T> = BoxFuture<'static, Result<T, HsmKeyFailed>>;
 
-/// Signing keys and HMAC keys in a token that the nodes share. A key is identified by its `CKA_ID`. An extractable key is used only
-/// if the reference to the key allows extractable keys.
+/// Signing keys and HMAC keys in a token that the nodes share. A key is identified by its `CKA_ID`. An extractable key is refused
+/// unless our reference to that key explicitly allows extractable keys.
 pub trait HsmSigner: Send + Sync {
     /// Generates a key with `id` as its `CKA_ID`.
     fn generate(&self, key_type: HsmKeyType, id: MaterialId) -> HsmKeyFuture<HsmKey>;
@@ -49,7 +49,7 @@ pub trait HsmSigner: Send + Sync {
     /// Deletes what [`HsmSigner::generate`] made for `id`. Waits for a generation that is still running.
     fn discard(&self, id: MaterialId) -> HsmKeyFuture<()>;
 
-    /// Checks that the token holds exactly one such key. Does not use the key.
+    /// Checks that the token holds exactly one key with this type and ID. Does not use the key.
     fn find(&self, key_type: HsmKeyType, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<()>;
 
     /// Returns a SubjectPublicKeyInfo in DER, or the check value of an HMAC key.
@@ -57,10 +57,11 @@ pub trait HsmSigner: Send + Sync {
 
     fn sign(&self, request: HsmSignRequest) -> HsmKeyFuture<VerifiedSignature>;
 
-    /// Returns None if the token holds the right object, but the ciphertext commits to a different key.
+    /// Derives a key from `key` in the token. Returns None if `key` is the right object, but the ciphertext commits to a different
+    /// key.
     fn derive(&self, key: HsmKey, derivation: KeyDerivation) -> HsmKeyFuture<Option<DerivedKey>>;
 
-    /// True while a probe, or every signing thread, has been waiting for the device for at least [`HSM_SIGN_WAIT`].
+    /// Returns true if the device hangs: a probe, or every signing thread, has been waiting for at least [`HSM_SIGN_WAIT`].
     fn is_stuck(&self) -> bool;
 }
 
@@ -77,10 +78,10 @@ pub enum HsmKeyFailed {
     WrongSignature,
     WrongCheckValue,
     NoPublicKey,
-    /// Contains the device's error.
+    /// The device or the key does not support the operation. Contains the device's error.
     Unsupported(String),
     TokenFull,
-    /// Contains the device's error. The next attempt may succeed.
+    /// The HSM does not work at the moment, but the next attempt may succeed. Contains the device's error.
     Unavailable(String),
 }
 
@@ -131,7 +132,7 @@ pub enum HsmFailed {
     CannotDecrypt,
     /// The HSM does not work at the moment. The caller may try again. Contains the HSM's message.
     Unavailable(String),
-    /// An operator must act: the PIN is wrong, or there is no such key. Says what to do.
+    /// An operator must act, because the PIN is wrong or the key does not exist. The message says what to do.
     NeedsOperator(String),
 }
 

@@ -1,4 +1,5 @@
-//! A disk in memory, for tests. It can be full or slow, and its compactions can fail. The simulator has a disk that fails in all ways.
+//! An in-memory disk for tests. It can be full or slow, and its compactions can fail. For all other disk faults, use the simulator's
+//! disk.
 
 use crate::disk::{
     AppendFile, Batch, BoxFuture, CompactionFailed, Disk, DiskChange, DiskFailed, DiskReader, KeyValue, Space,

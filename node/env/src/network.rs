@@ -14,8 +14,8 @@ pub const PEER_CALL_MS_MAX: u64 = 60_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerCertificate {
     pub key: VerifyingKey,
-    /// The node number in its URI (`.../claviger/node/{number}`). Do not trust it until you have compared it with the
-    /// member list.
+    /// The node number in the certificate's URI (`.../claviger/node/{number}`). Do not trust the number until you have checked it
+    /// against the member list.
     pub claimed_id: NodeId,
 }
 
@@ -27,26 +27,26 @@ pub enum FrameKind {
     Raft = 1,
     /// A proposal forwarded to the leader. Handled by the ledger.
     Propose = 2,
-    /// A read index from the leader. Handled by the ledger.
+    /// A request for the leader's read index. Handled by the ledger.
     ReadIndex = 3,
     /// Initialization of the cluster: enrolment, genesis, countersignature.
     Init = 4,
-    /// Ceremonies: relayed shares, progress.
+    /// A message of a ceremony, such as a relayed share or the ceremony's progress.
     Ceremony = 5,
-    /// The root key, sealed to a verified peer.
+    /// Transfers the root key, encrypted for a verified peer.
     Root = 6,
     /// The status of a peer, for an operator.
     Status = 7,
-    /// The state hash at a log entry, compared before a checkpoint. Handled by the ledger.
+    /// Compares the nodes' state hashes at a log entry before a checkpoint. Handled by the ledger.
     Compare = 8,
-    /// Cluster configs, member list, addresses. Handled by the ledger. Every holder of a node certificate gets an
-    /// answer.
+    /// Exchanges the cluster configs, the member list and the addresses with a peer. The ledger handles these frames, and answers any
+    /// caller that has a node certificate.
     Discovery = 9,
     /// A join ticket, from a node that is not a member yet.
     Join = 10,
-    /// The rollback check: requests of a node that starts, and messages of the leader. Handled by the ledger.
+    /// A message of the rollback check, sent by a starting node or by the leader. Handled by the ledger.
     RollbackCheck = 11,
-    /// Which members a node is connected with. Handled by the ledger.
+    /// Asks which members a node is connected to. Handled by the ledger.
     Connectivity = 12,
 }
 
@@ -68,7 +68,7 @@ pub struct Frame {
     pub body: Bytes,
 }
 
-/// Why a call failed. The peer may have acted on it anyway, except after `Refused`.
+/// Why a call failed. Unless the error is `Refused`, the peer may still have processed the call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerCallFailed {
     /// There is no connection, or it broke.
@@ -98,7 +98,8 @@ pub struct PeerResponse {
 }
 
 pub trait Network: Send + Sync + 'static {
-    /// Calls `to`, an address from the configuration or from a handshake, and waits at most `deadline`.
+    /// Sends `frame` to the address `to`, and waits up to `deadline` for the answer. The address comes from the configuration or from
+    /// a handshake.
     fn call(
         &self,
         to: &str,
@@ -116,7 +117,7 @@ pub trait Network: Send + Sync + 'static {
         None
     }
 
-    /// Finds out what listens at `to`, without trusting it, within `deadline`.
+    /// Finds out what kind of server listens at `to`, without trusting that server. Waits up to `deadline`.
     fn probe(&self, _to: &str, _deadline: Duration) -> BoxFuture<'static, PortState> {
         Box::pin(std::future::ready(PortState::Silent))
     }
@@ -152,7 +153,7 @@ impl DialFailure {
     }
 }
 
-/// What is at an address.
+/// What a probe found at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortState {
     /// The name has no address, or DNS does not answer.
@@ -163,7 +164,7 @@ pub enum PortState {
     NoListener,
     /// The connection is accepted, but no TLS follows.
     NoTls,
-    /// Something speaks TLS, even if it refuses the handshake.
+    /// A server speaks TLS on this port, although it may refuse the handshake.
     Tls,
 }
 

@@ -1,4 +1,4 @@
-//! Tasks and timers over tokio, the same for daemon and simulator.
+//! Tasks and timers, built on tokio. The daemon and the simulator use the same functions.
 //!
 //! In the daemon this is plain multi-threaded tokio. In the simulator, every task of a node carries the node's
 //! [`NodeContext`]: its own random stream, clock rate and offset, and a way to end all tasks at once. All code that
@@ -31,13 +31,13 @@ pub struct NodeContext {
     offset: Duration,
     epoch: tokio::time::Instant,
     tasks: Mutex<NodeTasks>,
-    /// If the node is stopped: the tasks to wake when it continues.
+    /// None while the node runs. While the node is stopped, holds the tasks to wake when it resumes.
     stopped: Mutex<Option<Vec<Waker>>>,
     starvation: Starvation,
 }
 
-/// Simulates CPU starvation: before one in `once_in` steps, a task waits for up to `us_max` microseconds. If `once_in` is 0, tasks
-/// never wait.
+/// Simulates CPU starvation. Before each step, a task is delayed by up to `us_max` microseconds with a probability of 1 in `once_in`.
+/// If `once_in` is 0, tasks are never delayed.
 #[derive(Default)]
 struct Starvation {
     once_in: AtomicU64,
@@ -92,8 +92,8 @@ impl<F: Future> Future for StoppableTask<F> {
 }
 
 impl NodeContext {
-    /// Creates the context for one run of a node. `seed` starts its random stream. Its clock starts at `offset` and gains `rate_ppm`
-    /// microseconds per second. Must be called inside a tokio runtime.
+    /// Creates the context for one run of a node. `seed` seeds the node's random stream. The node's clock starts at `offset`, and
+    /// gains `rate_ppm` microseconds per second. Must be called inside a tokio runtime.
     pub fn new(id: u64, seed: u64, rate_ppm: i64, offset: Duration) -> Arc<NodeContext> {
         Arc::new(NodeContext {
             id,
@@ -151,8 +151,8 @@ impl NodeContext {
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
-    /// Delays the node's tasks, as on a machine with too few CPUs: before one in `once_in` steps, a task waits for up to `us_max`
-    /// microseconds. Set `once_in` to 0 to stop the delays.
+    /// Delays the node's tasks, as on a machine with too few CPUs. Before each step, a task is delayed by up to `us_max` microseconds
+    /// with a probability of 1 in `once_in`. Set `once_in` to 0 to stop the delays.
     pub fn starve(&self, once_in: u64, us_max: u64) {
         self.starvation.us_max.store(us_max, Ordering::Relaxed);
         self.starvation.once_in.store(once_in, Ordering::Relaxed);
@@ -166,7 +166,7 @@ impl NodeContext {
         self.tasks.lock().dead
     }
 
-    /// Time since the start of the node, by its own fast or slow clock.
+    /// Returns the time since the node started, measured by the node's own clock, which may run fast or slow.
     fn local_elapsed(&self) -> Duration {
         let nanos = self.epoch.elapsed().as_nanos() as i128;
         let skewed = nanos + nanos * i128::from(self.rate_ppm) / MILLION;
@@ -249,7 +249,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    // Without the box, tokio's machinery for tasks is compiled again for each caller.
+    // Box the future. Otherwise tokio's generic task code would be compiled again for each caller.
     let future: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(future);
 
     match current_context() {
@@ -278,7 +278,7 @@ pub fn timeout_at<F: Future>(instant: Instant, future: F) -> Timeout<F> {
     timeout(instant.remaining(), future)
 }
 
-/// Runs a long computation on another thread, so that it delays no task. A simulated node runs it in place.
+/// Runs a long computation on another thread, so that it does not delay any task. A simulated node runs it on the calling thread.
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     if current_context().is_some() {
         return work();
@@ -286,7 +286,7 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime is shutting down, and drops this task next.
+        // The work was cancelled because the runtime is shutting down. Wait here until the runtime drops this task too.
         Err(Err(_)) => std::future::pending().await,
     }
 }
@@ -300,7 +300,7 @@ pub fn run_on_all_processors<T: Send>(threads_max: usize, work: impl Fn() -> T +
 
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(threads_max);
     std::thread::scope(|scope| {
-        // If the system refuses a thread, the others do its part.
+        // If the system refuses to start a thread, the remaining threads do that thread's share of the work.
         let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, &work).ok();
         let others: Vec<_> = (1..threads).filter_map(spawn).collect();
         let own = work();
@@ -315,7 +315,7 @@ pub async fn yield_now() {
     tokio::task::yield_now().await;
 }
 
-/// The context of the caller's node; none in the daemon.
+/// Returns the context of the simulated node that runs the current task. Returns None in the daemon.
 pub fn current_context() -> Option<Arc<NodeContext>> {
     CURRENT_CONTEXT.try_with(Arc::clone).ok()
 }

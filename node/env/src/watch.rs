@@ -52,8 +52,8 @@ impl<T> SharedChannel<T> {
             if !change(&mut value) {
                 return false;
             }
-            // Must happen while `value` is locked: a receiver that read the new value with the old version would be
-            // woken again for the change that it has just read.
+            // Increment the version while `value` is still locked. Otherwise a receiver could read the new value with the old
+            // version, and would be woken again for a change that it has already seen.
             let mut state = self.state.lock();
             state.version += 1;
             std::mem::take(&mut state.waiting)
@@ -94,7 +94,7 @@ impl<T> Sender<T> {
         Ref(self.0.value.read())
     }
 
-    /// A receiver for which the current value counts as seen.
+    /// Returns a new receiver that treats the current value as already seen.
     pub fn subscribe(&self) -> Receiver<T> {
         let mut state = self.0.state.lock();
         state.receivers += 1;

@@ -90,7 +90,8 @@ pub async fn generate_random_bytes(
     })
 }
 
-/// Additional data can be 64 KiB, but a context only 8 KiB, so the context holds the data's digest. Stored ciphertexts depend on this.
+/// Converts Google's additional authenticated data to an encryption context. The data can be 64 KiB but a context only 8 KiB, so the
+/// context holds a digest of the data. Do not change this conversion: stored ciphertexts depend on it.
 fn context_from_aad(data: &[u8], given: Option<i64>) -> Result<EncryptionContext, InvalidRequest> {
     if data.len() > PLAINTEXT_BYTES_MAX {
         return Err(FieldTooLong("additional_authenticated_data", PLAINTEXT_BYTES_MAX));

@@ -25,7 +25,8 @@ const DESTROYED: i32 = 3;
 const DESTROY_SCHEDULED: i32 = 4;
 
 const PAGE_MAX: usize = 256;
-/// About 10,000 keys. A larger tenant gets no `total_size`, so that its first page still arrives in time.
+/// Maximum number of pages that are read to count a tenant's keys (about 10,000 keys). For a larger tenant, `total_size` is not
+/// reported, so that the first page still arrives in time.
 const COUNTED_PAGES_MAX: usize = 40;
 /// The end of the year 9999, where the range of a protobuf Timestamp ends.
 const TIMESTAMP_SECONDS_MAX: i64 = 253_402_300_799;
@@ -109,7 +110,8 @@ pub async fn get_crypto_key(session: &Session, req: v1::GetRequest) -> CallResul
     Ok(key_to_proto(&path, &get_aes_key(session, &path).await?))
 }
 
-/// Keys of other rings are filtered out of each page, so a page may be empty although more pages follow.
+/// Lists the keys of a ring. Each page is read from the whole tenant and then filtered by ring, so a page may be empty although more
+/// pages follow.
 pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> CallResult<v1::ListCryptoKeysResponse> {
     call!(session, ListKeys, |service, ctx| {
         let ring = KeyRingPath::parse(&req.parent)?;
@@ -156,7 +158,7 @@ struct KeysPageToken {
 impl std::str::FromStr for KeysPageToken {
     type Err = ();
 
-    /// A page token from version 0.2.0 has no count.
+    /// Also accepts a page token from version 0.2.0, which does not include the key count.
     fn from_str(text: &str) -> Result<KeysPageToken, ()> {
         let (after, total_size) = text.split_once('.').unwrap_or((text, "0"));
         Ok(KeysPageToken { after: after.parse().map_err(drop)?, total_size: total_size.parse().map_err(drop)? })
@@ -253,7 +255,8 @@ pub async fn update_crypto_key_version(
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
 
     let (key, _) = match version.state {
-        // Reject these two cases, because the version would still be unusable after it is enabled.
+        // Refuse to enable a version if its key is not enabled or the version is retired, because the version would still be
+        // unusable.
         ENABLED if key.state != KeyState::Enabled => return Err(KEY_DISABLED.into()),
         ENABLED if number < key.min_decrypt => return Err(RETIRED.into()),
         ENABLED => {
@@ -272,7 +275,8 @@ pub async fn update_crypto_key_version(
 pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
     let KeyWithVersion { path, key, number } = get_key_by_version_path(session, &req.name).await?;
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
-    // The primary version is destroyed last, and `claviger` destroys it only with the whole key.
+    // Choose the flag for the suggested command. The primary version is destroyed last, and the `claviger` tool destroys it only as
+    // part of the whole key.
     let selection = if number == key.primary { "--all".into() } else { format!("--version {number}") };
 
     let (key, _) = call!(session, DestroyKeyVersion, |service, ctx| {

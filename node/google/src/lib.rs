@@ -1,6 +1,6 @@
 //! claviger-google: translates the gRPC API of Google Cloud KMS into calls of the service.
 //!
-//! Must not contain: sockets, TLS, rights, states of keys, tokens.
+//! This crate must not contain code for sockets, TLS, access rights, key states or tokens.
 
 mod crypto;
 #[cfg(any(test, feature = "fuzz"))]
@@ -42,7 +42,8 @@ pub fn add_routes(routes: Routes, service: Arc<Service>) -> Routes {
 
 struct GoogleApi;
 
-/// Each line ends with the operation name to audit if the request is rejected before it reaches the service.
+/// Implements the listed RPCs. The last item of each line is the operation that is audited if the request is rejected before it
+/// reaches the service.
 macro_rules! rpcs {
     ($($module:ident::$rpc:ident($request:ident) -> $response:ident, $operation:ident;)+) => {
         #[tonic::async_trait]

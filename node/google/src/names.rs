@@ -1,5 +1,5 @@
-//! Google's resource names. The project is the tenant, and the location is ignored. The key `k` in the ring `r` is our key `r.k`; the
-//! ring `default` holds the keys without a dot.
+//! Parses Google's resource names. The project is the tenant, and the location is ignored. Google's key `k` in the ring `r` maps to
+//! our key `r.k`. Keys whose names have no dot are in the ring `default`.
 
 use claviger_core::error::InvalidRequest;
 use claviger_core::name::{BadName, KeyName, Segment, ShortKeyName};
@@ -12,7 +12,7 @@ fn bad_name_error(form: &'static str) -> InvalidRequest {
     InvalidRequest::BadName(BadName(form))
 }
 
-/// An ID must not contain a dot, so that no key has two names.
+/// Parses one ID in a resource name. An ID must not contain a dot, because one key could then be reached under two resource names.
 fn parse_id(text: &str) -> NameResult<ShortKeyName> {
     text.parse().ok().filter(|_| !text.contains('.')).ok_or(bad_name_error(
         "1 to 128 characters from A-Z, a-z, 0-9, _ and -, starting with a letter or digit, for locations, key rings \
@@ -78,7 +78,7 @@ impl KeyPath {
         KeyRingPath::parse(ring)?.key_path(key)
     }
 
-    /// The name of a key, or of one of its versions.
+    /// Parses the resource name of a key or of a key version.
     pub fn parse_with_optional_version(path: &str) -> NameResult<(KeyPath, Option<u32>)> {
         match path.split_once("/cryptoKeyVersions/") {
             None => Ok((KeyPath::parse(path)?, None)),

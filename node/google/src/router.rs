@@ -22,7 +22,8 @@ pub const IAM: usize = 1;
 pub const LOCATIONS: usize = 2;
 pub const OPERATIONS: usize = 3;
 
-/// Routes `SERVICES[N]` to the generated server. That server answers an unknown call without an error message.
+/// Routes the calls of `SERVICES[N]` to the generated server. Adds an error message for unknown calls, because the generated server
+/// sends none.
 #[derive(Clone)]
 pub(crate) struct Router<const N: usize> {
     pub server: KeyManagementServiceServer<GoogleApi>,

@@ -14,13 +14,13 @@ use cryptoki::session::Session;
 
 const KEY_BYTES: u64 = 32;
 
-/// Returns the check value.
+/// Generates an HMAC key in the token, and returns its check value.
 pub(crate) fn generate(session: &Session, names: &[Attribute]) -> Result<Vec<u8>, Failure> {
     let mut template = names.to_vec();
     template.extend([Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::GENERIC_SECRET)]);
     template.extend([Attribute::ValueLen(KEY_BYTES.into()), Attribute::Token(true), Attribute::Private(true)]);
     template.extend([Attribute::Sensitive(true), Attribute::Extractable(false), Attribute::Sign(true)]);
-    // Some mechanisms derive keys from parts of another key, which reveals that key piece by piece.
+    // Forbid derivation. Some mechanisms derive a new key from part of this key, and could reveal this key piece by piece.
     template.push(Attribute::Derive(false));
     template.extend([Attribute::Encrypt(false), Attribute::Decrypt(false)]);
     template.extend([Attribute::Wrap(false), Attribute::Unwrap(false)]);
@@ -32,8 +32,9 @@ pub(crate) fn generate(session: &Session, names: &[Attribute]) -> Result<Vec<u8>
     read_check_value(session, key)
 }
 
-/// Generates a key that cannot be modified or copied. Otherwise a person with the PIN could set `CKA_DERIVE` on the key or on a
-/// copy. Some devices refuse these attributes. A retry is safe, because a refused template creates no object.
+/// Generates a key that cannot be modified or copied. Otherwise a person with the PIN could set `CKA_DERIVE` on the key or on a copy.
+/// Some devices refuse the attributes that lock the key. Retrying with fewer attributes is safe, because a refused template creates
+/// no object.
 fn generate_locked_key(session: &Session, template: &[Attribute]) -> Result<ObjectHandle, Error> {
     let generate =
         |locks: &[Attribute]| session.generate_key(&Mechanism::GenericSecretKeyGen, &[template, locks].concat());
@@ -63,10 +64,10 @@ fn generate_locked_key(session: &Session, template: &[Attribute]) -> Result<Obje
     generate(&[])
 }
 
-/// Refuses a key that is too short for AES-256, or that allows other keys to be derived from it.
+/// Returns the key's check value. Refuses the key if it is too short for AES-256, or if it allows other keys to be derived from it.
 pub(crate) fn read_check_value(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, Failure> {
     if let [Attribute::ValueLen(bytes)] = session.get_attributes(key, &[AttributeType::ValueLen])?[..]
-        // Some tokens report 0 for a key that was imported.
+        // Accept a length of 0, because some tokens report 0 for an imported key.
         && (1..KEY_BYTES).contains(&u64::from(bytes))
     {
         return Err(HsmKeyFailed::Unsupported(format!("the key has only {bytes} bytes, and needs {KEY_BYTES}")).into());

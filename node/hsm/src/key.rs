@@ -27,16 +27,16 @@ const GCM_OTHER_NONCE: u8 = 3;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 
-/// Who chooses the nonce of AES-GCM. A nonce must never repeat, so a device that does not return its nonce, or returns
-/// only zeroes, is not used.
+/// Who chooses the AES-GCM nonce. A nonce must never repeat, so the node refuses a device that does not return its nonce, or returns
+/// only zeroes.
 #[derive(Clone, Copy)]
 enum NonceSource {
     /// The node generates the nonce. The device may still use a different nonce, and return that nonce.
     Given,
-    /// The device requires 12 zero bytes and overwrites them with its nonce. Examples: AWS CloudHSM, and ProtectServer 3 in FIPS
-    /// mode.
+    /// The device requires a nonce of 12 zero bytes, and overwrites them with its own nonce. Examples: AWS CloudHSM, and
+    /// ProtectServer 3 in FIPS mode.
     Overwritten,
-    /// The device accepts no nonce, and appends its own to the ciphertext: Luna in FIPS mode.
+    /// The device accepts no nonce, and appends its own nonce to the ciphertext. Example: Luna in FIPS mode.
     Appended,
 }
 
@@ -50,8 +50,8 @@ enum Cipher {
 /// `CKM_AES_KWP` of Luna.
 const LUNA_KWP: CK_MECHANISM_TYPE = CKM_VENDOR_DEFINED | 0x171;
 
-/// The mechanism numbers that devices use for RFC 5649. The standard one is 0x210B, since PKCS #11 v3.0. SoftHSM uses
-/// 0x210A, which means something else in other devices, so it comes last.
+/// Returns the mechanism numbers that devices use for RFC 5649 key wrap. Since PKCS #11 v3.0, the standard number is 0x210B. SoftHSM
+/// uses 0x210A. That number is tried last, because it means something else on other devices.
 fn key_wrap_mechanisms() -> [MechanismType; 3] {
     let luna = MechanismType::new_vendor_defined(LUNA_KWP).expect("a vendor's number");
     [standard_key_wrap_mechanism(), luna, MechanismType::AES_KEY_WRAP_PAD]
@@ -59,11 +59,11 @@ fn key_wrap_mechanisms() -> [MechanismType; 3] {
 
 #[allow(unsafe_code, reason = "cryptoki has no name for this mechanism, and takes no number but those of vendors")]
 fn standard_key_wrap_mechanism() -> MechanismType {
-    // SAFETY: `MechanismType` is declared transparent over this number, and every number is a valid one.
+    // SAFETY: `MechanismType` is a `repr(transparent)` wrapper of `CK_MECHANISM_TYPE`, and every number is a valid value.
     unsafe { std::mem::transmute::<CK_MECHANISM_TYPE, MechanismType>(CKM_AES_KEY_WRAP_KWP) }
 }
 
-/// A key that was tested: it has unlocked data that it had locked.
+/// A key in the token that has passed a test: it locked test data and unlocked that data again.
 pub(crate) struct TokenKey {
     handle: ObjectHandle,
     cipher: Cipher,
@@ -71,11 +71,11 @@ pub(crate) struct TokenKey {
     witness: Vec<u8>,
 }
 
-/// Test data, and the context that it is locked with.
+/// This value is both the source of the test data and the context for locking that data.
 const WITNESS: &[u8] = b"claviger/v1/hsm-witness";
 
 impl TokenKey {
-    /// Tries each cipher until one can unlock what it has locked.
+    /// Tries each cipher with the key, and uses the first cipher that can lock and unlock test data.
     pub fn with_working_cipher(session: &Raw, handle: ObjectHandle, entropy: &dyn Entropy) -> SessionResult<TokenKey> {
         let secret = SecretBytes::from_vec(sha256(&[WITNESS]).0.to_vec());
         let attempt = |cipher| {
@@ -176,7 +176,7 @@ impl TokenKey {
             session.encrypt(&mechanism, self.handle, secret.expose())?
         };
 
-        // ProtectServer appends the nonce even if we chose it.
+        // ProtectServer appends the nonce to the ciphertext even if the node has chosen the nonce.
         let appended = sealed.split_off(sealed.len().min(secret.size_bytes() + TAG_BYTES));
         let nonce = if appended.is_empty() { &nonce[..] } else { &appended };
         if nonce.iter().all(|byte| *byte == 0) {
@@ -208,7 +208,7 @@ impl TokenKey {
         Ok([&[KEY_WRAP], &wrapped?[..]].concat())
     }
 
-    /// Tries every mechanism number, because an earlier release used SoftHSM's number with all devices.
+    /// Tries to unwrap with every mechanism number, because an earlier release wrapped with SoftHSM's number on all devices.
     fn unwrap_with_any_mechanism(&self, session: &Raw, wrapped: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
         let own = if let Cipher::KeyWrap(own) = self.cipher { Some(own) } else { None };
         let mut failure = other_mechanism_error();
@@ -222,7 +222,8 @@ impl TokenKey {
         Err(failure)
     }
 
-    /// Some modules do not remove the padding, so the length byte says where the secret ends.
+    /// Unwraps a secret with one mechanism. The secret's length is taken from its length byte, because some modules do not remove the
+    /// padding.
     fn unwrap_with_mechanism(
         &self,
         session: &Raw,
@@ -268,7 +269,7 @@ fn mechanism_without_parameter(mechanism: MechanismType) -> Mechanism<'static> {
     Mechanism::VendorDefined(VendorDefinedMechanism::new::<()>(mechanism, None))
 }
 
-/// The attributes of a secret that is in the token only during one call.
+/// Returns the attributes of a temporary secret, which exists in the token only for the duration of one call.
 fn temporary_secret_template() -> Vec<Attribute> {
     let mut template = vec![Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::GENERIC_SECRET)];
     template.extend([Attribute::Token(false), Attribute::Private(true)]);

@@ -1,8 +1,9 @@
 //! claviger-pkcs11: uses an HSM through the PKCS #11 module (OASIS PKCS #11 v2.40) of its vendor. The only crate that
 //! depends on cryptoki.
 //!
-//! Initialization and login apply to the whole process, so one thread does both. It also uses the key that locks slots. The callers' keys
-//! have their own threads, so that a slow signature never delays a probe. No other task calls the module, which may hang.
+//! Initialization and login apply to the whole process, so a single thread does both. That thread also uses the key that locks slots.
+//! Operations on the callers' keys run on separate threads, so that a slow signature never delays a probe. No other task calls the
+//! module, because a call into the module may hang.
 //!
 //! This crate does not decide what is locked, or when.
 
@@ -40,12 +41,12 @@ pub struct Pkcs11Settings {
     pub module: PathBuf,
     /// The label of the token with the key.
     pub token: String,
-    /// The label of the key that locks slots: AES-256 or RSA, which never leaves the token. None if the token only signs.
+    /// The label of the key that locks slots. It is an AES-256 or RSA key that never leaves the token. None if the token only signs.
     pub key: Option<String>,
-    /// Reads the user's PIN in UTF-8, or returns why that failed. Called before each login, so that a corrected PIN is
-    /// found.
+    /// Returns the user's PIN in UTF-8, or the reason why it cannot be read. It is called before each login, so that a corrected PIN
+    /// takes effect.
     pub pin: Box<dyn Fn() -> Result<SecretBytes, String> + Send>,
-    /// Called when the token has refused the PIN: a few wrong ones lock it.
+    /// Called when the token has refused the PIN. A few wrong PINs lock the token.
     pub on_pin_refused: Box<dyn Fn() + Send>,
 }
 
@@ -86,7 +87,7 @@ impl Pkcs11Hsm {
     ) -> BoxFuture<'static, Result<T, HsmFailed>> {
         let (answer, done) = oneshot::channel();
         let job = move |worker: &mut TokenWorker| {
-            // The caller may have given up while the module hung.
+            // Skip the job if its caller has given up, for example while the module hung.
             if !answer.is_closed() {
                 drop(answer.send(act(worker)));
             }
@@ -134,7 +135,7 @@ impl Hsm for Pkcs11Hsm {
     }
 }
 
-/// Generates the key that the settings name, as a non-extractable key in the token, and tests it. Returns the kind of key.
+/// Generates a non-extractable key in the token, with the label from `settings`, and tests it. Returns the kind of key.
 ///
 /// # Errors
 /// Fails if a key with that label exists, if the token refuses or would let the key be extracted, or if no cipher of the device
@@ -146,7 +147,7 @@ pub fn generate_key(settings: Pkcs11Settings, entropy: Arc<dyn Entropy>) -> Resu
 /// Tries each mechanism that a node can use, with temporary keys that are deleted afterwards.
 ///
 /// # Errors
-/// The login fails, or could lock the token.
+/// Fails if the login fails, or if attempting it could lock the token.
 pub fn test_device(
     settings: Pkcs11Settings,
     entropy: Arc<dyn Entropy>,

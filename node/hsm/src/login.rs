@@ -1,4 +1,4 @@
-//! Shares the login to a token with the threads that sign, and takes it back before the module is finalized.
+//! Shares the token login with the signing threads, and withdraws the login before the module is finalized.
 #![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
 
 use claviger_core::crypto::hsm_key::{HsmExport, HsmKeyType};
@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 /// How long to wait for running calls to return before the module is finalized. A probe's total timeout is three seconds.
 const CALLS_END_WAIT: Duration = Duration::from_secs(1);
 
-/// State that is valid from one login until the module is finalized. After that, the module may reuse the same handles for other
-/// things.
+/// The sessions and object handles of one login. They are valid until the module is finalized. After that, the module may reuse the
+/// same handles for other sessions and objects.
 pub(crate) struct Login {
     library: Pkcs11,
     slot: Slot,
@@ -27,11 +27,11 @@ pub(crate) struct Login {
     /// Held while a thread gets a session, so that no thread overtakes a waiting thread.
     turn: FairMutex<()>,
     pub handles: Mutex<BTreeMap<ObjectQuery, ObjectHandle>>,
-    /// True once a call has failed even in a new session.
+    /// Set to true when a call fails, and its retry in a new session fails too.
     pub has_failed: AtomicBool,
 }
 
-/// Which object is wanted, and what it is checked for.
+/// Identifies an object in the token, and says which properties the object must have.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObjectQuery {
     /// The `CKA_ID`.
@@ -65,8 +65,8 @@ impl Login {
         }
     }
 
-    /// Runs `act` in a session that no other thread uses. After a failure, the session may be dead or have an active operation, and
-    /// the idle sessions may be dead too. So all of them are closed.
+    /// Runs `act` in a session that no other thread uses. If `act` fails, closes this session and all idle sessions. This session may
+    /// be dead or still have an active operation, and the idle sessions may be dead too.
     pub fn in_session<T, E: From<Error>>(&self, act: impl FnOnce(&Session) -> Result<T, E>) -> Result<T, E> {
         let session = self.take_session()?;
         let result = act(&session);
@@ -74,7 +74,7 @@ impl Login {
         if result.is_ok() {
             self.sessions.lock().idle.push(session);
         } else {
-            // Closed outside of the lock, because that may hang.
+            // Close the sessions after releasing the lock, because closing a session may hang.
             let idle = std::mem::take(&mut self.sessions.lock().idle);
             drop((session, idle));
         }
@@ -84,7 +84,8 @@ impl Login {
         result
     }
 
-    /// If the token allows no more sessions, waits for one that another thread uses.
+    /// Takes an idle session or opens a new one. If the token allows no more sessions, waits until another thread returns its
+    /// session.
     fn take_session(&self) -> Result<Session, Error> {
         let _turn = self.turn.lock();
 
@@ -108,7 +109,7 @@ impl Login {
     }
 }
 
-/// Tells whether a thread hangs in the module.
+/// Records when a thread began its current job, to detect that the thread hangs in the module.
 #[derive(Default)]
 pub(crate) struct JobClock {
     busy_since: Mutex<Option<Instant>>,
@@ -130,7 +131,7 @@ impl JobClock {
 pub(crate) struct SharedLogin {
     state: Mutex<SharedState>,
     call_ended: Condvar,
-    /// The clock of the thread that logs in and probes.
+    /// Times the jobs of the worker thread, which logs in and runs the probes.
     pub worker_clock: JobClock,
 }
 
@@ -169,7 +170,7 @@ impl SharedLogin {
         self.state.lock().calls > 0
     }
 
-    /// Refuses new calls, and closes the sessions. True if no call is left in the module.
+    /// Refuses new calls, and closes the sessions. Returns true if no call is still running in the module.
     pub fn withdraw(&self) -> bool {
         let login = self.state.lock().login.take();
         let wait = if login.is_some() { CALLS_END_WAIT } else { Duration::ZERO };

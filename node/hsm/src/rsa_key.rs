@@ -11,7 +11,7 @@ use cryptoki::mechanism::{Mechanism, MechanismType};
 use cryptoki::object::{Attribute, AttributeType, ObjectHandle};
 use cryptoki::session::Session;
 
-/// In the order of preference. The output of a longer key does not fit into a slot.
+/// RSA key sizes, in order of preference. Larger keys are not used, because their ciphertext does not fit into a slot.
 pub(crate) const RSA_BITS: [usize; 2] = [3072, 2048];
 
 /// The hash for OAEP and its MGF1. Each variant's number is the first byte of the locked data. OAEP does not rely on collision
@@ -32,7 +32,8 @@ impl OaepHash {
         }
     }
 
-    /// The context is in the plaintext, because many devices refuse an OAEP label.
+    /// Encrypts `secret`. A hash of the context goes into the plaintext instead of the OAEP label, because many devices refuse a
+    /// label.
     pub fn encrypt(
         self,
         session: &Session,
@@ -78,10 +79,10 @@ fn read_public_key(session: &Session, private_key: ObjectHandle) -> SessionResul
         .ok_or_else(|| SessionFailed::Module("the RSA key must have 2,048 or 3,072 bits".into()))
 }
 
-/// Returns the private key and the public key. Access to the public key also requires the PIN, because the public key alone can lock
-/// a secret.
+/// Generates an RSA key pair, and returns the private key and the public key. The public key is protected by the PIN too, because
+/// anyone with the public key can lock a secret.
 pub(crate) fn generate_key_pair(session: &Session, label: &str, bits: usize) -> SessionResult<[ObjectHandle; 2]> {
-    // Some devices keep only the ID.
+    // Also store the label as the ID, because some devices keep only the ID.
     let common =
         [label_attribute(label), Attribute::Id(label.into()), Attribute::Token(true), Attribute::Private(true)];
 

@@ -1,4 +1,4 @@
-//! The threads that use the callers' keys: four that sign and derive, and one that generates and deletes.
+//! The threads that use the callers' keys. Four threads sign and derive, and one thread generates and deletes keys.
 #![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
 
 use crate::login::{JobClock, Login, ObjectQuery, SharedLogin};
@@ -16,10 +16,10 @@ const SIGNING_THREADS: usize = 4;
 
 type Job = Box<dyn FnOnce(&SharedLogin) + Send>;
 
-/// Its threads end when it is dropped.
+/// A pool of threads that call the module. The threads end when the pool is dropped.
 struct ThreadPool {
     jobs: mpsc::Sender<Job>,
-    /// One for each thread.
+    /// One clock per thread, to detect threads that hang.
     clocks: Vec<Arc<JobClock>>,
 }
 
@@ -60,7 +60,7 @@ impl ThreadPool {
             }
         };
 
-        // If this fails, `done` fails too.
+        // Ignore a failed send: it drops the job, so awaiting `done` below returns an error.
         drop(self.jobs.send(Box::new(job)));
         Box::pin(async {
             done.await
@@ -71,7 +71,8 @@ impl ThreadPool {
 
 pub(crate) struct Pkcs11Signer {
     signing: ThreadPool,
-    /// Generating an RSA key can take a minute. A single thread also ensures that a key's deletion runs after its generation.
+    /// Keys are generated on a separate thread, because generating an RSA key can take a minute. Using only one thread also ensures
+    /// that a key's deletion runs after its generation.
     generating: ThreadPool,
     login: Arc<SharedLogin>,
 }
@@ -82,7 +83,7 @@ impl Pkcs11Signer {
         Ok(Pkcs11Signer { signing, generating: ThreadPool::start("hsm-generate", 1, login)?, login: login.clone() })
     }
 
-    /// Refuses at once while the device hangs, so that callers try another node.
+    /// Runs `act` on a signing thread. Fails at once if the device hangs, so that callers try another node.
     fn run_on_signing_thread<T: Send + 'static>(
         &self,
         act: impl FnOnce(&Login) -> Result<T, HsmKeyFailed> + Send + 'static,

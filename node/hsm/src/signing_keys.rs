@@ -1,4 +1,5 @@
-//! The PKCS #11 calls that generate, find and delete the callers' keys, and that sign. `hmac_keys` has what differs for AES keys.
+//! The PKCS #11 calls that generate, find and delete the callers' keys, and sign with them. The calls that are specific to AES keys
+//! are in `hmac_keys`.
 
 use crate::hmac_keys;
 use crate::login::{Login, ObjectQuery};
@@ -54,7 +55,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Tries again in a new session after an error that a failover inside the HSM would cause.
+/// Runs `act` in a session. If the error could come from a failover inside the HSM, retries once in a new session.
 fn in_session<T>(login: &Login, act: impl Fn(&Session) -> Result<T, Failure>) -> Result<T, HsmKeyFailed> {
     let result = match login.in_session(&act) {
         Err(Failure(HsmKeyFailed::Unavailable(_))) => login.in_session(&act),
@@ -68,8 +69,8 @@ fn in_session<T>(login: &Login, act: impl Fn(&Session) -> Result<T, Failure>) ->
 }
 
 pub fn generate(login: &Login, key_type: HsmKeyType, id: MaterialId) -> Result<HsmKey, HsmKeyFailed> {
-    // Search first, because the search replaces a dead session. The generation itself is never retried, because a retry might leave
-    // two keys.
+    // Search before generating, because the search is retried and so replaces a dead session. The generation itself is never retried,
+    // because a retry might create two keys.
     if !in_session(login, |session| Ok(session.find_objects(&names(id))?))?.is_empty() {
         return Err(HsmKeyFailed::Doubled);
     }
@@ -85,15 +86,15 @@ pub fn generate(login: &Login, key_type: HsmKeyType, id: MaterialId) -> Result<H
         .map_err(|Failure(failed)| failed)
 }
 
-/// Returns the public key.
+/// Generates a key pair in the token, and returns the public key.
 fn generate_pair(
     session: &Session,
     mechanism: &Mechanism<'_>,
     key_type: HsmKeyType,
     id: MaterialId,
 ) -> Result<Vec<u8>, Failure> {
-    // The node uses the public key only in software, so the template names no uses for it. tpm2-pkcs11 refuses a template that names
-    // the correct uses.
+    // Set no usage attributes on the public key. The node uses this key only in software, and tpm2-pkcs11 refuses a template even if
+    // its usage attributes are correct.
     let mut public = [&names(id)[..], &[Attribute::Token(true), Attribute::Wrap(false)]].concat();
     public.extend(key_type.curve_parameters().map(Attribute::EcParams));
     if let HsmKeyType::Rsa(bits) = key_type {
@@ -116,8 +117,8 @@ fn names(id: MaterialId) -> [Attribute; 2] {
     [Attribute::Id(id.0.to_vec()), Attribute::Label(hsm_label(&id).into_bytes())]
 }
 
-/// Reads each object's names back before deleting it. A device might match a search loosely, and deleting the wrong object would
-/// lose a key.
+/// Deletes the objects that were generated for `id`. Checks each object's ID and label first, because a device's search might also
+/// return other objects, and deleting the wrong object would lose a key.
 pub fn discard(login: &Login, id: MaterialId) -> Result<(), HsmKeyFailed> {
     login.handles.lock().retain(|known, _| known.id != id.0);
     in_session(login, |session| {
@@ -131,7 +132,7 @@ pub fn discard(login: &Login, id: MaterialId) -> Result<(), HsmKeyFailed> {
     })
 }
 
-/// Without a login, a search succeeds but hides private objects (PKCS #11 v2.40 §5.7).
+/// Fails if the session is not logged in. Without a login, a search would succeed but hide private objects (PKCS #11 v2.40 §5.7).
 fn check_logged_in(session: &Session) -> Result<(), Failure> {
     if !is_logged_in(session)? {
         return Err(HsmKeyFailed::Unavailable(LOGGED_OUT_MESSAGE.into()).into());
@@ -143,7 +144,7 @@ pub fn find(login: &Login, query: &ObjectQuery) -> Result<(), HsmKeyFailed> {
     in_session(login, |session| find_key(login, session, query).map(drop))
 }
 
-/// Also updates the cached handle.
+/// Searches the token for the key, and updates the cached handle.
 fn find_key(login: &Login, session: &Session, query: &ObjectQuery) -> Result<ObjectHandle, Failure> {
     let class = if query.is_hmac_key { ObjectClass::SECRET_KEY } else { ObjectClass::PRIVATE_KEY };
     let found = match find_objects(session, class, &query.id)?[..] {
@@ -163,8 +164,8 @@ fn find_key(login: &Login, session: &Session, query: &ObjectQuery) -> Result<Obj
     Ok(found?)
 }
 
-/// A cached handle may be stale, or may now refer to another object, so `act` must check its result. If `act` fails with a cached
-/// handle, it runs again with a new handle, and only that result counts.
+/// Runs `act` with the key's handle. A cached handle may be stale, or may now refer to another object, so `act` must check its own
+/// result. If `act` fails with a cached handle, this function looks up the key again, reruns `act`, and returns that result.
 pub(crate) fn use_key<T>(
     login: &Login,
     query: &ObjectQuery,
@@ -185,7 +186,8 @@ fn find_objects(session: &Session, class: ObjectClass, id: &[u8]) -> Result<Vec<
     session.find_objects(&[Attribute::Class(class), Attribute::Id(id.to_vec())])
 }
 
-/// An RSA private key exposes its public parts, so the token does not need a public key object for it.
+/// Returns the public key, or the check value of an HMAC key. For RSA, the token needs no public key object, because the private key
+/// object exposes the public parts.
 pub fn find_public_key(login: &Login, key_type: HsmKeyType, query: &ObjectQuery) -> Result<Vec<u8>, HsmKeyFailed> {
     in_session(login, |session| {
         let private = find_key(login, session, query)?;

@@ -1,4 +1,5 @@
-//! SoftHSM for tests, which stores a token in files. An environment variable holds their path, so each test needs its own process.
+//! Runs tests against SoftHSM, which stores a token in files. SoftHSM finds these files through an environment variable, so each test
+//! needs its own process.
 
 use crate::Pkcs11Settings;
 use claviger_core::secret::SecretBytes;
@@ -31,12 +32,12 @@ pub fn settings_with_pin(pin: &'static str) -> Pkcs11Settings {
     }
 }
 
-/// Runs the ignored test of that path in a process of its own, with a new token.
+/// Runs the `#[ignore]` test named `test_name` in a child process, with a new token.
 pub fn run_child_test(test_name: &str) {
     run_child_test_on_device(test_name, None);
 }
 
-/// As [`run_child_test`], with a module that behaves as `device` in `tests/device.c`.
+/// Like [`run_child_test`], but with a module that imitates `device`, as defined in `tests/device.c`.
 pub fn run_child_test_on_device(test_name: &str, device: Option<&str>) {
     if claviger_needs::skip_without("softhsm2-util") {
         return;

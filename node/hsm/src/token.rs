@@ -25,7 +25,7 @@ const KEY_BYTES: u64 = 32;
 pub(crate) enum SessionFailed {
     /// The PIN is wrong.
     Pin(&'static str),
-    /// The token accepts no PIN now, or a login could lock it. That says nothing about our PIN.
+    /// The token accepts no PIN at the moment, or a login attempt could lock the token. Our PIN may still be correct.
     Locked(&'static str),
     /// The login failed, and the token may have counted it as a wrong PIN.
     Login(Error),
@@ -49,7 +49,7 @@ impl From<Error> for SessionFailed {
     }
 }
 
-/// An error with its PKCS #11 name, in one line: cryptoki's own messages are paragraphs.
+/// Describes an error in one line, using its PKCS #11 name. cryptoki's own messages are whole paragraphs.
 pub(crate) fn describe_error(error: &Error) -> String {
     match error {
         Error::LibraryLoading(error) => format!("the PKCS #11 module cannot be loaded: {error}"),
@@ -188,7 +188,7 @@ impl Pkcs11Library {
     }
 }
 
-/// The token's flags about wrong PINs since the last good one (PKCS #11 v2.40, 4.3, `CK_TOKEN_INFO`).
+/// The token's flags that report wrong PINs since the last successful login (PKCS #11 v2.40, 4.3, `CK_TOKEN_INFO`).
 struct PinFlags {
     locked: bool,
     /// One more wrong PIN locks the token.
@@ -206,7 +206,8 @@ fn check_login_is_safe(tries: &PinFlags, just_started: bool) -> SessionResult<()
         return Err(SessionFailed::Locked(message));
     }
     if tries.one_was_wrong && just_started {
-        // The wrong PIN may have come from this node, if a supervisor restarts it again and again.
+        // This node itself may have sent the wrong PIN, if a supervisor keeps restarting it. Wait, so that the restarts do not
+        // quickly lock the token.
         let message =
             "a wrong PIN was tried at the token, so the node waits a minute after its start before it logs in";
         return Err(SessionFailed::Module(message.into()));
@@ -247,7 +248,8 @@ impl TokenSession {
         self.key()?.decrypt_or_unwrap_secret(&self.raw, locked, context)
     }
 
-    /// If no key is configured, checks that the token still answers a search and that the login is still valid.
+    /// Checks that the key still decrypts. If no key is configured, checks instead that the token answers a search and that the login
+    /// is still valid.
     pub fn check_key_still_works(&self) -> SessionResult<()> {
         if let Some(key) = &self.key {
             return key.check_still_decrypts(&self.raw);
@@ -267,12 +269,12 @@ pub(crate) fn is_logged_in(raw: &Raw) -> Result<bool, Error> {
     Ok(matches!(raw.get_session_info()?.session_state(), SessionState::RwUser | SessionState::RoUser))
 }
 
-/// A key is allowed only one of these uses.
+/// What a key may be used for. Each key has only one of these usages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyUsage {
     Encrypt,
     Wrap,
-    /// With the length of the modulus, in bits.
+    /// Holds the length of the RSA modulus, in bits.
     RsaDecrypt(usize),
 }
 
@@ -282,7 +284,8 @@ impl KeyUsage {
         [KeyUsage::Encrypt, KeyUsage::Wrap, KeyUsage::RsaDecrypt(RSA_BITS[0]), KeyUsage::RsaDecrypt(RSA_BITS[1])];
 }
 
-/// Generates a key and tests it. Also returns all its objects. Deletes them if the test fails.
+/// Generates a key and tests it. Returns the key and all token objects that were created for it. Deletes these objects if the test
+/// fails.
 pub(crate) fn generate_and_test_key(
     raw: &Raw,
     label: &str,
@@ -303,7 +306,7 @@ pub(crate) fn generate_and_test_key(
     }
 }
 
-/// Some devices delete a public key together with its private key.
+/// Deletes `objects`. Ignores an object that is already gone, because some devices delete a public key together with its private key.
 pub(crate) fn destroy_objects(raw: &Raw, objects: &[ObjectHandle]) -> SessionResult<()> {
     objects.iter().rev().try_for_each(|object| match raw.destroy_object(*object) {
         Err(Error::Pkcs11(RvError::ObjectHandleInvalid, _)) => Ok(()),
@@ -337,7 +340,8 @@ pub(crate) fn load_tested_key(raw: &Raw, label: &str, entropy: &dyn Entropy) -> 
     }
 }
 
-/// Also requires `CKA_SENSITIVE`, because a key that is not sensitive can be read in plaintext.
+/// Returns true if the key is non-extractable, or if `export` allows extraction. In both cases the key must have `CKA_SENSITIVE`,
+/// because a key without it can be read in plaintext.
 pub(crate) fn is_protected(raw: &Raw, key: ObjectHandle, export: HsmExport) -> Result<bool, Error> {
     let attributes = raw.get_attributes(key, &[AttributeType::Extractable, AttributeType::Sensitive])?;
     let has_allowed_export = export == HsmExport::UnderWrap || attributes.contains(&Attribute::Extractable(false));

@@ -1,5 +1,5 @@
-//! Initializes the PKCS #11 module, logs in, and uses the key that locks slots. Keeps a session while it works, and opens another one when it fails. Never
-//! repeats a wrong PIN, because a token locks itself after a few of them.
+//! Initializes the PKCS #11 module, logs in, and uses the key that locks slots. The worker keeps one session open, and opens a new
+//! session when that one fails. It never retries a wrong PIN, because a token locks itself after a few wrong PINs.
 #![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
 
 use crate::Pkcs11Settings;
@@ -15,13 +15,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// The first and the longest wait after a login that failed for a reason other than the PIN. The token may still count such a
-/// failure as a wrong PIN.
+/// The initial and the maximum wait before a failed login is retried, when the PIN was not the cause. The waits are long, because the
+/// token may still count such a failure as a wrong PIN.
 const LOGIN_RETRY_WAIT: Duration = Duration::from_secs(60);
 const LOGIN_RETRY_WAIT_MAX: Duration = Duration::from_secs(3_600);
-/// A shorter wait, used while the token is locked, and after an outage if the token has accepted this PIN before.
+/// A shorter wait before the next login. It applies while the token is locked. It also applies after an outage, if the token has
+/// accepted this PIN before.
 const SAFE_LOGIN_RETRY_WAIT: Duration = Duration::from_secs(1);
-/// A new login interrupts all signing, so failing calls must not trigger logins in quick succession.
+/// Minimum time between logins that are triggered by failing calls. It is needed because a new login interrupts all signing.
 const RENEW_LOGIN_AFTER: Duration = Duration::from_secs(10);
 
 struct LoginPause {
@@ -75,8 +76,8 @@ impl TokenWorker {
     }
 
     pub fn check_key_still_works(&mut self) -> Result<(), HsmFailed> {
-        // Without a key, the module may answer a probe from its memory. Some modules reconnect to their device only after they are
-        // finalized.
+        // If a call has failed, finalize the module to force a reconnect: some modules reconnect to their device only after that.
+        // Without a slot key, the probe might not notice the failure, because the module may answer it without asking the device.
         let has_failed = self.shared_login.call(|login| login.has_failed.load(Ordering::Relaxed)) == Some(true);
         if has_failed && self.settings.key.is_none() && self.logged_in_at.elapsed() >= RENEW_LOGIN_AFTER {
             self.finalize_module();
@@ -231,8 +232,9 @@ impl TokenWorker {
         cause
     }
 
-    /// Finalizes the module: after a token was removed, a module finds it again only when it is initialized again.
-    /// While another thread hangs in the module, finalizing could crash the process, so it is left for a later attempt.
+    /// Finalizes the module, so that it can be initialized again. A module finds a removed token again only after a new
+    /// initialization. If another thread hangs in the module, finalizing could crash the process, so it is postponed to a later
+    /// attempt.
     fn finalize_module(&mut self) {
         self.session = None;
         let is_idle = self.shared_login.withdraw();

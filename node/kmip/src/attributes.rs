@@ -21,8 +21,8 @@ const POLICY_NAME: &str = "Operation Policy Name";
 /// An Activation Date up to this far in the future is treated as "now", to allow for clock skew.
 const SKEW_SECONDS: i64 = 300;
 
-/// Attributes that only describe an object, each with the first minor version that has it. Names that begin with `x-`
-/// are descriptive too.
+/// Attributes that only describe an object. Each is listed with the minor version of KMIP 1.x that introduced it. Attributes whose
+/// names begin with `x-` are descriptive too.
 const DESCRIPTIVE_ATTRIBUTES: [(&str, u32); 13] = [
     ("Application Specific Information", 0),
     ("Contact Information", 0),
@@ -38,10 +38,11 @@ const DESCRIPTIVE_ATTRIBUTES: [(&str, u32); 13] = [
     ("Extractable", 4),
     ("Sensitive", 4),
 ];
-/// No node enforces these attributes, so a client that sets one would rely on a restriction that does not exist.
+/// Attributes that nodes do not enforce. They are refused, because a client would otherwise rely on a restriction that does not
+/// exist.
 const NOT_ENFORCED: [&str; 5] =
     [ACTIVATION_DATE, "Deactivation Date", "Process Start Date", "Protect Stop Date", "Usage Limits"];
-/// Standard attributes that follow from an object's material or history. A client can neither set them nor search by them.
+/// Standard attributes that are derived from an object's key material or history. A client can neither set them nor search by them.
 pub const NOT_KEPT: &[&str] = &[
     "Always Sensitive",
     "Certificate Identifier",
@@ -99,7 +100,7 @@ impl<'a> Attribute<'a> {
         })
     }
 
-    /// The standard allows omitting index 0, but PyKMIP expects an index on a Name attribute.
+    /// Encodes the attribute. Index 0 is omitted, as the standard allows, except on a Name attribute, where PyKMIP expects an index.
     pub fn into_item(self) -> TtlvItem {
         let index = (self.index > 0 || self.name == NAME).then(|| Tag::AttributeIndex.integer(self.index));
         Tag::Attribute.structure([Tag::AttributeName.text(self.name)].into_iter().chain(index).chain([self.value]))
@@ -110,7 +111,7 @@ impl<'a> Attribute<'a> {
             && matches!(self.value.value, TtlvValue::DateTime(at) if at <= (now.0 / 1_000) as i64 + SKEW_SECONDS)
     }
 
-    /// Refuses the attributes that a client cannot set.
+    /// Converts the attribute to its stored form. Fails if clients are not allowed to set this attribute.
     pub fn to_stored(&self) -> Result<StoredAttribute> {
         let forbids_export = matches!(
             (self.name, &self.value.value),
@@ -142,7 +143,7 @@ fn minor_version_that_added_attribute(name: &str) -> Option<u32> {
     }
 }
 
-/// An attribute as an object's metadata holds it.
+/// An attribute in the form in which it is stored in an object's metadata.
 pub enum StoredAttribute {
     Name(String),
     Other(ObjectAttribute),
@@ -199,7 +200,7 @@ pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
     Ok(Template::parse(template, now)?.into_new_object(kind))
 }
 
-/// The attributes of a Template-Attribute (§2.1.8). A number is 0 if the client did not set it.
+/// The attributes of a Template-Attribute (§2.1.8). A numeric field is 0 if the client did not set it.
 #[derive(Clone, Default)]
 pub struct Template {
     pub algorithm: u32,
@@ -237,7 +238,7 @@ impl Template {
         Ok(req.optional_field(tag, |item| Template::parse(item, now))?.unwrap_or_default())
     }
 
-    /// Takes each attribute that this template lacks from `defaults`.
+    /// Fills in this template's missing attributes from `defaults`.
     pub fn with_defaults(mut self, defaults: &Template) -> Template {
         self.default_to_algorithm_and_length_of(defaults);
         if self.usage == 0 {
@@ -269,7 +270,7 @@ impl Template {
     }
 }
 
-/// `field` is 0 until it is set.
+/// Sets `field` to `value`. Fails if `field` already has a different value. 0 means that `field` is not set yet.
 fn set_once(name: &str, field: &mut u32, value: u32) -> Result<()> {
     if ![0, value].contains(field) {
         return Err(ResultReason::InvalidField.with_message(format!("{name} has two different values: send only one")));

@@ -1,4 +1,4 @@
-//! Encrypt, Decrypt, MAC, MAC Verify, RNG Retrieve and Hash (§4.29 to §4.37), each in one part.
+//! Encrypt, Decrypt, MAC, MAC Verify, RNG Retrieve and Hash (§4.29 to §4.37). Only single-part operations are supported.
 
 use crate::attributes::{self, PARAMETERS};
 use crate::failure::{KmipFailure, Result, ResultReason};
@@ -116,7 +116,7 @@ pub fn hash(req: &TtlvItem) -> PayloadResult {
     Ok(vec![Tag::Data.bytes(raw::hash(hash, &single_part_data(req)?))])
 }
 
-/// Returns None if the hash of the object's own algorithm should be used.
+/// Returns the hash that the request selects for a MAC. None means that the object's own algorithm determines the hash.
 fn parse_mac_hash(parameters: &TtlvItem) -> Result<Option<HashAlgorithm>> {
     let named = parameters.optional_field(Tag::HashingAlgorithm, parse_hashing_algorithm)?;
     let Some(algorithm) = parameters.optional_field(Tag::CryptographicAlgorithm, TtlvItem::as_enumeration)? else {
@@ -225,7 +225,7 @@ fn check_iv_parameters(parameters: &TtlvItem, input: &CipherInput) -> Result<()>
     require_one_of(parameters, Tag::InvocationFieldLength, &[8 * bytes], "left out, because the whole IV is random")
 }
 
-/// Also accepts a field that is absent or 0.
+/// Fails unless the field `tag` is absent, is 0, or has one of the `allowed` values.
 fn require_one_of(parameters: &TtlvItem, tag: Tag, allowed: &[u32], expected: &str) -> Result<()> {
     let Some(field) = parameters.find_field(tag) else { return Ok(()) };
     let value = field.as_integer()?;

@@ -3,7 +3,7 @@
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_server::ServiceError;
 
-/// Result Reason, §9.1.3.2.29. KMIP 1.0 has all of these.
+/// Result Reason (§9.1.3.2.29). All of these values already exist in KMIP 1.0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResultReason {
     ItemNotFound = 0x01,
@@ -26,7 +26,7 @@ impl ResultReason {
     }
 }
 
-/// The error message never includes a value that the client sent.
+/// A KMIP error. Its message never includes a value that the client sent.
 #[derive(Clone, Debug)]
 pub struct KmipFailure {
     pub reason: ResultReason,

@@ -35,7 +35,8 @@ pub fn parse_key_pair(req: &TtlvItem, private_id: ObjectId, public_id: ObjectId,
     private.default_to_algorithm_and_length_of(&public);
     public.default_to_algorithm_and_length_of(&private);
 
-    // A name belongs to one object. Locate finds the public key through the private key's link.
+    // A name can belong to only one object, so a shared name stays with the private key. Locate still finds the public key by
+    // following the private key's link.
     public.metadata.names.retain(|name| !private.metadata.names.contains(name));
     LinkType::PublicKey.set(&mut private.metadata.attributes, public_id);
     LinkType::PrivateKey.set(&mut public.metadata.attributes, private_id);

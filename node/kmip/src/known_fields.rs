@@ -16,7 +16,7 @@ pub fn check_batch_item(operation: KmipOperation, item: &TtlvItem) -> Result<()>
         parameters.refuse_unknown_fields(CRYPTOGRAPHIC_PARAMETERS)?;
     }
 
-    // In other operations, these fields are lists.
+    // These operations allow the field only once. Other operations may repeat the same field to form a list.
     let single = match operation {
         KmipOperation::AddAttribute | KmipOperation::ModifyAttribute => Tag::Attribute,
         KmipOperation::DeleteAttribute => Tag::AttributeName,
@@ -31,7 +31,8 @@ pub fn check_batch_item(operation: KmipOperation, item: &TtlvItem) -> Result<()>
     Ok(())
 }
 
-/// Returns None for operations that only describe the server. Clients send these before they know which versions the server supports.
+/// Returns the fields that the operation's payload may have. Returns None, meaning no check, for operations that only describe the
+/// server. Clients send those operations before they know which versions the server supports.
 fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
     use KmipOperation::*;
 
@@ -61,7 +62,8 @@ fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
         GetAttributeList | Activate | Destroy => &[Tag::UniqueIdentifier],
         AddAttribute | ModifyAttribute => &[Tag::UniqueIdentifier, Tag::Attribute],
         DeleteAttribute => &[Tag::UniqueIdentifier, Tag::AttributeName, Tag::AttributeIndex],
-        // The dates are accepted but not stored. They only describe the past, and rejecting them would keep a compromised key in use.
+        // The compromise dates are accepted but not stored. They only describe the past, and rejecting the request because of them
+        // would keep a compromised key in use.
         Revoke => &[Tag::UniqueIdentifier, Tag::RevocationReason, Tag::CompromiseOccurrenceDate, Tag::CompromiseDate],
         Encrypt => &[
             Tag::UniqueIdentifier,
@@ -85,8 +87,8 @@ fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
     })
 }
 
-/// All fields of §3.6. Clients reuse one set of parameters for several operations, so each operation reads only the fields for its
-/// own algorithm.
+/// All fields of Cryptographic Parameters (§3.6). All are accepted, because clients reuse one set of parameters for several
+/// operations. Each operation reads only the fields that apply to its algorithm.
 pub const CRYPTOGRAPHIC_PARAMETERS: &[Tag] = &[
     Tag::BlockCipherMode,
     Tag::PaddingMethod,

@@ -1,6 +1,6 @@
-//! claviger-kmip: translates KMIP 1.0 to 1.4 into calls of the service, on managed objects. Sections are those of KMIP 1.4.
+//! claviger-kmip: translates KMIP 1.0 to 1.4 requests into service calls on managed objects. Section numbers refer to KMIP 1.4.
 //!
-//! Must not contain: sockets, TLS, rights, states of objects, anything stored.
+//! This crate must not contain code for sockets, TLS, access rights, object states or storage.
 
 mod attributes;
 mod crypto;

@@ -1,4 +1,4 @@
-//! The attribute Link (§3.35), by which an object names another one.
+//! The Link attribute (§3.35), which points from one object to another.
 
 use crate::tags::Tag;
 use crate::ttlv::TtlvItem;
@@ -7,7 +7,7 @@ use claviger_core::object::{ObjectAttribute, ObjectRecord};
 
 const LINK: &str = "Link";
 
-/// §9.1.3.2.20.
+/// The Link Type enumeration (§9.1.3.2.20).
 #[derive(Clone, Copy)]
 pub enum LinkType {
     PublicKey = 0x102,

@@ -25,8 +25,8 @@ pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResu
         .map(|one| one.value.required_field(Tag::NameValue)?.as_text().map(String::from))
         .transpose()?;
 
-    // Offset Items is new in 1.3, but Percona sends it in 1.0. If it were ignored, Percona would ask for the same page
-    // for ever.
+    // Accept Offset Items in every version. It was added in KMIP 1.3, but Percona sends it in 1.0. If the field were ignored, Percona
+    // would get the same page forever.
     let offset = req.optional_field(Tag::OffsetItems, TtlvItem::as_integer)?.unwrap_or(0) as usize;
     let limit =
         req.optional_field(Tag::MaximumItems, TtlvItem::as_integer)?.filter(|limit| *limit > 0).unwrap_or(u32::MAX)
@@ -71,7 +71,8 @@ fn is_type_public_key(condition: &Attribute<'_>) -> bool {
     condition.name == OBJECT_TYPE && condition.value.value == TtlvValue::Enumeration(ObjectKind::PublicKey as u32)
 }
 
-/// If both keys of a pair were given the same name, the name is stored only with the private key.
+/// Returns the linked public key if `object` is a private key with the wanted names. This is needed because a name that was given to
+/// both keys of a pair is stored only with the private key.
 fn find_public_key_with_same_names(object: &ObjectRecord, wanted: &[Attribute<'_>]) -> Option<ObjectId> {
     let names: Vec<_> = wanted.iter().filter(|condition| condition.name == NAME).cloned().collect();
     let is_named = object.spec.kind == ObjectKind::PrivateKey && matches_object(&names, object);
@@ -97,7 +98,8 @@ fn matches_object(wanted: &[Attribute<'_>], object: &ObjectRecord) -> bool {
     matches_all_attributes(wanted, &attributes)
 }
 
-/// The standard puts the attributes directly into the payload. Some appliances wrap them in a Template-Attribute.
+/// Parses the search conditions. The standard puts these attributes directly into the payload, but some appliances wrap them in a
+/// Template-Attribute. Both forms are accepted.
 fn parse_conditions(req: &TtlvItem) -> Result<Vec<Attribute<'_>>> {
     let mut items: Vec<&TtlvItem> = req.fields_with_tag(Tag::Attribute).collect();
     if let Some(template) = req.find_field(Tag::TemplateAttribute) {
@@ -110,12 +112,13 @@ fn parse_conditions(req: &TtlvItem) -> Result<Vec<Attribute<'_>>> {
 
     let conditions = items.into_iter().map(Attribute::parse).collect::<Result<Vec<_>>>()?;
 
-    // Such a condition would match every object that has the attribute.
+    // Reject a condition with an empty structure as its value, because it would match every object that has the attribute.
     if conditions.iter().any(|one| matches!(&one.value.value, TtlvValue::Structure(fields) if fields.is_empty())) {
         return Err(ResultReason::InvalidField.with_message("an attribute of this search has no value"));
     }
 
-    // Return an error, because an empty result would wrongly say that no such object exists.
+    // The server cannot search by these attributes. Return an error, because an empty result would wrongly say that no such object
+    // exists.
     match conditions.iter().find(|one| NOT_KEPT.contains(&one.name)) {
         Some(Attribute { name, .. }) => Err(ResultReason::FeatureNotSupported
             .with_message(format!("this server cannot search by the attribute {name}: search by Name instead"))),
@@ -142,7 +145,7 @@ fn matches_all_attributes(wanted: &[Attribute<'_>], object: &[Attribute<'_>]) ->
     })
 }
 
-/// `wanted`: all conditions of the search, including `condition`.
+/// Returns true if `value` meets `condition`. `wanted` holds all conditions of the search, including `condition`.
 fn meets_condition(value: &TtlvValue, condition: &Attribute<'_>, wanted: &[Attribute<'_>]) -> bool {
     match (&condition.value.value, value) {
         (TtlvValue::Integer(bits), TtlvValue::Integer(has)) if condition.name == USAGE_MASK => bits & has == *bits,

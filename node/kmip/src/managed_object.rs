@@ -1,4 +1,5 @@
-//! Managed objects on the wire (§2.2): separates the material from the structure around it, and puts them together again.
+//! The wire format of managed objects (§2.2). This module separates the key material from the structure around it, and reassembles
+//! the two.
 
 use crate::failure::{Result, ResultReason};
 use crate::tags::Tag;
@@ -107,7 +108,7 @@ fn convert_key_material(spec: &ObjectSpec, material: SecretBytes, format: u32) -
     })
 }
 
-/// The Key Value holds no attributes: Veeam fails on them.
+/// Builds an object around `key_material`. Puts no attributes into the Key Value, because Veeam fails on them.
 fn build_object(spec: &ObjectSpec, format: u32, key_material: TtlvItem) -> TtlvItem {
     const SEED: u32 = 2;
     const FIRST_EXTENSION: u32 = 0x8000_0000;

@@ -11,7 +11,8 @@ use claviger_server::Session;
 use std::collections::BTreeSet;
 
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// Applies even if the client allows more: a response stays in memory until the client has read it.
+/// Maximum size of a response. It applies even if the client allows more, because a response stays in memory until the client has
+/// read it.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const BATCH_ITEMS_MAX: usize = 32;
 /// The newest version is 1.4.
@@ -36,13 +37,13 @@ pub fn encode_refusal(session: &Session, failure: KmipFailure) -> Vec<u8> {
     encode_response(session, 0, vec![response_batch_item(None, Err(failure))])
 }
 
-/// As [`encode_refusal`], and writes an audit record.
+/// Like [`encode_refusal`], but also writes an audit record.
 pub async fn refuse_unreadable_request(session: &Session, failure: KmipFailure) -> Vec<u8> {
     audit_refusal(session, None, &failure).await;
     encode_refusal(session, failure)
 }
 
-/// Records that a batch item or a whole request is refused, unless the service has done that already.
+/// Writes an audit record for a refused batch item or request, unless the service has already written one.
 async fn audit_refusal(session: &Session, item: Option<&TtlvItem>, failure: &KmipFailure) {
     let operation = item.and_then(KmipOperation::from_batch_item).and_then(KmipOperation::to_service_operation);
     let kind = match failure.reason {
@@ -107,7 +108,7 @@ pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
 
 pub(crate) struct RequestOptions<'a> {
     user: Option<&'a str>,
-    /// True if operations after a failed one are carried out.
+    /// True if the batch continues with the next operation after an operation fails.
     continues_after_failure: bool,
     response_bytes_max: usize,
 }
@@ -173,7 +174,8 @@ pub(crate) fn protocol_version_item(minor: u32) -> TtlvItem {
     Tag::ProtocolVersion.structure([Tag::ProtocolVersionMajor.integer(1), Tag::ProtocolVersionMinor.integer(minor)])
 }
 
-/// Does not check the parts that only the client understands: attribute values, extensions and unknown operations.
+/// Fails if a field is repeated although it is not a list. Skips the parts that only the client understands: attribute values,
+/// extensions and unknown operations.
 fn refuse_repeated_fields(item: &TtlvItem) -> Result<()> {
     if matches!(item.tag, Tag::AttributeValue | Tag::MessageExtension)
         || (item.tag == Tag::BatchItem && KmipOperation::from_batch_item(item).is_none())

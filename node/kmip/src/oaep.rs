@@ -16,7 +16,7 @@ const OAEP: u32 = 2;
 const PKCS1_V1_5: u32 = 8;
 const MGF1: u32 = 1;
 
-/// The padding alone can select RSA, because a client may omit the algorithm.
+/// Returns true if the parameters select RSA. A client may omit the algorithm, and then an RSA padding method alone selects RSA.
 pub fn asks_for_rsa(parameters: &TtlvItem) -> bool {
     let enumeration = |tag| parameters.find_field(tag).and_then(|field| field.as_enumeration().ok());
 
@@ -61,9 +61,10 @@ pub fn parse_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<OaepInput> {
     })
 }
 
-/// Before KMIP 1.4, a client cannot specify the MGF1 hash, and PyKMIP never does. If it is absent, MGF1 uses the OAEP hash.
+/// Returns the OAEP hash. If the request has no MGF1 hash, MGF1 uses the OAEP hash too. Clients cannot send an MGF1 hash before KMIP
+/// 1.4, and PyKMIP never sends one.
 fn parse_digest(parameters: &TtlvItem) -> Result<OaepDigest> {
-    // The default of RFC 8017 §A.2.1.
+    // SHA-1 is the default in RFC 8017 §A.2.1.
     let digest = parameters.optional_field(Tag::HashingAlgorithm, parse_hash)?.unwrap_or(OaepDigest::Sha1);
     let mask_digest = parameters.optional_field(Tag::MaskGeneratorHashingAlgorithm, parse_hash)?.unwrap_or(digest);
     let generator = parameters.optional_field(Tag::MaskGenerator, TtlvItem::as_enumeration)?.unwrap_or(MGF1);

@@ -14,7 +14,7 @@ use claviger_core::policy::Operation;
 use claviger_server::service::{NewObjectRequest, RequestContext};
 use claviger_server::{Session, call};
 
-/// Defines the operations, each with its number and the first minor version that has it.
+/// Defines the operations. Each has its number, and the minor version of KMIP 1.x that introduced it.
 macro_rules! operations {
     ($($name:ident $number:literal $since:literal,)+) => {
         #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,7 +63,8 @@ impl KmipOperation {
     }
 }
 
-/// PyKMIP uses one of these names if its caller gave none. If the name is already taken, the object is registered without a name.
+/// The default names that PyKMIP sends if the application has not named an object. If such a name is already taken, the object is
+/// registered without a name.
 const PYKMIP_DEFAULT_NAMES: [&str; 7] =
     ["Symmetric Key", "Public Key", "Private Key", "Split Key", "X.509 Certificate", "Secret Data", "Opaque Object"];
 
@@ -72,7 +73,7 @@ pub(crate) type PayloadResult = Result<Vec<TtlvItem>>;
 /// State that the operations of one request share.
 pub(crate) struct BatchContext<'a> {
     pub session: &'a Session,
-    /// The request has version 1.`minor`.
+    /// The minor version of the request's protocol: KMIP 1.`minor`.
     pub minor: u32,
     /// The user name in the request's credential. It selects one of the caller's tenants.
     pub user: Option<&'a str>,

@@ -10,10 +10,10 @@ use std::sync::{Mutex, PoisonError};
 
 const REPEAT_AFTER_MS: u64 = 60 * 60 * 1_000;
 const WARNINGS_PER_HOUR_MAX: usize = 1_024;
-/// One noisy client must not hide the refusals of the others.
+/// Each caller has its own limit, so that one noisy client cannot hide the refusals of other clients.
 const WARNINGS_PER_CALLER_MAX: usize = 64;
 
-/// All operations of KMIP 1.4, from number 1 on (§9.1.3.2.27).
+/// The names of all KMIP 1.4 operations, in order of their numbers, starting at 1 (§9.1.3.2.27).
 const OPERATION_NAMES: [&str; 0x2b] = [
     "Create",
     "Create Key Pair",
@@ -93,7 +93,7 @@ struct RecentWarnings(BTreeMap<Warning, UnixMs>);
 impl RecentWarnings {
     /// True if the warning should be logged now.
     fn admit(&mut self, warning: Warning, now: UnixMs) -> bool {
-        // The clock can also be set back.
+        // Use the absolute difference, because the clock may have been set back.
         let is_recent = |logged: &UnixMs| logged.0.abs_diff(now.0) < REPEAT_AFTER_MS;
         if self.0.get(&warning).is_some_and(is_recent) {
             return false;

@@ -8,11 +8,11 @@ use claviger_core::name::Digest;
 use claviger_core::object::{ObjectAttribute, ObjectMetadata, ObjectRecord};
 
 pub const DIGEST: &str = "Digest";
-/// This attribute is the only mark that distinguishes a generated key from a registered key. A KMIP client cannot set it.
+/// Only generated keys have this attribute, and nothing else distinguishes them from registered keys. A KMIP client cannot set it.
 const GENERATOR: &str = "Random Number Generator";
 
 pub fn mark_as_generated(metadata: &mut ObjectMetadata) {
-    // The standard's list has no generator that is built on ChaCha20.
+    // Report the algorithm as unspecified, because the standard lists no generator that is based on ChaCha20.
     const UNSPECIFIED: u32 = 1;
     let value = Tag::AttributeValue.structure([Tag::RngAlgorithm.enumeration(UNSPECIFIED)]).encode();
 
@@ -21,7 +21,8 @@ pub fn mark_as_generated(metadata: &mut ObjectMetadata) {
     drop_mark_if_out_of_room(metadata);
 }
 
-/// Removes the "generated" mark if the metadata exceeds its limits, because clients must be able to use the full attribute limits.
+/// Removes the attribute that marks a key as generated, if the metadata exceeds its limits. The mark must not reduce the room that
+/// clients have for their own attributes.
 pub fn drop_mark_if_out_of_room(metadata: &mut ObjectMetadata) {
     if metadata.validate().is_err() {
         metadata.attributes.retain(|attribute| attribute.name != GENERATOR);
@@ -46,7 +47,7 @@ pub fn generation_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute
     attributes
 }
 
-/// §3.17.
+/// Builds the Digest attribute (§3.17).
 pub fn digest_attribute(object: &ObjectRecord, digest: Digest, minor: u32) -> Attribute<'static> {
     const SHA_256: u32 = 6;
     let mut fields = vec![Tag::HashingAlgorithm.enumeration(SHA_256), Tag::DigestValue.bytes(digest.0)];

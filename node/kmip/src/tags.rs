@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Three bytes. A message may hold tags that have no name here.
+/// A three-byte TTLV tag. A message may also contain tags that have no constant in this file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Tag(pub u32);
 

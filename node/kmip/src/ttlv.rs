@@ -4,13 +4,13 @@ use crate::failure::{KmipFailure, Result, ResultReason};
 use crate::tags::Tag;
 use claviger_core::time::UnixMs;
 
-/// Tag, type and length.
+/// The size of an item's head, which holds its tag, type and length.
 pub const HEAD_BYTES: usize = 8;
 const DEPTH_MAX: usize = 16;
 const ITEMS_MAX: usize = 4_096;
 const TEXT_BYTES_MAX: usize = 1_024;
 
-/// The second field of an item's head (§9.1.1.2).
+/// The values of the Item Type, which is the second field of an item's head (§9.1.1.2).
 pub(crate) mod item_type {
     pub const STRUCTURE: u8 = 1;
     pub const INTEGER: u8 = 2;
@@ -24,7 +24,7 @@ pub(crate) mod item_type {
     pub const INTERVAL: u8 = 10;
 }
 
-/// No Debug: it may hold a key.
+/// One TTLV item. It does not implement Debug, because it may hold a key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TtlvItem {
     pub tag: Tag,
@@ -65,7 +65,8 @@ impl Tag {
         self.with_value(TtlvValue::Integer(number.cast_signed()))
     }
 
-    /// `magnitude` is big-endian. At least one zero byte goes before it, because the highest bit is the sign.
+    /// Builds a non-negative Big Integer from the big-endian `magnitude`. Prepends at least one zero byte, because the highest bit is
+    /// the sign.
     pub fn big_integer(self, magnitude: &[u8]) -> TtlvItem {
         let padding = vec![0; 8 - magnitude.len() % 8];
         self.with_value(TtlvValue::BigInteger([&padding[..], magnitude].concat()))
@@ -218,7 +219,7 @@ impl TtlvItem {
     }
 }
 
-/// Tag, type, and the length of the value in bytes.
+/// Returns an item's tag, its type, and the length of its value in bytes.
 pub fn parse_head(head: [u8; HEAD_BYTES]) -> (Tag, u8, usize) {
     let number = u64::from_be_bytes(head);
     (Tag((number >> 40) as u32), head[3], number as u32 as usize)

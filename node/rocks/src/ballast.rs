@@ -1,4 +1,5 @@
-//! Disk space that the process holds, and gives back when the disk fills up, so that the node's next writes succeed.
+//! The ballast is a file that reserves disk space. The process releases it when the disk fills up, so that the node's next writes
+//! succeed.
 //!
 //! The file is unlinked. So no backup copies it, and after a crash the space is free for the node's next start.
 
@@ -8,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Enough to flush the 16 MiB that one table keeps in memory, and to go on writing.
+/// The ballast is large enough to flush the 16 MiB that one table keeps in memory, and to continue writing afterwards.
 const BALLAST_BYTES_MAX: u64 = 32 << 20;
 /// On a small disk, the ballast is limited to the disk's size divided by this number.
 const DISK_PARTS: u64 = 16;
@@ -18,7 +19,7 @@ const DISK_PARTS: u64 = 16;
 pub struct DiskSpace {
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// The part of `free_bytes` that the ballast would take, if it is not held.
+    /// If the ballast is currently released, its size, which `free_bytes` then includes. 0 while the ballast is held.
     pub released_bytes: u64,
 }
 
@@ -29,14 +30,15 @@ pub(crate) struct Ballast {
 }
 
 impl Ballast {
-    /// Takes no space before the first [`Ballast::adjust`].
+    /// Creates the ballast, but allocates no disk space until the first call of [`Ballast::adjust`].
     pub(crate) fn new(folder: &Path) -> Ballast {
         let total_bytes = measure(folder).map_or(0, |space| space.total_bytes);
         let bytes = BALLAST_BYTES_MAX.min(total_bytes / DISK_PARTS);
         Ballast { folder: folder.to_owned(), bytes, file: Mutex::default() }
     }
 
-    /// Releases the ballast if the disk is nearly full, and takes it if there is ample space. Returns the space after that.
+    /// Releases the ballast if the disk is nearly full, and allocates it if there is ample space. Returns the disk space after this
+    /// change.
     pub(crate) fn adjust(&self) -> io::Result<DiskSpace> {
         let mut file = self.lock();
         let free_bytes = measure(&self.folder)?.free_bytes;
@@ -59,7 +61,8 @@ impl Ballast {
 
     fn allocate(&self) -> io::Result<File> {
         let path = self.folder.join(".claviger-ballast");
-        // A crash may have left the name behind. Any other cause of a failure shows in the next step.
+        // Remove the file in case a crash has left it behind. Ignore errors, because creating the file below reports any real
+        // problem.
         let _ = fs::remove_file(&path);
         let file = File::create_new(&path)?;
         fs::remove_file(&path)?;

@@ -1,7 +1,8 @@
 //! Rewrites all tables, so that no file contains outdated values any more.
 //!
-//! RocksDB starts a compaction even if that fills the disk, after which the node cannot write its log. And its C API does not say whether
-//! a compaction has failed. So this checks the free space before, and the folder afterwards.
+//! This module checks the free space before a compaction, because RocksDB would start even if the compaction fills the disk and stops
+//! the node from writing its log. It checks the folder afterwards, because RocksDB's C API does not report whether a compaction has
+//! failed.
 
 use crate::tables::{Tables, to_disk_error};
 use claviger_env::disk::{CompactionFailed, DiskFailed, Space};
@@ -12,8 +13,8 @@ use std::{fs, io, thread};
 
 /// Space that a compaction leaves for other writes, in bytes. A new write-ahead log alone reserves 18 MiB.
 const RESERVE_BYTES: u64 = 32 << 20;
-/// RocksDB deletes a replaced file on another thread, and only after the last scan that uses it. This is the number of pauses while
-/// waiting for the deletion.
+/// How many times to pause while waiting for replaced files to be deleted. RocksDB deletes such a file on another thread, and only
+/// after the last scan that uses the file has ended.
 const DELETION_PAUSES: usize = 20;
 const DELETION_PAUSE: Duration = Duration::from_millis(100);
 
@@ -34,7 +35,7 @@ pub(crate) fn database_bytes(tables: &Tables) -> Result<u64, DiskFailed> {
     Ok(measure_spaces(tables)?.iter().map(SpaceSize::total).sum())
 }
 
-/// Succeeds only if all files that held data before the call are gone.
+/// Compacts all tables. Succeeds only if every file that held data before the call has been deleted.
 pub(crate) fn compact(tables: &Tables, free_bytes: u64) -> Result<(), CompactionFailed> {
     let needed_bytes = bytes_needed(&measure_spaces(tables)?);
     if free_bytes < needed_bytes {
@@ -51,21 +52,22 @@ pub(crate) fn compact(tables: &Tables, free_bytes: u64) -> Result<(), Compaction
     old_files.extend(list_files_with_data(db.path(), "sst")?);
 
     let mut all = CompactOptions::default();
-    // Includes the last level: otherwise values that were overwritten while a view was pinned would stay there.
+    // Compact the bottommost level too. Otherwise it would keep values that were overwritten while a view was pinned.
     all.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     all.set_exclusive_manual_compaction(false);
     for family in &families {
         db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &all);
     }
 
-    // Makes RocksDB search its folder for unused files now. By itself, it repeats a failed deletion only after six hours.
+    // Toggling file deletions makes RocksDB search its folder for unused files now. Otherwise RocksDB would retry a failed deletion
+    // only after six hours.
     let searched = db.disable_file_deletions().and_then(|()| db.enable_file_deletions());
     searched.map_err(|e| to_disk_error("deleting old files", &e))?;
     wait_until_deleted(old_files)
 }
 
-/// All spaces are flushed first. Then the spaces are rewritten one at a time. The old files of a space are deleted only after it is
-/// rewritten.
+/// Returns the free space that a compaction needs. The compaction first flushes all spaces, and then rewrites one space at a time.
+/// The old files of a space are deleted only after the rewrite, so the largest space must fit twice.
 fn bytes_needed(spaces: &[SpaceSize]) -> u64 {
     let flushed: u64 = spaces.iter().map(|space| space.in_memory).sum();
     flushed + spaces.iter().map(SpaceSize::total).max().unwrap_or(0) + RESERVE_BYTES
@@ -85,7 +87,7 @@ fn measure_spaces(tables: &Tables) -> Result<Vec<SpaceSize>, DiskFailed> {
     Space::ALL.into_iter().map(measure).collect()
 }
 
-/// Leaves out empty files: a flush does not replace an empty write-ahead log.
+/// Lists the non-empty files with this extension. Empty files are skipped, because a flush does not replace an empty write-ahead log.
 fn list_files_with_data(folder: &Path, extension: &str) -> Result<Vec<PathBuf>, DiskFailed> {
     let listed: io::Result<Vec<PathBuf>> =
         fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 /// The node's disk in one folder: `tables/` (RocksDB), `files/` (append-only), `lock`.
 pub struct RocksDisk {
-    // First, because fields are dropped in order: the writer must write its queue before the tables close.
+    // This field must come first, because fields are dropped in order, and the writer must finish its queue before the tables close.
     writer: GroupCommitWriter,
     tables: Arc<Tables>,
     files: AppendFileFolder,
@@ -35,8 +35,8 @@ impl RocksDisk {
     /// fails too.
     ///
     /// # Errors
-    /// `InUse` if another process uses the folder; `Damaged` if the write-ahead log is damaged anywhere but at its torn
-    /// end.
+    /// Returns `InUse` if another process uses the folder. Returns `Damaged` if the write-ahead log has any damage other than a torn
+    /// last write.
     pub fn open(path: &Path, fatal: FatalHook) -> Result<RocksDisk, OpenFailed> {
         let folder = LockedFolder::create_and_lock(path)?;
         let ballast = Arc::new(Ballast::new(path));
@@ -48,13 +48,13 @@ impl RocksDisk {
             GroupCommitWriter::start(SyncedTables { tables: tables.clone(), times: sync_times.clone() }, fatal);
         let writer = writer.map_err(|e| system_error(path, "cannot start the writer of", &e))?;
 
-        // Our own lock, and that of RocksDB.
+        // These are our own lock file and RocksDB's lock file.
         let sentinel_files = [SentinelFile::new(path.join("lock"))?, SentinelFile::new(path.join("tables/LOCK"))?];
         Ok(RocksDisk { writer, tables, files, ballast, sync_times, path: path.to_owned(), sentinel_files })
     }
 
-    /// True if the open files are still those at the folder's path. Otherwise the folder was deleted, moved or covered
-    /// by a mount: writes then succeed, but are lost when the process ends.
+    /// Returns false if the folder was deleted, moved or covered by a mount, so that the open files are no longer at the folder's
+    /// path. In that case writes still succeed, but are lost when the process ends.
     pub fn is_folder_still_at_its_path(&self) -> bool {
         self.sentinel_files.iter().all(SentinelFile::is_same_file_at_path)
     }
@@ -67,17 +67,19 @@ impl RocksDisk {
         &self.path
     }
 
-    /// Free bytes on the file system of the data folder, for a metric: operators must act before it is full.
+    /// Returns the free bytes on the data folder's file system. A metric exports this value, so that operators can act before the
+    /// disk is full.
     pub fn free_bytes(&self) -> io::Result<u64> {
         free_bytes_at(&self.path)
     }
 
-    /// Holds some space while the disk has enough, and releases it when the disk is nearly full. Call this regularly.
+    /// Reserves some disk space while plenty is free, and releases that space when the disk is nearly full. Call this regularly.
     pub fn adjust_ballast(&self) -> io::Result<DiskSpace> {
         self.ballast.adjust()
     }
 
-    /// The size of the state and of Raft's log, in bytes. Removing old keys needs free space in proportion to it.
+    /// Returns the size of the state and the Raft log, in bytes. The free space that is needed to remove old keys is proportional to
+    /// this size.
     pub fn database_bytes(&self) -> Result<u64, DiskFailed> {
         compaction::database_bytes(&self.tables)
     }
@@ -94,7 +96,7 @@ fn run_on_own_thread<E: From<DiskFailed> + Send + 'static>(
 ) -> BoxFuture<'static, Result<(), E>> {
     let (done, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name("disk-worker".into());
-    // The caller may have dropped the future.
+    // Ignore a failed send, because the caller may have dropped the future.
     let started = thread.spawn(move || _ = done.send(work()));
 
     Box::pin(async move {

@@ -22,7 +22,7 @@ pub(crate) struct AppendFileFolder {
     folder: PathBuf,
     ballast: Arc<Ballast>,
     sync_times: Arc<SyncTimes>,
-    /// Open files. A second `open` returns the same object, so that all appends to a file have one order.
+    /// The open files. Opening a file again returns the same object, so that all appends to that file are serialized.
     open: Mutex<BTreeMap<String, Weak<OpenAppendFile>>>,
 }
 
@@ -100,7 +100,8 @@ impl AppendFileFolder {
     }
 }
 
-/// Moves the runtime's other tasks to another thread first. Raft's heartbeats must not wait for a slow disk.
+/// Runs the blocking `work` after moving the runtime's other tasks to another thread, so that Raft's heartbeats do not wait for a
+/// slow disk.
 fn block_only_this_task<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -108,7 +109,8 @@ fn block_only_this_task<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// True for `[a-z0-9._-]+`, except names of dots only, which could lead out of the folder.
+/// Returns true if `name` matches `[a-z0-9._-]+`. Rejects names that consist only of dots, because they could point outside the
+/// folder.
 fn is_valid_file_name(name: &str) -> bool {
     let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-');
     let dots = name.bytes().all(|b| b == b'.');
@@ -129,20 +131,20 @@ pub(crate) struct OpenAppendFile {
 }
 
 struct AppendFileState {
-    /// Replaced by a new file when the old one was deleted and written again.
+    /// The open file. If it is deleted from the disk and then restored, the restored copy replaces this handle.
     file: Arc<fs::File>,
     length: u64,
     /// The file's folder. Kept until a sync has made the file's name durable.
     unsynced_folder: Option<Arc<fs::File>>,
-    /// The first error after which the content of the file is uncertain. All later calls return it.
+    /// The first error that left the file's content uncertain. All later calls return this error.
     failed: Option<DiskFailed>,
 }
 
 impl OpenAppendFile {
     fn new(file: fs::File, path: PathBuf, folder: &AppendFileFolder) -> Result<OpenAppendFile, DiskFailed> {
         let length = file.metadata().map_err(|e| to_disk_error("opening a file", &e))?.len();
-        // Open the folder now. At the time of the sync, the process may have no file descriptor left, and a failed sync is
-        // permanent.
+        // Open the folder now instead of at the first sync. By then the process may be out of file descriptors, and a failed sync
+        // cannot be retried.
         let parent = fs::File::open(&folder.folder).map_err(|e| to_disk_error("opening a file", &e))?;
 
         Ok(OpenAppendFile {
@@ -186,12 +188,12 @@ impl AppendFileState {
         Ok(true)
     }
 
-    /// Copies the open file to `path`, where no file may exist, and uses the copy from then on.
+    /// Copies the open file to `path`, and uses the copy from then on. Fails if a file already exists at `path`.
     fn restore_to_path(&mut self, path: &Path) -> io::Result<()> {
         let copy = append_open_options().create_new(true).open(path)?;
         let copied = self.copy_to(&copy).and_then(|()| path.parent().map_or(Ok(()), sync_folder));
         if copied.is_err() {
-            // Otherwise the next attempt would mistake the incomplete copy for another program's file.
+            // Remove the incomplete copy. Otherwise the next attempt would mistake it for another program's file.
             let _ = fs::remove_file(path);
             return copied;
         }
@@ -292,8 +294,8 @@ const SYNCING: &str = "syncing a file";
 /// Size of the buffer for copying, in bytes.
 const COPIED_BYTES: usize = 1 << 20;
 
-/// After a failed sync, the system may have discarded the unwritten data. A later sync that succeeds would prove
-/// nothing, so the first error is final.
+/// Syncs the file. The first failure is permanent: the kernel may have discarded the unwritten data, so a later successful sync would
+/// prove nothing.
 fn sync_file(state: &Mutex<AppendFileState>, times: &SyncTimes) -> Result<(), DiskFailed> {
     let file = {
         let state = lock(state);
@@ -315,7 +317,7 @@ fn to_disk_error(operation: &'static str, cause: &io::Error) -> DiskFailed {
     DiskFailed { operation, cause: cause.to_string() }
 }
 
-/// The data is consistent after every step, so a lock that a panic has poisoned can still be used.
+/// Locks `mutex` even if a panic has poisoned it. This is safe, because the protected data is consistent after every step.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -55,8 +55,8 @@ pub(crate) struct LockedFolder {
 }
 
 impl LockedFolder {
-    /// Creates the folder if it does not exist, locks it, and denies other users access (mode 0700). If the top folder
-    /// of a volume belongs to root, only the folders inside get that mode: they hold all data.
+    /// Creates the folder if it does not exist, locks it, and denies other users access (mode 0700). If the folder is the top of a
+    /// volume and belongs to root, only its subfolders get that mode. That is enough, because they hold all the data.
     pub(crate) fn create_and_lock(path: &Path) -> Result<LockedFolder, OpenFailed> {
         create_private_folder(path)?;
 
@@ -64,7 +64,7 @@ impl LockedFolder {
         let held = fs::OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&lock);
         let held = held.map_err(|e| system_error(&lock, "cannot open", &e))?;
 
-        // This locks the open file, not the process, so a second attempt by the same process fails too.
+        // `flock` locks belong to an open file and not to a process, so a second attempt by the same process fails too.
         match flock(&held, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(LockedFolder { path: path.to_owned(), _held: held }),
             Err(rustix::io::Errno::WOULDBLOCK) => Err(OpenFailed::InUse { folder: path.to_owned() }),
@@ -84,7 +84,8 @@ impl LockedFolder {
     }
 }
 
-/// A file that stays open while this process uses the folder, so that no other file can get its inode number.
+/// Identifies a file by its inode, to detect that the file was replaced. The file stays open while this process uses the folder, so
+/// no other file can get the same inode number.
 pub(crate) struct SentinelFile {
     path: PathBuf,
     device: u64,
@@ -97,7 +98,8 @@ impl SentinelFile {
         Ok(SentinelFile { path, device: found.dev(), inode: found.ino() })
     }
 
-    /// True if the same file is still at its path. Also true if the path cannot be checked, as that proves nothing.
+    /// Returns true if the same file is still at its path. Also returns true if the path cannot be checked, because a failed check
+    /// does not show that the file is gone.
     pub(crate) fn is_same_file_at_path(&self) -> bool {
         match fs::metadata(&self.path) {
             Ok(found) => (found.dev(), found.ino()) == (self.device, self.inode),
@@ -106,7 +108,7 @@ impl SentinelFile {
     }
 }
 
-/// Makes the names in a folder durable: after a crash, a synced file is lost if its name was not synced.
+/// Makes the folder's directory entries durable. A crash can lose even a synced file if its directory entry was not synced.
 pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     fs::File::open(path)?.sync_all()
 }

@@ -1,8 +1,8 @@
-//! claviger-rocks: the node's disk on a real file system. Tables in one RocksDB and append-only files beside it, in a
-//! folder that one process locks.
+//! claviger-rocks: the node's disk on a real file system. One folder holds a RocksDB database for the tables, and the append-only
+//! files. One process at a time locks the folder.
 //!
-//! The only crate that depends on RocksDB. It does not interpret what it stores. It never retries a failed sync: after
-//! that, the content of the disk is uncertain.
+//! This is the only crate that depends on RocksDB. It does not interpret what it stores. It never retries a failed sync, because the
+//! content of the disk is uncertain after such a failure.
 
 mod ballast;
 mod compaction;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// The tables at one moment. RocksDB shows a write only after it is synced, so everything in the view is durable.
 pub(crate) struct RocksView {
-    // First, because fields are dropped in order: the snapshot must be released before its database.
+    // This field must come first, because fields are dropped in order, and the snapshot must be released before its database.
     snapshot: SnapshotWithThreadMode<'static, DB>,
     tables: Arc<Tables>,
 }
@@ -41,7 +41,7 @@ impl DiskReader for RocksView {
 #[allow(unsafe_code, reason = "a snapshot borrows its database; safe Rust cannot say that both live in one value")]
 fn db_with_static_lifetime(tables: &Arc<Tables>) -> &'static DB {
     let db: *const DB = tables.db();
-    // SAFETY: the database does not move, because it is behind the Arc. `RocksView` holds that Arc, and drops the
-    // snapshot, the only holder of this reference, before it. The reference never leaves `RocksView`.
+    // SAFETY: the database does not move, because it is behind the Arc. `RocksView` holds that Arc. Only the snapshot holds this
+    // reference, and `RocksView` drops the snapshot before the Arc. The reference never leaves `RocksView`.
     unsafe { &*db }
 }

@@ -1,4 +1,5 @@
-//! Measures syncs on the threads that make them, so that a busy node does not blame its disk.
+//! Measures how long syncs take. Each sync is timed on the thread that performs it, so that a busy node is not mistaken for a slow
+//! disk.
 
 #![allow(clippy::disallowed_methods, reason = "the real disk is never simulated")]
 
@@ -6,9 +7,10 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// One stall delays up to three syncs at once. The median of this many syncs is not affected by one stall.
+/// The median is taken over this many syncs. One stall delays up to three concurrent syncs, which is too few to affect the median.
 const RECENT_SYNCS: usize = 9;
-/// A sync that is still running after this time counts as hanging, and its age replaces the median of the finished syncs.
+/// A sync that is still running after this time counts as hanging. Its elapsed time is then reported instead of the median of the
+/// finished syncs.
 const HANGS_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -31,7 +33,7 @@ impl SyncTimes {
         self.observer.get_or_init(|| Box::new(observer));
     }
 
-    /// The median of the last syncs, or the age of a sync that hangs.
+    /// Returns the median duration of the recent syncs. If a sync hangs, returns how long that sync has been running.
     pub fn typical(&self) -> Duration {
         let syncs = self.lock();
         let hanging = syncs.running.iter().map(Instant::elapsed).find(|age| *age > HANGS_AFTER);

@@ -15,33 +15,34 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Column families can be added while it is open.
+/// The multi-threaded mode allows column families to be added while the database is open.
 pub(crate) type DB = DBWithThreadMode<MultiThreaded>;
 
 /// Cache of uncompressed blocks, in bytes.
 pub(crate) const BLOCK_CACHE_BYTES_MAX: usize = 64 << 20;
-/// By default, the blocks of a deleted table file stay in the cache until it is full. Even a node with little data would then grow for
-/// hours. This value means "always remove them". The bindings have no setter for it.
+/// Makes RocksDB always evict the blocks of a deleted table file from the cache. By default, these blocks stay until the cache is
+/// full, so even a node with little data would use more and more memory for hours. The option is a string because the bindings have
+/// no setter for it.
 const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=10000";
-/// Unflushed writes of all spaces in memory, in bytes.
+/// Maximum total size of the unflushed writes of all spaces, in bytes.
 pub(crate) const MEMTABLES_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of the unflushed writes of one space, in bytes. Beyond this size, they are flushed.
 const MEMTABLE_BYTES_MAX: usize = 16 << 20;
-/// Length of the write-ahead log at which all spaces are flushed, in bytes: a restart must replay the log.
+/// When the write-ahead log reaches this many bytes, all spaces are flushed. This limits how much of the log a restart must replay.
 const WAL_BYTES_MAX: u64 = 128 << 20;
 const OPEN_FILES_MAX: i32 = 512;
 /// Format of the table files. RocksDB 8.6 and later can read it, so packaged tools can read the folder. The next format
 /// adds only compression, which is not used here.
 const TABLE_FORMAT: i32 = 6;
-/// Prefix of empty column families that mark a feature level. RocksDB refuses to open a database if it is not given the
-/// names of all column families, and its error lists the missing ones. So a release without support for the mark fails,
-/// and its error shows the mark.
+/// Name prefix of the empty column families that mark a feature level. RocksDB refuses to open a database unless it is given the
+/// names of all column families. So a release that does not know about these marks cannot open the database, and RocksDB's error
+/// lists the missing names, including the mark.
 const LEVEL_MARK: &str = "feature-level-";
 
 /// The database and its folder. The folder is unlocked after the database is closed.
 pub(crate) struct Tables {
     db: DB,
-    /// The open folder `tables/`. Its link count tells a deleted folder from a moved one.
+    /// The open folder `tables/`. Its link count shows whether the folder was deleted or only moved.
     tables_folder: File,
     _folder: LockedFolder,
 }
@@ -75,7 +76,7 @@ impl Tables {
             match change {
                 DiskChange::Put(space, key, value) => all.put_cf(&self.column_family(*space), key, value),
                 DiskChange::Delete(space, key) => all.delete_cf(&self.column_family(*space), key),
-                // RocksDB refuses a batch with a reversed range. Here such a range is empty.
+                // Treat a reversed range as empty, and skip it. RocksDB would refuse the whole batch.
                 DiskChange::DeleteRange(_, from, to) if from >= to => {}
                 DiskChange::DeleteRange(space, from, to) => all.delete_range_cf(&self.column_family(*space), from, to),
             }
@@ -112,7 +113,7 @@ impl Tables {
         pairs.collect::<Result<_, _>>().map_err(|e| to_disk_error("scanning a space", &e))
     }
 
-    /// Makes releases without support for that feature level refuse to open the database.
+    /// Marks the database, so that releases that do not support feature level `level` refuse to open it.
     pub(crate) fn mark_feature_level(&self, level: u32) -> Result<(), DiskFailed> {
         let name = format!("{LEVEL_MARK}{level}");
         // Skip a deleted database: it cannot be marked, and no release can open it. An error would stop the node, and the node's
@@ -129,8 +130,8 @@ impl Tables {
     }
 }
 
-/// True if the only damage is a last write that a power cut has torn. Opens the database read-only: opened for writing,
-/// RocksDB would delete everything after the damage.
+/// Returns true if the only damage is that a power cut has torn the last write. This check opens the database read-only, because
+/// opening it for writing would make RocksDB delete everything after the damage.
 fn has_only_torn_last_write(path: &Path) -> bool {
     let before = DB::open_cf_descriptors_read_only(
         &point_in_time_recovery_options(),
@@ -142,8 +143,8 @@ fn has_only_torn_last_write(path: &Path) -> bool {
         .is_ok_and(|db| torn_write::wal_has_no_write_after_torn_one(path, db.latest_sequence_number()).unwrap_or(false))
 }
 
-/// The column families of all spaces, and the marks of feature levels. Whether a level is too high is checked by the
-/// reader of the records.
+/// Returns the column families of all spaces, and those that mark feature levels. All marks are accepted here. The code that reads
+/// the records checks whether a level is too high.
 fn column_family_descriptors(path: &Path) -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES_MAX);
     // The list is empty for a new database. Damage is reported when the database is opened.
@@ -172,11 +173,12 @@ fn database_options() -> Options {
     o.create_if_missing(true);
     o.create_missing_column_families(true);
 
-    // Accepts a log that ends inside its last write, and refuses all other damage. A torn write at full length is
-    // handled by `point_in_time_recovery_options`.
+    // Accept a log that is cut off in the middle of its last write, and refuse all other damage. If a torn last write has its full
+    // length, `point_in_time_recovery_options` handles it.
     o.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     o.set_track_and_verify_wals_in_manifest(true);
-    // In a recycled log, an old record after the end looks like a new one, so a torn end could not be recognized.
+    // Do not recycle log files. In a recycled log, old records after the end look like new records, so a torn last write could not be
+    // recognized.
     o.set_recycle_log_file_num(0);
     o.set_paranoid_checks(true);
     o.set_atomic_flush(true);
@@ -197,7 +199,7 @@ fn database_options() -> Options {
     o
 }
 
-/// The same options, but everything after the first damage in the log is discarded.
+/// Like `database_options`, but RocksDB discards everything after the first damage in the write-ahead log.
 fn point_in_time_recovery_options() -> Options {
     let mut o = database_options();
     o.set_wal_recovery_mode(DBRecoveryMode::PointInTime);

@@ -1,22 +1,23 @@
-//! Distinguishes a write that a power cut has torn from other damage. Each write is synced before the next begins, so a
-//! torn write is the last one in the write-ahead log.
+//! Distinguishes a torn write, caused by a power cut, from other damage. Each write is synced before the next begins, so a torn write
+//! is always the last write in the write-ahead log.
 
 use std::{fs, io, path::Path};
 
-/// Bytes before the content of a fragment in RocksDB's log (`db/log_format.h`): checksum, length, type.
+/// Size of a fragment's header in RocksDB's log (`db/log_format.h`). The header holds the checksum, the length and the type.
 const HEADER_BYTES: usize = 7;
 /// Offset of the length.
 const LENGTH_AT: usize = 4;
 /// Offset of the type. The checksum covers the bytes from here on.
 const TYPE_AT: usize = 6;
-/// Types of fragments that begin a write: a complete one, and the first of several.
+/// The fragment types that begin a write. Type 1 holds a complete write, and type 2 is the first of several fragments.
 const FIRST_FRAGMENT_TYPES: [u8; 2] = [1, 2];
-/// A write begins with the number of its first change (8 bytes) and the number of changes (4 bytes).
+/// A write begins with the sequence number of its first change (8 bytes), followed by the count of its changes (4 bytes).
 const WRITE_BYTES: usize = 12;
 /// Upper limit for the number of changes in the logs.
 const CHANGES_MAX: u64 = 1 << 24;
 
-/// True if the torn write is the last write in the database's logs. The torn write is the write that follows change number `last`.
+/// Returns true if no write follows the torn write in the database's logs. `last` is the sequence number of the last change before
+/// the torn write.
 pub(crate) fn wal_has_no_write_after_torn_one(tables: &Path, last: u64) -> io::Result<bool> {
     for entry in fs::read_dir(tables)? {
         let path = entry?.path();
@@ -27,9 +28,9 @@ pub(crate) fn wal_has_no_write_after_torn_one(tables: &Path, last: u64) -> io::R
     Ok(true)
 }
 
-/// True if `log` contains a write after the torn write, which is the write that follows change number `last`. Tries every offset,
-/// because the length of a damaged fragment may be damaged too. Stored data can look like a fragment, but only a real fragment has a
-/// valid checksum.
+/// Returns true if `log` contains a write after the torn write. `last` is the sequence number of the last change before the torn
+/// write. The search tries every offset, because a damaged fragment's length field may be damaged too. Stored data can look like a
+/// fragment, but only a real fragment has a valid checksum.
 fn contains_later_write(log: &[u8], last: u64) -> bool {
     let later = last + 2..last + CHANGES_MAX;
     let counts = 1..CHANGES_MAX;
@@ -56,7 +57,7 @@ fn decode_little_endian(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// The form in which RocksDB stores a checksum (`util/crc32c.h`).
+/// Masks a checksum in the same way as RocksDB does before storing it (`util/crc32c.h`).
 fn mask_crc(crc: u32) -> u32 {
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 /// uncertain.
 pub type FatalHook = Box<dyn Fn(&DiskFailed) + Send>;
 
-/// Size of the batches that are joined in one synced write, in bytes. A single batch may be larger.
+/// The writer stops adding batches to one synced write once their total size reaches this many bytes. A single batch may be larger.
 const GROUP_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) trait BatchSink: Send + 'static {
@@ -17,7 +17,8 @@ pub(crate) trait BatchSink: Send + 'static {
     fn write(&mut self, group: &[Batch]) -> Result<(), DiskFailed>;
 }
 
-/// Queues batches for the writer's thread. The queue has no limit: callers must not block, and they await the future.
+/// Queues batches for the writer's thread. The queue is unbounded, because queueing must not block. Callers await the returned future
+/// instead.
 pub(crate) struct GroupCommitWriter {
     queue: Option<mpsc::Sender<QueuedBatch>>,
     thread: Option<thread::JoinHandle<()>>,
@@ -71,7 +72,7 @@ fn run_writer_loop(queue: &mpsc::Receiver<QueuedBatch>, mut sink: impl BatchSink
         };
 
         for waiter in waiters {
-            // The caller may have dropped the future.
+            // Ignore a failed send, because the caller may have dropped the future.
             let _ = waiter.send(result.clone());
         }
     }

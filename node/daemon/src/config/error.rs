@@ -5,7 +5,7 @@ use std::{fmt, path::Path};
 /// One error in the configuration. It says what was expected, but never the given value, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigFileError {
-    /// `file:line`, `file`, or the environment variable.
+    /// Where the error is: `file:line`, `file`, or the name of an environment variable.
     pub location: String,
     /// `section.key`; empty if the error concerns the whole file.
     pub key: String,

@@ -1,4 +1,4 @@
-//! The section `[hsm]`: a PKCS #11 module, or a program in its place.
+//! The `[hsm]` section. It names either a PKCS #11 module, or an external program that is used instead of an HSM.
 
 use super::reader::ConfigReader;
 use std::path::{Path, PathBuf};
@@ -23,8 +23,8 @@ pub struct ProgramSection {
 }
 
 impl ProgramSection {
-    /// Returns a hint if the setting looks like a shell command line. This is not an error, because the name and arguments may be
-    /// intended.
+    /// Returns a hint if the `program` setting looks like a shell command line. This is only a hint and not an error, because the
+    /// operator may really mean this program name and these arguments.
     pub fn shell_line_hint(&self) -> Option<&'static str> {
         let is_whole_line = self.program.contains([' ', '=', '~', '$']) && !Path::new(&self.program).exists();
         let is_syntax = |word: &str| word.starts_with(['<', '>', '|', '&', ';', '$', '~']);
@@ -40,7 +40,7 @@ pub struct Pkcs11Section {
     pub module: PathBuf,
     /// The label of the token.
     pub token: String,
-    /// The label of the token's key that locks slots. None if the token holds only signing keys.
+    /// The label of the key in the token that encrypts key slots. None if the token holds only signing keys.
     pub key: Option<String>,
     /// File with the PIN of the token's user.
     pub pin_file: PathBuf,

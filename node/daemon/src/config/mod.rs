@@ -66,7 +66,7 @@ pub struct DaemonConfig {
     /// Whether the audit log is synced before every response, rather than within 100 ms: `[audit] strict`.
     pub strict_audit: bool,
     pub audit_retention: AuditRetention,
-    /// Names of the context pairs that audit records hold in clear: `[audit] context`.
+    /// Names of the encryption context pairs that are written to audit records in plaintext: `[audit] context`.
     pub audit_context: Vec<String>,
     pub limits: LimitsSection,
     pub log: LogSection,
@@ -74,7 +74,7 @@ pub struct DaemonConfig {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSection {
-    /// Never reused in a cluster.
+    /// The node's ID. An ID is never reused within a cluster.
     pub id: NodeId,
     pub data_dir: PathBuf,
     pub cluster: Segment,
@@ -91,11 +91,11 @@ pub struct NodeSection {
 pub struct ListenSection {
     pub clients: SocketAddr,
     pub peers: SocketAddr,
-    /// For Prometheus. Plain HTTP, so on a loopback address unless `metrics_on_network` is set.
+    /// The address for Prometheus. Metrics use plain HTTP, so this must be a loopback address unless `metrics_on_network` is set.
     pub metrics: SocketAddr,
     /// Whether callers can list the gRPC services.
     pub reflection: bool,
-    /// How long an open node answers calls after SIGTERM, while its health checks fail.
+    /// How long an open node keeps answering calls after SIGTERM. Its health checks fail during this time.
     pub drain_ms: u64,
 }
 
@@ -111,18 +111,18 @@ pub struct Protocols {
     /// Whether the gRPC listeners also serve Google Cloud KMS.
     pub google: bool,
     pub tokens: TokenPorts,
-    /// How old the node's records may be when these protocols use a key, in milliseconds: `[protocols] allow_stale_ms`.
+    /// Maximum staleness of the node's records when one of these protocols uses a key, in milliseconds: `[protocols] allow_stale_ms`.
     pub allow_stale_ms: u32,
 }
 
 impl Protocols {
-    /// The addresses of the listeners that are on.
+    /// Returns the addresses of the enabled listeners.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         [self.kmip, self.transit, self.tokens.transit, self.tokens.grpc, self.tokens.aws].into_iter().flatten()
     }
 }
 
-/// `[tokens]`: the listeners for callers with tokens, which never ask for a certificate.
+/// `[tokens]`: the listeners for callers that authenticate with tokens. These listeners never ask for a client certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TokenPorts {
     pub transit: Option<SocketAddr>,
@@ -140,7 +140,7 @@ pub struct CertificateFiles {
 /// `[tls.clients]`, `[tls.peers]`: PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Authorities that must have issued the other end's certificate.
+    /// The CAs that are trusted to issue the other side's certificate.
     pub ca: PathBuf,
     /// Our certificate chain, leaf first.
     pub cert: PathBuf,
@@ -162,15 +162,15 @@ pub struct RaftSection {
     /// A follower starts an election when it hears nothing for a random time between `election_min_ms` and `election_max_ms`.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// Entries between two snapshots.
+    /// The number of log entries between two snapshots.
     pub snapshot_entries: u64,
-    /// Keys and values in one chunk of a snapshot, in bytes.
+    /// The total size of the keys and values in one snapshot chunk, in bytes.
     pub snapshot_chunk_bytes: u64,
-    /// Entries always kept behind a snapshot.
+    /// How many log entries are always kept although a snapshot already covers them.
     pub keep_entries: u64,
     /// Size limit for the entries of `keep_entries`, in bytes.
     pub keep_bytes: u64,
-    /// Entries kept behind a snapshot while a follower lags and needs them.
+    /// Maximum number of log entries that are kept for a lagging follower although a snapshot already covers them.
     pub keep_entries_max: u64,
     /// Size limit for the entries of `keep_entries_max`, in bytes.
     pub keep_bytes_max: u64,
@@ -180,7 +180,7 @@ pub struct RaftSection {
 pub struct LimitsSection {
     /// Maximum concurrent TLS handshakes per listener. At the limit, a new handshake evicts the oldest.
     pub handshakes: usize,
-    /// Connections on one listener.
+    /// Maximum number of connections per listener.
     pub connections: usize,
     /// Maximum HTTP/2 streams per caller connection, and maximum frames in flight per peer connection.
     pub streams_per_connection: u32,
@@ -257,8 +257,8 @@ impl DaemonConfig {
         DaemonConfig::parse(file, text, variables)
     }
 
-    /// Reads the text of a file, and the variables that override it. An empty variable counts as unset. Paths are
-    /// relative to the file's folder.
+    /// Parses the text of a configuration file, and applies the environment variables that override it. An empty variable counts as
+    /// unset. Paths are relative to the file's folder.
     pub fn parse(
         file: &Path,
         text: &str,
@@ -395,8 +395,8 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
     Some(listen)
 }
 
-/// Port 0 never collides, because the system chooses a free port. Whether `[::]` includes IPv4 depends on the host, so
-/// such a collision shows only when the node binds its ports.
+/// Returns true if both addresses would bind the same port. Port 0 never collides, because the system chooses a free port. A
+/// collision between `[::]` and an IPv4 address depends on the host, so it is detected only when the node binds its ports.
 fn addresses_collide(one: SocketAddr, other: SocketAddr) -> bool {
     let has_wildcard = one.is_ipv4() == other.is_ipv4() && (one.ip().is_unspecified() || other.ip().is_unspecified());
     one.port() != 0 && one.port() == other.port() && (one == other || has_wildcard)
@@ -576,8 +576,8 @@ fn read_unseal_section(r: &mut ConfigReader) -> Option<UnsealSection> {
     }
 }
 
-/// The value is called `clone-risk` as a warning: peers also unseal any machine that has a copy of a node's key and uses that
-/// node's address.
+/// Reads `[unseal] by_peers`. The value that enables it is named `clone-risk` as a warning: peers would also unseal a clone, that is,
+/// any machine with a copy of a node's key at that node's address.
 fn read_unseal_by_peers(r: &mut ConfigReader) -> Option<bool> {
     Some(r.read_choice("unseal", "by_peers", Some("never"), &["never", "clone-risk"])? == "clone-risk")
 }

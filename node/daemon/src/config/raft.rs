@@ -5,7 +5,8 @@ use super::{CHUNK_BYTES, KEEP_BYTES, RaftSection};
 
 pub(super) fn read_raft_section(r: &mut ConfigReader) -> Option<RaftSection> {
     let defaults = RaftSection::default();
-    // 0 means that the round-trip time is not specified, as in configurations that set only the next three values.
+    // 0 means that the round-trip time is not specified. A configuration may set the heartbeat and election timeouts directly
+    // instead.
     let round_trip_ms = r.read_number("raft", "round_trip_ms", Some(0), 0..=1_000);
     let interval_ms = round_trip_ms.unwrap_or(0).max(defaults.heartbeat_ms);
     let scale = |default_ms: u64| Some(default_ms * interval_ms / defaults.heartbeat_ms);

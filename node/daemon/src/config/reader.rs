@@ -1,4 +1,4 @@
-//! Takes settings from the parsed file by name, remembers their lines, and refuses unknown ones.
+//! Reads settings by name from the parsed file, remembers their line numbers for error messages, and rejects unknown settings.
 
 use super::error::{ConfigFileError, ConfigFileErrors, closest_match};
 use claviger_host::home;
@@ -28,9 +28,9 @@ enum RawValue {
     Number(u64),
     Flag(bool),
     List(Vec<String>),
-    /// From the environment. Its text is parsed as the type of the setting.
+    /// The text of an environment variable. It is parsed later, according to the type of the setting.
     Variable(String),
-    /// A TOML type that no setting has.
+    /// A value of a TOML type that no setting accepts.
     Other,
 }
 
@@ -138,7 +138,7 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
-    /// A number of bytes, with or without a unit.
+    /// Reads a size in bytes, written with or without a unit.
     pub(super) fn read_size(&mut self, section: &'static str, key: &'static str, default: u64) -> Option<u64> {
         let expected = r#"a whole number of bytes, or a size such as "7GiB" or "500MB""#;
         self.read_setting(section, key, Some(default), expected, |raw| match raw {
@@ -178,18 +178,18 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
-    /// A path, relative to the file's folder.
+    /// Reads a path. A relative path is resolved against the folder of the configuration file.
     pub(super) fn read_path(&mut self, section: &'static str, key: &'static str) -> Option<PathBuf> {
         let file = self.file;
         self.read_setting(section, key, None, "a path", |raw| resolve_path_in_file(file, raw_as_str(raw)?))
     }
 
-    /// As [`ConfigReader::read_path`], for a value of a free-form section.
+    /// Resolves a path in a free-form section in the same way as [`ConfigReader::read_path`].
     pub(super) fn resolve_path(&self, text: &str) -> Option<PathBuf> {
         resolve_path_in_file(self.file, text)
     }
 
-    /// A text that is not empty.
+    /// Reads a non-empty string.
     pub(super) fn read_string(&mut self, section: &'static str, key: &'static str) -> Option<String> {
         self.read_setting(section, key, None, "a text", |raw| {
             raw_as_str(raw).filter(|t| !t.is_empty()).map(str::to_owned)
@@ -207,7 +207,7 @@ impl<'a> ConfigReader<'a> {
         self.find_setting(section, key).is_some()
     }
 
-    /// A name, parsed by its type.
+    /// Reads a name and parses it as a `T`.
     pub(super) fn read_name<T: FromStr>(&mut self, section: &'static str, key: &'static str) -> Option<T> {
         self.read_setting(section, key, None, EXPECTED_NAME, |raw| raw_as_str(raw)?.parse().ok())
     }
@@ -234,7 +234,7 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
-    /// A list of texts. See [`parse_list_variable`] for an environment variable.
+    /// Reads a list of strings. [`parse_list_variable`] describes how to write a list in an environment variable.
     pub(super) fn read_string_list(
         &mut self,
         section: &'static str,
@@ -244,7 +244,7 @@ impl<'a> ConfigReader<'a> {
         self.read_described_string_list(section, key, default, "a list of strings")
     }
 
-    /// `expected` follows the words "must be" in the error.
+    /// Reads a list of strings. If the value is invalid, the error says "must be", followed by `expected`.
     pub(super) fn read_described_string_list(
         &mut self,
         section: &'static str,
@@ -262,7 +262,7 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
-    /// All settings of a section whose keys the operator chooses.
+    /// Reads all settings of a section in which the operator chooses the keys.
     pub(super) fn read_free_form_section(&mut self, section: &'static str) -> Vec<(String, String)> {
         self.free_form_sections.insert(section);
 
@@ -394,7 +394,7 @@ impl<'a> ConfigReader<'a> {
         value
     }
 
-    /// A setting's value and its location. The environment overrides the file.
+    /// Returns where a setting is defined, and its value. An environment variable takes precedence over the file.
     fn find_setting(&self, section: &str, key: &str) -> Option<(String, RawValue)> {
         let name = env_variable_name(section, key);
         if let Some(value) = self.variables.get(&name) {
@@ -408,7 +408,7 @@ impl<'a> ConfigReader<'a> {
         self.errors.push(ConfigFileError { location, key: format!("{section}.{key}"), message: message.to_owned() });
     }
 
-    /// The line of the section's header, or only the file if it has no such header.
+    /// Returns the file name and the line of the section's header. Returns only the file name if the header is missing.
     fn section_location(&self, section: &str) -> String {
         match self.sections.get(section) {
             Some(line) => self.format_location(*line),
@@ -458,7 +458,8 @@ fn raw_as_str(raw: &RawValue) -> Option<&str> {
     }
 }
 
-/// Parses `one,two`, or a TOML list. Returns None for a mix of the two forms, because brackets or quotes would end up in an item.
+/// Parses a comma-separated list (`one,two`) or a TOML list. Returns None for a mix of the two forms, because brackets or quotes
+/// would end up inside an item.
 fn parse_list_variable(text: &str) -> Option<Vec<String>> {
     let text = text.trim();
     if !text.starts_with(['[', '{', '(', '"', '\'']) {

@@ -1,4 +1,5 @@
-//! The audit log limits in `[audit]`. A running node reloads them when they change, because a restart would seal the node.
+//! The audit log limits in `[audit]`. A running node reloads these limits when they change, because restarting the node would seal
+//! it.
 
 use super::DaemonConfig;
 use super::reader::ConfigReader;
@@ -8,9 +9,9 @@ use std::time::Duration;
 
 /// A hundred years.
 const KEEP_DAYS_MAX: u64 = 36_500;
-/// Covers a weekend.
+/// By default, records are kept at least long enough to cover a weekend.
 const KEEP_DAYS_MIN_DEFAULT: u64 = 3;
-/// A smaller number probably lacks its unit.
+/// A smaller `keep_bytes` probably means that the operator forgot the unit.
 const KEEP_BYTES_MIN: u64 = 1 << 20;
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const VARIABLES: [&str; 3] =
@@ -37,7 +38,7 @@ pub async fn follow_audit_retention(file: PathBuf, mut current: AuditRetention, 
     loop {
         tokio::time::sleep(FILE_CHECK_INTERVAL).await;
         let path = file.clone();
-        // A pipe can be read only once.
+        // Reread only a regular file. The configuration may have come from a pipe, which can be read only once.
         let read = tokio::task::spawn_blocking(move || path.is_file().then(|| std::fs::read_to_string(path)));
         let Ok(Some(text)) = read.await else { continue };
         let text = text.map_err(|e| format!("{} cannot be read: {e}", file.display()));

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 const KEY_BYTES: usize = 32;
 /// Minimum number of distinct byte values in a key. A random 32-byte key has fewer only once in 10^15 draws.
 const DISTINCT_BYTES_MIN: usize = 16;
-/// How much of the end of the standard error is logged.
+/// Only this many characters from the end of the program's standard error are logged.
 const MESSAGE_CHARS_MAX: usize = 400;
 
 /// Parses a 32-byte key that is raw, hex-encoded or base64-encoded.
@@ -27,7 +27,8 @@ pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
         )
     })?;
 
-    // Every backup contains the slot, so a guessable key would expose the root key.
+    // Reject a key that looks guessable. Every backup contains the slot, so anyone with a backup could use such a key to get the root
+    // key.
     let is_text = key.expose().is_ascii();
     if is_text || key.expose().iter().collect::<BTreeSet<_>>().len() < DISTINCT_BYTES_MIN {
         return Err("printed 32 bytes that are text or a pattern; it must print a random key".into());

@@ -27,7 +27,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Each error text is written to follow the words "the program".
+/// Runs the program and returns its standard output. Each error text is worded to follow the words "the program".
 pub async fn run_and_read_stdout(settings: &ProgramSection, limit: Duration) -> Result<SecretBytes, String> {
     let mut command = Command::new(&settings.program);
     command.args(&settings.arguments).current_dir(&settings.folder).process_group(0);
@@ -36,7 +36,7 @@ pub async fn run_and_read_stdout(settings: &ProgramSection, limit: Duration) -> 
 
     let stdout_pipe = group.0.stdout.take().expect("it is piped");
     let stderr_pipe = group.0.stderr.take().expect("it is piped");
-    // Allocated in full: a growing buffer would leave copies of the key behind.
+    // Allocate the full capacity now, because a growing buffer would leave copies of the key in memory.
     let mut stdout = Vec::with_capacity(OUTPUT_BYTES_MAX);
     let mut stderr = Vec::with_capacity(OUTPUT_BYTES_MAX);
 
@@ -68,7 +68,7 @@ pub async fn run_and_read_stdout(settings: &ProgramSection, limit: Duration) -> 
     Err(if message.is_empty() { failure } else { format!("{failure}: {message}") })
 }
 
-/// Fills `kept`, and discards the rest, so that the program does not block.
+/// Reads from `pipe` until `kept` is full. Then reads and discards the rest, so that the program does not block on a full pipe.
 async fn read_beginning(mut pipe: impl AsyncRead + Unpin, kept: &mut Vec<u8>) {
     while kept.len() < kept.capacity() && pipe.read_buf(kept).await.is_ok_and(|count| count > 0) {}
     let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await; // an error only ends the output

@@ -17,7 +17,7 @@ use hyper::Request;
 use hyper::body::Incoming;
 use std::sync::Arc;
 
-// Strangers send these bodies, so they must not count towards the limits on long messages.
+// Unauthenticated clients send these bodies, so a body must be too short to count against the limits on long messages.
 const _: () = assert!(BODY_BYTES_MAX <= SHORT_BYTES);
 
 pub async fn serve_connection(stream: CallerStream, session: Session, in_flight: InFlightLimit, stop: StopSignal) {
@@ -25,8 +25,8 @@ pub async fn serve_connection(stream: CallerStream, session: Session, in_flight:
     connection.serve(stream, stop, |request| handle_request(request, &connection)).await;
 }
 
-/// The caller is known only after the body is read, so a request counts against the credential of its connection. On an
-/// unauthenticated connection, only the limits on strangers and on connections apply.
+/// Handles one request. The caller is known only after the body is read, so the request counts against the credential that admitted
+/// its connection. If the connection is not authenticated yet, only the limits on unauthenticated clients and on connections apply.
 async fn handle_request(request: Request<Incoming>, connection: &HttpConnection) -> HttpResult {
     let mut random = [0; 16];
     MachineEntropy.fill(&mut random);

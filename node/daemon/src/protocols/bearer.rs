@@ -1,4 +1,4 @@
-//! Finds the token in a request's headers, and has the service check it.
+//! Finds the token in a request's headers, and asks the service to check it.
 
 use claviger_core::error::{Error, InvalidRequest, TokenRefused, Unauthenticated};
 use claviger_server::{ClientConnection, PresentedCredential, Session};
@@ -18,10 +18,11 @@ pub fn find_token(headers: &HeaderMap) -> Result<&[u8], TokenRefused> {
     if tokens.all(|other| other == first) { Ok(first) } else { Err(TokenRefused::Conflicting) }
 }
 
-/// Authenticates the result of [`find_token`], and returns the stranger's connection with the token's caller.
+/// Authenticates the result of [`find_token`]. Returns the connection of the unauthenticated session `stranger`, with the caller that
+/// the token identifies.
 ///
 /// # Errors
-/// If the node cannot check tokens at all, it reports that error even if this token is also invalid, so that clients retry.
+/// Fails if the token is missing or invalid. If the node cannot check any tokens, that error takes precedence, so that clients retry.
 pub async fn authenticate(stranger: &Session, token: Result<&[u8], TokenRefused>) -> Result<ClientConnection, Error> {
     let presented = PresentedCredential::Token(token.unwrap_or_default());
     match (stranger.authenticate(presented).await, token) {

@@ -1,4 +1,4 @@
-//! One HTTP/1.1 connection, for Transit and for AWS KMS: its requests, their bodies, and its end.
+//! Serves one HTTP/1.1 connection for Transit or AWS KMS: reads its requests and their bodies, and closes it.
 
 use super::CallerStream;
 use crate::body_limit::{BodyLimit, ByteReservation, SHORT_BYTES};
@@ -23,8 +23,8 @@ use std::time::Duration;
 use tonic::{Code, Status};
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Timeout for a request head, which also closes idle connections. Go clients keep an idle connection for 90 s. This timeout is
-/// longer, so that the client closes first.
+/// Timeout for reading a request head. It also closes idle connections. It is longer than the 90 s for which Go clients keep an idle
+/// connection, so that the client closes first.
 const HEAD_WAIT: Duration = Duration::from_secs(120);
 
 pub type HttpResult = hyper::http::Result<Response<Full<Bytes>>>;
@@ -34,7 +34,7 @@ pub struct HttpConnection {
     /// On a token port, this session stays unauthenticated, even after a valid token.
     pub session: Session,
     pub in_flight: InFlightLimit,
-    /// None at a port for certificates.
+    /// Tracks whether the connection has presented a valid token. None on a port that authenticates by certificate.
     pub admission: Option<Arc<Admission<ClientConnection>>>,
 }
 
@@ -53,7 +53,7 @@ impl HttpConnection {
     {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(HEAD_WAIT).max_buf_size(HEAD_BYTES_MAX);
-        // MongoDB's libmongocrypt finds `Content-Length` only in this spelling.
+        // MongoDB's libmongocrypt recognizes the `Content-Length` header only in title case.
         http.title_case_headers(true);
 
         let served = {
@@ -68,7 +68,8 @@ impl HttpConnection {
             }
         };
 
-        // Hyper refuses a request that is not HTTP. Any other error only means that the connection has ended.
+        // A parse error means that hyper refused a request that is not HTTP, so audit it. Any other error only means that the
+        // connection has ended.
         if served.is_err_and(|error| error.is_parse()) {
             let outcome = OutcomeCode::Refused(InvalidRequestKind::BadRequest);
             self.session.audit_refusal_unless_recorded(None, outcome).await;
@@ -83,8 +84,8 @@ impl HttpConnection {
         }
     }
 
-    /// Builds the head of a response. An unauthenticated connection is closed after one response, so that the client does not send
-    /// its next request just as the connection times out. For the same reason, a draining node closes every connection after one
+    /// Builds the head of a response. An unauthenticated connection is closed after one response. Otherwise the client might send its
+    /// next request just as the connection times out. For the same reason, a draining node closes every connection after one
     /// response.
     pub fn begin_response(&self, status: u16, must_close: bool) -> Builder {
         let response = Response::builder().status(status).header(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -130,12 +131,12 @@ pub async fn read_body(
     }
 }
 
-/// The id that a client has given its request for the audit log.
+/// Returns the request ID that the client has sent for the audit log.
 pub fn find_request_id(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(REQUEST_ID_HEADER).map(HeaderValue::as_bytes)
 }
 
-/// Counts towards the limits on long messages until it is dropped.
+/// A response body that counts against the limits on long messages until it is dropped.
 struct UnsentBody {
     text: String,
     _counted: ByteReservation,

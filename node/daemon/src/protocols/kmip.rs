@@ -1,4 +1,4 @@
-//! One KMIP connection: a request, its response, and the next.
+//! Serves one KMIP connection. Each request is answered before the next one is read.
 
 use super::CallerStream;
 use crate::in_flight::InFlightLimit;
@@ -12,8 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Timeout for the rest of a request that has begun, and for writing a response. Between requests a client may be
-/// silent as long as it likes.
+/// Timeout for reading a request after its first byte, and for writing a response. There is no timeout between requests.
 const MESSAGE_WAIT: Duration = Duration::from_secs(30);
 
 pub async fn serve_connection(mut stream: CallerStream, session: Session, in_flight: InFlightLimit, stop: StopSignal) {
@@ -43,9 +42,9 @@ async fn answer_requests(
             }
         };
 
-        // Close the connection if the node is not open: a client fails over when it loses the connection, but not when it gets an
-        // error. Do not close it for a lost quorum, which often returns within seconds, because Ceph would keep using the closed
-        // connection.
+        // Close the connection if the node is not open, because a client fails over after a lost connection but not after an error.
+        // Do not close it when only the quorum is lost. The quorum often returns within seconds, and Ceph would keep trying to use
+        // the closed connection.
         if session.current_seal_state() != NodeSealState::Open {
             return Ok(());
         }
@@ -59,7 +58,7 @@ async fn answer_requests(
     }
 }
 
-/// The buffer grows with the bytes that arrive, not with the length that the client claims.
+/// Reads one request. The buffer grows only as bytes arrive, regardless of the length that the client claims.
 async fn read_request(from: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Vec<u8>, KmipFailure> {
     let cut_off = || KmipFailure::invalid_message("the request was cut off, or did not arrive within 30 s");
     let read = async {

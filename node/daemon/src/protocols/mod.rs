@@ -57,12 +57,13 @@ async fn wait_for_stop_or_leaving(stop: StopSignal, admission: &Admission<Client
     }
 }
 
-/// Reads what the client still sends: closing with unread bytes resets the connection, and the client could lose the last response.
+/// Closes the connection after reading and discarding what the client still sends. Closing a socket with unread bytes would reset the
+/// connection, and the client could lose the last response.
 async fn drain_and_close(mut stream: CallerStream) {
     let drained = async {
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    // The connection ends either way.
+    // Ignore errors and the timeout, because the connection is closed in any case.
     let _ = tokio::time::timeout(CLOSE_WAIT, drained).await;
 }

@@ -19,7 +19,8 @@ use tonic::Status;
 use tonic::service::Routes;
 use tower::Service;
 
-/// This must wrap the routes directly. Frames from the routes hold whole messages, so the stream never ends in the middle of a message.
+/// Ends a stream when its token expires. This layer must wrap the routes directly: their frames hold whole messages, so a stream is
+/// never cut in the middle of a message.
 #[derive(Clone)]
 pub struct EndStreamsAtExpiry(pub Routes);
 

@@ -25,10 +25,10 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Layer, Service};
 
-/// Maximum unauthenticated calls in flight per connection. These are health checks, and calls that wait for the cluster or for the
-/// audit record of their refusal. They do not use the permits of authenticated callers.
+/// Maximum unauthenticated calls in flight per connection. Such a call is a health check, or is waiting for the cluster, or is
+/// waiting for its refusal to be audited. These calls do not use the permits of authenticated callers.
 const UNPROVEN_CALLS_MAX: usize = 64;
-/// A health request holds the name of a service.
+/// This limit is small, because a health request holds only a service name.
 const HEALTH_REQUEST_BYTES_MAX: usize = 1 << 10;
 
 /// The services of the port, and its limits.
@@ -39,8 +39,8 @@ pub struct TokenGrpcPort {
 }
 
 impl TokenGrpcPort {
-    /// Each connection gets a server of its own: tonic can send GOAWAY only to all connections of a server. Closing the
-    /// socket instead would fail the calls of other callers behind the same proxy.
+    /// Serves one connection with a separate tonic server, because tonic can send GOAWAY only to all connections of a server at once.
+    /// Closing the socket without GOAWAY would fail the calls of other callers behind the same proxy.
     pub async fn serve_connection(
         self,
         stream: CallerStream,
@@ -57,7 +57,7 @@ impl TokenGrpcPort {
 
         let incoming = stream::iter([Ok::<_, Infallible>(stream)]).chain(stream::pending());
         let end = super::wait_for_stop_or_leaving(stop, &connection.admission);
-        // A server that has its connection returns no error.
+        // Ignore the result: the server cannot fail once it has its connection.
         let _ = listen::configure_grpc_server(&self.limits).serve_with_incoming_shutdown(service, incoming, end).await;
     }
 }
@@ -94,7 +94,7 @@ impl Service<Request> for Authenticating {
             return Either::Right(self.connection.clone().answer_health(request).boxed());
         }
 
-        // A token that this node knows is checked without waiting, so the usual call needs no box here.
+        // Fast path: if this node already knows the token, the check completes at once, and the call needs no boxed future.
         let Session { service, connection, .. } = &self.connection.stranger;
         let token = PresentedCredential::Token(find_token(request.headers()).unwrap_or_default());
         let checked = service.authenticate(connection, token).now_or_never();
@@ -136,7 +136,7 @@ impl Authenticating {
             Err(error) => error,
         };
 
-        // HTTP/2 buffers incoming body data until the body is dropped.
+        // Drop the body now, because HTTP/2 keeps buffering incoming data until the body is dropped.
         drop(body);
 
         let is_refused = matches!(error, Error::Unauthenticated(_));
@@ -152,7 +152,8 @@ impl Authenticating {
 }
 
 impl GrpcConnection {
-    /// Ignores any token. A sealed node cannot check tokens, but must still be able to report that it is not serving.
+    /// Answers a health check without checking any token. A sealed node cannot check tokens, but must still be able to report that it
+    /// is not serving.
     async fn answer_health(self: Arc<Self>, request: Request) -> CallResult {
         let Ok(permit) = self.unproven.clone().try_acquire_owned() else { return Ok(too_many_requests_response()) };
         if let Err(error) = check_feature_level(&self.stranger).await {
@@ -171,7 +172,7 @@ impl GrpcConnection {
     }
 }
 
-/// Clients try again after UNAVAILABLE, and the feature level rises by itself at the end of an upgrade.
+/// Reports a feature level that is too low as UNAVAILABLE, so that clients retry. The level rises automatically when an upgrade ends.
 fn status_of_failed_check(error: Error) -> Status {
     match error {
         Error::InvalidRequest(InvalidRequest::NeedsUpgrade) => Status::unavailable(error.to_string()),

@@ -1,4 +1,4 @@
-//! The requests of one Transit connection, at the port for certificates or the port for tokens.
+//! Handles the requests of one Transit connection, on either the certificate port or the token port.
 
 use super::CallerStream;
 use super::bearer::{authenticate, check_feature_level, find_token};
@@ -39,7 +39,7 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
                 };
                 return respond(connection, session.connection.to_holder(), reply, false);
             }
-            // Ignore the header of a login: it may still hold the token that has just expired.
+            // Ignore the token header of a login request, because it may still hold the token that has just expired.
             Some(StrangerRoute::Login) => Box::pin(authenticate_login(connection, &session, &mut body)).await,
             None => {
                 let found = find_token(&head.headers);
@@ -68,7 +68,7 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
     respond(connection, holder, reply, false)
 }
 
-/// Checks the credential in a login's body, and puts the body back.
+/// Checks the credential in the body of a login request. Restores `body` so that it can be read again.
 async fn authenticate_login(
     connection: &HttpConnection,
     stranger: &Session,
@@ -119,8 +119,8 @@ fn reserve_working_memory(counted: &ByteReservation, body: &[u8]) -> bool {
     working_bytes == 0 || counted.grow_to_and_check_fit(body.len() + working_bytes)
 }
 
-/// As at the other listeners, a request over a limit is counted, but not audited. A request whose token this node could
-/// not check is not audited either, because the record would call it unauthenticated.
+/// Audits a refusal, except in two cases. A request over a limit is only counted, as on the other listeners. A request is also not
+/// audited if this node could not check its token, because the record would describe it as unauthenticated.
 async fn audit_unless_retryable(session: &Session, head: &Parts, refusal: TransitReply) -> TransitReply {
     match refusal.status {
         OVERLOADED | 500.. => refusal,
@@ -154,12 +154,13 @@ fn unread_body_reply(error: BodyError, too_long: &str) -> TransitReply {
 }
 
 fn check_headers(headers: &HeaderMap) -> Result<(), TransitReply> {
-    // Without this refusal, the client would pass the answer on, believing that it holds only a token.
+    // Refuse response wrapping instead of ignoring it. Otherwise the client would pass on the unwrapped response, believing that it
+    // contains only a wrapping token.
     if headers.get("x-vault-wrap-ttl").is_some_and(|time| !time.is_empty() && time != "0") {
         return Err(TransitReply::error(400, "response wrapping is not supported"));
     }
 
-    // Ignoring it would give two namespaces the same keys.
+    // Refuse a namespace header instead of ignoring it. Otherwise two namespaces would share the same keys.
     let is_root = |name: &HeaderValue| matches!(name.to_str().map(|name| name.trim_matches('/')), Ok("" | "root"));
     if !headers.get_all("x-vault-namespace").iter().all(is_root) {
         let advice = "namespaces are not supported: unset VAULT_NAMESPACE, BAO_NAMESPACE or the header X-Vault-Namespace, \

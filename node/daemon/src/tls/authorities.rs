@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The CAs in a PEM file, at least one.
+/// The CAs in a PEM file. There is at least one CA.
 pub(super) struct Authorities {
     pub file: PathBuf,
     pub roots: Arc<RootCertStore>,
@@ -35,7 +35,7 @@ impl Authorities {
                 valid_from: UnixMs(fields.not_before_ms()),
             });
 
-            // RFC 5280 §6.1 does not check a trust anchor: the operator has chosen it.
+            // Only warn. RFC 5280 §6.1 does not check the key usage of a trust anchor, because the operator has chosen to trust it.
             if fields.is_authority() && fields.key_usage().is_some_and(|usage| !usage.signs_certificates) {
                 let file = file.display();
                 let subject = fields.subject();
@@ -46,8 +46,8 @@ impl Authorities {
         Ok(Arc::new(Authorities { file: file.to_owned(), roots: Arc::new(roots), validity, certificates }))
     }
 
-    /// Reads a mesh's CA bundle. rustls accepts any certificate as a root, so a pod's own certificate in place of the bundle would
-    /// go unnoticed and lock out all pods of the domain.
+    /// Reads a service mesh's CA bundle, and rejects any certificate that is not a CA. rustls accepts any certificate as a root.
+    /// Without this check, configuring a pod's certificate instead of the bundle would silently lock out all pods of the domain.
     pub fn read_for_mesh(file: &Path) -> Result<Arc<Authorities>, KeyFileError> {
         let mesh = Authorities::read(file)?;
         if mesh.parsed().all(|one| one.is_authority()) {
@@ -80,7 +80,7 @@ impl Authorities {
     }
 }
 
-/// Tries every algorithm that a handshake accepts.
+/// Returns true if `issuer` has signed `certificate`. Tries every signature algorithm that a handshake accepts.
 fn has_signed(issuer: &CertificateFields<'_>, certificate: &CertificateFields<'_>) -> bool {
     let key = issuer.raw_public_key();
     let (message, signature) = certificate.signed_bytes_and_signature();
@@ -99,12 +99,13 @@ impl AuthorityKeys {
         AuthorityKeys(certificates.map(|one| one.raw_public_key().to_vec()).collect())
     }
 
-    /// True if the certificate is for one of these keys.
+    /// Returns true if the certificate's public key is in this set.
     pub fn contains(&self, der: &[u8]) -> bool {
         !self.0.is_empty() && CertificateFields::from_der(der).is_some_and(|one| self.0.contains(one.raw_public_key()))
     }
 
-    /// Returns the certificates that definitely have none of these keys. A path built from the result cannot pass through these CAs.
+    /// Returns `chain` without the certificates whose public key is, or may be, in this set. A certification path built from the
+    /// result cannot pass through these CAs.
     pub fn exclude_from<'a>(&self, chain: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
         let is_for_other_key = |der: &[u8]| {
             self.0.is_empty()

@@ -23,9 +23,9 @@ use std::{collections::BTreeMap, sync::Arc};
 #[derive(Debug)]
 pub(super) struct CallerVerifier {
     any_name: Arc<dyn ClientCertVerifier>,
-    /// The keys of the CAs of `any_name`.
+    /// The public keys of the CAs that the `any_name` verifier trusts.
     own_keys: AuthorityKeys,
-    /// By trust domain.
+    /// The verifier for the workloads of each trust domain.
     workloads: BTreeMap<String, Arc<dyn ClientCertVerifier>>,
     mesh_keys: AuthorityKeys,
     /// The subjects of all CAs. Go and Java clients send no certificate unless its CA is in this list.
@@ -71,15 +71,15 @@ impl CallerVerifier {
         self.workloads.get(uri.parse::<WorkloadId>().ok()?.trust_domain())
     }
 
-    /// Rejects a chain that uses a mesh's key. A CA in `[tls.clients]` may have signed that key in a certificate that only the
-    /// caller has, so checking the configured files is not enough.
+    /// Verifies a chain against the CAs in `[tls.clients]`, and rejects it if it uses the key of a mesh's CA. Checking the configured
+    /// files is not enough: a CA in `[tls.clients]` may have signed the mesh's key in a certificate that only the caller has.
     fn verify_for_any_name(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // Check only the part below our CA. The chain may continue above it, up to a company root that a mesh also uses.
+        // Check only the certificates below our own CA. Above our CA, the chain may lead to a company root that a mesh also uses.
         let mut below_own_ca = intermediates.iter().take_while(|der| !self.own_keys.contains(der));
         if self.mesh_keys.contains(leaf) || below_own_ca.any(|der| self.mesh_keys.contains(der)) {
             return Err(ChainFault::MeshKey.into());

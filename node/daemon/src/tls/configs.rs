@@ -36,13 +36,13 @@ pub enum ListenerKind {
 }
 
 impl ListenerKind {
-    /// Such a listener never asks for a certificate.
+    /// Returns true if the listener authenticates callers by token. Such a listener never asks for a client certificate.
     pub fn is_for_tokens(self) -> bool {
         matches!(self, ListenerKind::TokenGrpc | ListenerKind::TokenTransit | ListenerKind::TokenAws)
     }
 }
 
-/// All TLS settings, from one reading of the files.
+/// All TLS configurations, built from the same reading of the TLS files.
 pub struct TlsConfigs {
     /// For the callers' listener.
     pub clients: Arc<ServerConfig>,
@@ -129,7 +129,7 @@ impl TlsConfigs {
         })
     }
 
-    /// For the next handshake at a listener.
+    /// Returns the configuration to use for the next handshake at the listener `port`.
     pub fn server_config(&self, port: ListenerKind) -> Arc<ServerConfig> {
         Arc::clone(match port {
             ListenerKind::Clients => &self.clients,
@@ -142,7 +142,7 @@ impl TlsConfigs {
         })
     }
 
-    /// True if a handshake at this listener would accept the chain, which begins with the leaf.
+    /// Returns true if a handshake at the listener `port` would accept `chain`. The chain must begin with the leaf.
     pub(super) fn accepts_chain(&self, port: ListenerKind, chain: &[CertificateDer<'_>]) -> bool {
         let verifier = match port {
             ListenerKind::Clients | ListenerKind::Kmip | ListenerKind::Transit => &self.callers_verifier,
@@ -156,7 +156,7 @@ impl TlsConfigs {
 /// Reads the seed of the node's identity key, for signatures outside TLS. The identity key is the key of the peer certificate.
 ///
 /// # Errors
-/// The file is not an Ed25519 key in PKCS #8.
+/// Fails if the file does not hold an Ed25519 key in PKCS #8.
 pub fn read_identity_seed(files: &TlsFiles) -> Result<Secret32, KeyFileError> {
     let seed = key_encoding::ed25519_seed_from_pkcs8(read_private_key(&files.key)?.secret_der());
     seed.ok_or_else(|| file_error(&files.key, "a node's key must be Ed25519, in PKCS #8"))

@@ -1,7 +1,7 @@
-//! What the TLS files hold.
+//! The parsed contents of the TLS files.
 //!
 //! The files of `[tls.clients]` and `[tls.peers]` are reloaded as one set. If one of them is unusable, the reload changes nothing.
-//! The files may come from another cluster, and that cluster's CAs must not decide who is an administrator here.
+//! The reason is that the new files may belong to another cluster, whose CAs must not decide who is an administrator here.
 //!
 //! If any other file is unusable, only that file keeps its old content. Otherwise an empty bundle for one mesh would block the
 //! removal of another mesh's CA.
@@ -15,10 +15,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// By trust domain.
+/// The CAs of each service mesh, by trust domain.
 pub(super) type Meshes = BTreeMap<String, Arc<Authorities>>;
 
-/// Each part has been validated, both alone and against the other parts.
+/// The parsed TLS files. Each file has been validated, both alone and against the other files.
 pub(super) struct TlsContents {
     pub clients: Arc<NodeCertificateAndKey>,
     pub tokens: Option<Arc<NodeCertificateAndKey>>,
@@ -29,11 +29,11 @@ pub(super) struct TlsContents {
     pub meshes: Meshes,
 }
 
-/// One reading of all files.
+/// Reads all TLS files once, at startup or for a reload.
 pub(super) struct ContentsReader<'a> {
     pub config: &'a DaemonConfig,
     pub now: UnixMs,
-    /// None at the start of the node.
+    /// The contents that are currently in use. None when the node starts.
     pub old: Option<&'a TlsContents>,
     /// Collects the errors of unusable files whose old content stays in use.
     pub refused: &'a mut Vec<KeyFileError>,
@@ -114,8 +114,8 @@ impl ContentsReader<'_> {
     }
 }
 
-/// Rejects a new CA file that would trust a mesh for all names. If the old CA file has the same conflict, the mesh's file is at
-/// fault instead.
+/// Reads one of the node's own CA files. Rejects the new file if it would trust a mesh's CA for all names. If the old file already
+/// conflicts with that mesh in the same way, the mesh's file is at fault instead.
 fn read_own_ca(
     file: &Path,
     old: Option<&Arc<Authorities>>,

@@ -1,4 +1,5 @@
-//! Logs certificates that expire soon. Certificates of connecting clients are logged once per hour, and the node's own once per day.
+//! Logs certificates that expire soon. A connecting client's certificate is logged once per hour. The node's own certificates are
+//! logged once per day.
 
 use claviger_core::time::{DAY_MS, UnixMs};
 use claviger_host::expiry;
@@ -40,7 +41,7 @@ impl ExpiryWarnings {
 
 #[derive(Default)]
 pub(super) struct OwnExpiryWarnings {
-    /// The last log line about each setting.
+    /// When the last warning was logged for each certificate, by setting name.
     logged: BTreeMap<&'static str, LoggedExpiry>,
 }
 

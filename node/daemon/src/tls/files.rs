@@ -35,7 +35,7 @@ pub(super) fn file_error(file: &Path, message: impl Into<String>) -> KeyFileErro
     KeyFileError { file: file.to_owned(), message: message.into() }
 }
 
-/// The certificates in a PEM file, leaf first, at least one.
+/// Reads the certificates in a PEM file, leaf first. Fails if there is no certificate.
 pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, KeyFileError> {
     match pem_file::parse_certificates(&read_checking_size_and_permissions(file, false)?) {
         Some(certs) if !certs.is_empty() => Ok(certs),
@@ -44,16 +44,16 @@ pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'
     }
 }
 
-/// The private key in a PEM file, which other users must not be able to read.
+/// Reads the private key in a PEM file. Fails if other users can read the file.
 pub(super) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, KeyFileError> {
     pem_file::parse_private_key(&read_checking_size_and_permissions(file, true)?)
         .map_err(|wanted| file_error(file, format!("holds no {wanted}; it must be PEM in PKCS #8")))
 }
 
-/// The key of a static slot: 64 hexadecimal digits in a file that other users must not be able to read.
+/// Reads the hex-encoded key of a static slot (64 digits). Fails if other users can read the file.
 ///
 /// # Errors
-/// Names the file, never its contents.
+/// The error names the file, but never includes its contents.
 pub fn read_static_slot_key(file: &Path) -> Result<Secret32, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
     let mut key = Zeroizing::new(vec![0; 32]);
@@ -62,10 +62,10 @@ pub fn read_static_slot_key(file: &Path) -> Result<Secret32, KeyFileError> {
     Ok(Secret32::filled_by(|bytes| bytes.copy_from_slice(&key)))
 }
 
-/// The PIN of an HSM's user, in a file that other users must not be able to read. White space at its end is ignored.
+/// Reads the PIN of an HSM's user, and ignores trailing whitespace. Fails if other users can read the file.
 ///
 /// # Errors
-/// Names the file, never its contents.
+/// The error names the file, but never includes its contents.
 pub fn read_pin(file: &Path) -> Result<SecretBytes, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
     let pin = text.trim_ascii_end();
@@ -76,7 +76,7 @@ pub fn read_pin(file: &Path) -> Result<SecretBytes, KeyFileError> {
     }
 }
 
-/// A join ticket. It is a secret: other users must not be able to read the file.
+/// Reads a join ticket. Fails if other users can read the file, because the ticket is a secret.
 pub fn read_join_ticket(file: &Path, node: NodeId) -> Result<JoinTicket, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
     let ticket = std::str::from_utf8(&text).ok().and_then(|text| JoinTicket::from_text(text).ok());
@@ -113,7 +113,7 @@ fn read_checking_size_and_permissions(file: &Path, private: bool) -> Result<Zero
         return Err(file_error(file, "is longer than 1 MiB"));
     }
 
-    // Allocated in full: a growing buffer would leave copies of a key behind.
+    // Allocate the full capacity now, because a growing buffer would leave copies of a key in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(PEM_BYTES_MAX.min(metadata.len() + 1) as usize));
     open.take(PEM_BYTES_MAX).read_to_end(&mut bytes).map_err(refused)?;
     Ok(bytes)

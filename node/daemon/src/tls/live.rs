@@ -58,8 +58,8 @@ impl LiveTls {
         self.current.load_full()
     }
 
-    /// Returns how often the TLS configs were replaced. Call this before [`LiveTls::configs`], so that the configs are at least as
-    /// new as the generation.
+    /// Returns how many times the TLS configs have been replaced. Call this before [`LiveTls::configs`], so that the configs that you
+    /// get are at least as new as this generation number.
     pub fn reload_generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
@@ -72,7 +72,7 @@ impl LiveTls {
         self.current.load().expiries.iter().map(|(section, period)| (*section, left(period.expires_at))).collect()
     }
 
-    /// Reloads the files. Returns the errors of unusable files. Their old content stays in use.
+    /// Reloads the files, and returns an error for each unusable file. The old content of an unusable file stays in use.
     pub fn reload(&self) -> Vec<KeyFileError> {
         let mut refused = Vec::new();
         match self.configs().load_again(&self.config, self.clock.now(), &mut refused) {
@@ -96,8 +96,8 @@ impl LiveTls {
         (self.reload_failures.load(Relaxed), !self.reload_failed.load(Relaxed))
     }
 
-    /// Reloads the files when one of them changes, or on `hangup`, and tells `reloaded` whether the reload failed. Also logs
-    /// certificates that expire soon. Never returns.
+    /// Reloads the files whenever one of them changes or SIGHUP arrives on `hangup`. After each reload, calls `reloaded` with true if
+    /// the reload failed. Also logs certificates that expire soon. Never returns.
     pub async fn reload_on_file_change_or_sighup(
         self: Arc<Self>,
         mut hangup: tokio::signal::unix::Signal,

@@ -1,4 +1,4 @@
-//! A certificate of this node with its key: for callers, for the ports for tokens, or for peers.
+//! One of this node's certificates, with its private key. The node presents it to callers, on the token ports, or to peers.
 
 use super::authorities::{Authorities, AuthorityKeys};
 use super::files::{KeyFileError, file_error, read_certificate_chain, read_private_key};
@@ -77,7 +77,7 @@ impl NodeCertificateAndKey {
         Ok(Arc::new(self))
     }
 
-    /// The trust domain, and the number and key by which peers know this node.
+    /// Returns the trust domain, and the node number and key that identify this node to its peers.
     pub fn peer_identity(&self) -> Result<(Segment, PeerCertificate), KeyFileError> {
         let to_file_error = |error: &str| file_error(&self.cert_file, error);
         let (domain, _) = parse_node_identity(&self.cert_info).map_err(to_file_error)?;
@@ -85,14 +85,14 @@ impl NodeCertificateAndKey {
         Ok((domain, identity))
     }
 
-    /// Accepts the nodes of this certificate's trust domain.
+    /// Returns a verifier that accepts the nodes in this certificate's trust domain.
     pub fn new_peer_verifier(&self, ca: &Authorities, mesh_keys: AuthorityKeys) -> Result<PeerVerifier, KeyFileError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let (domain, _) = self.peer_identity()?;
         PeerVerifier::new(ca.roots.clone(), mesh_keys, provider, domain).map_err(|error| file_error(&ca.file, error))
     }
 
-    /// Refuses a certificate that nodes with the same CA files would refuse.
+    /// Fails if peers with the same CA files would refuse this certificate.
     pub fn check_accepted_by_peers(
         &self,
         ca: &Authorities,
@@ -140,7 +140,7 @@ impl NodeCertificateAndKey {
     ) -> Result<Arc<ClientConfig>, KeyFileError> {
         let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(|e| file_error(&self.cert_file, e.to_string()))?;
-        // rustls calls every custom verifier `dangerous`. Ours checks more than the default one.
+        // rustls labels every custom verifier `dangerous`, but our verifier checks more than the default verifier does.
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let config = builder.with_client_auth_cert(self.chain.clone(), self.key.clone_key());
         let mut config = config.map_err(|e| self.key_mismatch_error(&e))?;

@@ -1,5 +1,5 @@
-//! Logs rejected certificates, once per issuer and once per owner of an expired certificate. An operator can then find the missing
-//! CA or the expired caller, but an unauthenticated client cannot fill the log.
+//! Logs rejected certificates, so that an operator can find a missing CA or a caller with an expired certificate. Each issuer, and
+//! each owner of an expired certificate, is logged only once, so that an unauthenticated client cannot fill the log.
 
 use claviger_host::x509::CertificateFields;
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 /// The maximum number of log lines until the certificates are reloaded.
 const LOGGED_MAX: usize = 32;
 
-/// What is wrong with a chain that rustls alone would accept.
+/// Why this node rejects a chain that rustls alone would accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChainFault {
     MeshKey,
@@ -49,7 +49,7 @@ impl ChainFault {
     }
 }
 
-/// What has been logged since the certificates were read.
+/// The subjects that have already been logged since the TLS files were last read.
 #[derive(Debug, Default)]
 pub(super) struct LoggedOnce(Mutex<BTreeSet<String>>);
 
@@ -64,7 +64,7 @@ impl LoggedOnce {
 #[derive(Debug)]
 pub(super) struct RefusalLoggingVerifier {
     verifier: Arc<dyn ClientCertVerifier>,
-    /// The section of the configuration that names the authorities.
+    /// The configuration section that lists the trusted CAs.
     section: &'static str,
     logged: LoggedOnce,
 }
@@ -77,7 +77,7 @@ impl RefusalLoggingVerifier {
     fn log_first_refusal(&self, der: &[u8], why: &Error) {
         let Some((issuer, uri)) = self.issuer_and_uri_if_first_refusal(der, why) else { return };
 
-        // Quoted, because a stranger chose the names.
+        // Log the names in quotes, because an unauthenticated client has chosen them.
         if is_expiry_error(why) {
             tracing::warn!(?uri, ?issuer, %why, "refused a certificate that has expired; `claviger cert renew` renews it");
         } else if let Some(fault) = ChainFault::from_error(why) {
@@ -93,8 +93,8 @@ impl RefusalLoggingVerifier {
         }
     }
 
-    /// Returns the issuer and URIs of a rejected certificate, unless it was already logged for this cause. All certificates from
-    /// one unknown issuer are logged only once, because anyone can create any number of them.
+    /// Returns the issuer and URIs of a rejected certificate, or None if the same refusal was already logged. An unknown issuer is
+    /// logged only once for all of its certificates, because anyone can create any number of such certificates.
     fn issuer_and_uri_if_first_refusal(&self, der: &[u8], error: &Error) -> Option<(String, String)> {
         let fields = CertificateFields::from_der(der)?;
         let issuer = fields.issuer();

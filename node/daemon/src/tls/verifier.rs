@@ -1,5 +1,6 @@
-//! Verifies that a certificate belongs to a node: issued by the peers' authority, with an Ed25519 key, and with exactly
-//! one URI, which names a node of our own trust domain. DNS names are not checked: addresses change, identities do not.
+//! Verifies that a certificate belongs to a node. The certificate must be issued by the peers' CA, have an Ed25519 key, and have
+//! exactly one URI. That URI must name a node in our own trust domain. DNS names are not checked, because a node's address can change
+//! while its identity stays the same.
 
 use super::authorities::AuthorityKeys;
 use crate::config::parse_node_id;
@@ -35,7 +36,7 @@ pub fn parse_peer_certificate(der: &[u8], domain: &Segment) -> Result<PeerCertif
     Ok(PeerCertificate { key, claimed_id })
 }
 
-/// The trust domain and the number in a node's only URI.
+/// Returns the trust domain and the node number from the certificate's only URI.
 pub(super) fn parse_node_identity(cert_info: &LeafCertificate) -> Result<(Segment, NodeId), &'static str> {
     let [uri] = cert_info.uris.as_slice() else { return Err("a node's certificate needs exactly one URI name") };
     let identity: Identity = uri.parse().map_err(|_| "its URI is not spiffe://{domain}/claviger/node/{number}")?;
