@@ -122,7 +122,7 @@ const PHRASES: &[(Class<'static>, &str, Detail)] = &[
     (Class::Denied, "has denied the certificate", Detail::CertificateDenied),
     (Class::Denied, "has denied the credential", Detail::CredentialDenied),
     (Class::Denied, "needs a certificate", Detail::NeedsCertificate),
-    // The next three phrases come from this library, not from a node.
+    // This library writes the next three.
     (Class::Denied, ": it has expired", Detail::CertificateExpired),
     (Class::Denied, "does not accept your certificate", Detail::CertificateRefused),
     (Class::Denied, "your certificate is not valid", Detail::CertificateRefused),
