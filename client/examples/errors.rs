@@ -39,11 +39,13 @@ fn advice_for(error: &Error) -> String {
         Error::Denied { message } => format!("ask an administrator for the right: {message}"),
         Error::Unavailable { why: Why::Sealed, .. } => "wait: custodians must open the cluster".into(),
         // This happens only for calls without a request id, such as `seal_node`. Check whether the call took effect before you repeat it.
-        Error::Unavailable { why: Why::Unknown, .. } => "whether it was done is unknown: look".into(),
+        Error::Unavailable { why: Why::Unknown, .. } => {
+            "the outcome is unknown: check whether the call took effect".into()
+        }
         Error::Unavailable { why, message, tried } => {
-            format!("come again later ({why}, {} attempts): {message}", tried.len())
+            format!("try again later ({why}, {} attempts): {message}", tried.len())
         }
         Error::Broken { message } => format!("call an operator: {message}"),
-        Error::Config(error) => format!("mend the configuration: {error}"),
+        Error::Config(error) => format!("fix the configuration: {error}"),
     }
 }

@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let rotated = client.rotate_key(&name).await?;
     println!("rotated: version {} encrypts now", rotated.key.map_or(0, |key| key.primary_version));
 
-    let key = client.get_key(&name).await?.key.ok_or("a key without a key")?;
+    let key = client.get_key(&name).await?.key.ok_or("the response contains no key")?;
     println!("{} has {} versions, of which all decrypt", key.name, key.versions.len());
 
     match client.create_key(v1::CreateKeyRequest { name, ..Default::default() }).await {

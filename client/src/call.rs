@@ -567,7 +567,9 @@ fn classify_failure_with_token(status: &Status, file: &TokenFile, sent: &BearerT
             Ok(newest) if newest == *sent => AttemptFailure::Final(Error::Denied { message }),
             Ok(_) => AttemptFailure::Retryable { why: Why::Other, message, sent: false, broken: false },
             Err(cause) => AttemptFailure::Final(Error::Denied {
-                message: format!("{message}; this is an earlier token, because its file cannot be used now: {cause}"),
+                message: format!(
+                    "{message}; the client sent an earlier token, because the token file cannot be used now: {cause}"
+                ),
             }),
         },
         AttemptFailure::Fallback(Error::Refused { code: Code::Unimplemented, .. }) => {

@@ -51,7 +51,7 @@ impl OwnCertificate {
             AlertDescription::BadCertificate
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::CertificateUnknown
-            | AlertDescription::AccessDenied => format!("it answers {alert:?}"),
+            | AlertDescription::AccessDenied => format!("the node sent the TLS alert {alert:?}"),
             _ => return None,
         };
 

@@ -102,7 +102,7 @@ impl PipelineAsks {
 
     async fn send(&self, id: u64, request: Ask) -> Result<(), Error> {
         let sent = self.frames.send(v1::PipelineRequest { id, ask: Some(request) }).await;
-        let ended = || "the stream has ended; its answers say why".to_owned();
+        let ended = || "the stream has ended; read its answers to find the cause".to_owned();
         sent.map_err(|_| Error::Unavailable { why: Why::Unreachable, message: ended(), tried: Vec::new() })
     }
 }

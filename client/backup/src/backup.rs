@@ -167,7 +167,8 @@ fn check_lineage(
     }
 
     let found = format!("it belongs to another cluster, whose lineage is {}", snapshot.header.lineage);
-    Err(BackupFailure::new(place, found).with_hint("check --lineage, and that the program asks the right cluster"))
+    Err(BackupFailure::new(place, found)
+        .with_hint("check --lineage, and check that this program connects to the right cluster"))
 }
 
 /// Uploads a snapshot. A scheduled backup deletes old ones, but only after the new one was read back and checked.
@@ -189,12 +190,15 @@ pub async fn store_verify_and_prune(
     if let BackupReason::Change { generation, revision } = reason
         && name.generation_and_revision() < (generation, revision)
     {
-        return Err(BackupFailure::new("the snapshot", format!("its node has not reached revision {revision}"))
-            .with_hint(STATUS_HINT));
+        return Err(BackupFailure::new(
+            "the snapshot",
+            format!("the node that sent it has not reached revision {revision}"),
+        )
+        .with_hint(STATUS_HINT));
     }
     if let Some(other) = before.iter().find(|other| other.cluster != name.cluster) {
         return Err(BackupFailure::new(destination.display_path(other), "this backup belongs to another cluster")
-            .with_hint("give each cluster a folder of its own: --to"));
+            .with_hint("use --to to give each cluster its own folder"));
     }
 
     // Compare the last stored backup with the snapshot before the upload. Only the last backup is ever compared, and after the upload the
@@ -333,12 +337,12 @@ async fn verify_uploaded_backup(
         {
             return Ok(bytes);
         }
-        Ok(_) => "it holds another snapshot".to_owned(),
+        Ok(_) => "it holds a different snapshot".to_owned(),
         Err(broken) => broken.to_string(),
     };
 
     let hint = match destination.delete(name, false).await {
-        Ok(()) => "it was deleted there; if it happens again, do not trust that storage",
+        Ok(()) => "the bad copy was deleted there; if this happens again, do not trust that storage",
         Err(_) => {
             destination.mark_unchecked(name).await.ok();
             "delete the stored copy, because it is not a valid backup"

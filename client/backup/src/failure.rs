@@ -51,7 +51,7 @@ impl From<Error> for BackupFailure {
                 "a node's certificate has expired: renew it (deploy/runbooks/renew-certificates.md)"
             }
             Error::Denied { .. } => {
-                "ask an administrator to let it save snapshots: `claviger role set URI --kind auditor`; `claviger cert \
+                "ask an administrator to let this program save snapshots: `claviger role set URI --kind auditor`; `claviger cert \
                  show FILE` shows the URI"
             }
             Error::Unavailable { why: Why::NotFounded, .. } => "initialize the cluster: `claviger operator init`",
@@ -62,7 +62,7 @@ impl From<Error> for BackupFailure {
             Error::Config(_) => {
                 "check --tls-ca, --tls-cert and --tls-key, or CLAVIGER_CA, CLAVIGER_CERT and CLAVIGER_KEY_FILE"
             }
-            Error::Refused { .. } | Error::Broken { .. } => "the log of the node that answered says more",
+            Error::Refused { .. } | Error::Broken { .. } => "for details, read the log of the node that answered",
         };
 
         BackupFailure { message: error.to_string(), hint: None }.with_hint(hint)

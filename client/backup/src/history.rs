@@ -32,7 +32,7 @@ pub async fn find_sign_of_earlier_backups(
         return EarlierBackups::Gone(format!("{} records one", file.display()));
     }
     if destination.get_peers().await.is_some() {
-        return EarlierBackups::Gone("only their peers.toml is left".into());
+        return EarlierBackups::Gone("only the file peers.toml is left".into());
     }
 
     tokio::time::timeout(SEARCH_WAIT, search_audit_logs(client)).await.unwrap_or(EarlierBackups::Unknown)

@@ -97,8 +97,10 @@ async fn list_backups(destination: &Destination) -> Result<ExitCode, BackupFailu
 async fn warn_of_renamed_backups(destination: &Destination) -> Result<(), BackupFailure> {
     let renamed = destination.list_renamed().await?;
     if let Some(newest) = renamed.last() {
-        let reason =
-            format!("warning: compressed or renamed backups are left out; this is the newest of {}", renamed.len());
+        let reason = format!(
+            "warning: compressed or renamed backups are left out; this file is the newest of the {} that were left out",
+            renamed.len()
+        );
         print_failure(
             &BackupFailure::new(destination.display_path(newest), reason)
                 .with_hint("unpack it, so that its name ends in .snapshot"),
@@ -121,8 +123,11 @@ fn open_destination(location: &BackupLocation) -> Result<Destination, BackupFail
 /// Makes backups until a signal ends the program. A running backup is finished first.
 async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
     if args.changes_only && args.copies_per_hour == Some(0) {
-        return Err(BackupFailure::new("--changes-only", "makes no backup with --copies-per-hour 0")
-            .with_hint("remove one of the two options"));
+        return Err(BackupFailure::new(
+            "--changes-only",
+            "cannot be combined with --copies-per-hour 0, because no backup would be made",
+        )
+        .with_hint("remove one of the two options"));
     }
 
     let destination = open_destination(&args.backup.place)?;
@@ -228,7 +233,7 @@ async fn latest_backup_unless_went_back(destination: &Destination, given: &str) 
                 "is the last backup, but {newest} has newer data: the cluster went back in time, or a clock was wrong"
             );
             Err(BackupFailure::new(destination.display_path(last), reason)
-                .with_hint("name the backup that you want in place of `latest`"))
+                .with_hint("instead of `latest`, give the name of the backup that you want"))
         }
         _ => Ok(newest.clone()),
     }

@@ -108,7 +108,7 @@ impl Failure {
                 _,
                 Some(ClusterRolesAndKeyUsers(_) | KeyManagers | ManagersOfAllKeys | ObjectRevokers | ObjectReaders),
             ) => {
-                "ask for the right (`claviger role grant`), but not for a role or `administer`: those need a certificate"
+                "ask for the right (`claviger role grant`), but not for a role or `administer`, because a caller with either of those needs a certificate"
             }
             (
                 _,
@@ -181,7 +181,7 @@ impl From<ConfigError> for Failure {
                     .with_next_step(advice);
             }
             ConfigError::NoIdentity(_) => {
-                "issue another with `claviger cert issue`; `claviger cert show` shows the contents of the current certificate"
+                "issue a new certificate with `claviger cert issue`; `claviger cert show` shows the contents of the current certificate"
             }
             ConfigError::Unreadable(..) | ConfigError::NotPem(..) | ConfigError::KeyMismatch(_) => {
                 "check --tls-ca, --tls-cert and --tls-key, or CLAVIGER_CA, CLAVIGER_CERT and CLAVIGER_KEY_FILE"
@@ -229,7 +229,7 @@ fn denial_with_next_step(denial: Failure) -> Failure {
 
     let next = match denial.detail() {
         Some(Detail::NeedsCertificate) => {
-            "use --tls-cert and --tls-key in place of the token, and the nodes' ports for clients in --addr"
+            "use --tls-cert and --tls-key in place of the token, and set --addr to the nodes' ports for clients"
         }
         Some(Detail::TokenMissing) => WRONG_PORT_HINT,
         Some(Detail::CredentialDenied) => {
@@ -250,12 +250,16 @@ fn denial_with_next_step(denial: Failure) -> Failure {
         Some(Detail::AdministratorExcluded) => {
             "use the certificate of a program that has this right: --tls-cert FILE --tls-key FILE"
         }
-        _ if is_for_founders => "use the certificate of such an identity: --tls-cert FILE --tls-key FILE",
-        _ if may_lack_tenant => {
-            "ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours. The tenant is \
-             `default`, unless --tenant or CLAVIGER_TENANT names yours"
+        _ if is_for_founders => {
+            "use the certificate of an identity that is allowed to make this call: --tls-cert FILE --tls-key FILE"
         }
-        _ => "ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours",
+        _ if may_lack_tenant => {
+            "ask for the right (`claviger role grant`), or use another certificate; `claviger whoami` shows your rights. The tenant is \
+             `default`, unless --tenant or CLAVIGER_TENANT names another one"
+        }
+        _ => {
+            "ask for the right (`claviger role grant`), or use another certificate; `claviger whoami` shows your rights"
+        }
     };
     denial.with_next_step(next)
 }
@@ -299,7 +303,7 @@ fn refusal_with_next_step(message: String, reason: &str, detail: Option<Detail>)
             "an administrator can enable it: `claviger key enable KEY --version N`, or --all for every version"
         }
         "destroy_scheduled" => {
-            "to keep it, an administrator runs `claviger key restore KEY --version N --enable`, or for a deleted key `claviger key restore KEY --all --enable`"
+            "to cancel the destruction, an administrator runs `claviger key restore KEY --version N --enable`, or for a deleted key `claviger key restore KEY --all --enable`"
         }
         "key_policy" => "`claviger key policy --tenant TENANT` shows the rules",
         "protected" => "remove the protection first: `claviger key update KEY --protected=false`",
@@ -319,13 +323,13 @@ fn refusal_with_next_step(message: String, reason: &str, detail: Option<Detail>)
             "name your key with --security-key FILE; if it is lost, see `claviger security-key replace --help`"
         }
         "bad_confirmation" if detail == Some(Detail::NoSecurityKey) => {
-            "`claviger security-key add FILE.pub` registers one; while keys are required, another administrator of the cluster must do that, with --for URI"
+            "`claviger security-key add FILE.pub` registers a security key; if the cluster already requires security keys, another administrator of the cluster must run it for you, with --for URI"
         }
         "bad_confirmation" if detail == Some(Detail::UnknownSecurityKey) => {
             "sign with a registered key, such as your spare: --security-key FILE; if all are lost, see `claviger security-key replace --help`"
         }
         "shares_unproven" => {
-            "`claviger operator shares` names them; each runs `claviger custodian rehearse SHARE_FILE --private-file FILE` once; if one cannot, deal new shares: `claviger operator rekey`"
+            "`claviger operator shares` lists the custodians; each runs `claviger custodian rehearse SHARE_FILE --private-file FILE` once; if a custodian cannot, deal new shares: `claviger operator rekey`"
         }
         "last_hsm" => {
             "`claviger operator slot add --addr HOST:PORT` adds a slot for a node's HSM; with `claviger operator slot \
@@ -360,7 +364,7 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
     match why {
         Why::Sealed => Failure::sealed(
             message,
-            "other nodes may be open: `claviger operator status` shows all, and --addr takes several; custodians open a sealed \
+            "other nodes may be open: `claviger operator status` shows all nodes, and --addr accepts several addresses; custodians open a sealed \
              node with `claviger custodian offer SHARE_FILE --private-file FILE`",
         ),
         Why::NotFounded => Failure::sealed(message, NO_CLUSTER_HINT),
@@ -383,7 +387,7 @@ fn advise_on_unreachable_nodes(tried: &[Tried]) -> String {
 
     let mut advice = String::new();
     if has_met(Detail::NodeCertificateNotYetValid) {
-        advice += &format!("correct this machine's clock if it is wrong: it says {}. Else ", clock::now());
+        advice += &format!("correct this machine's clock if it is wrong: it says {}. Otherwise, ", clock::now());
     }
     advice += if has_met(Detail::NodeCertificateExpired) {
         EXPIRED_NODE_HINT

@@ -27,8 +27,10 @@ pub fn file_error(path: &Path, cause: impl std::fmt::Display) -> Failure {
     let word = name.trim_start().trim_start_matches("Bearer ");
     // Do not print a path that looks like a token, because errors end up in logs.
     if (word.starts_with("claviger_CLAV") || word.starts_with("eyJ")) && !path.exists() {
-        return Failure::new(format!("a file's name looks like a token, so it is not shown: {cause}"))
-            .with_next_step("pass a file name instead of the token");
+        return Failure::new(format!(
+            "cannot use a file whose name looks like a token (the name is not shown): {cause}"
+        ))
+        .with_next_step("pass a file name instead of the token");
     }
     Failure::new(format!("{name}: {cause}"))
 }
@@ -81,7 +83,8 @@ pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Fail
     temp_file.readers = ReadableBy::Anyone;
 
     let temp_path = temp_file.temp_path.as_deref().expect("the file is not persisted yet");
-    os::copy_access(path, temp_path, &file).map_err(|e| file_error(path, format!("cannot keep its owner: {e}")))?;
+    os::copy_access(path, temp_path, &file)
+        .map_err(|e| file_error(path, format!("cannot preserve the file's owner: {e}")))?;
     file.write_all(bytes).map_err(|e| file_error(path, e))?;
     temp_file.persist(&file)
 }

@@ -33,13 +33,13 @@ fn extract_keys(file: &[u8]) -> Result<String, Failure> {
     let text = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file).trim_ascii();
     match text {
         _ if file.len() > FILE_BYTES_MAX => {
-            return Err(Failure::new("is longer than 1 MiB, the limit of a file of keys"));
+            return Err(Failure::new("is longer than 1 MiB, the limit for a key set file"));
         }
         [] => return refuse("is empty", "check the command that fetches the keys"),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => return refuse("is UTF-16 text", "save it as UTF-8"),
         [b'<', ..] => return refuse("is HTML or XML, not a key set", "check the address from which it was fetched"),
         [b'-', b'-', b'-', ..] => {
-            let next = "JWTs name their key by a `kid`, which PEM lacks. Fetch the issuer's key set: its `jwks_uri`, `kubectl get \
+            let next = "JWTs name their key by a `kid`, which PEM lacks. Fetch the issuer's key set from its `jwks_uri`, or with `kubectl get \
                         --raw /openid/v1/jwks`, or `spire-server bundle show -format spiffe`";
             return refuse("is PEM, not a JSON Web Key Set", next);
         }

@@ -70,8 +70,11 @@ async fn check_members(client: &Client, lapse: Instant) -> Result<Vec<NodeStatus
             Ok(status) if status.revision >= revision => {
                 Ok(Vec::from_iter(status.nodes.into_iter().filter(|node| may_lack_revision(node, revision))))
             }
-            Ok(status) => Err(format!("node {} was asked about the others, and lacks the change itself", status.node)),
-            Err(Error::Denied { .. }) => return Err("the nodes no longer answer you".into()),
+            Ok(status) => Err(format!(
+                "cannot check the other nodes, because node {}, which answered, does not have the change yet",
+                status.node
+            )),
+            Err(Error::Denied { .. }) => return Err("cannot check the nodes, because they now deny your calls".into()),
             Err(error) => Err(error.to_string()),
         };
 

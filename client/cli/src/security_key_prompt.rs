@@ -43,7 +43,7 @@ pub fn sign_with_ssh_keygen(key: Option<&Path>, message: &str) -> Result<Vec<u8>
     let armored = fs::read(statement.with_extension("sig")).ok().filter(|_| ended.success());
     let signature = armored.and_then(|armored| pem::parse(armored).ok()).map(pem::Pem::into_contents);
     signature.ok_or_else(|| {
-        "ssh-keygen has signed nothing; check that the security key is plugged in, and that the PIN is right".into()
+        "ssh-keygen did not produce a signature; check that the security key is plugged in, and that the PIN is right".into()
     })
 }
 

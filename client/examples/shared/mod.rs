@@ -32,6 +32,7 @@ pub fn client_from_env() -> Result<Client, Box<dyn Error>> {
 }
 
 fn required_env_var(name: &str) -> Result<String, String> {
-    env::var(name)
-        .map_err(|_| format!("{name} is not set; `clavigerd dev` writes what to source: see client/README.md"))
+    env::var(name).map_err(|_| {
+        format!("{name} is not set; source the environment file that `clavigerd dev` writes: see client/README.md")
+    })
 }

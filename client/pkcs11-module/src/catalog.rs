@@ -227,7 +227,8 @@ impl Catalog {
             let Some(key) = self.skip_if_refused(self.cluster.get_key(name))? else { continue };
             let found = KeyVersion::list(&key);
             if found.is_empty() {
-                self.log.warn(format!("{name} has no ECDSA, Ed25519 or RSA version that signs; remove it from `keys`"));
+                self.log
+                    .warn(format!("{name} has no ECDSA, Ed25519 or RSA version that can sign; remove it from `keys`"));
             }
             for primary in found.iter().filter(|version| version.number == key.primary_version) {
                 self.warn_if_unusable(primary);
@@ -265,7 +266,7 @@ impl Catalog {
 
         if versions.is_empty() {
             self.log
-                .warn(format!("this program sees no signing key in {parent}; check `tenant`, and its right `sign`"));
+                .warn(format!("this program sees no signing key in {parent}; check the setting `tenant`, and that the program has the right `sign`"));
         }
         Ok(versions)
     }

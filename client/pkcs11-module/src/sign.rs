@@ -37,7 +37,7 @@ enum Input {
 impl SignOperation {
     pub fn new(key: Arc<KeyVersion>, mechanism: CK_MECHANISM_TYPE, parameter: &[u8]) -> Result<Self> {
         if mechanism == CKM_RSA_X_509 {
-            let why = "raw RSA is not supported; OpenSSL tries it after another failure, so read the previous line";
+            let why = "raw RSA is not supported; OpenSSL falls back to it after another failure, so read the previous line of this log";
             return Err(refuse(&key, CKR_MECHANISM_INVALID, why));
         }
         let Some(mechanism) = MECHANISMS.iter().find(|known| known.id == mechanism && key.kind.allows(known)) else {

@@ -27,7 +27,7 @@ impl Detector {
         }
 
         let limit = |series: usize, hour: usize| match self {
-            Detector::Ours(_) => unreachable!("it has code of its own"),
+            Detector::Ours(_) => unreachable!("Detector::Ours is handled above"),
             Detector::Fixed { decryptions, refusals } => {
                 if series == REFUSALS {
                     refusals

@@ -57,14 +57,16 @@ pub fn parse_role(word: &str) -> Result<Right, Failure> {
 pub fn object_rights_to_grant_text(text: &str) -> Result<String, &'static str> {
     let is_known = |word| GrantUse::from_label(word).is_some_and(GrantUse::is_for_objects);
     let parts = text.split_once('=').filter(|(_, rights)| rights.split(',').all(is_known));
-    let (tenant, rights) = parts.ok_or("write TENANT=create,use,export,destroy with any of the four")?;
+    let (tenant, rights) =
+        parts.ok_or("write TENANT=RIGHTS, where RIGHTS is one or more of create,use,export,destroy")?;
     Ok(format!("tenants/{}/objects/*={rights}", tenant.strip_prefix("tenants/").unwrap_or(tenant)))
 }
 
 /// Reads `KEY=encrypt,decrypt`. A KEY without a slash belongs to the tenant of the settings.
 pub fn parse_key_grant(text: &str, settings: &CliSettings) -> Result<RightSet, Failure> {
-    let bad =
-        || hint_if_file(text, Failure::new(format!("{text:?} gives no right to a key")).with_next_step(USES_HINT));
+    let bad = || {
+        hint_if_file(text, Failure::new(format!("{text:?} is not a valid grant for a key")).with_next_step(USES_HINT))
+    };
     let (key, words) = text.rsplit_once('=').ok_or_else(bad)?;
 
     let mut uses = Vec::new();
