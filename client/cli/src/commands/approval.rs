@@ -154,7 +154,10 @@ fn parse_operation(word: &str) -> Result<Operation, String> {
 
 fn parse_kept_operation(word: &str) -> Result<Operation, String> {
     let kept = parse_operation(word).ok().filter(|operation| KEPT_OPERATIONS.contains(operation));
-    kept.ok_or_else(|| "CreateCredential or SetIssuer; to remove another call, do not name it with --operation".into())
+    kept.ok_or_else(|| {
+        "only CreateCredential or SetIssuer is allowed here; to remove any other operation, leave it out of --operation"
+            .into()
+    })
 }
 
 pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
@@ -458,7 +461,7 @@ async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<Command
         |operation: &&Operation| args.operations.iter().any(|one| one == *operation || *one == Operation::SetRole);
     if let Some(operation) = args.without.iter().find(waits_anyway) {
         return Err(Failure::new(format!(
-            "{0} would still wait: --operation names {0} or SetRole",
+            "{0} would still need approval, because --operation names {0} or SetRole",
             operation.as_str()
         )));
     }

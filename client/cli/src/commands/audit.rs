@@ -148,16 +148,16 @@ fn check_contains_head(summary: &AuditLogSummary, known: &AuditLogHead) -> Resul
         ))
         .with_next_step("keep the files as they are: they are evidence")),
         None if number < summary.first => Err(Failure::new(format!(
-            "the snapshot knows records up to {number}, but these files begin with record {}: there is nothing to \
+            "the snapshot covers records up to {number}, but these files begin with record {}: there is nothing to \
              compare",
             summary.first
         ))
-        .with_next_step("name the older files, too, or a newer snapshot")),
+        .with_next_step("add the older log files to the command, or use a newer snapshot")),
         None => Err(Failure::new(format!(
             "records {} to {number} are missing: the snapshot knows them, but these files end earlier",
             last + 1
         ))
-        .with_next_step("name the newest files, too; if there are no others, records were removed")),
+        .with_next_step("add the newest log files to the command; if there are no newer files, records were removed")),
     }
 }
 
@@ -187,7 +187,9 @@ fn check_signed_coverage(
     let begins = summary.first;
     let head = summary.head.filter(|signed| signed.head.number >= begins).ok_or_else(|| {
         let failure = Failure::new("the node has signed none of these records, so anyone could have written them");
-        failure.with_next_step("name the newer files, too: a node signs its log every second while it is open")
+        failure.with_next_step(
+            "add the newer log files to the command: a node signs its log every second while it is open",
+        )
     })?;
 
     let signed = removals.iter().filter(|removal| removal.record_number <= head.head.number);

@@ -279,7 +279,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
                 return Err(files::file_error(&key_file, "has a different algorithm from the CA in --ca")
                     .with_next_step(other_key));
             }
-            output::warn(&format!("{} is kept, as it is a node's key; --new-key replaces it", key_file.display()));
+            output::warn(&format!("{} is kept, because it is a node's key; --new-key replaces it", key_file.display()));
             (leaf.signed_by(&key, &issuer), None)
         }
         None => {
@@ -310,7 +310,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
     files::write_atomically(&certificate_file, certificate_to_pem(&der).as_bytes(), ReadableBy::Anyone)?;
     if let Some(old) = replaced.filter(|old| !old.hosts.is_empty() && hosts.is_empty()) {
         output::warn(&format!(
-            "the new certificate lacks the hosts of the old one, {}; give --dns or --ip",
+            "the new certificate lacks the hosts of the old one, {}; add them with --dns or --ip",
             old.hosts.join(", ")
         ));
     }

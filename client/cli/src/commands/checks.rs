@@ -58,12 +58,13 @@ pub async fn run_checks(
     let members: Vec<v1::NodeStatus> = status.members().cloned().collect();
     let run_one = async |kind: CheckKind| match kind {
         CheckKind::Nodes | CheckKind::Restarts | CheckKind::Disks | CheckKind::Versions if members.is_empty() => {
-            Err(Failure::new("No node has listed the members."))
+            Err(Failure::new("No node has returned the list of members."))
         }
         CheckKind::Nodes => Ok(nodes::check_nodes(status, &members)),
         CheckKind::Regions => {
-            let cluster =
-                status.newest_cluster_status().ok_or_else(|| Failure::new("No node has listed the members."))?;
+            let cluster = status
+                .newest_cluster_status()
+                .ok_or_else(|| Failure::new("No node has returned the list of members."))?;
             let needs_hsm = status.seal_statuses().any(|seal| seal.needed_hsm_probe_us.is_some());
             let slots = if needs_hsm && reader().is_ok() { client.slots().await?.slots } else { Vec::new() };
             Ok(regions::check_regions(client, status, cluster, &slots))

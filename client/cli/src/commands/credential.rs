@@ -246,7 +246,7 @@ fn explain_failed_creation(error: Error) -> Failure {
     let failure = Failure::from(error);
     match &*failure.reason {
         "deadline" | "unknown" | "no_quorum" => failure.with_next_step(
-            "it may have been created: look at `claviger credential list`, and delete an access key whose secret you did not get",
+            "the credential may have been created: look at `claviger credential list`, and delete any access key whose secret you did not get",
         ),
         "already_exists" => failure.with_next_step(
             "`claviger credential list` shows this subject's credential. To change it, delete it first. A second credential \
@@ -423,7 +423,7 @@ async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
 /// Parses a credential id. The error never repeats the argument, because the user may have passed the whole secret token.
 pub fn parse_id(typed: &str) -> Result<CredentialId, Failure> {
     typed.parse().map_err(|_| {
-        Failure::new("the id of a credential is CLAV and 16 capitals or digits")
+        Failure::new("the id of a credential is CLAV followed by 16 capital letters or digits")
             .with_next_step("`claviger credential list` shows the ids; in a token, the id follows `claviger_`")
     })
 }

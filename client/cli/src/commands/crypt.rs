@@ -207,7 +207,7 @@ impl CryptArgs {
         }
         if std::io::stdout().is_terminal() {
             let next = if cfg!(windows) { "give -o FILE" } else { "give -o FILE, or redirect the output" };
-            return Err(Failure::new("a ciphertext is not written to a terminal").with_next_step(next));
+            return Err(Failure::new("a ciphertext cannot be written to a terminal").with_next_step(next));
         }
 
         if os::may_garble_output() {

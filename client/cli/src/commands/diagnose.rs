@@ -40,7 +40,7 @@ struct HardeningMeasure {
 pub fn check_process_hardening() -> Result<CommandReport, Failure> {
     let nodes: Vec<ProcessInfo> = clavigerd_pids()?.into_iter().filter_map(ProcessInfo::from_proc).collect();
     if nodes.is_empty() {
-        return Err(Failure::new("no clavigerd runs on this host, or this user may not see it")
+        return Err(Failure::new("no clavigerd runs on this host, or this user is not allowed to see the process")
             .with_next_step("run this command on the node's host, as root"));
     }
 
@@ -55,7 +55,7 @@ pub fn check_process_hardening() -> Result<CommandReport, Failure> {
 
     let rows = measured.iter().flat_map(|(pid, measures)| measures.iter().map(move |m| measure_row(*pid, m)));
     let text = format_table(&["process", "measure", "as it is", ""], &rows.collect::<Vec<_>>());
-    let text = if missing { text + "\n`deploy/clavigerd.service` takes all of these measures" } else { text };
+    let text = if missing { text + "\n`deploy/clavigerd.service` enables all of these protections" } else { text };
 
     let exit = if missing { EXIT_FAILED } else { 0 };
     Ok(CommandReport { exit, ..CommandReport::new(json!({ "nodes": json.collect::<Vec<_>>() }), text) })

@@ -102,7 +102,7 @@ fn check_caller_may_read(caller: &OwnRights, wanted: Option<&BTreeSet<String>>) 
         None => return Ok(()),
     };
 
-    let needs = "that needs the role `administrator` or `auditor`, or the right `administer` to the tenant";
+    let needs = "that needs the role `administrator` or `auditor`, or the right `administer` for the tenant";
     Err(Failure::new(format!("you may not read {scope}: {needs}"))
         .with_reason("denied")
         .with_next_step("use another certificate, or select your own tenant with --tenant"))

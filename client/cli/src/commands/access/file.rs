@@ -191,7 +191,7 @@ fn list_files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
         if entry.path().is_dir() {
             return Err(file_error(
                 &entry.path(),
-                "is a directory, whose files would be skipped; pass each directory as a separate argument",
+                "is a subdirectory, and its files would be skipped; pass each directory as a separate argument",
             ));
         }
 

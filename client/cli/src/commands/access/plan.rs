@@ -208,7 +208,7 @@ impl AccessPlan {
             if keeps_right && is_permanent && !all_files.iter().any(|other| lists(other, credential)) {
                 let subject = describe_subject(&credential.subject.clone().unwrap_or_default());
                 let description = format!(
-                    "the subject ({subject}) is in no file, but still acts as {identity}; list it, or run `claviger credential delete {id}`"
+                    "the subject ({subject}) is in no file, but its JWTs still authenticate as {identity}; list it, or run `claviger credential delete {id}`"
                 );
                 self.add_step(file, file.start(), Change::Conflict, description);
             }

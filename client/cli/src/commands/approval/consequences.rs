@@ -19,7 +19,7 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
             return format!("\n({})", key_rules::explain_request(&Message::decode(body).unwrap_or_default()));
         }
         Operation::SetRole if gives_administrator_role(body) => {
-            "\n(An administrator can disable every key, and give any program the use of it. Check who has a certificate with this identity.)"
+            "\n(An administrator can disable every key, and can let any program use any key. Check who has a certificate with this identity.)"
         }
         Operation::AllowCertificate => {
             "\n(key_hash may stand for a certificate or for a credential. `claviger role denied` names a credential to administrators and auditors.)"
@@ -32,25 +32,25 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
              the object, or whether a copy exists elsewhere.)"
         }
         Operation::AddGrants => {
-            "\n(A `*` stands for all workloads or keys whose names begin so, future ones too. With RIGHT_ADMINISTER the grantee can \
-             give any program the use of the tenant's keys.)"
+            "\n(A `*` stands for all workloads or keys whose names begin with that prefix, including future ones. With RIGHT_ADMINISTER the grantee can \
+             let any program use the tenant's keys.)"
         }
         Operation::ExportKeyVersion => {
-            "\n(The holder of the private key to public_key gets this version permanently: disabling or destroying it here does not take it back.)"
+            "\n(Anyone with the private key that matches public_key gets this key version permanently. Disabling or destroying the version here does not affect their copy.)"
         }
         Operation::AddSlot => {
             "\n(From then on this node opens without custodians: through its HSM, or through a program that its configuration names. \
-             Ask its operator which, and who else can use that key.)"
+             Ask the node's operator which of the two it uses, and who else can use that key.)"
         }
         Operation::RequireSlots => {
             "\n(BOTH: from then on the cluster opens only with custodians and an HSM together. If the last HSM with a slot is lost, everything is lost, \
              however many shares there are. EITHER: custodians open it without an HSM, and each HSM with a slot opens its node without custodians.)"
         }
         Operation::ReplaceSecurityKeys => {
-            "\n(A thief of the certificate would ask for exactly this. Approve it only if this administrator has read out the fingerprint to you.)"
+            "\n(An attacker who has stolen the certificate would ask for exactly this. Approve it only if this administrator has read out the fingerprint to you.)"
         }
         Operation::SetSecurityKeyPolicy => {
-            "\n(From then on a certificate alone is enough for every dangerous call. A thief of one would ask for exactly this.)"
+            "\n(From then on a certificate alone is enough for every dangerous call. An attacker with a stolen certificate would ask for exactly this.)"
         }
         Operation::ConsentToResharing => {
             "\n(From then on only the new shares with this digest open the cluster, although the holders named here \

@@ -118,12 +118,13 @@ fn select_requests<'a>(
     let find = |id: &RequestId| match list.calls.iter().find(|one| one.pending.approval_id() == *id) {
         None => Err(Failure::new(format!("nothing is signed: no pending request has that number: {id}"))
             .with_next_step("`claviger approval list` shows the pending requests")),
-        Some(request) if request.required_approvals == 0 => {
-            Err(Failure::new(format!("nothing is signed: call {id} does not wait any more: {}", request.state_text()))
-                .with_next_step(
-                    "if the call is still needed, its requester runs the command again, and reads out the new number",
-                ))
-        }
+        Some(request) if request.required_approvals == 0 => Err(Failure::new(format!(
+            "nothing is signed: call {id} does not wait any more: {}",
+            request.state_text()
+        ))
+        .with_next_step(
+            "if the call is still needed, ask its requester to run the command again and to read out the new number",
+        )),
         Some(request) => Ok(request),
     };
     args.id.iter().map(find).collect()

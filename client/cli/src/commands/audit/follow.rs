@@ -176,7 +176,9 @@ impl LogFollower {
         let missing: Vec<u64> = self.members.iter().copied().filter(|node| !has_answered(*node)).collect();
         if missing.iter().any(|node| !self.missing_members.contains(node)) {
             let nodes = format_nodes(missing.iter());
-            warn(&format!("records of {nodes} are missing: every member must be in --addr, and answer there"));
+            warn(&format!(
+                "records of {nodes} are missing: every member must be listed in --addr, and must answer at that address"
+            ));
         }
         self.missing_members = missing;
     }

@@ -287,7 +287,7 @@ impl NodeLog {
     fn describe_gaps(&self) -> impl Iterator<Item = String> {
         self.gaps.iter().map(|v1::AuditGap { first, last }| {
             format!(
-                "records {first} to {last} of node {} are missing; put back its audit-* files, uncompressed",
+                "records {first} to {last} of node {} are missing; restore that node's audit-* files, uncompressed",
                 self.node
             )
         })

@@ -123,7 +123,7 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
     if let Some(gaps) = gaps {
         search_gaps.missing.push(format!("{gaps}, so findings may be missing or false"));
         let next = if args.files.is_empty() {
-            "put back the node's audit-* files, uncompressed; `claviger audit verify` checks them"
+            "restore the node's audit-* files, uncompressed; `claviger audit verify` checks them"
         } else {
             "export the records of all nodes again, without a filter; `claviger audit verify` checks a node's own files"
         };

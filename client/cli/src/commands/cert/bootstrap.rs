@@ -120,14 +120,13 @@ impl HelmRelease {
 pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
     if args.renew && !args.out.join("callers").exists() {
         return Err(file_error(&args.out, "has no certificates to renew")
-            .with_next_step("name the directory of the first run with --out"));
+            .with_next_step("set --out to the directory that the first `cert bootstrap` created"));
     }
 
     let is_new = ensure_authorities(&args.out, None)?;
     if args.kubernetes.is_none() && args.out.join(KUSTOMIZATION).exists() {
-        return Err(
-            file_error(&args.out, "was made for Kubernetes").with_next_step("give --kubernetes as in the first run")
-        );
+        return Err(file_error(&args.out, "was made for Kubernetes")
+            .with_next_step("pass the same --kubernetes as when the directory was created"));
     }
 
     // Handle the existing nodes first. If an option conflicts with an existing node, the command then fails before it writes
@@ -250,7 +249,7 @@ fn check_has_peer_key(folder: &Path) -> Result<(), Failure> {
     if folder.exists() && !folder.join("peer.key").exists() {
         return Err(file_error(&folder.join("peer.key"), "is missing, and the node's data directory needs that key")
             .with_next_step(
-                "put it back; delete the node's directory only if it has never run, or has left the cluster",
+                "restore the key file; delete the node's directory only if the node has never run, or has left the cluster",
             ));
     }
     Ok(())

@@ -105,7 +105,7 @@ impl<'a> CertificateDirectory<'a> {
         }
         if key_file.exists() {
             return Err(file_error(&key_file, "exists without its certificate")
-                .with_next_step("put the certificate back; delete the key only if no node has run with it"));
+                .with_next_step("restore the certificate file; delete the key only if no node has run with it"));
         }
 
         let (issuer, signer) = load_certificate_authority(authority.signer())?;
@@ -195,8 +195,8 @@ fn check_names(file: &Path, old: &CertificateFacts, owner: &SpiffeId, hosts: &[H
     }
 
     match hosts.iter().find(|host| !host.is_among(&old.hosts)) {
-        Some(name) => Err(file_error(file, format!("exists, without the name {name}"))
-            .with_next_step("use the same names as in the first run, or delete this file and its key to get new ones")),
+        Some(name) => Err(file_error(file, format!("exists already, but was issued without the name {name}"))
+            .with_next_step("use the same names as in the first run, or delete this file and its key to get a new certificate and key")),
         None => Ok(()),
     }
 }

@@ -59,7 +59,9 @@ impl FromStr for Host {
         } else if labels.contains('*') {
             Err("a wildcard must be the whole first label, followed by at least two more labels, as in *.example.org")
         } else if name.len() > NAME_BYTES_MAX || !labels.split('.').all(is_label) {
-            Err("a DNS name has up to 253 characters, and between its dots 1 to 63 letters, digits, _ or inner hyphens")
+            Err(
+                "a DNS name has up to 253 characters; each part between its dots must have 1 to 63 letters, digits, _ or hyphens, and cannot start or end with a hyphen",
+            )
         } else if labels.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit())) {
             Err("this is not an IP address, and a DNS name cannot end in a number")
         } else {

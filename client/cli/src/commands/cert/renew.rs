@@ -82,12 +82,12 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     let ends_with_ca = args.days.is_none() && until_s == signer.not_after.0 / 1_000;
     if ends_with_ca && until_s < now_s() + RENEWED_DAYS_MAX * DAY_S {
         output::warn(
-            "the certificate expires when its CA does; the runbook change-authority says how to get a new one",
+            "the certificate expires when its CA does; the runbook change-authority says how to replace the CA",
         );
     }
     for host in facts.hosts.iter().filter(|host| host.parse::<Host>().is_err()) {
         output::warn(&format!(
-            "the certificate keeps the name {host:?}, which is not a valid host; `claviger cert issue --key KEY_FILE --dns NAME` gives it other names"
+            "the certificate keeps the name {host:?}, which is not a valid host; `claviger cert issue --key KEY_FILE --dns NAME` issues a certificate with other names"
         ));
     }
     certificate_report(file, None, &renewed)
@@ -130,7 +130,7 @@ impl<'a> CertificateFile<'a> {
 
         if facts.authority {
             return Err(file_error(path, "is the certificate of a CA")
-                .with_next_step("make a new one, as the runbook change-authority says"));
+                .with_next_step("a CA cannot be renewed; create a new CA, as the runbook change-authority says"));
         }
         Ok(Self { path, text, place, der, facts })
     }
@@ -165,8 +165,8 @@ impl<'a> CertificateFile<'a> {
         let renewed = params.signed_by(&key, issuer).map_err(generation_error)?;
         let renewed = replace_subject(&renewed, old.subject().as_raw(), issuer.key())?;
         if parse_der(&renewed).is_none_or(|new| !keeps_alt_names(&old, &new, new_hosts.len())) {
-            return Err(file_error(self.path, "has names that cannot be copied")
-                .with_next_step("issue a new one: `claviger cert issue --key KEY_FILE`"));
+            return Err(file_error(self.path, "has names that cannot be copied into a renewed certificate")
+                .with_next_step("issue a new certificate: `claviger cert issue --key KEY_FILE`"));
         }
 
         let pem = certificate_to_pem(&renewed);

@@ -31,8 +31,12 @@ impl SigningRequest {
         }
 
         let (_, request) = X509CertificationRequest::from_der(&der).map_err(|_| not_a_request())?;
-        let unusable =
-            || file_error(file, "is damaged, or its key is not RSA of 2,048 bits or more, P-256, P-384 or Ed25519");
+        let unusable = || {
+            file_error(
+                file,
+                "is damaged, or its key is not supported; use P-256, P-384, Ed25519, or RSA with 2,048 bits or more",
+            )
+        };
         request.verify_signature().map_err(|_| unusable())?;
 
         let info = &request.certification_request_info;

@@ -75,7 +75,7 @@ impl BackupHistory {
 
         let mut findings = Vec::from_iter(with_lost_changes.into_iter().map(|record| {
             let message = format!(
-                "The cluster went back in time. {} found {} that a backup holds changes that the cluster has lost, perhaps keys. \
+                "The cluster went back in time. {} reported {} that a backup holds changes that the cluster has lost. These changes may include keys. \
                  Keep that backup, and follow deploy/runbooks/lost-version.md.",
                 short_identity(&record.caller),
                 format_relative(now.min(record_time(record)), now)
@@ -86,7 +86,7 @@ impl BackupHistory {
         let is_recent = |record: &&v1::AuditPage| now.ms_since(record_time(record)) <= PROBLEM_AGE_MS_MAX;
         if let Some(record) = self.found_empty_destination.as_ref().filter(is_recent) {
             let message = format!(
-                "{} found {} that all its earlier backups are gone. Check that its disk is mounted. Ignore this if the destination is \
+                "{} reported {} that all its earlier backups are gone. Check that its disk is mounted. Ignore this if the destination is \
                  new.",
                 short_identity(&record.caller),
                 format_relative(now.min(record_time(record)), now)
@@ -170,7 +170,7 @@ pub(super) fn describe_gap(gap: BackupGap) -> CheckFinding {
     let save = "claviger operator snapshot save --out FILE  # then start or fix `claviger-backup run`";
     let message = match gap {
         BackupGap::NoBackup => {
-            "Key material may be in no backup: no backup has reported its revision. \
+            "Some key material may not be backed up: no backup has reported which revision it contains. \
              Upgrade claviger-backup if it is older than 0.5.0."
         }
         BackupGap::NewMaterial => {

@@ -80,13 +80,13 @@ fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<C
         let severity = judge_expiry(start, end, longest_ms, now)?;
 
         let which = match certificate.name.as_str() {
-            "" => "`clavigerd check` says which".to_owned(),
+            "" => "`clavigerd check` shows which certificate it is".to_owned(),
             setting => format!("Its setting is {setting}"),
         };
         let message = format!("A certificate or CA of node {} {}. {which}.", seal.node, describe_expiry(end, now));
         let fix = match certificate.name.as_str() {
             "tls.kmip" | "tls.tokens" => {
-                "clavigerd check  # get a new one from its CA; with an expired one, the node does not start"
+                "clavigerd check  # get a new certificate from its CA; the node does not start with an expired certificate"
             }
             _ if longest_ms > expiry::WARNING_MS_MAX => CHANGE_CA,
             _ => RENEW,

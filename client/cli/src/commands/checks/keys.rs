@@ -73,7 +73,7 @@ pub async fn check_keys(
             "No destruction is scheduled, no rule is broken and no schedule is overdue, among {checked}.{unscheduled}"
         ),
         unchecked: (!is_complete)
-            .then(|| format!("There was time for only {checked}. The report covers all keys."))
+            .then(|| format!("There was time for only {checked}. `claviger report` covers all keys."))
             .or(audit_gap),
     })
 }

@@ -126,7 +126,7 @@ fn find_stale_reads(members: &[NodeStatus]) -> Option<CheckFinding> {
     let nodes = Vec::from_iter(stale().map(|node| node.node));
 
     let message = format!(
-        "[protocols] allow_stale_ms is set on {}. There, a disabled key or a revoked right keeps working for up to {} ms through \
+        "[protocols] allow_stale_ms is set on {}. On such a node, a disabled key or a revoked right keeps working for up to {} ms through \
          Transit, AWS, Google and KMIP.",
         format_nodes(nodes.iter()),
         longest.allow_stale_ms
@@ -250,8 +250,8 @@ fn find_held_level(cluster: &GetClusterStatusResponse) -> Option<CheckFinding> {
         None => {
             let NodeStatus { node, feature_level_max, .. } = holder?;
             format!(
-                "Node {node} sets [node] feature_level_max = {feature_level_max}, but the cluster has level {}, and a level \
-                 never falls. Remove the setting.",
+                "Node {node} sets [node] feature_level_max = {feature_level_max}, but the cluster has level {}, and the \
+                 feature level cannot be lowered. Remove the setting.",
                 cluster.feature_level
             )
         }

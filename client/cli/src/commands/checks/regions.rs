@@ -62,8 +62,10 @@ fn find_unconfirmed_learner(node: &NodeStatus, seal_command: String, has_current
     node.cut_off_time_left?;
     let problem = match node.wanted() {
         MemberRole::Retired => "was removed while it could not be reached",
-        _ if !node.reachable => "cannot be reached, so it gets no revocation",
-        _ if node.state() == SealState::Open && node.serving == Some(false) => "is cut off, so it gets no revocation",
+        _ if !node.reachable => "cannot be reached, so revocations do not reach it",
+        _ if node.state() == SealState::Open && node.serving == Some(false) => {
+            "is cut off, so revocations do not reach it"
+        }
         _ => return None,
     };
 
@@ -89,7 +91,8 @@ fn judge_loss(loss: &LocationLoss<'_>, cluster: &GetClusterStatusResponse) -> Ch
             Note.finding(message, "claviger key policy --serve-cut-off HOURS  # lets the learners keep using keys")
         }
         LossEffect::Failover if !has_reachable_majority_without(&loss.lost_voters, cluster) => {
-            let limit = " That does not hold now, because too few of the other voters can be reached.";
+            let limit =
+                " This failover guarantee does not hold now, because too few of the other voters can be reached.";
             Note.finding(message + limit, "claviger operator status")
         }
         _ => Note.finding(message, "claviger operator members"),
@@ -145,7 +148,7 @@ fn find_far_hsm(members: &[MemberReport<'_>], learner: &MemberReport<'_>, slots:
 
     let message = format!(
         "Node {node} seals itself without its HSM, which takes {} ms to answer and seems to be in another region. Give the node \
-         a nearby HSM, or it stops when it is cut off.",
+         a nearby HSM, or the node will stop when its region is cut off.",
         probe_us / 1_000
     );
     Some(Warning.finding(message, on_host("sudoedit /etc/claviger/clavigerd.toml", node)))

@@ -67,7 +67,7 @@ pub fn find_imported_primary(key: &v1::Key, short: &str) -> Option<CheckFinding>
     }
 
     let message = format!(
-        "{short} still encrypts with a version from Vault or OpenBao, whose earlier use is unknown here. Rotate it after the old \
+        "{short} still encrypts with a version from Vault or OpenBao, and Claviger does not know how that version was used before. Rotate the key after the old \
          server has stopped serving it. If programs look up rows by its HMACs, do not rotate it until they send key_version."
     );
     Some(Note.finding(message, format!("claviger key rotate {}", shell_quote(&key.name))))

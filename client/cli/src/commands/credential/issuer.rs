@@ -258,7 +258,7 @@ pub fn describe_handover(replaced: &v1::ReplacedIssuer, sent: &v1::Issuer) -> St
     if stored.iss != sent.iss {
         text += &format!(
             ". Its iss changes from {} to {}: JWTs of the new service with the same subjects get these identities, although \
-             a project number or a name may belong to a stranger there",
+             the same project number or name may belong to a stranger at the new service",
             show(&stored.iss),
             show(&sent.iss)
         );
@@ -328,7 +328,7 @@ async fn refresh(name: &str, file: &Path, settings: &CliSettings) -> Result<Comm
 
     if !former_key_ids.is_empty() && former_key_ids.iter().all(|id| !key_ids.contains(id)) {
         text += &format!(
-            "\nwarning: none of the former keys stays. If these are the keys of another cluster or service, its JWTs now count as \
+            "\nwarning: all former keys were removed. If these are the keys of another cluster or service, its JWTs now count as \
              JWTs of {name}"
         );
     }

@@ -61,7 +61,7 @@ pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
     let others: Vec<&str> = stored.iter().filter(shares_refresher).map(|other| other.name.as_str()).collect();
     if !issuer.refresher.is_empty() && !others.is_empty() {
         warnings.push(format!(
-            "{} is also the refresher of {}: it can store the keys of one issuer for another, and so let in the wrong JWTs. Give \
+            "{} is also the refresher of {}: it could upload one issuer's keys to the other issuer, and the cluster would then accept the wrong JWTs. Give \
              each issuer its own refresher",
             issuer.refresher,
             others.join(", ")

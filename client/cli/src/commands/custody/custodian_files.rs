@@ -122,7 +122,10 @@ pub fn generate_and_write_key_files(
 
     files::create_private_dir(folder)?;
     for old in [&private_file, &public_file] {
-        rename_to_backup_and_warn(old, "a share that was encrypted to the old keys opens only with them")?;
+        rename_to_backup_and_warn(
+            old,
+            "a share that was encrypted to the old keys can be decrypted only with the old keys",
+        )?;
     }
     files::write_atomically(&private_file, private.as_bytes(), ReadableBy::Owner)?;
     files::write_atomically(&public_file, format_public_file(&keys).as_bytes(), ReadableBy::Anyone)?;
@@ -337,7 +340,7 @@ pub fn decrypt_and_verify_share_file(path: &Path, private: &CustodianPrivateKeys
     Ok(DecryptedShare { file, share })
 }
 
-const WRONG_KEYS_HINT: &str = "if you have made new keys since, use the old ones in NAME.custodian.old-1; else use your other \
+const WRONG_KEYS_HINT: &str = "if you made new keys after the share was dealt, use the old keys in NAME.custodian.old-1; otherwise use your other \
                        copy, or the printed page; if you have none, ask the administrators to deal new shares \
                        (`claviger operator refresh`)";
 const DAMAGED_HINT: &str = "use your other copy, or the printed page; if you have none, ask the administrators to deal new \

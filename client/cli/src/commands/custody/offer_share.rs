@@ -72,12 +72,12 @@ pub fn verify_ceremony(
         .and_then(|proven| Some((proven.proven_state()?, proven.chain)));
     let (cluster_state, chain) = proven.ok_or_else(|| {
         Failure::new("your share was not sent: the node sent no valid proof of its cluster's state")
-            .with_next_step("ask the operators which node they opened the ceremony on")
+            .with_next_step("ask the operators on which node they started the ceremony")
     })?;
 
     let next_generation = signed.verify_against_chain(&chain, mandate.as_ref(), &lineage, now).map_err(|error| {
         let failure = Failure::new(format!("your share was not sent: {error}")).with_next_step(
-            "check --addr and this machine's clock, and ask the operators which node they opened the ceremony on",
+            "check --addr and this machine's clock, and ask the operators on which node they started the ceremony",
         );
         // An expired ceremony is a transient error. The host will soon end the ceremony by its own clock, and a retry can then
         // succeed.
@@ -90,7 +90,7 @@ pub fn verify_ceremony(
     let ceremony = response.ceremony.unwrap_or_default();
     if ceremony.id[..] != signed.key.ceremony_id().0 {
         return Err(Failure::new(
-            "your share was not sent: the node's key belongs to another ceremony, not to the one that it shows",
+            "your share was not sent: the key that the node sent belongs to another ceremony, not to the ceremony that the node reports",
         ));
     }
 
@@ -308,7 +308,7 @@ impl PendingShareOffer<'_> {
 /// nothing, and the cluster may need the share.
 pub const SHARE_EXPOSED_WARNING: &str = "your share was first encrypted to another person's keys, so that person may have read \
                                it: tell the other custodians, and ask for new shares (`claviger operator rekey`), \
-                               dealt to public files that you have all checked";
+                               using public files that all custodians have checked";
 
 /// Returns the identity in the caller's certificate. Fails if the caller is not the share's holder.
 pub fn check_caller_is_holder(client: &Client, opened: &DecryptedShare) -> Result<Identity, Failure> {
@@ -337,7 +337,7 @@ pub fn check_share_is_current(
                 file.cluster
             ),
         )
-        .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
+        .with_next_step("keep the share, and set --addr to the nodes of the share's cluster"));
     }
 
     if epoch == 0 {
@@ -357,8 +357,8 @@ pub fn check_share_is_current(
             ),
         )
         .with_next_step(
-            "offer your old share, and keep both. `claviger custodian accept` proves the new one, and says if it was discarded; \
-             it opens the cluster once every holder has proven theirs",
+            "offer your old share, and keep both. `claviger custodian accept` proves the new share, or tells you if it was \
+             discarded. The new share opens the cluster once every holder has proven theirs",
         ));
     }
 
@@ -373,7 +373,7 @@ pub fn check_share_is_current(
     let theirs = hex::encode(&held.checksum);
     Err(file_error(
         path,
-        format!("can no longer open the cluster: your share of the cluster is of epoch {epoch}, checksum {theirs}"),
+        format!("can no longer open the cluster: your current share has epoch {epoch}, checksum {theirs}"),
     )
     .with_next_step(
         "find the file with that checksum (`claviger custodian show FILE`), and do not destroy any other share file before you \
@@ -395,7 +395,8 @@ async fn try_offer(
             client.ceremony(wanted.to_bytes()).await.map_err(|error| ceremony_lookup_failure(error, wanted))?;
         if response.ceremony.is_some_and(|ceremony| ceremony.complete) {
             let Some(report) = wait_until_opened_by_others(client).await else {
-                let message = "your share was not sent: the shares of others were enough, but no node is open yet";
+                let message =
+                    "your share was not sent: other custodians have offered enough shares, but no node is open yet";
                 return Err(Failure::new(message).with_next_step("ask the operator who leads the ceremony"));
             };
             return Ok(Ok(report));

@@ -93,11 +93,9 @@ pub fn decrypt_if_encrypted(
     }
 
     let decrypt_error = || {
-        file_error(path, "does not open: gpg has no key for it, or may not use it").with_next_step(format!(
-            "`gpg --decrypt {} > {}` says more",
-            path.display(),
-            claviger_host::os::NULL_DEVICE
-        ))
+        file_error(path, "does not open: gpg has no key for it, or is not allowed to use the key").with_next_step(
+            format!("`gpg --decrypt {} > {}` says more", path.display(), claviger_host::os::NULL_DEVICE),
+        )
     };
     let name = path.to_str().ok_or_else(|| file_error(path, "has a name that is not UTF-8"))?;
     run_gpg(&["--quiet", "--decrypt", "--", name], None, bytes_max)?.ok_or_else(decrypt_error)

@@ -100,7 +100,7 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
     let stay: BTreeSet<NodeId> = with.iter().copied().map(NodeId).collect();
     if mandate.stay != stay {
         let message = "the node's release does not support --with: do not sign the mandate that it asks for";
-        return Err(Failure::new(message).with_next_step("install this release on it, or leave --with out"));
+        return Err(Failure::new(message).with_next_step("install this release on the node, or leave --with out"));
     }
 
     let recovery = answer.recovery.unwrap_or_default();
@@ -253,7 +253,7 @@ pub async fn consent_to_mandate(
 
 /// The warning for a custodian who has seen a newer state of the cluster than the state from which the recovery would continue.
 const BEHIND_WARNING: &str = "\nATTENTION   you have seen a newer state of this cluster: this mandate loses the later changes, \
-                      including the revoking of rights and the disabling of keys. Ask the others whether a newer copy is left";
+                      including the revoking of rights and the disabling of keys. Ask the other custodians whether a newer copy of the data exists";
 
 const SIGNED_ANOTHER_WARNING: &str = "\nATTENTION   you have signed another mandate for this generation. If the other mandate is carried out too, there will be two \
                               clusters with the same keys. Do not sign before you know that the other mandate will never be carried out";
@@ -268,7 +268,7 @@ that its disk is destroyed afterwards
 fn recovery_failure(error: Error) -> Failure {
     match &error {
         Error::Refused { reason, .. } if reason == "no_ceremony" => Failure::new("this node asks for no mandate now")
-            .with_next_step("if one is still needed, ask the operator to run `claviger operator recover` again"),
+            .with_next_step("if a mandate is still needed, ask the operator to run `claviger operator recover` again"),
         _ => error.into(),
     }
 }
@@ -310,7 +310,9 @@ fn verify_mandate(
         return Err(Failure::new("nothing is signed: the mandate is for another cluster, not for the share's cluster"));
     }
     if !matches_chain(&mandate, chain) {
-        return Err(Failure::new("nothing is signed: the mandate does not match this node and the data that it shows"));
+        return Err(Failure::new(
+            "nothing is signed: the mandate does not match this node and the data that the node reports",
+        ));
     }
 
     let now = clock::now();

@@ -182,7 +182,7 @@ async fn begin_resharing(
             return Err(Failure::new(
                 "new shares were dealt earlier, and enough holders agreed to them, but they have expired",
             )
-            .with_next_step("`claviger operator resharing` shows them, and says when to discard them"));
+            .with_next_step("`claviger operator resharing` shows the expired shares, and says when to discard them"));
         }
         Some(pending) => {
             let when = progress::describe_remaining_steps(&pending);
@@ -397,7 +397,7 @@ fn verify_resharing(
         return Err(Failure::new(
             "nothing is signed: your share belongs to another cluster, not to the nodes in --addr",
         )
-        .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
+        .with_next_step("keep the share, and set --addr to the nodes of the share's cluster"));
     }
 
     let head = cluster.chain.newest_config().map(|signed_config| &signed_config.config).ok_or_else(mismatch)?;
@@ -426,7 +426,7 @@ impl VerifiedResharing {
                 (true, _) => &mut given.new,
                 (false, true) => &mut given.old,
                 (false, false) => {
-                    let message = "is neither the share that opens the cluster now nor the newest one that was dealt";
+                    let message = "is neither your current share nor the new share that was dealt most recently";
                     let next = "ask the administrator for the newest file; `claviger operator resharing` shows what was dealt last";
                     return Err(file_error(path, message).with_next_step(next));
                 }
@@ -464,8 +464,8 @@ impl VerifiedResharing {
              read it",
         )
         .with_next_step(
-            "tell the other custodians, and ask for new shares (`claviger operator rekey`), dealt to public files that \
-             you have all checked",
+            "tell the other custodians, and ask for new shares (`claviger operator rekey`), using public files that all \
+             custodians have checked",
         ))
     }
 

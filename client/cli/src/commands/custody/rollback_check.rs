@@ -109,8 +109,8 @@ impl ProvenClusterState {
                 files::write_atomically(&path, self.format_state_file(&now).as_bytes(), ReadableBy::Anyone)
         {
             warn(&format!(
-                "the cluster's state could not be saved, so your next command cannot tell whether the cluster has gone \
-                 back: {}",
+                "the cluster's state could not be saved, so your next command cannot tell whether the cluster was \
+                 rolled back: {}",
                 error.message
             ));
         }
@@ -125,7 +125,7 @@ impl ProvenClusterState {
         let path = self.mandate_file_path(identity);
         if let Err(error) = files::write_atomically(&path, text.as_bytes(), ReadableBy::Anyone) {
             warn(&format!(
-                "your signature could not be recorded locally, so nothing keeps you from opening the nodes that the mandate removes: {}",
+                "your signature could not be recorded locally, so this tool will not stop you from opening the nodes that the mandate removes: {}",
                 error.message
             ));
         }
@@ -171,11 +171,11 @@ impl ProvenClusterState {
         }
 
         let message = format!(
-            "your share was not used: you signed or opened a mandate for generation {signed}, and these nodes are of the older generation {}",
+            "your share was not used: you signed or opened a mandate for generation {signed}, but these nodes still have the older generation {}",
             self.generation
         );
         Err(Failure::new(message).with_next_step(format!(
-            "ask the operators. To get lost keys out of these nodes while no program reaches them, add --rolled-back. If that \
+            "ask the operators. To recover lost keys from these nodes, make sure that no program can reach the nodes, and add --rolled-back. If that \
              mandate was never carried out, remove {}",
             self.mandate_file_path(identity).display()
         )))
@@ -260,7 +260,7 @@ fn read_saved_state(path: &Path) -> Result<Option<SavedClusterState>, Failure> {
     let text = files::read_text(path, FILE_BYTES_MAX)?;
     let saved = parse_saved_state(&text).ok_or_else(|| {
         file_error(path, "is damaged: it should hold the last state that you saw of the cluster")
-            .with_next_step("if you know why, remove it, and try again")
+            .with_next_step("if you know why the file is damaged, remove it and try again")
     })?;
     Ok(Some(saved))
 }

@@ -105,9 +105,8 @@ pub fn run(verb: SnapshotDecryptVerb) -> Result<CommandReport, Failure> {
 
 fn open_snapshot_with_shares(args: &SnapshotDecryptArgs) -> Result<OpenedSnapshot, Failure> {
     if args.shares.len() != args.identities.len() {
-        return Err(
-            Failure::new("each --share needs the --private-file that opens it").with_next_step("give them in pairs")
-        );
+        return Err(Failure::new("each --share needs the --private-file that opens it")
+            .with_next_step("pass one --private-file for each --share"));
     }
 
     let mut sealed = EncryptedKeys::default();
@@ -129,7 +128,7 @@ fn open_snapshot_with_shares(args: &SnapshotDecryptArgs) -> Result<OpenedSnapsho
                 failure.with_next_step("bring the shares of other custodians too: --share, --private-file")
             }
             OpenSnapshotError::WantsHsm | OpenSnapshotError::NoCustodians => {
-                failure.with_next_step("restore it to a new node: runbook nothing-left")
+                failure.with_next_step("restore the snapshot to a new node: see the runbook nothing-left")
             }
             OpenSnapshotError::Broken(_) => failure,
         }
@@ -166,16 +165,14 @@ fn decrypt_file(
 ) -> Result<(), Failure> {
     let read_error = |e: std::io::Error| file_error(path, e);
     let undecryptable =
-        || file_error(path, "does not open").with_next_step("check the --context pairs, and that the file is whole");
+        || file_error(path, "does not open").with_next_step("check the --context pairs, and that the file is complete");
     let foreign = |_| file_error(path, "is not a Claviger ciphertext");
 
     let mut file = File::open(path).map_err(read_error)?;
     let mut head = Vec::new();
     (&mut file).take(STREAM_HEADER_BYTES as u64).read_to_end(&mut head).map_err(read_error)?;
     if is_base64_ciphertext(&head) {
-        return Err(
-            file_error(path, "is a ciphertext as Base64 text").with_next_step("make it binary first: `base64 -d`")
-        );
+        return Err(file_error(path, "is a ciphertext as Base64 text").with_next_step("decode it first: `base64 -d`"));
     }
 
     if Suite::detect(&head) != Some(Suite::Stream) {

@@ -89,8 +89,9 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
     file.write_all(&transcripts.to_bytes()).map_err(|e| files::file_error(&args.out, e))?;
     temp_file.persist(&file)?;
 
-    let mut report = verify_and_report(&transcripts, None)
-        .map_err(|failure| files::file_error(&args.out, format!("is written, and {}", failure.message)))?;
+    let mut report = verify_and_report(&transcripts, None).map_err(|failure| {
+        files::file_error(&args.out, format!("was written, but failed verification: {}", failure.message))
+    })?;
     report.text += &format!("saved in {}\n", args.out.display());
     Ok(report)
 }
@@ -103,7 +104,7 @@ fn verify_file(args: &TranscriptVerifyArgs) -> Result<CommandReport, Failure> {
     if report.exit == 0 {
         let caveat = match args.lineage {
             Some(_) => "",
-            None => "; this does not say whether they are of your cluster: add --lineage",
+            None => "; this does not show that the transcripts come from your cluster: add --lineage to check that",
         };
         report.text += &format!("good: every signature in it holds{caveat}\n");
     }
@@ -135,7 +136,10 @@ fn verify_and_report(transcripts: &TranscriptFile, wanted: Option<&LineageArg>) 
         transcripts.verify_and_list_custodian_actions(&lineage).map_err(|error| Failure::new(error.to_string()))?;
     if !unproven.is_empty() {
         let named: Vec<String> = unproven.iter().map(ToString::to_string).collect();
-        warn(&format!("left out, as its signatures are not valid: ceremony {}", named.join(", and ceremony ")));
+        warn(&format!(
+            "a ceremony is left out if its signatures are not valid. Left out: ceremony {}",
+            named.join(", and ceremony ")
+        ));
     }
 
     let unsworn = transcripts.custodians_without_signed_duties();

@@ -45,7 +45,7 @@ impl CursorFile {
         // The path may be a directory by mistake: Docker creates a directory when it is asked to mount a file that does not exist.
         if path.is_dir() {
             return Err(file_error(path, "is a directory, but --cursor must name a file")
-                .with_next_step("name a file in it; in a container, mount the directory, not the file"));
+                .with_next_step("name a file in that directory; in a container, mount the directory, not the file"));
         }
 
         // Lock a separate file, because each save replaces the cursor file.
@@ -142,8 +142,8 @@ impl CursorFile {
         file_error(&self.path, format!("the cursor of node {node} was {}", failure.message))
             .with_reason(&failure.reason)
             .with_next_step(format!(
-                "check --addr, and find out what happened to that node's disk; to read its log from the oldest record \
-                 on, delete \"{node}\" from \"nodes\" in this file"
+                "check --addr, and find out what happened to that node's disk; to read its log again from the oldest \
+                 record, delete \"{node}\" from \"nodes\" in this file"
             ))
     }
 }

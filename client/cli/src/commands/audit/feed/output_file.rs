@@ -17,7 +17,7 @@ pub fn append_lines(path: &Path, lines: &str) -> Result<(), Failure> {
     open_log_file(path).and_then(|file| append_across_rotations(file, path, lines)).map_err(|error| {
         match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => file_error(path, error).with_next_step(
-                "make room, and start this command again: it resumes after the last record that was stored",
+                "free some disk space, and start this command again: it resumes after the last record that was stored",
             ),
             _ => file_error(path, error),
         }

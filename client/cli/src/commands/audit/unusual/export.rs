@@ -87,7 +87,7 @@ fn parse_record(line: &[u8]) -> Result<v1::AuditPage, String> {
                 format!("is not an audit record: {}", error.to_string().replace(" line 1", ""))
             }
         })?;
-    let time = Some(time.parse().map_err(|_| "its `time` is not a date with a time, as in RFC 3339")?);
+    let time = Some(time.parse().map_err(|_| "its `time` is not an RFC 3339 timestamp")?);
 
     Ok(v1::AuditPage {
         node,

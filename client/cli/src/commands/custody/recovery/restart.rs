@@ -39,7 +39,7 @@ pub async fn await_need_for_share(survivor: &Client, mandate: &Mandate, out: &Pr
     }
 
     Err(Failure::new(format!(
-        "your share was not sent: the mandate has expired, and node {node} has not started with it"
+        "your share was not sent: the mandate has expired, and node {node} has not restarted under that mandate"
     ))
     .with_next_step("ask the operator"))
 }
