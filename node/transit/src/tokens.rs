@@ -211,8 +211,8 @@ fn reply_with_token(session: &Session, token: &str, end: Option<UnixMs>) -> Rout
     Ok(auth_reply(token, &credential_id(session), metadata, seconds_left(session, end)))
 }
 
-/// Builds a login response. It marks the token as `renewable`, because Spring Vault replaces only such tokens. Spring Vault logs in
-/// again when a renewal leaves little time.
+/// Builds a login response. A token with a lease is marked as `renewable`, because Spring Vault replaces only such tokens. Spring
+/// Vault logs in again when a renewal leaves little time.
 pub fn auth_reply(token: &str, accessor: &str, metadata: Value, lease_seconds: u64) -> TransitReply {
     let mut reply = TransitReply::with_data(Value::Null);
     reply.json["auth"] = json!({
