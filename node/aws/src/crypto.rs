@@ -114,7 +114,7 @@ pub async fn generate_data_key(
         (Some("AES_128"), None) => 16,
         (None, Some(number)) => number,
         _ => {
-            let problem = "must be AES_256 or AES_128, or be replaced by NumberOfBytes";
+            let problem = "must be AES_256 or AES_128; for another length, set NumberOfBytes instead";
             return Err(Refusal::invalid_field("KeySpec", problem));
         }
     };
@@ -174,7 +174,7 @@ fn encode_blob(name: &KeyName, algorithm: &str, ciphertext: &[u8], version: u32)
         (SYMMETRIC, _) => Ok(BASE64.encode(&wrap_ciphertext(name, ciphertext))),
         (_, ONLY_VERSION) => Ok(BASE64.encode(ciphertext)),
         _ => Err(InvalidRequest::FailedPrecondition(
-            "the key was rotated, and this API knows only version 1 of an RSA key: encrypt with a new key",
+            "the key was rotated, and this API uses only version 1 of an RSA key: encrypt with a new key",
         )
         .into()),
     }

@@ -32,7 +32,7 @@ impl AwsKey {
     pub fn new(arn: KeyArn, record: KeyRecord) -> Result<AwsKey, Refusal> {
         let Some((state, deletion)) = key_state(&record) else {
             let message = format!(
-                "the key {} is destroyed, or its version {ONLY_VERSION} is; this API uses only that version",
+                "the key {} is destroyed, or its version {ONLY_VERSION} is destroyed; this API uses only that version",
                 record.name
             );
             return Err(Refusal::new(ErrorCode::NotFoundException, message));

@@ -180,7 +180,7 @@ impl ObjectRecord {
             }
             ObjectState::PreActive => "the object is not active yet: activate it",
             ObjectState::Active => return Ok(()),
-            _ if protects => "the object is revoked: it only decrypts and verifies",
+            _ if protects => "the object is revoked: it can only be used to decrypt and verify",
             _ => return Ok(()),
         }))
     }

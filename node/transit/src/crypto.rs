@@ -204,7 +204,7 @@ pub fn parse_decrypt_request(
     if let KeyFormat::Claviger { .. } = format {
         let foreign = BadField(
             "ciphertext",
-            "is cut off, or was not made by Claviger; to decrypt Vault's ciphertexts, copy its key with `claviger key import-transit`",
+            "is cut off, or was not made by Claviger; to decrypt Vault's ciphertexts, copy Vault's key with `claviger key import-transit`",
         );
         if version != Ciphertext::parse(&ciphertext).map_err(|_| foreign)?.header().version {
             return Err(InvalidRequest::Undecryptable.into());

@@ -150,7 +150,7 @@ pub async fn create_missing_key_for_encryption(
     let algorithm = match algorithm {
         Ok(cipher) if matches!(cipher.family(), Family::Aes | Family::Transit(..)) => cipher,
         Err(refusal) if is_convergent => return Err(refusal.into()),
-        Ok(_) | Err(_) => return Err(BadField("type", "must be aes256-gcm96 for a key that encrypt creates").into()),
+        Ok(_) | Err(_) => return Err(BadField("type", "must be aes256-gcm96 when encrypt creates the key").into()),
     };
 
     let format = if algorithm.is_transit() {

@@ -92,7 +92,7 @@ impl SignatureOptions {
         }
 
         let ignores_hash = self.hash_name(key, None) != self.requested_hash();
-        ignores_hash.then(|| "hash_algorithm was ignored, as in Vault: send algorithm instead".into())
+        ignores_hash.then(|| "hash_algorithm was ignored, as in Vault: set the field algorithm instead".into())
     }
 
     /// Returns the input to sign, and at least one scheme. Signing uses the first scheme, and `verify` tries all of them.
@@ -109,7 +109,10 @@ impl SignatureOptions {
         // Clients also send a hash for Ed25519 and a padding for ECDSA. Ignore these values, as Vault does.
         let Some(own_hash) = find_own_hash(algorithm, is_mac)? else {
             if self.prehashed && algorithm.family() != Family::Ed25519 {
-                return Err(BadField("prehashed", "is only for ECDSA and RSA keys: send the data"));
+                return Err(BadField(
+                    "prehashed",
+                    "is only for ECDSA and RSA keys: send the data itself instead of a digest",
+                ));
             }
             return Ok((SignInput::Data(input), vec![SignatureScheme::default()]));
         };
@@ -193,9 +196,11 @@ fn find_own_hash(algorithm: Algorithm, is_mac: bool) -> Result<Option<HashAlgori
     let problem = match (algorithm.family(), is_mac) {
         (Family::Hmac(hash), true) => return Ok(Some(hash)),
         (Family::Transit(..) | Family::TransitHmac, true) => return Ok(Some(Sha256)),
-        (Family::Transit(..), false) => "does not sign: use the path hmac, and verify its field hmac",
+        (Family::Transit(..), false) => {
+            "does not sign: use the path hmac, and send the result to verify in the field hmac"
+        }
         (Family::Hmac(_) | Family::TransitHmac, false) => {
-            "is of type hmac: use the path hmac, and verify its field hmac"
+            "is of type hmac: use the path hmac, and send the result to verify in the field hmac"
         }
         (_, true) => "must be of type hmac, or an imported AES or ChaCha20 key: other keys have no HMAC key",
         (_, false) => return algorithm.check_purpose(Purpose::Sign).map(|()| algorithm.prehash_algorithm()),

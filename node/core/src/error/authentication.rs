@@ -56,9 +56,9 @@ impl TokenRefused {
             Self::CredentialExpired => "the credential has expired; an administrator must create a new one",
             Self::NotYetValid => "the token is not valid yet; check the clocks of its issuer and of this node",
             Self::TooOld => {
-                "the JWT is older than its issuer's maximum age, or has no `iat` and is valid for longer than that age"
+                "the JWT is older than the maximum age set for its issuer, or it has no `iat` and is valid for longer than that age"
             }
-            Self::OtherAudience => "the JWT's `aud` has none of its issuer's audiences",
+            Self::OtherAudience => "the JWT's `aud` has none of the audiences that are configured for its issuer",
             Self::UnknownSubject => "the JWT's issuer has no credential for its subject",
             Self::OtherClaims => {
                 "the JWT lacks a claim that its subject's credential requires, or the claim has a different value"
@@ -84,7 +84,7 @@ impl fmt::Display for Unauthenticated {
             Unauthenticated::NoIdentity => "the certificate has no SAN URI",
             Unauthenticated::SeveralIdentities => "the certificate has more than one SAN URI",
             Unauthenticated::ForeignIdentity => {
-                "the certificate's SAN URI is not spiffe://{domain}/claviger/{kind}/{name}, nor the SPIFFE ID of a workload"
+                "the certificate's SAN URI is not spiffe://{domain}/claviger/{kind}/{name}, and is not a workload's SPIFFE ID either"
             }
             Unauthenticated::WorkloadNeedsUpgrade => {
                 "the certificate's SAN URI is not spiffe://{domain}/claviger/{kind}/{name}; other SPIFFE IDs need an \

@@ -220,7 +220,7 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::Stale => "the key or role has changed since the expected revision; read it again",
             InvalidRequest::LastAdministrator => "this is the last administrator; add another one first",
             InvalidRequest::TooFewCustodians => {
-                "if one more share were lost after this, the custodians could not open the cluster; deal new shares \
+                "after this change, losing one more share would leave the custodians unable to open the cluster; deal new shares \
                  without this person instead, which also removes their role"
             }
             InvalidRequest::OwnCertificate => "this is the certificate that you are using, so you would lock yourself \
@@ -303,7 +303,7 @@ impl fmt::Display for InvalidRequest {
                 let custodians = if *missing == 1 { "custodian" } else { "custodians" };
                 return write!(
                     f,
-                    "not done yet: {missing} more {custodians} must approve request {request}; then repeat the call"
+                    "the call needs approval: {missing} more {custodians} must approve request {request}; then repeat the call"
                 );
             }
         })

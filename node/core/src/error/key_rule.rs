@@ -42,11 +42,13 @@ impl fmt::Display for BrokenRule {
                 write!(f, "requires the next rotation within {period} of the previous rotation; set an earlier time")
             }
             BrokenRule::Algorithm { allowed } if allowed.is_empty() => {
-                f.write_str("allows no algorithm, because the lists of the cluster and the tenant have none in common")
+                f.write_str("allows no algorithm, because the cluster's list and the tenant's list have none in common")
             }
             BrokenRule::Algorithm { allowed } => write!(f, "does not allow this algorithm; choose from {allowed}"),
-            BrokenRule::Exportable => f.write_str("allows no exportable key; create the key without that option"),
-            BrokenRule::Import => f.write_str("allows no key material from outside; let the cluster generate the key"),
+            BrokenRule::Exportable => f.write_str("does not allow exportable keys; create the key without that option"),
+            BrokenRule::Import => {
+                f.write_str("does not allow importing key material; let the cluster generate the key")
+            }
             BrokenRule::Hsm => {
                 f.write_str("allows new keys only in an HSM; create one with `claviger key create --protection hsm`")
             }

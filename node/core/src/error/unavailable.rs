@@ -136,10 +136,10 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::NotInitialized => "this node belongs to no cluster yet",
             UnavailableReason::NoQuorum => "no majority of nodes can be reached",
             UnavailableReason::CutOff => {
-                "this node is cut off from the leader, and its own records refuse the call; those records may be stale, so ask \
+                "this node is cut off from the leader, and its local records do not allow the call; those records may be stale, so ask \
                  another node"
             }
-            UnavailableReason::CutOffAndBehind => "this node is cut off from the leader, and lacks that revision",
+            UnavailableReason::CutOffAndBehind => "this node is cut off from the leader, and has not reached the requested revision",
             UnavailableReason::Witness => "this node is a witness, which never opens; ask another node",
             UnavailableReason::PeerCertificateExpired => {
                 "the node's certificate in [tls.peers] has expired, so the other nodes refuse it; renew it"
@@ -161,7 +161,7 @@ impl fmt::Display for UnavailableReason {
                  space, or limit the log with [audit] keep_bytes (runbook disk-full)"
             }
             UnavailableReason::MembersChanging => {
-                "another membership change is in progress; try again when it is done, or remove the node that it waits \
+                "another membership change is in progress; try again when it is done, or remove the node that the change is waiting \
                  for"
             }
             UnavailableReason::Unproven => {
@@ -174,7 +174,7 @@ impl fmt::Display for UnavailableReason {
                 "this key is in an HSM, and this node cannot use it now; ask another node, and read this node's log"
             }
             UnavailableReason::NoSlot => {
-                "the node's HSM unlocks none of the slots; give it its old key back, or let custodians open the node \
+                "the node's HSM unlocks none of the slots; restore the HSM's previous key, or let custodians open the node \
                  first and then run `claviger operator slot add` for it"
             }
             UnavailableReason::WithoutHsm => {
@@ -189,7 +189,7 @@ impl fmt::Display for UnavailableReason {
                 return write!(
                     f,
                     "node {node} is open but did not accept the next root key; nothing was changed: try again, and \
-                     disconnect that node from the others if it never accepts it"
+                     disconnect that node from the others if it keeps refusing the key"
                 );
             }
             UnavailableReason::Unknown(id) => {

@@ -133,12 +133,14 @@ impl Material {
     /// key.
     pub fn secret(&self) -> Result<&SecretBytes, InternalError> {
         let secret = Some(&self.secret).filter(|_| !self.context.origin.is_in_hsm());
-        secret.ok_or(InternalError("the secret of a key in an HSM was requested"))
+        secret.ok_or(InternalError("cannot read the secret of a key that is in an HSM"))
     }
 
     pub fn hsm_key(&self) -> Result<HsmKey, InternalError> {
         let key = self.context.origin.is_in_hsm().then(|| HsmKey::from_bytes(self.secret.expose()).ok());
-        key.flatten().ok_or(InternalError("the material of a key is not a reference to an HSM"))
+        key.flatten().ok_or(InternalError(
+            "expected a key in an HSM, but the material of the key is not a reference to an HSM object",
+        ))
     }
 
     pub fn context(&self) -> &MaterialContext {

@@ -52,8 +52,12 @@ pub enum OpenSnapshotError {
 impl fmt::Display for OpenSnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OpenSnapshotError::NoCustodians => f.write_str("only a key file opens it; shares cannot"),
-            OpenSnapshotError::WantsHsm => f.write_str("shares open it only together with the HSM of one of its nodes"),
+            OpenSnapshotError::NoCustodians => {
+                f.write_str("this snapshot can be opened only with a key file, not with shares")
+            }
+            OpenSnapshotError::WantsHsm => f.write_str(
+                "shares are not enough for this snapshot: to open it, you also need the HSM of one of the cluster's nodes",
+            ),
             OpenSnapshotError::Shares(error) => error.fmt(f),
             OpenSnapshotError::Broken(error) => error.fmt(f),
         }
@@ -95,19 +99,20 @@ impl OpenedSnapshot {
             .slots
             .iter()
             .find(|slot| slot.kind == kind)
-            .ok_or(InternalError("no slot is locked by its shares"))?;
+            .ok_or(InternalError("the snapshot has no key slot for the custodians' shares"))?;
         if slot.holds_half {
             return Err(OpenSnapshotError::WantsHsm);
         }
 
-        let head = &snapshot.chain.newest_config().ok_or(InternalError("its config chain is empty"))?.config;
+        let head = &snapshot.chain.newest_config().ok_or(InternalError("the snapshot's config chain is empty"))?.config;
         let slot_kek = SlotKek::from_unsealing_secret(&secret, &sharing, slot.number);
         let root = slot.unlock_root_key(&slot_kek, &lineage, &head.root_commitment);
-        let root = root.ok_or(InternalError("the shares are valid, but its slot cannot be decrypted"))?;
+        let root =
+            root.ok_or(InternalError("the shares are valid, but the snapshot's key slot cannot be decrypted"))?;
 
         let require_record = |key: &RecordKey| sealed.0.get(key).ok_or(InternalError("a required record is missing"));
         let keyring = Keyring::open(&root, &lineage, &require_record(&RecordKey::singleton(Table::Keyring))?.value);
-        let keyring = keyring.ok_or(InternalError("its keyring cannot be decrypted"))?;
+        let keyring = keyring.ok_or(InternalError("the snapshot's keyring cannot be decrypted"))?;
 
         let encrypted_records = EncryptedRecords { keyring: &keyring, lineage };
         let record_key = keyring.wrapping_keys_record_key();
@@ -116,7 +121,7 @@ impl OpenedSnapshot {
             &keyring,
             &lineage,
         );
-        let wrapping_keys = wrapping_keys.ok_or(InternalError("its bucket keys cannot be decrypted"))?;
+        let wrapping_keys = wrapping_keys.ok_or(InternalError("the snapshot's bucket keys cannot be decrypted"))?;
 
         let mut keys = BTreeMap::<_, Vec<_>>::new();
         for (record_key, record) in sealed.0.iter().filter(|(record_key, _)| record_key.table == Table::Key) {

@@ -66,7 +66,9 @@ pub enum ChunkSealError {
 impl fmt::Display for ChunkSealError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            ChunkSealError::WrongLength => "a chunk of a stream has 65,536 bytes, and only the last may have fewer",
+            ChunkSealError::WrongLength => {
+                "each chunk of a stream must have 65,536 bytes; only the last chunk may be shorter"
+            }
             ChunkSealError::TooLong => "a stream can have up to 2^32 chunks",
             ChunkSealError::OtherMaterial => "the key material does not belong to this stream",
         })

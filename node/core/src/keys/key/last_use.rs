@@ -74,7 +74,7 @@ impl Canonical for LastUse {
         match r.u16()? {
             FORMAT => Ok(LastUse { any: read_days(r)?, old_signatures: DaysByVersion::new() }),
             FORMAT_WITH_OLD_SIGNATURES => Ok(LastUse { any: read_days(r)?, old_signatures: read_days(r)? }),
-            _ => Err(Malformed::Unknown("the last use of a key has an unknown format")),
+            _ => Err(Malformed::Unknown("the last use record of a key has an unknown format")),
         }
     }
 }
