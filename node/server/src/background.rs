@@ -18,7 +18,8 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How often a node checks for new shares that are ready to be used: the node that recorded the last consent may have crashed.
+/// How often a node checks whether new shares are ready to be activated. The check is needed because the node that recorded the last
+/// consent may have crashed before it activated them.
 const RESHARING_CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How often a node checks whether all members support a higher feature level.
 const FEATURE_LEVEL_CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -28,15 +29,15 @@ const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(25);
 /// How often the gRPC health service gets the result of the probe.
 const HEALTH_EVERY: Duration = Duration::from_millis(200);
-/// Longest wait for a read index before interrupted audit records are completed, and the pause before the next try.
+/// Longest wait for a read index, which the node needs before it completes interrupted audit records. Also the pause before a retry.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
 /// How often expired requests are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 /// Interval between searches for expired requests, in cluster time. A search decrypts the request records of a whole day.
 const REQUEST_SEARCH_EVERY_MS: u64 = 15 * 60_000;
-/// How often a node with a static slot checks whether its state is confirmed.
+/// How often a node with a static slot retries to open itself while its state is not confirmed yet.
 const STATIC_UNSEAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often first uses of keys and credentials are stored, and how many in one transaction.
+/// How often the first uses of keys and credentials are stored, and how many uses one transaction stores.
 const STORE_USES_EVERY: Duration = Duration::from_secs(1);
 const USES_PER_TRANSACTION: usize = 128;
 /// Number of requests checked in one step, and the pause between steps. One transaction deletes fewer than twice this number.
@@ -74,7 +75,8 @@ pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth)
     spawn_detached(join_cluster_if_ticket_given(unsealer.membership.clone()));
 }
 
-/// Holds a strong reference to the service until the node belongs to a cluster. Before it joins, the node can do nothing else.
+/// Joins the cluster if the node has a join ticket. Holding a strong reference to the service until then is fine, because the node can do
+/// nothing else before it joins.
 async fn join_cluster_if_ticket_given(membership: Arc<Membership>) {
     if let Some(ticket) = &membership.service.config.ticket {
         membership.join_cluster_with_retries(ticket).await;
@@ -136,7 +138,8 @@ async fn watch_clock_and_cluster_time_loop(service: Weak<Service>) {
     }
 }
 
-/// Also checks when the node opens, so that a new cluster has all features from its first call.
+/// Periodically tries to raise the feature level. Also tries when the node opens, so that a new cluster has all features from its first
+/// call.
 async fn raise_feature_level_loop(membership: Weak<Membership>) {
     let Some(service) = membership.upgrade().map(|membership| membership.service.clone()) else { return };
     let wanted = service.feature_level.wanted.clone();
@@ -273,8 +276,8 @@ async fn report_health_loop(service: Weak<Service>, health: GrpcHealth) {
     }
 }
 
-/// Completes the audit records that a crash left without an outcome, when the node first opens after its start. The
-/// running process completes its own records.
+/// Completes the audit records that a crash left without an outcome. This runs once, when the node first opens after it starts. Records
+/// of the running process are completed by that process as usual.
 async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
     let Some((mut open, mut usable)) =
         audit.upgrade().map(|a| (a.service.seal.subscribe(), a.service.audit_log.subscribe_to_writability()))
@@ -312,7 +315,8 @@ fn is_ok_or_warn_of_leftover_intents(result: Result<(), Error>) -> bool {
     result.is_ok()
 }
 
-/// Follows the ledger: binds the audit log to its cluster, and opens a static slot.
+/// Watches the applied position of the ledger. After each change, binds the audit log to its cluster, and opens the node with its static
+/// key if it has one.
 async fn bind_audit_log_and_static_unseal_loop(unsealer: Weak<Unsealer>) {
     let Some(mut position) = unsealer.upgrade().map(|s| s.service.ledger.subscribe_to_applied_position()) else {
         return;

@@ -1,4 +1,4 @@
-//! Who sent a request, and from where. This is separate from [`Caller`], because the rights cache compares callers.
+//! The sender of a request and the sender's address. These are not part of [`Caller`], because the rights cache compares `Caller` values.
 
 use crate::authenticator::VerifiedToken;
 use crate::authorizer::parse_leaf_certificate;
@@ -10,13 +10,13 @@ use claviger_core::time::UnixMs;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The header in which a caller names its request for the audit log.
+/// The header in which a caller sends a request id for the audit log.
 pub const REQUEST_ID_HEADER: &str = "x-request-id";
 
 #[derive(Clone, Debug)]
 pub(crate) struct CallOrigin {
     pub caller: Result<Caller, Unauthenticated>,
-    /// Also set if the certificate's name is refused.
+    /// The hash of the caller's key. It is set even if the name in the certificate is refused.
     pub key_hash: Option<KeyHash>,
     pub certificate_end: Option<UnixMs>,
     /// None for a caller with a certificate.

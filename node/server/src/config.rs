@@ -29,7 +29,7 @@ impl UnsealMethod {
         }
     }
 
-    /// The name in status answers.
+    /// Returns the name that status responses show.
     pub(crate) fn as_str(&self) -> &'static str {
         match self {
             UnsealMethod::Custodians => "custodians",
@@ -41,9 +41,9 @@ impl UnsealMethod {
 /// Which audit files a node removes. The default removes none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AuditRetention {
-    /// Older files are removed.
+    /// Files older than this many days are removed.
     pub keep_days: Option<u64>,
-    /// The oldest files are removed while the log is larger.
+    /// The oldest files are removed while the log is larger than this.
     pub keep_bytes: Option<u64>,
     /// Records younger than this are never removed, whatever the other two limits say.
     pub keep_days_min: u64,
@@ -55,27 +55,27 @@ pub struct NodeConfig {
     pub region: Segment,
     /// The node's location, as a label for people.
     pub location: Option<Segment>,
-    /// Makes a new node a witness. A join ticket can do so too.
+    /// True if a new node should be a witness. A join ticket can also make the node a witness.
     pub is_witness: bool,
-    /// Where every node of the region listens for peers, including this one.
+    /// The peer address of every node in the region, including this node.
     pub addresses: BTreeMap<NodeId, String>,
-    /// The key of its peer certificate.
+    /// The private key of the node's peer certificate.
     pub identity: SigningKey,
     /// The identities that may initialize the cluster.
     pub founders: Vec<Identity>,
     pub unseal: UnsealMethod,
-    /// The HSM that opens the node without custodians, using the slots that the HSM locks.
+    /// The HSM that opens the node without custodians, by unlocking a key slot.
     pub hsm: Option<NodeHsm>,
-    /// True if open peers open a restarted node without custodians.
+    /// True if peers that are already open may open a restarted node without custodians.
     pub by_peers: bool,
     pub timings: LedgerTimings,
     /// True if the audit log is synced before every answer, rather than within 100 ms.
     pub strict_audit: bool,
-    /// Applies until [`AuditManager::set_retention`](crate::AuditManager::set_retention) is called.
+    /// The initial retention. It applies until [`AuditManager::set_retention`](crate::AuditManager::set_retention) is called.
     pub audit_retention: AuditRetention,
     /// [`SUMMARY_LIMITS`](crate::SUMMARY_LIMITS), except in the simulator, whose audit files are short.
     pub audit_summary_limits: crate::SummaryLimits,
-    /// Names of the context pairs that audit records hold in clear.
+    /// Names of the encryption context pairs that audit records store in plain text.
     pub audit_context: Vec<String>,
     /// The allowed staleness of the records, in milliseconds, when a key is used through a protocol other than our own gRPC API. 0 means
     /// linearizable reads.
@@ -92,15 +92,15 @@ pub struct NodeConfig {
     pub request_wait: Duration,
     /// Longest time that a request waits for a leader that a majority follows.
     pub leader_wait: Duration,
-    /// The feature level that this node reports to support: [`FeatureLevel::SUPPORTED`], or less in tests of an upgrade.
+    /// The feature level that this node reports as supported: [`FeatureLevel::SUPPORTED`], or a lower level in upgrade tests.
     pub feature_level: FeatureLevel,
-    /// Keeps the cluster's feature level from rising above this value. It never lowers the level, and does not limit what this node
-    /// reads.
+    /// Keeps the cluster's feature level from rising above this value. The setting never lowers the level, and does not limit which
+    /// formats this node can read.
     pub feature_level_max: Option<FeatureLevel>,
     /// The shortest rotation period and destruction delay that the node accepts: [`NodeConfig::PERIOD_MIN`], or less
     /// for tests and trials.
     pub period_min: Duration,
-    /// For a node that belongs to no cluster yet.
+    /// The join ticket. It is used only if the node does not belong to a cluster yet.
     pub ticket: Option<JoinTicket>,
 }
 

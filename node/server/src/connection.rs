@@ -1,4 +1,4 @@
-//! What the listener knows of a connection. Its accept loop adds this to every request.
+//! The listener's information about a connection. The accept loop attaches it to every request.
 
 use super::send_tracker::SendTracker;
 use crate::authenticator::VerifiedToken;
@@ -31,14 +31,14 @@ impl ClientConnection {
         ClientConnection { origin: CallOrigin::new(Some(leaf_der), Some(address)).into(), send_tracker: Arc::default() }
     }
 
-    /// A connection to a port for tokens. Each of its requests must go through `Service::authenticate`.
+    /// Creates a connection on a port where clients authenticate with tokens. Each request must go through `Service::authenticate`.
     pub fn for_stranger(address: IpAddr) -> Self {
         let caller = Err(Unauthenticated::Token(TokenRefused::Missing));
         let origin = CallOrigin { caller, ..CallOrigin::new(None, Some(address)) };
         ClientConnection { origin: origin.into(), send_tracker: Arc::default() }
     }
 
-    /// The same connection, for a request with this token.
+    /// Returns a copy of this connection for one request that was authenticated with `token`.
     pub(crate) fn with_token(&self, caller: Caller, token: VerifiedToken) -> Self {
         let origin = CallOrigin {
             key_hash: Some(*caller.key_hash()),
@@ -76,7 +76,7 @@ impl ClientConnection {
         &self.send_tracker
     }
 
-    /// The origin of a request on this connection, with the value of its header `x-request-id`.
+    /// Returns the origin of a request on this connection. `request_id` is the value of the request's `x-request-id` header.
     pub(crate) fn origin_of_request(&self, request_id: Option<&[u8]>) -> Arc<CallOrigin> {
         self.origin.with_request_id(request_id)
     }

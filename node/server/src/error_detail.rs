@@ -20,7 +20,7 @@ pub const LOST_CURSOR: InvalidRequest = InvalidRequest::BadRequest(
      cursor",
 );
 
-/// What the node knows about a refused call beyond its [`Error`]. Its `Display` is the caller's message.
+/// Details about a refused call that its [`Error`] does not hold. The `Display` output is the message that the caller receives.
 #[derive(Clone, Debug)]
 pub enum Explanation {
     CertificateDenied {
@@ -113,11 +113,12 @@ pub(crate) fn collect_metadata(
         Error::InvalidRequest(InvalidRequest::Unapproved(_, request)) => {
             entries.push(("approval_request", request.to_string()));
         }
-        // The client uses the revision to ask another node: a recovery may have left this node behind.
+        // The client uses this revision to decide whether to ask another node, because a recovery may have left this node behind.
         Error::InvalidRequest(InvalidRequest::RevisionNeverReached(newest)) => {
             entries.push(("revision", newest.to_string()));
         }
-        // The client then stops asking for the newest revision that it has seen.
+        // This entry tells the client that the node is cut off and behind. The client reacts by no longer requiring the newest revision
+        // that it has seen.
         Error::Unavailable(UnavailableReason::CutOffAndBehind) => entries.push(("cut_off", "true".to_owned())),
         _ => {}
     }

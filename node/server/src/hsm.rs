@@ -13,7 +13,7 @@ const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// Longest wait for a probe. An HSM without a network connection often does not answer at all.
 const PROBE_WAIT: Duration = Duration::from_secs(3);
 
-/// A small device needs more than a minute for an RSA key of 4096 bits.
+/// Longest wait for the HSM to generate a key. A small device needs more than a minute for a 4096-bit RSA key.
 pub(crate) const GENERATION_WAIT: Duration = Duration::from_secs(300);
 
 pub(crate) type Probe = BoxFuture<'static, Result<(), HsmFailed>>;
@@ -28,7 +28,7 @@ pub struct NodeHsm {
 }
 
 impl NodeHsm {
-    /// The prefix of data that was locked with the key of an external program, not by a device.
+    /// The prefix of data that was locked with the key of an external program instead of an HSM device.
     pub const LOCKED_BY_PROGRAM: &[u8] = b"\x04program";
 
     pub(crate) async fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> Result<Vec<u8>, HsmFailed> {

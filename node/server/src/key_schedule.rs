@@ -1,6 +1,6 @@
-//! Scans all keys and destroyed objects, and rotates or destroys those that are due. Keys that are older than the key policy get
-//! their schedule here. Every open node does this, because the leader may be sealed. If several nodes propose the same change, only
-//! one proposal is accepted.
+//! Scans all keys and destroyed objects, and rotates or destroys those that are due. The scan also adds a rotation schedule to keys that
+//! were created before the key policy required one. Every open node runs the scan, because the leader may be sealed. If several nodes
+//! propose the same change, only one proposal is accepted.
 
 mod waiting_rotations;
 
@@ -28,7 +28,7 @@ use std::time::Duration;
 const SCAN_EVERY: Duration = Duration::from_secs(3_600);
 /// Time between attempts while the node is sealed or has no majority.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Reading this many keys takes about as long as one call.
+/// Number of keys that one step reads. Reading this many keys takes about as long as serving one call.
 const KEYS_PER_STEP: usize = 128;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 
@@ -56,8 +56,8 @@ pub(crate) async fn rotate_and_destroy_due_keys_loop(service: Weak<Service>) {
 
 struct ScheduleScan<'a> {
     service: &'a Arc<Service>,
-    /// False in the first scan after the node was opened. Operators then have an hour to restore versions that became
-    /// due while they could not act, or that are due again in a restored snapshot.
+    /// False in the first scan after the node was opened. This gives operators an hour to restore versions before they are destroyed.
+    /// Such versions may have become due while operators could not act, or may be due again in a restored snapshot.
     may_destroy: bool,
     /// The voters' clocks. Fetched once per scan, because each fetch takes a second if a voter is down.
     clocks: Option<VoterClocks>,
@@ -176,7 +176,7 @@ impl ScheduleScan<'_> {
     /// If destruction must be postponed, returns a log text that says when it will happen. Call this after fetching the voters' clocks,
     /// so that it detects a clock jump that happened before they answered.
     fn postponed_destruction_time_text(&self) -> Option<&'static str> {
-        // A node that started after the clock jump has not seen the jump.
+        // Also use the voters' reports: if this node started after the clock jump, it has not seen the jump itself.
         let leapt = self.service.clock_watch.read_and_detect_jump().since_jump.is_some()
             || self.clocks.is_some_and(|voters| voters.jumped);
         if leapt && !mutation_ignores_clock_leaps() {
@@ -193,7 +193,7 @@ impl ScheduleScan<'_> {
         let clocks = self.cached_voter_clocks().await?;
         commit_scheduled_change(self.service, ScheduledChange::ScheduleByRule(key, schedule), clocks).await?;
 
-        // Each change reads the key again, so this copy only says which changes to try.
+        // Each change reads the key again. This copy is only used to decide which changes to try.
         let mut scheduled = key.clone();
         scheduled.policy.rotation = Some(schedule);
         self.destroy_due_versions_and_rotate_if_due(&scheduled).await
@@ -263,7 +263,7 @@ fn mutation_ignores_clock_leaps() -> bool {
 /// A change that the schedule makes.
 #[derive(Clone, Copy)]
 enum ScheduledChange<'a> {
-    /// With the revision that the second region has.
+    /// A rotation of the key. The revision is the one that the second region has reached.
     Rotation(&'a KeyRecord, Revision),
     Rescheduling(&'a KeyRecord),
     ScheduleByRule(&'a KeyRecord, RotationSchedule),

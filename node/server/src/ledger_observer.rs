@@ -7,7 +7,7 @@ use claviger_env::watch;
 use claviger_ledger::{AppliedPosition, FatalError, LedgerEventObserver};
 use std::sync::{Arc, OnceLock, Weak};
 
-/// Observes the ledger for an unsealer that is created later.
+/// Passes ledger events to the unsealer, which is created after this observer.
 pub(crate) struct LedgerObserver {
     unsealer: OnceLock<Weak<Unsealer>>,
     end: watch::Sender<Option<NodeExit>>,
@@ -35,7 +35,7 @@ impl LedgerEventObserver for LedgerObserver {
     fn on_records_changed(&self, changed: &[RecordKey], _: &AppliedPosition) {
         let Some(unsealer) = self.unsealer() else { return };
         if let Ok(opened) = unsealer.service.seal.unsealed_keys() {
-            // A new keyring comes with a new cache.
+            // When the keyring changes, the whole key cache is discarded.
             if changed.contains(&RecordKey::singleton(Table::Keyring)) {
                 opened.key_cache.clear();
             } else {

@@ -41,7 +41,7 @@ const SHUTDOWN_STEP_WAIT: Duration = Duration::from_secs(2);
 pub enum NodeStartFailed {
     /// The ledger does not start with this disk or configuration.
     Ledger(LedgerFailed),
-    /// The policy does not say who may call this RPC.
+    /// The access policy has no rule that says who may call this RPC.
     Matrix(String),
     /// The audit log does not verify, or cannot be written.
     AuditLog(AuditLogFailed),
@@ -71,7 +71,7 @@ impl fmt::Display for NodeStartFailed {
 impl std::error::Error for NodeStartFailed {}
 
 impl NodeStartFailed {
-    /// Returns true if a restart fails in the same way until an operator has checked the disk.
+    /// Returns true if restarting will keep failing in the same way until an operator has checked the disk.
     pub fn needs_operator(&self) -> bool {
         match self {
             NodeStartFailed::Ledger(why) => why.needs_operator(),
@@ -126,8 +126,8 @@ impl Node {
             return Err(NodeStartFailed::IdentityKeyMismatch);
         }
 
-        // Open the audit log after the ledger has checked that the data folder belongs to this node: the audit log of
-        // another node must not be changed, nor reported as broken.
+        // Open the audit log only after the ledger has checked that the data folder belongs to this node. If the folder belongs to
+        // another node, its audit log must not be changed or reported as broken.
         let audit_log =
             match AuditLog::open(env.disk.clone(), config.node, &config.identity, config.audit_summary_limits) {
                 Ok(audit_log) => audit_log,
@@ -170,7 +170,8 @@ impl Node {
         watcher.set_unsealer(&unsealer);
         let health = GrpcHealth::new_with_data_plane_not_serving().await;
 
-        // Log a problem now, before custodians meet. With such a problem, the node votes and stores data, but refuses to be opened.
+        // If the audit log does not match the ledger, log that now, before custodians meet for a ceremony. Such a node still votes and
+        // stores data, but refuses to be opened.
         let _ = audit.check_log_against_ledger_head(&service.ledger.view());
         service.set_own_address_announcement();
         background::spawn_periodic_tasks(&unsealer, health.clone());
@@ -187,7 +188,7 @@ impl Node {
         api::build_routes_for_tokens(&self.unsealer, &self.health)
     }
 
-    /// For callers inside the process.
+    /// Returns the service, for callers inside this process.
     pub fn service(&self) -> &Arc<Service> {
         &self.service
     }
@@ -204,7 +205,7 @@ impl Node {
         &self.membership
     }
 
-    /// For reads only: all writes must go through the service.
+    /// Returns the ledger. Use it only for reads: all writes must go through the service.
     pub fn ledger(&self) -> &Ledger {
         &self.service.ledger
     }
@@ -220,7 +221,7 @@ impl Node {
         self.service.audit_log.in_memory_records_from(from).iter().map(|record| AuditRecord::clone(record)).collect()
     }
 
-    /// Returns true if more answers follow immediately, so that they can be written to a connection together.
+    /// Returns true if more responses are about to be sent. The listener can then write them to a connection together.
     pub fn has_pending_responses(&self) -> bool {
         self.service.audit_log.has_pending_responses()
     }
@@ -242,7 +243,8 @@ impl Node {
         status.own = own;
     }
 
-    /// Notes how full the data disk is. The node refuses the use of keys while only its reserve is free. This may write to the disk.
+    /// Records how full the data disk is. While only the disk reserve is free, the node refuses calls that use keys. This function may
+    /// write to the disk.
     pub fn set_disk_usage(&self, usage: DiskUsage) {
         *self.service.disk_usage.lock() = Some(usage);
         self.service.audit_log.update_reserve(&usage, self.service.boottime());
@@ -269,7 +271,7 @@ impl Node {
         Arc::new(NodePeerHandler(self.unsealer.clone()))
     }
 
-    /// The node's metrics; others can register theirs with them.
+    /// Returns the node's metrics. Other modules can register their own metrics there.
     pub fn metrics(&self) -> &Metrics {
         &self.service.metrics
     }
@@ -311,7 +313,7 @@ impl Node {
         })
     }
 
-    /// Initializes a cluster without a caller to authorise, for development nodes.
+    /// Initializes a cluster without authorizing a caller. This is for development nodes.
     pub async fn init_cluster_without_caller(&self, req: InitRequest) -> Result<InitOutcome, Error> {
         self.unsealer.init_cluster_in_detached_task(req).await
     }
@@ -330,8 +332,8 @@ impl Node {
         self.transfer_leadership_if_leading().await;
     }
 
-    /// Ends the callers' streams before their listener stops, because the listener waits for them. Items in flight are answered, no more
-    /// are accepted.
+    /// Ends the callers' streams. Call this before the listener stops, because the listener waits for open streams. Items in flight are
+    /// answered, and no new items are accepted.
     pub fn end_streams(&self) {
         self.service.end_streams();
     }

@@ -15,7 +15,8 @@ pub(crate) struct NodePeerHandler(pub(crate) Arc<Unsealer>);
 
 impl PeerListener for NodePeerHandler {
     fn handle(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
-        // Every call causes such frames, and a span would add to the cost of each.
+        // Every client call causes frames of these kinds. Create no tracing span for them below debug logging, because it would slow down
+        // each call.
         let is_frequent = matches!(frame.kind, FrameKind::Raft | FrameKind::Propose | FrameKind::ReadIndex);
         if is_frequent && !tracing::enabled!(Level::DEBUG) {
             return self.dispatch(from, frame);
@@ -31,7 +32,7 @@ impl NodePeerHandler {
         let unsealer = self.0.clone();
         let service = unsealer.service.clone();
 
-        // Nodes of the real cluster must learn nothing from a rehearsal, not even its generation.
+        // Nodes of the real cluster must learn nothing from a node that rehearses a restore, not even its generation.
         if service.ledger.is_restore_rehearsal() {
             return Box::pin(async { Err("this node only rehearses a restore".into()) });
         }
@@ -59,7 +60,8 @@ impl NodePeerHandler {
                 unsealer.handle_root_protocol_step(from.claimed_id, frame.body).await
             }),
             FrameKind::Status => Box::pin(async move {
-                // A node without a cluster has no member list and nothing to hide: before an initialization, or after its disk was wiped.
+                // Skip the membership check if this node has no cluster, that is, before initialization or after its disk was wiped. Such
+                // a node has no member list and nothing to hide.
                 if service.ledger.member_list().is_some() {
                     service.check_peer_is_member(&from)?;
                 }

@@ -32,10 +32,10 @@ use std::time::Duration;
 /// How long a node keeps sending the new root key to peers that missed a rotation and have sealed themselves.
 pub(crate) const MISSED_ROOT_RETRY_WINDOW: Duration = Duration::from_secs(600);
 
-/// All secrets of an open node. The keys are wiped only when the last clone is dropped. So a request may hold one while it computes, but
-/// never while it awaits anything.
+/// All secrets of an open node. The keys are wiped only when the last clone is dropped. So a request may hold a clone while it computes,
+/// but never across an `await`.
 pub struct UnsealedKeys {
-    /// The root key, kept for peers that prove their identity.
+    /// The root key. It is kept so that it can be sent to peers that prove their identity.
     pub root: RootKey,
     pub keyring: Keyring,
     pub wrapping_keys: WrappingKeys,
@@ -44,7 +44,7 @@ pub struct UnsealedKeys {
     pub(crate) credentials: CredentialCache,
     /// The tags that replace names in the audit log.
     pub(crate) tags: TagCache,
-    /// Kept when the keyring changes.
+    /// The records that this node could not read. The list is kept when the keyring changes.
     pub(crate) unreadable_records: Arc<UnreadableRecords>,
     pub lineage: Lineage,
     /// The seal epoch in which the node was opened.
@@ -111,7 +111,7 @@ impl UnsealedKeys {
         EncryptedRecords { keyring: &self.keyring, lineage: self.lineage }
     }
 
-    /// The context for decisions at one revision. `clock` is the time of this node's own clock.
+    /// Returns the context for decisions at the revision of `view`. `clock` is the current time on this node's own clock.
     pub fn txn_ctx<'a>(&'a self, view: &'a LedgerView, clock: UnixMs) -> TxnContext<'a> {
         let position = view.applied_position();
 
@@ -150,12 +150,12 @@ fn check_records_match_config(config: &ClusterConfig, view: &LedgerView) -> Resu
 /// Maximum number of candidates for the next root key, per sending node. Several are kept, because an earlier candidate may still be
 /// committed.
 const NEXT_ROOT_CANDIDATES_MAX: usize = 4;
-/// Maximum number of earlier root keys that a returning peer can use to prove itself.
+/// Maximum number of earlier root keys for which this node accepts a proof of possession from a returning peer.
 const PREVIOUS_ROOTS_MAX: usize = 8;
 const BROKEN_KEYRING: Error = Error::Internal(InternalError("the keyring record is missing or cannot be decrypted"));
 const BROKEN_BUCKETS: Error = Error::Internal(InternalError("the bucket keys are missing or cannot be decrypted"));
 
-/// Its channel closes when the last holder of the keys drops them. That tells waiting tasks that the keys are wiped.
+/// Holds a channel that closes when the last holder of the keys drops them. Waiting tasks then know that the keys are wiped.
 struct WipeNotifier {
     _open_as_long_as_held: watch::Sender<()>,
 }
@@ -173,10 +173,10 @@ struct SealSecrets {
     /// Closes when the keys of the most recent opening are wiped. Kept after sealing, because several tasks may wait
     /// for the same wipe.
     wiped: Option<watch::Receiver<()>>,
-    /// Candidates for the next root key, by sending node, so that no node can displace those of others.
+    /// Candidates for the next root key, grouped by sending node, so that one node cannot displace another node's candidates.
     next_roots: BTreeMap<NodeId, Vec<RootKey>>,
-    /// Proofs for the earlier root keys, newest first. A peer that was unreachable has one of those keys. It proves possession of that
-    /// key to receive the current one.
+    /// Proofs for the earlier root keys, newest first. A peer that was unreachable still has one of those keys. The peer proves
+    /// possession of that key to receive the current root key.
     previous_root_proofs: Vec<RootKeyProver>,
     /// Set if the node sealed itself because it lacked the next root key. Holds the proof for its last root key, and the seal epoch.
     last_root_proof: Option<(RootKeyProver, u64)>,
@@ -198,12 +198,12 @@ impl Seal {
         Seal { ledger, secrets: Arc::default(), open: watch::channel(false).0 }
     }
 
-    /// The keys; `Sealed` if the node is sealed.
+    /// Returns the keys, or the error `Sealed` if the node is sealed.
     pub fn unsealed_keys(&self) -> Result<Arc<UnsealedKeys>, Error> {
         self.secrets.read().opened.clone().ok_or(Error::Unavailable(UnavailableReason::Sealed))
     }
 
-    /// The seal state for the policy.
+    /// Returns the seal state that the access policy needs.
     pub fn node_seal_state(&self, view: &LedgerView) -> NodeSealState {
         match (view.newest_config(), &self.secrets.read().opened) {
             (None, _) => NodeSealState::Uninitialized,
@@ -216,7 +216,7 @@ impl Seal {
         self.secrets.read().opened.is_some()
     }
 
-    /// Yields whether the node is open, after each change.
+    /// Returns a receiver that yields, after each change, whether the node is open.
     pub fn subscribe(&self) -> watch::Receiver<bool> {
         self.open.subscribe()
     }
@@ -256,8 +256,8 @@ impl Seal {
         Some((holding.root_number(), holding.prove(key)))
     }
 
-    /// Returns true if a peer has proven that it has this node's root key or a recent earlier one: several may have been replaced while
-    /// the peer was away.
+    /// Returns true if the proof shows that a peer has this node's root key, or a recent earlier root key. Earlier keys count because the
+    /// root key may have been replaced several times while the peer was unreachable.
     pub(crate) fn is_valid_possession_proof(&self, key: &OneTimeKey, number: u32, proof: &[u8]) -> bool {
         let secrets = self.secrets.read();
         let present = secrets.opened.as_ref().map(|opened| RootKeyProver::new(&opened.root, &opened.lineage));
@@ -296,7 +296,7 @@ impl Seal {
         let opened = Arc::new(opened);
         self.ledger.set_txn_signer(Some(Arc::new(KeyringSigner(Arc::downgrade(&opened)))));
 
-        // With an unchanged root key, a candidate for the next one may still be needed.
+        // If the root key did not change, keep the candidates for the next root key: one of them may still be needed.
         if rotated {
             secrets.previous_root_proofs.insert(0, before);
             secrets.previous_root_proofs.truncate(PREVIOUS_ROOTS_MAX);
@@ -360,12 +360,12 @@ impl Seal {
         SealInProgress(wiped)
     }
 
-    /// The last sealing, for callers that wait until the keys are wiped.
+    /// Returns a handle to the last sealing, for callers that wait until the keys are wiped.
     pub fn wipe_waiter_of_last_sealing(&self) -> SealInProgress {
         SealInProgress(self.secrets.read().wiped.clone())
     }
 
-    /// Returns true if the node was opened in a seal epoch before `epoch`, or still has the proof for a root key from then.
+    /// Returns true if the node was opened in a seal epoch before `epoch`, or still holds a root key proof from such an epoch.
     pub fn was_opened_before_seal_epoch(&self, epoch: u64) -> bool {
         let secrets = self.secrets.read();
         let seal_epoch = secrets
@@ -377,7 +377,7 @@ impl Seal {
     }
 }
 
-/// A sealing that waits until the last holder drops the keys.
+/// A handle for waiting until the last holder has dropped the keys after a seal.
 #[must_use]
 pub struct SealInProgress(Option<watch::Receiver<()>>);
 

@@ -5,12 +5,12 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest time for which a client may read nothing of a response, in milliseconds. The operating system of a slow
-/// reader accepts megabytes at once, and then nothing until the reader has processed them.
+/// Longest time for which a client may read nothing of a response, in milliseconds. The limit allows for slow readers: their operating
+/// system accepts megabytes at once, and then accepts nothing until the reader has processed that data.
 const RESPONSE_STALL_MS_MAX: u64 = 30_000;
 /// The same limit for a stream, whose reader may pause, for example to read a file in a pager.
 const STREAM_STALL_MS_MAX: u64 = STREAM_IDLE_MS_MAX;
-/// How long a stream may go without a new piece and without an answer being read, in milliseconds.
+/// How long a stream may be idle, in milliseconds. A stream is idle while the client neither sends a new piece nor reads an answer.
 pub const STREAM_IDLE_MS_MAX: u64 = 300_000;
 
 /// Tracks the responses and stream messages that are being sent on one connection.
@@ -48,7 +48,8 @@ impl Default for SendTracker {
 impl SendTracker {
     pub fn track_pending_send(self: &Arc<Self>, kind: SendKind) -> SendGuard {
         let mut sends = self.0.lock();
-        // A paused stream may already have waited longer than a response may, so the first response restarts the timer.
+        // The first pending response restarts the timer. Otherwise it would inherit the waiting time of a paused stream, which may
+        // already exceed the limit for responses.
         if sends.responses + sends.stream_messages == 0 || (kind == SendKind::Response && sends.responses == 0) {
             sends.since = runtime::now();
         }

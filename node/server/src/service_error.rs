@@ -7,7 +7,7 @@ use claviger_core::name::KeyName;
 use claviger_core::time::DAY_MS;
 use std::time::Duration;
 
-/// The error of a call, and a better message for it if the call has one.
+/// The error of a call, with a more detailed message if one is available.
 #[derive(Debug)]
 pub struct ServiceError {
     pub error: Error,
@@ -33,8 +33,8 @@ impl ServiceError {
         self.error == APPROVAL_NEEDS_REQUEST_ID.into()
     }
 
-    /// For protocols that can neither wait for custodians nor use a security key. If the call failed for one of these reasons, the
-    /// message names the command that makes the same change: `claviger` with `arguments`.
+    /// Adds a hint for protocols that can neither wait for custodians nor use a security key. If the call failed because it needs one of
+    /// those, the message names the command that makes the same change: `claviger` followed by `arguments`.
     pub fn suggest_command(self, arguments: &str) -> ServiceError {
         self.suggest(&format!("run `claviger {arguments}`"))
     }
@@ -46,7 +46,7 @@ impl ServiceError {
             return self.suggest_command(&format!("key update {name} {}", flags.join(" ")));
         }
 
-        // No command sets the time of the next rotation.
+        // No CLI command sets the time of the next rotation directly, so suggest a rotation period instead.
         if change.rotation_period_ms.is_none() {
             flags.push("--rotate-every DAYS".into());
         }
@@ -56,7 +56,8 @@ impl ServiceError {
         ))
     }
 
-    /// If the key policy has refused a rotation period, adds what to set in the caller's protocol. `advice` gets the longest period.
+    /// If the key policy has refused a rotation period, adds advice on what to set in the caller's protocol. `advice` is called with the
+    /// longest allowed period.
     pub fn suggest_rotation_setting(self, advice: impl FnOnce(Duration) -> String) -> ServiceError {
         let Error::InvalidRequest(InvalidRequest::KeyPolicy(BrokenRule::RotationPeriod { max_ms })) = self.error else {
             return self;

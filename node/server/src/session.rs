@@ -1,5 +1,5 @@
-//! The entry point for protocols other than our own gRPC. They only translate; the service authorizes, acts and audits
-//! as for every caller.
+//! The entry point for protocols other than our own gRPC API. Those protocols only translate requests. The service authorizes, executes
+//! and audits them as it does for every other caller.
 
 use crate::authenticator::{FailedAuthentication, PresentedCredential};
 use crate::call_origin::CallOrigin;
@@ -37,7 +37,7 @@ pub struct Session {
     pub service: Arc<Service>,
     pub connection: ClientConnection,
     origin: Arc<CallOrigin>,
-    /// True once a call of this session has failed, which the service has recorded.
+    /// True once a call of this session has failed. The service has already written the audit record of that call.
     has_failed_call: AtomicBool,
     /// The credential of this request's token, if the token was refused although its secret or signature is valid.
     refused_token: OnceLock<(Arc<Credential>, TokenRefused)>,
@@ -61,12 +61,13 @@ impl Session {
         }
     }
 
-    /// A session for one request of this client, with the value of its header `x-request-id`.
+    /// Creates a session for one request of this client. `request_id` is the value of the request's `x-request-id` header.
     pub fn for_request(&self, request_id: Option<&[u8]>) -> Session {
         Session::with_request_id(self.service.clone(), self.connection.clone(), request_id)
     }
 
-    /// As [`Service::authenticate`], for the session of one request. Its audit record then names the credential of a refused token.
+    /// As [`Service::authenticate`], for the session of one request. If the token is refused, the session remembers its credential for
+    /// the audit record.
     pub async fn authenticate(&self, presented: PresentedCredential<'_>) -> Result<ClientConnection, Error> {
         self.service.check_token(&self.connection, presented).await.map_err(|failed| {
             let FailedAuthentication { error, credential } = failed;
@@ -79,19 +80,19 @@ impl Session {
         })
     }
 
-    /// For [`call!`].
+    /// Begins a request. Only [`call!`] should use this.
     pub fn begin_request(&self, operation: Operation) -> (&Service, RequestContext) {
         (&self.service, self.service.begin_request(self.origin.clone(), operation).for_other_protocol())
     }
 
-    /// For [`call!`].
+    /// Finishes a request. Only [`call!`] should use this.
     pub async fn finish_request<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> Result<T, ServiceError> {
         ctx.finish(answer).await.inspect_err(|_| self.has_failed_call.store(true, Ordering::Relaxed))
     }
 
     /// Writes an audit record for a request that the protocol itself refuses, because the caller is unknown or the request cannot be
-    /// translated. If a call of this session has failed, that call already has a record. This function then does nothing, unless a denied
-    /// key was set.
+    /// translated. Does nothing if a call of this session has already failed, because that call has its own record. The exception is a
+    /// session in which a denied key was set.
     pub async fn audit_refusal_unless_recorded(&self, operation: Option<Operation>, outcome: OutcomeCode) {
         let key = self.denied_key.get();
         if key.is_some() || !self.has_failed_call.load(Ordering::Relaxed) {
@@ -117,19 +118,20 @@ impl Session {
         self.service.cut_off_time_left().is_some()
     }
 
-    /// Call this before a protocol says that something is missing, if it has concluded that from a successful read.
+    /// Fails on a cut-off node. Call this before a protocol reports that something does not exist, if it concluded that from a successful
+    /// read.
     pub fn check_absence_is_final(&self) -> Result<(), Error> {
         if self.is_cut_off() { Err(claviger_core::error::UnavailableReason::CutOff.into()) } else { Ok(()) }
     }
 
-    /// The key of an alias without a read index, if the node allows stale reads for `operation`. If the request is then refused, the
-    /// protocol must check with [`Session::resolve_alias`] that the alias has not moved.
+    /// Resolves an alias without a read index, if the node allows stale reads for `operation`. If the request is then refused, the
+    /// protocol must check with [`Session::resolve_alias`] that the alias still refers to the same key.
     pub fn resolve_alias_from_stale_view(&self, name: &AliasName, operation: Operation) -> Option<KeyName> {
         let caller = self.origin.caller.as_ref().ok().filter(|_| may_read_stale(operation))?;
         self.service.resolve_alias_from_stale_view(caller, name)
     }
 
-    /// Names the key of a request that is denied before it reaches its own call, for [`Session::audit_refusal_unless_recorded`].
+    /// Sets the key that [`Session::audit_refusal_unless_recorded`] records, for a request that is denied before its call to the service.
     pub fn set_denied_key(&self, key: KeyName) {
         self.denied_key.get_or_init(|| key);
     }

@@ -5,14 +5,14 @@ use claviger_core::record::{RecordKey, RecordView, Version};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Further records are counted, but not logged.
+/// Maximum number of unreadable records that are logged. Further records are only counted.
 const LOGGED_RECORDS_MAX: usize = 100;
 
 #[derive(Default)]
 pub(crate) struct UnreadableRecords(Mutex<BTreeMap<RecordKey, Version>>);
 
 impl UnreadableRecords {
-    /// Does not count records that were replaced or deleted since.
+    /// Returns the number of unreadable records, without those that have since been replaced or deleted.
     pub fn count(&self, view: &dyn RecordView) -> usize {
         self.0.lock().iter().filter(|(key, version)| view.version(key) == **version).count()
     }

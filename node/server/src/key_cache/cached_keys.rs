@@ -30,8 +30,8 @@ const KEYS_FREED_IN_PLACE_MAX: usize = 10_000;
 /// Maximum number of messages under one salt. Each message has a random 96-bit nonce, so a repeated nonce is practically impossible.
 const SALT_MESSAGES_MAX: u32 = 1 << 16;
 const SALT_AGE_MAX: Duration = Duration::from_secs(1);
-/// Once a key has encrypted this many messages within [`SALT_AGE_MAX`], its messages share one message key. Keeping a message key for
-/// every key would double the size of the cache.
+/// Once a key has encrypted this many messages within [`SALT_AGE_MAX`], its further messages share one message key. Less busy keys keep
+/// no message key, because keeping one for every key would double the size of the cache.
 const SHARED_SALT_MESSAGES_MIN: u32 = 4;
 /// A placeholder time for a `TxnContext` that only reads.
 const UNUSED_TIME: UnixMs = UnixMs(0);
@@ -40,11 +40,11 @@ const UNUSED_TIME: UnixMs = UnixMs(0);
 #[derive(Default)]
 pub struct KeyCache {
     index: RwLock<KeyIndex>,
-    /// Each key version's first use of the day, until that is stored in the ledger.
+    /// The first use of each key version on the current day. An entry is kept until it is stored in the ledger.
     unstored_uses: Mutex<KeyUses>,
 }
 
-/// Each entry is only a pointer to the key.
+/// Indexes of the cached keys. Each index entry is only a pointer to the key.
 #[derive(Default)]
 struct KeyIndex {
     by_name: ShardedMap<ByName>,
@@ -98,7 +98,7 @@ impl PartialEq for ByRecordKey {
 
 impl Eq for ByRecordKey {}
 
-/// A key, as its record was at `version`.
+/// A cached key. `version` is the version of the key's record at the time it was loaded.
 pub(super) struct CachedKey {
     record_key: RecordKey,
     version: Version,
@@ -118,7 +118,7 @@ struct OpenVersion {
     private: Option<Arc<PrivateKey>>,
 }
 
-/// The messages since `since`, and the message key that they share.
+/// The number of messages encrypted since the time `since`, and the message key that they share.
 #[derive(Default)]
 struct SaltState {
     key: Option<Arc<MessageKey>>,
@@ -156,7 +156,7 @@ impl KeyCache {
         self.index.read().by_tag.get(tag).map(|ByTag(key)| key.record.name.clone())
     }
 
-    /// Up to `limit` uses to store in the ledger. They stay here until [`KeyCache::mark_uses_stored`].
+    /// Returns up to `limit` uses to store in the ledger. They stay in the cache until [`KeyCache::mark_uses_stored`] is called.
     pub fn unstored_uses(&self, limit: usize) -> KeyUses {
         self.unstored_uses.lock().iter().take(limit).map(|(version, day)| (version.clone(), *day)).collect()
     }
@@ -185,7 +185,7 @@ impl KeyCache {
         Ok(read(&self.get_or_load(opened, view, permit.key_name())?.record))
     }
 
-    /// The key's state at `view`. The error reveals that a key is absent, so the caller's rights must be checked first.
+    /// Returns the key's state at `view`. Check the caller's rights first, because the error reveals that a key does not exist.
     pub(super) fn get_or_load(
         &self,
         opened: &UnsealedKeys,
@@ -219,7 +219,7 @@ impl KeyCache {
 impl KeyIndex {
     fn insert(&mut self, key: &Arc<CachedKey>) {
         self.remove(&key.record_key);
-        // Record keys are HMACs, so evicting the neighbour evicts a random key.
+        // When the cache is full, evict the next key in record key order. Record keys are HMACs, so this choice is random.
         if (self.by_record_key.len() >= CACHED_KEYS_MAX || buggify!("the vault is full"))
             && let Some(ByRecordKey(neighbour)) =
                 self.by_record_key.range::<RecordKey, _>(key.record_key..).chain(&self.by_record_key).next()
@@ -247,7 +247,7 @@ impl CachedKey {
         self.record.version_for_decryption(if number == 0 { self.record.primary } else { number })
     }
 
-    /// The material of a version whose state was checked. Records the use.
+    /// Returns the material of a key version, and records the use. The version's state must already be checked.
     pub fn load_material_and_record_use(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<Material>, Error> {
         let mut version = self.lock_or_load_version_material(access, number)?;
         let today = LastUse::day_number(access.view.applied_position().cluster_time);
@@ -260,7 +260,7 @@ impl CachedKey {
         Ok(version.material.clone())
     }
 
-    /// Records that a version below the primary one signs.
+    /// Records that a version older than the primary version was used to sign.
     pub fn record_old_signature(&self, access: &KeyAccess<'_>, number: u32) -> Result<(), Error> {
         let mut version = self.lock_or_load_version_material(access, number)?;
         let today = LastUse::day_number(access.view.applied_position().cluster_time);
@@ -283,7 +283,7 @@ impl CachedKey {
         self.load_private_key_without_recording_use(access, number)
     }
 
-    /// The parsed key of a version whose state was checked.
+    /// Returns the parsed private key of a key version. The version's state must already be checked.
     pub fn load_private_key_without_recording_use(
         &self,
         access: &KeyAccess<'_>,
@@ -297,13 +297,13 @@ impl CachedKey {
             version => version.material.clone(),
         };
 
-        // Without the lock: checking an RSA key takes milliseconds.
+        // Parse without holding the lock, because checking an RSA key takes milliseconds.
         let parsed = PrivateKey::parse(self.record.algorithm, material.secret()?);
         let private = Arc::new(parsed.ok_or(InternalError("the material of a key does not fit its algorithm"))?);
         Ok(self.lock_or_load_version_material(access, number)?.private.insert(private).clone())
     }
 
-    /// The public key of a version whose state was checked. Never needs the HSM.
+    /// Returns the public key of a key version, without using the HSM. The version's state must already be checked.
     pub fn load_public_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Vec<u8>, Error> {
         if self.record.is_in_hsm() {
             return Ok(self.lock_or_load_version_material(access, number)?.material.hsm_key()?.public_key);

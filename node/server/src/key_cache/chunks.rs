@@ -81,7 +81,7 @@ impl ChunkProcessor for StreamOpener {
     }
 }
 
-/// The key of a new stream, for a caller that encrypts by itself.
+/// Returns the key of a new stream, for a caller that encrypts the stream locally.
 ///
 /// # Errors
 /// If the key is absent or disabled.
@@ -94,7 +94,7 @@ pub fn generate_unbound_stream_key(
     Ok(StreamMessageKey::from_sealer(sealer, &material))
 }
 
-/// As [`generate_unbound_stream_key`], but bound to the context, once all members can open such a stream.
+/// As [`generate_unbound_stream_key`], but binds the key to the encryption context if all members can already decrypt such a stream.
 pub fn generate_context_bound_stream_key(
     key_access: &KeyAccess<'_>,
     permit: Permit<GenerateFileKey>,
@@ -105,7 +105,7 @@ pub fn generate_context_bound_stream_key(
     Ok(StreamMessageKey::from_sealer(sealer, &material))
 }
 
-/// The key of an existing stream, for a caller that decrypts by itself.
+/// Returns the key of an existing stream, for a caller that decrypts the stream locally.
 ///
 /// # Errors
 /// The same errors as [`begin_stream_decryption`].
@@ -205,10 +205,10 @@ pub fn look_up_stream_key<A: Action<On = KeyName>>(
     key_access.material_for_stream_header(&permit.into_scope(), header.header()).map(StreamKey)
 }
 
-/// The key material for the chunks that are processed with one view. Do not keep it longer than that view.
+/// The key material for the chunks that are processed with one read view. Do not keep the material longer than that view.
 pub struct StreamKey(Arc<Material>);
 
-/// Processes `chunks`, and then `last` if it is given. Without `last`, the stream continues and is returned too.
+/// Processes `chunks`, and then `last` if it is given. If `last` is None, the stream continues, and is returned with the output.
 ///
 /// # Errors
 /// When decrypting, `Undecryptable` for every fault of a chunk.

@@ -1,7 +1,8 @@
 //! The message keys that one call needs from the HSM.
 //!
-//! Nothing in the key cache may wait. So an operation notes which key it lacks, and fails with [`WAITS_FOR_HSM`]. The service asks the
-//! HSM, and runs the operation again, which also checks the caller's right and the key's state again.
+//! Code in the key cache must never wait. So an operation records which message key it needs, and fails with [`WAITS_FOR_HSM`]. The
+//! service fetches that key from the HSM and runs the operation again. The second run also rechecks the caller's right and the key's
+//! state.
 
 use claviger_core::crypto::hsm_key::HsmKey;
 use claviger_core::error::{Error, InternalError};
@@ -15,11 +16,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 pub const WAITS_FOR_HSM: Error = Error::Internal(InternalError("a message key was not fetched from the HSM"));
 
-/// Clones share their contents.
+/// The message keys that one call has requested from the HSM, and the HSM's answers. Clones share their contents.
 #[derive(Clone, Default)]
 pub struct HsmMessageKeys(Arc<Mutex<Exchange>>);
 
-/// Both maps are by [`KeyDerivation::fingerprint`].
+/// Both maps are keyed by [`KeyDerivation::fingerprint`].
 #[derive(Default)]
 struct Exchange {
     requests: BTreeMap<Digest, DerivationRequest>,

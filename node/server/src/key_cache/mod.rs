@@ -1,5 +1,5 @@
-//! Caches recently used keys, and encrypts and decrypts with them. A cached key is used only while its record has the
-//! same version. So a disabled key is refused if the view was read after a read index.
+//! Caches recently used keys, and encrypts and decrypts with them. A cached key is used only while the version of its record is
+//! unchanged. So a view that was taken after a read index always refuses a disabled key.
 //!
 //! Must not contain: rights, audit, the network. Nothing here waits.
 
@@ -64,7 +64,7 @@ pub struct ReEncryptOutput {
     pub source_version: u32,
 }
 
-/// Access to the keys of an open node at one view.
+/// Gives access to the keys of an open node, as they are in one view of the ledger.
 pub struct KeyAccess<'a> {
     opened: &'a UnsealedKeys,
     view: &'a LedgerView,
@@ -72,7 +72,7 @@ pub struct KeyAccess<'a> {
     now: Duration,
     /// The source of salts and nonces.
     entropy: &'a dyn Entropy,
-    /// The key that was used last. It stays valid, as the view does not change.
+    /// The most recently used key. It stays valid, because the view does not change.
     last_key: RefCell<Option<Arc<CachedKey>>>,
     hsm_keys: &'a HsmMessageKeys,
     /// True on a worker thread, where slow operations are allowed.
@@ -83,7 +83,7 @@ pub struct KeyAccess<'a> {
 /// How to encrypt with a key whose ciphertexts have no header: an RSA key, or a key from Transit.
 #[derive(Clone, Copy)]
 pub struct EncryptOptions {
-    /// 0 for the primary one. Keys of the algorithm AES_256_GCM ignore it.
+    /// The key version, or 0 for the primary version. Keys with the algorithm AES_256_GCM ignore this field.
     pub version: u32,
     pub oaep: OaepHash,
 }
@@ -91,7 +91,7 @@ pub struct EncryptOptions {
 /// A ciphertext to encrypt again, and what is needed to decrypt it.
 pub struct ReEncryptSource<'a> {
     pub ciphertext: &'a [u8],
-    /// For a ciphertext without a header. 0 for the primary version.
+    /// The key version of a ciphertext that has no header. 0 means the primary version.
     pub version: u32,
     pub context: &'a EncryptionContext,
     pub oaep: OaepHash,
@@ -184,8 +184,8 @@ pub fn decrypt(
     key_access.decrypt_message(permit.key_name(), ciphertext, version, context, oaep)
 }
 
-/// Decrypts with `from`'s key, and encrypts again with `to`'s key. The plaintext does not leave
-/// this function. Without `to`, key and context stay the same.
+/// Decrypts with the key of `from`, and encrypts again with the key of `to`. The plaintext does not leave this function. If `to` is None,
+/// the key and the context stay the same.
 ///
 /// # Errors
 /// Those of [`decrypt`] and of [`encrypt`].
@@ -218,7 +218,7 @@ pub fn re_encrypt(
 }
 
 impl<'a> KeyAccess<'a> {
-    /// `now`: when `view` was read, in monotonic time that also counts suspension.
+    /// `now` is the time at which `view` was read, on a monotonic clock that also counts while the machine is suspended.
     pub fn new(
         opened: &'a UnsealedKeys,
         view: &'a LedgerView,
@@ -302,7 +302,8 @@ impl<'a> KeyAccess<'a> {
             .into());
         }
 
-        // Look for a blob only if the key's ciphertexts have a header. A headerless ciphertext could begin like a blob by chance.
+        // Look for an AWS blob only if the key's ciphertexts have a header. A ciphertext without a header could begin like a blob by
+        // chance.
         let ciphertext = match aws::split_blob(ciphertext) {
             Some((named, inner)) if named == *name => inner,
             Some(_) => return Err(InvalidRequest::OtherKey { after_recovery: false }.into()),
@@ -352,7 +353,7 @@ impl<'a> KeyAccess<'a> {
         Ok((number, material))
     }
 
-    /// For a ciphertext without a header, whose version the caller names. 0 is the primary version.
+    /// Returns the key version for a ciphertext without a header. The caller names that version in `number`; 0 means the primary version.
     fn version_for_bare_ciphertext(&self, key: &CachedKey, number: u32) -> Result<u32, InvalidRequest> {
         match key.usable_version(number) {
             Err(InvalidRequest::BadVersion) if self.was_recovered() => Err(InvalidRequest::VersionLost(number)),
@@ -360,8 +361,8 @@ impl<'a> KeyAccess<'a> {
         }
     }
 
-    /// After a recovery, a version that was primary before may be only prepared. So if the caller names no version (`requested` is 0),
-    /// this also tries the prepared version.
+    /// Retries a refused attempt with the prepared next version, if the caller named no version (`requested` is 0). This is needed after
+    /// a recovery, which can turn a former primary version back into a prepared version.
     fn retry_with_prepared_version<T>(
         &self,
         key: &CachedKey,
@@ -388,7 +389,7 @@ fn undecryptable_error(_: Undecryptable) -> Error {
     InvalidRequest::Undecryptable.into()
 }
 
-/// For keys whose ciphertexts have no header. Transit keys check their pairs themselves.
+/// Checks the encryption context for a key whose ciphertexts have no header. Transit keys check the context pairs themselves.
 fn check_context_fits(algorithm: Algorithm, context: &EncryptionContext) -> Result<(), InvalidRequest> {
     if algorithm.is_transit() || *context == EncryptionContext::empty() {
         Ok(())

@@ -1,4 +1,4 @@
-//! Signs, verifies, decapsulates, and wraps keys. In all of these, version 0 means the primary one.
+//! Signs, verifies, decapsulates, and wraps keys. In all of these operations, version 0 means the primary version.
 
 use super::{DecryptOutput, KeyAccess};
 use claviger_core::algorithm::{Algorithm, Purpose};
@@ -71,7 +71,7 @@ pub struct Signing {
 pub enum SigningState {
     /// ECDSA signatures are in DER.
     Signed(Vec<u8>),
-    /// The request is valid, and the key may sign.
+    /// The request is valid and the key may sign, but the HSM must make the signature.
     NeedsHsm(KeyName, Box<HsmSignRequest>),
 }
 
@@ -94,7 +94,7 @@ pub fn sign_with_chosen_version(
     sign(access, permit.key_name(), input, scheme, version)
 }
 
-/// For the items of a batch, which cannot wait for an HSM one by one.
+/// Signs an item of a batch. Refuses keys in an HSM, because the items of a batch cannot wait for the HSM one by one.
 pub fn sign_without_hsm(
     access: &KeyAccess<'_>,
     permit: Permit<SignVersion>,
@@ -186,8 +186,8 @@ pub fn decapsulate(
     })
 }
 
-/// A prepared version is published for verifiers, who need it early. It is not published for senders: they would encrypt to it while a
-/// restore can still lose it.
+/// Returns true if the version's public key may be published. A prepared version of a signing key is published, because verifiers need it
+/// early. Other prepared versions are not: senders would encrypt to a version that a restore can still lose.
 fn may_publish(key: &KeyRecord, version: u32) -> bool {
     version <= key.primary || key.algorithm.check_purpose(Purpose::Sign).is_ok()
 }
@@ -228,7 +228,7 @@ pub fn build_jwks_of_usable_versions(
     Ok(PublicKeySet { jwks: format!("{{\"keys\":[{}]}}", keys.join(",")), primary: record.primary })
 }
 
-/// The secret to store for an imported key. The permit names the wrapping key.
+/// Unwraps an imported key, and returns the secret to store. The permit names the wrapping key.
 pub fn unwrap_imported_key(
     access: &KeyAccess<'_>,
     permit: Permit<ImportKey>,
@@ -244,7 +244,7 @@ pub fn unwrap_imported_key(
         key => key?,
     };
 
-    // A wrapped key does not name its version, and may have been wrapped before a rotation.
+    // A wrapped key does not say which version of the wrapping key was used, and it may have been wrapped before a rotation.
     let versions = key.record.versions.iter().rev().map(|version| version.number);
     let mut enabled = versions.filter(|number| key.record.version_for_decryption(*number).is_ok()).peekable();
     enabled.peek().ok_or(bad_wrapping_key)?;

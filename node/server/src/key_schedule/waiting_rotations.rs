@@ -1,5 +1,5 @@
-//! Finishes the rotations whose new version has become safe, and counts those that still wait. Also watches the lag of the backups and
-//! the second region, because the creation of an object cannot wait for them.
+//! Finishes the rotations whose new version has become safe, and counts the rotations that still wait. Also watches how far the backups
+//! and the second region lag behind, because a call that creates an object cannot wait for them to catch up.
 
 use super::{KEYS_PER_STEP, STEP_PAUSE, begin_own_request, commit_and_audit};
 use crate::service::Service;
@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const SCAN_EVERY: Duration = Duration::from_secs(2);
-/// Maximum pause between scans. The pause is longer after a scan of many waiting rotations.
+/// Maximum pause between scans. The pause grows with the duration of the last scan, which is long if many rotations wait.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn finish_waiting_rotations_loop(service: Weak<Service>) {
@@ -59,7 +59,8 @@ async fn finish_safe_rotations(service: &Arc<Service>) -> Result<i64, Error> {
     Ok(waiting)
 }
 
-/// Fails if the rotation still waits. This node's records may be old, but the transaction is refused if the key has changed.
+/// Finishes one rotation, or fails if the rotation must still wait. Reading stale local records is safe, because the transaction is
+/// refused if the key has changed.
 async fn finish_rotation(
     service: &Arc<Service>,
     name: &KeyName,

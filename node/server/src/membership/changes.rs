@@ -1,4 +1,5 @@
-//! Changes the member list: join tickets and roles. Raft's membership follows on its own, and is shown in the cluster status.
+//! Changes the member list: join tickets and roles. Raft's membership follows the member list automatically, and is shown in the cluster
+//! status.
 
 use super::Membership;
 use crate::service::RequestContext;
@@ -16,11 +17,11 @@ use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Longest time that a change waits until every node knows it.
+/// Longest time that a change waits for every node to learn about it.
 const CONFIRM_WAIT: Duration = Duration::from_secs(5);
 /// How long unreachable voters are retried.
 const REACH_WAIT: Duration = Duration::from_secs(3);
-/// For a change after which the cluster would have no majority.
+/// The error for a change after which the cluster would have no majority.
 const NO_MAJORITY: &str = "after this change no majority of the voters could be reached, and the cluster would stop: bring a lost node back \
                            first, or replace it";
 /// The error for a change after which most voters would answer too slowly for heartbeats.
@@ -80,7 +81,8 @@ impl Membership {
         voters.filter_map(seed).collect()
     }
 
-    /// Makes nodes voters or learners. With `in_place_of`, new voters replace others in one step. Raft's membership follows.
+    /// Makes nodes voters or learners. With `in_place_of`, new voters replace other voters in one step. Raft's membership is updated
+    /// afterwards to match.
     pub async fn set_member_role(
         &self,
         ctx: &RequestContext,
@@ -141,7 +143,8 @@ impl Membership {
         status.is_reachable_and_not_wiped().then(|| runtime::now().since(started))
     }
 
-    /// Members that still do not know this node's newest cluster config after a few seconds.
+    /// Waits a few seconds for the other members to learn this node's newest cluster config. Returns the members that still do not know
+    /// it.
     pub(crate) async fn await_config_spread_and_list_laggards(&self) -> Vec<NodeId> {
         let config_count = self.service.ledger.status().config_chain_length;
         let present =
@@ -164,7 +167,7 @@ impl Membership {
     }
 }
 
-/// The voters after a change.
+/// Returns the voters that the cluster would have after the change.
 fn voters_after_change(member_list: &MemberList, req: &MemberRoleRequest) -> BTreeSet<NodeId> {
     let mut voters = member_list.voters();
     voters.retain(|node| !req.nodes.contains(node) && !req.in_place_of.contains(node));

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const TRANSFER_WAIT: Duration = Duration::from_secs(5);
-/// How long a transfer waits for the newest roles. A leader whose disk hangs never gets them.
+/// How long a leader transfer waits for up-to-date roles to authorize the caller. A leader whose disk hangs never gets them.
 const NEWEST_ROLES_WAIT: Duration = Duration::from_millis(500);
 
 /// The cluster, as seen by the node that is asked.
@@ -32,14 +32,14 @@ pub struct ClusterView {
     pub second_region: Option<SecondRegion>,
     /// Zero if the rule is off.
     pub serve_cut_off: Duration,
-    /// False for workloads and for callers without any role. They do not see addresses, process ids, disks or key hashes.
+    /// False for workloads and for callers without any role. Those callers do not see addresses, process ids, disks or key hashes.
     pub shows_hosts: bool,
     /// None for a caller without a cluster role. The audit log's top caller is shown only to callers who may list identities.
     pub disk_budget: Option<DiskBudget>,
 }
 
 impl Membership {
-    /// Asks every node now. Needs no quorum.
+    /// Asks every node for its current status. Needs no quorum.
     pub async fn get_cluster_status(&self, ctx: &RequestContext) -> Result<ClusterView, Error> {
         let view = self.service.ledger.view();
         let opened = self.service.seal.unsealed_keys().ok();
@@ -52,7 +52,7 @@ impl Membership {
             .await
             .map_err(|_| UnavailableReason::Overloaded)??;
 
-        // Read before the leases, so that those are at least as new as the revision in the answer.
+        // Read the Raft status before the leases, so that the leases are at least as new as the revision in the answer.
         let raft_status = self.service.ledger.status();
         let member_list = self.service.ledger.member_list();
         let member_ids = member_list.iter().flat_map(|member_list| &member_list.members).map(|member| member.node);
@@ -82,10 +82,12 @@ impl Membership {
         })
     }
 
-    /// Also works on a leader that cannot apply the log. In that case the caller is authorized with this node's local copy of the roles.
+    /// Transfers the leadership to another node. This also works on a leader that cannot apply the log. In that case the caller is
+    /// authorized with this node's local copy of the roles.
     pub async fn transfer_leader(&self, ctx: &RequestContext) -> Result<NodeId, Error> {
         let leads = || self.service.ledger.status().role == RaftRole::Leader;
-        // A leader whose disk hangs may hand over by itself meanwhile, which is what the caller wants.
+        // Remember whether this node is the leader now. A leader whose disk hangs may give up the leadership by itself during the wait
+        // below. That is the result that the caller wants, so it is not an error.
         let led_at_first = leads();
 
         let newest = runtime::timeout(NEWEST_ROLES_WAIT, ctx.await_read_view(ReadOptions::default())).await;

@@ -11,8 +11,8 @@ use claviger_proto::peer::v1::PeerSeal;
 use futures_util::future::join_all;
 
 impl Membership {
-    /// Asks every member now, and raises the cluster's feature level to the highest that all accept. Every open node does this, because
-    /// the leader may be sealed; one of the concurrent changes is accepted.
+    /// Asks every member for its status, and raises the cluster's feature level to the highest level that all members accept. Every open
+    /// node does this, because the leader may be sealed. If several nodes propose the change, only one proposal is accepted.
     pub(crate) async fn raise_feature_level_if_all_support_it(&self) -> Result<(), Error> {
         let level = FeatureLevel::from_view(&self.service.ledger.view());
         let Some(member_list) = self.service.ledger.member_list() else { return Ok(()) };
@@ -48,8 +48,9 @@ impl Membership {
 fn highest_accepted_level(status: &NodeStatusView, current: FeatureLevel) -> FeatureLevel {
     let Some(report) = &status.report else { return current };
 
-    // Voters must be open, so that a release that fails to open a voter can still be rolled back. A new cluster is exempt, because it has
-    // no earlier release. Learners are exempt, because they may stay sealed permanently, as witnesses do.
+    // Voters must be open before the level rises. That way, an upgrade can still be rolled back if the new release fails to open a voter.
+    // A new cluster is exempt, because it has no earlier release. Learners are exempt, because they may stay sealed permanently, as
+    // witnesses do.
     let must_be_open =
         status.member.as_ref().is_some_and(|member| member.role == MemberRole::Voter && !member.disk.is_witness());
     if must_be_open && report.seal() != PeerSeal::Open && current > FeatureLevel::FIRST {

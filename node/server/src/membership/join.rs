@@ -45,7 +45,7 @@ impl Membership {
                         tracing::info!(lineage = %ticket.lineage, "this node has joined the cluster as a learner");
                         return;
                     }
-                    // Each reason is logged once while it stays the same.
+                    // Do not log the same error again for the same seed node.
                     Err(why) if last_errors.get(&seed.node) == Some(&why) => {}
                     Err(why) => {
                         tracing::warn!(
@@ -78,7 +78,8 @@ impl Membership {
         self.service.ledger.discover_cluster(&seed.address, ticket.lineage).await.map_err(|why| why.to_string())
     }
 
-    /// Shows the ticket's secret only to a node that is in the cluster's own member list.
+    /// Sends the join request. The request contains the ticket's secret, so this first checks that the seed node is in the cluster's own
+    /// member list.
     async fn verify_seed_and_send_join_request(
         &self,
         ticket: &JoinTicket,
@@ -124,7 +125,7 @@ impl Membership {
             return Err("this node belongs to another cluster, or to none".into());
         }
         if self.service.ledger.is_retired_key(&from.key) {
-            // Not recorded: the node still has a valid certificate, and could fill the audit log.
+            // Write no audit record: the retired node still has a valid certificate, and could fill the audit log.
             return Err("this node's key was permanently removed from the cluster".into());
         }
 
@@ -177,7 +178,7 @@ impl Membership {
         Err(UnavailableReason::Contended.into())
     }
 
-    /// Records a join as a change of the member's role by the administrator that created the ticket.
+    /// Writes the audit record of a join. It is recorded as a role change, made by the administrator who created the ticket.
     fn audit_join(&self, result: &Result<Option<Identity>, Error>) -> Result<(), String> {
         let caller = result.as_ref().ok().cloned().flatten();
         let record =
@@ -192,7 +193,7 @@ impl Membership {
     }
 }
 
-/// Builds an empty request, which finds out which node listens at an address before a secret is sent there.
+/// Builds an empty request. It is used to find out which node listens at an address before a secret is sent there.
 fn empty_discovery_frame(lineage: Lineage) -> Frame {
     let request = peer::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: u64::MAX, ..Default::default() };
     Frame { kind: FrameKind::Discovery, body: request.encode_to_vec().into() }

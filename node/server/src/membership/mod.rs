@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub struct Membership {
     pub(crate) service: Arc<Service>,
     audit: Arc<AuditManager>,
-    /// Cluster status calls that are in flight.
+    /// Limits the number of concurrent cluster status calls.
     status_call_limit: CallerLimit,
 }
 

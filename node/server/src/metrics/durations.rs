@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Upper bounds of the buckets, in microseconds. They range from an encryption that shares its read index to a request that exceeds its
-/// deadline.
+/// Upper bounds of the buckets, in microseconds. The lowest bound suits an encryption that shares a read index with other calls. The
+/// highest bound suits a request that exceeds its deadline.
 const BOUNDS_US: [u64; 16] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     10_000_000, 30_000_000,
 ];
 
-/// Length of an array with the number of an [`Operation`] as its index.
+/// Length of an array that is indexed by the number of an [`Operation`].
 pub(super) const OPERATION_ARRAY_LEN: usize = {
     let mut most = 0;
     let mut i = 0;
@@ -57,7 +57,7 @@ impl AtomicHistogram {
         self.sum_us.fetch_add(us, Relaxed);
     }
 
-    /// Upper bounds in seconds, each with the number of requests in that bucket alone.
+    /// Returns each bucket's upper bound in seconds, and its number of requests. The counts are not cumulative.
     fn bucket_counts(&self) -> Vec<(f64, u64)> {
         let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
         bounds.zip(&self.buckets).map(|(bound, bucket)| (bound, bucket.load(Relaxed))).collect()

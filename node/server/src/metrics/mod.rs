@@ -39,7 +39,7 @@ pub struct Metrics {
     /// The `requests` counters for the outcome `ok`, indexed by operation number, so that they can be found without a lock.
     ok_counters: [OnceLock<Counter>; OPERATION_ARRAY_LEN],
     durations: DurationHistograms,
-    /// Peers that this node has given the root key at their request.
+    /// Counts how often this node has sent the root key to a peer that asked for it.
     pub peers_reopened: Counter,
     pub rotation_overdue: Gauge,
     pub rotations_waiting: Gauge,
@@ -60,7 +60,7 @@ pub(crate) struct NodeMetricsSample {
     pub open: bool,
     /// True if the node can answer calls that use keys.
     pub serving: bool,
-    /// Set while the node uses keys without a leader.
+    /// How much longer the node may use keys without a leader. None unless the node is doing so now.
     pub cut_off_time_left: Option<Duration>,
     pub is_witness: bool,
     /// Shares received by the ceremony that this node hosts. None if it hosts none.
@@ -75,17 +75,17 @@ pub(crate) struct NodeMetricsSample {
     pub hsm_up: Option<bool>,
     /// True if the node's HSM would open the node at the next start. None if the node has neither an HSM nor a slot.
     pub hsm_opens_node: Option<bool>,
-    /// None while the node is sealed, and before its first check.
+    /// Number of key versions that the node's HSM lacks. None while the node is sealed, and before its first check.
     pub hsm_keys_missing: Option<u32>,
     /// The shares that open the cluster, and when each was last proven. Empty if custodians do not open the cluster.
     pub shares: Vec<(u8, Option<UnixMs>)>,
-    /// 0 before the initialization.
+    /// The cluster time, or 0 before the cluster is initialized.
     pub cluster_time: UnixMs,
     /// True for a day after this node's clock has jumped.
     pub clock_leapt: bool,
     /// Barrier terms in the keyring; 0 while the node is sealed.
     pub barrier_terms: usize,
-    /// Time since the last confirmed read index began. None before the first.
+    /// Time since the last confirmed read index round began. None if no round was confirmed yet.
     pub barrier_age: Option<Duration>,
 }
 
@@ -98,7 +98,7 @@ impl Metrics {
         let mut all = Registry::default();
         let process_start = SecondsGauge::default();
         process_start.set(started.0 as f64 / 1e3);
-        // Without the prefix: this metric has the same name for every process.
+        // This metric has no `claviger_` prefix, because every process exports it under the same name.
         let help = "When the process started, by its clock, since 1970";
         all.register_with_unit("process_start_time", help, Unit::Seconds, process_start);
 

@@ -143,7 +143,7 @@ impl StateMetrics {
         *self.cluster_time.0.lock() = (sample.cluster_time.0 > 0).then(|| sample.cluster_time.0 as f64 / 1e3);
         self.clock_leapt.set(i64::from(sample.clock_leapt));
 
-        // Filled again at each scrape: there may be fewer shares now.
+        // Refill the gauges at each scrape, because the number of shares may have gone down.
         self.shares.clear();
         for (index, proven) in &sample.shares {
             let seconds = proven.map_or(0.0, |time| time.0 as f64 / 1e3);

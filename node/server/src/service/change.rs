@@ -1,5 +1,5 @@
-//! How a change is made: read, authorize, decide, propose. If a record that the decision relied on has changed
-//! meanwhile, it is decided again.
+//! Commits changes in four steps: read, authorize, decide, propose. If a record that the decision relied on has changed meanwhile, the
+//! change is decided again.
 
 use super::{Admission, ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::codec::Canonical;
@@ -16,15 +16,16 @@ use claviger_env::{entropy, runtime};
 use claviger_ledger::{InDoubtTxn, ProposeFailed};
 use tokio::sync::oneshot;
 
-/// Maximum number of attempts to decide a change while other calls keep changing the same records. It then fails with `Contended`.
+/// Maximum number of attempts to decide a change while other calls keep changing the same records. After that, the change fails with
+/// `Contended`.
 pub(super) const CHANGE_ATTEMPTS_MAX: usize = 64;
 
-/// Why a rehearsal node refuses changes. A change made there would be lost with its disk: for example a new key, and
-/// all data that it encrypted.
+/// The error with which a rehearsal node refuses changes. A change on that node would be lost with the node's disk. For example, a new
+/// key would be lost, and with it all data that the key encrypted.
 const REHEARSAL_REFUSAL: &str =
     "this node only rehearses a restore, and takes no changes: name the nodes of the real cluster in CLAVIGER_ADDR";
 
-/// The idempotency key of a logical call, with the content of its request. None if the caller sent none.
+/// The idempotency key of a call, together with the content of its request. None if the caller sent no key.
 pub type OptionalIdempotencyKey = Option<IdempotencyKey>;
 
 /// The result of a change, as it is stored for a repeated request.
@@ -101,7 +102,7 @@ impl Service {
             let level = read_view.ledger.feature_level();
             drop(read_view);
             if matches!(verdict, Err(Error::InvalidRequest(InvalidRequest::NeedsUpgrade))) {
-                // Any higher level may be enough for this change.
+                // Wait for the next feature level and decide again, because any higher level may be enough for this change.
                 self.feature_level.await_level(FeatureLevel(level.0 + 1)).await?;
                 continue;
             }
@@ -126,7 +127,8 @@ impl Service {
         Err(UnavailableReason::Contended.into())
     }
 
-    /// Sealing is never queued, because a flood of changes may come from the same certificate.
+    /// Waits until the caller is below its limit of concurrent changes. A seal-all never waits, because the certificate that sends it may
+    /// also be sending a flood of changes.
     async fn admit_change(&self, ctx: &RequestContext) -> Result<Option<Admission>, Error> {
         if ctx.operation() == Operation::SealAll {
             return Ok(None);
@@ -205,8 +207,8 @@ impl Service {
         }
     }
 
-    /// The stored result of an earlier call with the same idempotency key, if there is one. For callers that need it
-    /// before [`Service::commit_change`].
+    /// Returns the stored result of an earlier call with the same idempotency key, if there is one. Use this if the result is needed
+    /// before [`Service::commit_change`] is called.
     pub(crate) async fn find_result_by_idempotency_key<A: Action<On = Cluster>, T: ReplayableResult>(
         &self,
         ctx: &RequestContext,
@@ -248,7 +250,8 @@ async fn propose_in_detached_task(ctx: &RequestContext, txn: Txn) -> Result<Prop
 
     runtime::spawn(async move {
         let proposal_outcome = service.propose_and_await_outcome(txn).await;
-        // The send fails if the caller has hung up. It may also hang up later, while its answer waits for other nodes.
+        // Ignore a failed send, which means that the caller has disconnected. The caller may also disconnect later, while its answer
+        // waits for other nodes.
         let _ = sender.send(proposal_outcome.clone());
 
         let Some(abandoned) = abandoned else { return };

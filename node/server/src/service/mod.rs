@@ -120,9 +120,10 @@ pub struct ServiceParts {
     pub(crate) disk_usage: parking_lot::Mutex<Option<DiskUsage>>,
     pub(crate) clock_watch: ClockWatch,
     pub(crate) copy_lag: CopyLag,
-    /// When the voters were last asked for their clocks because cluster time differed from ours. Locked while they are asked.
+    /// When this node last asked the voters for their clocks because cluster time differed from its own clock. The lock is held while the
+    /// voters are asked.
     pub(crate) clocks_compared_at: tokio::sync::Mutex<Option<Duration>>,
-    /// True once the node has been told to stop: it fails its health checks, and still answers calls.
+    /// True once the node has been told to stop. The node then fails its health checks, but still answers calls.
     pub(crate) draining: std::sync::atomic::AtomicBool,
     /// True once the node stops: streams accept no more input.
     pub(crate) stopping: watch::Sender<bool>,
@@ -137,7 +138,7 @@ impl Service {
         Service(Box::new(parts))
     }
 
-    /// Refuses an operation that this node cannot serve in its seal state, before it waits for a quorum that may not exist.
+    /// Refuses an operation that this node cannot serve in its seal state. Call this before waiting for a quorum, which may not exist.
     pub(crate) fn check_seal_state_permits_operation(&self, operation: Operation) -> Result<(), Error> {
         check_seal_state_allows(operation, self.current_seal_state())
     }

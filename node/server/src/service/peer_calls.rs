@@ -61,7 +61,8 @@ impl Service {
         Ok((answer.from, response))
     }
 
-    /// Sets what this node announces. Members that ask this node get its location. Members that this node asks also get its address.
+    /// Sets the location and address that this node announces to members. The location is sent in this node's answers. Its own requests
+    /// also carry the address.
     pub(crate) fn set_own_address_announcement(&self) {
         let Some(address) = self.config.addresses.get(&self.config.node) else { return };
         self.ledger.set_own_location(self.config.location.clone());
@@ -82,7 +83,7 @@ impl Service {
     }
 }
 
-/// Milliseconds, as in the messages between nodes.
+/// Converts a duration to milliseconds, the unit used in messages between nodes.
 pub(crate) fn to_wire_ms(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
 }

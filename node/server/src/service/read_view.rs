@@ -48,10 +48,10 @@ pub(crate) struct ReadView {
 /// How old a read view may be when its answer is sent.
 #[derive(Clone, Copy)]
 pub(crate) struct AgeLimit {
-    /// When its read index round began.
+    /// When the view's read index round began.
     confirmed_at: Duration,
     max_age: Duration,
-    /// No leader has confirmed the records. `confirmed_at` is then the time at which the node checked its lease.
+    /// True if no leader has confirmed the records. In that case `confirmed_at` is the time at which the node checked its lease.
     is_cut_off: bool,
 }
 
@@ -76,7 +76,7 @@ impl AgeLimit {
 }
 
 impl ReadView {
-    /// The keys; `Sealed` if the node is sealed.
+    /// Returns the keys, or the error `Sealed` if the node is sealed.
     pub(crate) fn unsealed_keys(&self) -> Result<&UnsealedKeys, Error> {
         self.opened.as_deref().ok_or(Error::Unavailable(UnavailableReason::Sealed))
     }
@@ -85,7 +85,7 @@ impl ReadView {
         self.limit
     }
 
-    /// The revision that answers computed from this read view report.
+    /// Returns the revision to report in answers that are computed from this read view.
     pub(crate) fn revision(&self) -> Revision {
         self.ledger.applied_position().revision
     }
@@ -99,17 +99,18 @@ impl Service {
         Ok(self.current_read_view(limit))
     }
 
-    /// For work that cannot move to another node.
+    /// Returns longer timeouts, for work that cannot be retried on another node.
     pub(super) fn patient_read_timeouts(&self) -> ReadTimeouts {
         ReadTimeouts { leader: self.config.request_wait, total: self.config.request_wait }
     }
 
-    /// The default, for callers that send no deadline.
+    /// Returns the timeouts for callers that send no deadline.
     pub(crate) fn default_read_timeouts(&self) -> ReadTimeouts {
         ReadTimeouts { leader: self.probe.limit_leader_wait(self.config.leader_wait), total: self.config.request_wait }
     }
 
-    /// Waits until this node's keys and rights are as fresh as `read` asks. Returns how old an answer made from them may become.
+    /// Waits until this node's keys and rights are as fresh as `read` requires. Returns the age limit for an answer that is computed from
+    /// them.
     pub(crate) fn await_freshness(
         &self,
         read: ReadOptions,
@@ -144,7 +145,8 @@ impl Service {
             }
         };
 
-        // The read index covers every revision that was acknowledged before it began. A higher `min_revision` does not exist.
+        // The read index covers every revision that was acknowledged before the round began. So if `min_revision` is higher, that
+        // revision does not exist.
         if position.revision < read.min_revision && !mutation!(RevisionNotAwaited) {
             return Err(InvalidRequest::RevisionNeverReached(position.revision.0).into());
         }
@@ -169,7 +171,7 @@ impl Service {
         }
     }
 
-    /// The current records and keys. Holds the keys, so the caller must drop it before it awaits anything.
+    /// Returns a view of the current records and keys. The view holds the keys, so the caller must drop it before awaiting anything.
     pub(crate) fn current_read_view(&self, limit: AgeLimit) -> ReadView {
         ReadView {
             ledger: self.ledger.view(),

@@ -1,5 +1,5 @@
-//! Opens a node without custodians, with its HSM: after a start, and after a root key change that it missed. A node that was sealed by an
-//! operator waits for custodians.
+//! Opens a node with its HSM, without custodians. This happens after the node starts, and after it has missed a root key change. A node
+//! that was sealed by an operator waits for custodians instead.
 //!
 //! Must not contain: the code that communicates with an HSM.
 
@@ -30,12 +30,12 @@ const FAILED_PROBES_MAX: u32 = 3;
 /// The disk entry that says that an operator sealed the node, so that it stays sealed after a restart.
 const SEALED_BY_HAND: &[u8] = b"sealed-by-hand";
 
-/// The HSM's last probes, the last message about opening, and whether only custodians may open the node.
+/// The state of auto-unseal: the HSM's last probes, the last reason why the node did not open, and whether only custodians may open it.
 pub struct AutoUnseal {
     probe_history: Mutex<HsmProbeHistory>,
     blocked_reason: Mutex<String>,
-    /// True if an operator has sealed the node since custodians last opened it. Also true if other nodes answered just as this node was
-    /// about to recover without them. The flag is also stored on disk.
+    /// True if an operator has sealed the node since custodians last opened it. Also true if this node was about to recover without the
+    /// other nodes, but they answered again. The flag is also stored on disk.
     requires_custodians: Arc<Mutex<bool>>,
     /// Only one task at a time asks the HSM about every slot, to limit its load.
     unlocking: AsyncMutex<()>,
@@ -49,7 +49,7 @@ struct HsmProbeHistory {
 }
 
 impl AutoUnseal {
-    /// For a node that starts with this disk. If the disk cannot be read, custodians must open the node.
+    /// Loads the state from the disk when the node starts. If the disk cannot be read, custodians must open the node.
     pub fn load_from_manual_seal_marker(disk: &dyn Disk, requires_custodians: Arc<Mutex<bool>>) -> Self {
         let noted = disk.read(Space::Node, SEALED_BY_HAND).map_or(true, |noted| noted.is_some());
         *requires_custodians.lock() = noted;
@@ -130,7 +130,8 @@ const BLOCKED_BY_SEAL_ALL: &str = "the cluster was sealed as a whole: custodians
 
 /// Probes the node's HSM until the node is dropped. Returns at once without an HSM.
 pub(crate) async fn probe_hsm_loop(unsealer: Weak<Unsealer>) {
-    // A busy device answers late, and a new probe would only wait behind this one.
+    // Keep waiting for an unanswered probe instead of sending a new one. A busy device answers late, and a new probe would only queue
+    // behind the old one.
     let mut unanswered = None;
 
     loop {
@@ -148,12 +149,12 @@ pub(crate) async fn probe_hsm_loop(unsealer: Weak<Unsealer>) {
             }
         }
 
-        // A late answer may have come during the last pause.
+        // A late answer may have arrived during the last pause and be outdated, so probe again at once.
         let pause = if is_late && answer.is_some() { Duration::ZERO } else { PROBE_EVERY };
         let probed = answer.unwrap_or_else(|| Err(no_answer_in_time()));
 
         if probed.is_err() {
-            // The HSM may come back with a different key.
+            // Forget the unlock attempts, because the HSM may come back with a different key.
             findings.attempts.lock().clear();
         }
         *findings.is_up.lock() = Some(probed.is_ok());
@@ -178,7 +179,7 @@ pub(crate) async fn auto_unseal_loop(unsealer: Weak<Unsealer>) {
         unsealer.try_unseal_by_hsm_or_peers().await;
         drop(unsealer);
 
-        // Wakes at once after an opening: its results must be stored before a possible power failure.
+        // Wake up as soon as the node opens, so that the results of the opening are stored before a possible power failure.
         if let Ok(Err(_)) = runtime::timeout(PROBE_EVERY, open.changed()).await {
             return;
         }
@@ -202,7 +203,7 @@ impl Unsealer {
             self.auto_unseal.set_blocked_reason(why);
         }
 
-        // No peer is asked before the first probe: the HSM may still open the node.
+        // Do not ask peers before the first HSM probe has finished, because the HSM may still open the node.
         let awaits_first_probe =
             self.service.config.hsm.is_some() && self.auto_unseal.last_hsm_probe_succeeded().is_none();
         if !self.service.seal.is_open() && self.service.config.by_peers && !awaits_first_probe {
@@ -210,7 +211,7 @@ impl Unsealer {
         }
     }
 
-    /// Returns None unless the node needs its HSM.
+    /// Returns how long the last HSM probe took, or None if the node does not require its HSM.
     pub(super) fn required_hsm_probe_time(&self) -> Option<Duration> {
         let is_required = self.service.config.hsm.as_ref().is_some_and(|module| module.required);
         is_required.then(|| self.auto_unseal.probe_history.lock().last_duration)
@@ -240,7 +241,8 @@ impl Unsealer {
             let opened = self.service.seal.unsealed_keys()?;
             let view = self.service.ledger.view();
 
-            // A seal-all may be applied that has not sealed this node yet. This node's opening says nothing about the new seal epoch.
+            // A seal-all may have been applied without having sealed this node yet. In that case the node was opened in the old seal
+            // epoch, so it must not re-enable the HSM slots for the new epoch.
             let is_same_epoch =
                 view.newest_config().is_some_and(|signed_config| signed_config.config.seal_epoch == opened.seal_epoch);
             if !is_same_epoch || !decide::has_hsm_slots_disarmed_by_seal_all(&view)? {
@@ -259,7 +261,7 @@ impl Unsealer {
 
     /// Opens the node with a slot of its HSM, unless there is nothing to open yet, or only custodians may open it.
     async fn open_by_hsm(&self, module: &NodeHsm) -> Result<(), AutoUnsealBlocked> {
-        // Read first: a seal increments this count before it wipes the keys.
+        // Read the seal count first, because a seal increments it before it wipes the keys.
         let seal_count = self.seal_history.lock().seals_since_start();
         let mandate = self.service.ledger.pending_mandate().map(|signed| signed.mandate);
         // A restored snapshot needs custodians' shares.
@@ -305,7 +307,8 @@ impl Unsealer {
             // Custodians have signed a mandate for this node.
             Some(_) => {
                 if let Err(why) = self.begin_generation_if_mandate_pending(&root).await {
-                    // Without this, a later attempt could replace a running cluster while the other nodes are briefly unreachable.
+                    // The recovery was refused, so require custodians from now on. Otherwise a later attempt could replace a running
+                    // cluster while the other nodes are briefly unreachable.
                     if matches!(why, Error::InvalidRequest(_)) {
                         self.require_custodians_to_unseal().await?;
                     }
@@ -331,7 +334,7 @@ impl Unsealer {
     /// Returns the HSM's half of the root key if custodians need it, otherwise None.
     ///
     /// # Errors
-    /// `WithoutHsm`, `HsmAway`: custodians must offer their shares to another node, or later.
+    /// Fails with `WithoutHsm` or `HsmAway`. Custodians must then offer their shares to another node, or try again later.
     pub(crate) async fn unlock_hsm_half_of_root_if_needed(
         &self,
         view: &LedgerView,
@@ -367,7 +370,7 @@ impl Unsealer {
     /// The HSM slots that this node's own HSM can unlock now.
     ///
     /// # Errors
-    /// `HsmAway` if it fails for any slot: an incomplete list would mislead.
+    /// Fails with `HsmAway` if the HSM fails on any slot, because an incomplete list would be misleading.
     pub(crate) async fn slots_unlockable_by_hsm(&self) -> Result<Vec<u32>, Error> {
         let _alone = self.auto_unseal.unlocking.lock().await;
         let Some(module) = &self.service.config.hsm else { return Ok(Vec::new()) };
@@ -410,7 +413,7 @@ impl Unsealer {
 
         let seed = module.unlock(locked.clone(), context).await.map_err(log_and_hide_hsm_error)?;
 
-        // Read only now, so that the root key is not held while the HSM works.
+        // Read the keys only now, so that the root key is not held while the HSM works.
         let opened = self.service.seal.unsealed_keys()?;
         let slot =
             new.into_key_slot(locked, &opened.root, &lineage, &mut entropy::new_drbg(&*self.service.env.entropy));
@@ -426,7 +429,7 @@ impl Unsealer {
         &self,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let mut by_hand = self.auto_unseal.requires_custodians.lock();
-        // Repeated calls must not end a running ceremony, or they could keep custodians from opening the node.
+        // A repeated seal request must not end a running ceremony. Otherwise such requests could keep custodians from opening the node.
         let wiped = self.seal_this_node_only(*by_hand);
         let noted = self.write_or_delete_manual_seal_marker(true);
         *by_hand = true;
@@ -449,7 +452,8 @@ impl Unsealer {
 
     fn clear_manual_seal_marker(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let mut by_hand = self.auto_unseal.requires_custodians.lock();
-        // A seal takes the same lock. So either the node is sealed here, or the seal writes its note after this.
+        // Sealing takes the same lock. So a concurrent seal has either sealed the node before this check, or writes its marker after this
+        // function has cleared it.
         if !*by_hand || !self.service.seal.is_open() {
             return Box::pin(async { Ok(()) });
         }
@@ -471,7 +475,7 @@ impl Unsealer {
 
 const DISK_FAILED: Error = Error::Internal(InternalError("the disk failed"));
 
-/// The content of the first slot that the HSM unlocks, read by `read_slot`.
+/// Finds the first slot that the HSM can unlock, and returns the content that `read_slot` reads from it.
 async fn read_first_slot_the_hsm_unlocks<T>(
     unsealer: &Unsealer,
     module: &NodeHsm,
@@ -480,7 +484,7 @@ async fn read_first_slot_the_hsm_unlocks<T>(
     read_slot: impl Fn(&KeySlot, &[u8]) -> Option<T>,
 ) -> Result<T, UnavailableReason> {
     for slot in slots {
-        // The probe logs the reason of a failure.
+        // The error can be dropped here, because the HSM probe logs the reason.
         let seed = unsealer.unlock_slot(module, slot, lineage).await.map_err(|_| UnavailableReason::HsmUnavailable)?;
         if let Some(found) = seed.and_then(|seed| read_slot(slot, seed.expose())) {
             return Ok(found);
@@ -489,7 +493,7 @@ async fn read_first_slot_the_hsm_unlocks<T>(
     Err(UnavailableReason::NoSlot)
 }
 
-/// The error for the caller. The details are only in the node's log.
+/// Logs the HSM's error, and returns an error without details for the caller.
 fn log_and_hide_hsm_error(why: HsmFailed) -> Error {
     tracing::error!(%why, "the HSM refused the request");
     UnavailableReason::HsmUnavailable.into()

@@ -17,8 +17,8 @@ use futures_util::future::join_all;
 use std::sync::Weak;
 use std::time::Duration;
 
-/// Pause between two checks for records of older terms. It must be longer than any read from one view: old terms are deleted only by the
-/// check after the last re-encryption.
+/// Pause between two checks for records of older terms. Old terms are deleted only by the check that follows the last re-encryption. So
+/// this pause must be longer than any read from a single view.
 const TERM_CHECK_EVERY: Duration = Duration::from_secs(60);
 /// Pause between two transactions of one pass, to leave most of the log's capacity to requests.
 const STEP_PAUSE: Duration = Duration::from_millis(500);
@@ -72,7 +72,7 @@ struct ReencryptionStep {
 }
 
 impl Unsealer {
-    /// Returns true on the leader, or on the first open node while the leader is sealed.
+    /// Returns true if this node is the leader, or if the leader is sealed and this node is the first open node.
     async fn is_responsible_for_barrier_terms(&self) -> bool {
         let mut others: Vec<NodeId> = self.other_active_members().iter().map(|member| member.node).collect();
         let leader = self.service.ledger.status().leader;
@@ -126,7 +126,8 @@ impl Unsealer {
         let mut clean = pass.clean && txn.is_none();
         for (key, record) in &unreadable {
             opened.unreadable_records.on_unreadable_record(key, record.version);
-            // Other nodes may have a good copy, which would be lost with its term.
+            // If this node's copy is damaged, keep the old term. Other nodes may have a good copy, which would become unreadable if the
+            // term were deleted.
             if !view.is_record_intact(key, record) {
                 tracing::error!(record = ?key, "{DAMAGED_COPY}");
                 clean = false;

@@ -29,8 +29,9 @@ use tracing::Instrument;
 /// How long a ceremony waits for its shares, in milliseconds.
 pub(super) const CEREMONY_MS: u64 = 3_600_000;
 
-/// A ceremony that this node hosts. It exists only in memory, and is wiped when it ends. The shares are not copied to other nodes, because
-/// then a thief would need only one of several hosts. If this node is lost, custodians offer their shares again.
+/// A ceremony that this node hosts. It exists only in memory, and is wiped when it ends. The shares are not copied to other nodes,
+/// because an attacker could then get them by stealing any one of several hosts. If this node is lost, custodians offer their shares
+/// again.
 pub struct HostedCeremony {
     ceremony: Ceremony,
     signed_key: SignedCeremonyKey,
@@ -39,8 +40,8 @@ pub struct HostedCeremony {
     custodians: Custodians,
     /// When the shares were offered. None before the first one.
     share_age: Option<ShareAge>,
-    /// True if this node could not open when the last share arrived. The node then hides the ceremony, so that custodians meet at another
-    /// node, and forwards its shares to that node.
+    /// True if this node could not open when the last share arrived. The node then hides the ceremony, so that custodians start one on
+    /// another node. It also forwards the shares that it holds to that node.
     pub(crate) stuck: bool,
 }
 
@@ -51,18 +52,19 @@ pub struct ShareOffer {
     pub index: u8,
     /// Encrypted to the ceremony's one-time key.
     pub sealed_share: Vec<u8>,
-    /// Proves the share and the custodian's presence.
+    /// Proofs that the custodian holds the share and is present.
     pub proofs: PossessionProof,
     /// The custodian that offers it.
     pub bearer: Identity,
-    /// Set if the host of another ceremony forwarded the share. Holds the maximum time since the share was offered to that host.
+    /// Set if the host of another ceremony forwarded the share. The value is an upper bound on the time since the share was offered to
+    /// that host.
     pub passed_on: Option<Duration>,
 }
 
 /// The result of an accepted share.
 struct AcceptedShareOutcome {
     progress: CeremonyProgress,
-    /// With the last share: the combined secret, and the transcript to store.
+    /// Set if this was the last share needed. Holds the combined secret, and the transcript to store.
     complete: Option<(Secret32, Transcript)>,
     /// The seal epoch of the ceremony.
     seal_epoch: u64,
@@ -107,8 +109,8 @@ impl HostedCeremony {
         self.share_age.map_or(Duration::ZERO, |share_age| share_age.first_share_age(now))
     }
 
-    /// Returns true if this ceremony's last share was offered before the last share of `then`. The age in `then` may be too high by up to
-    /// [`HELLO_WAIT`].
+    /// Returns true if this ceremony's last share was offered before the last share that `then` describes. The comparison allows for the
+    /// age in `then` being too high by up to [`HELLO_WAIT`].
     pub(super) fn last_share_is_older_than(&self, then: ShareAge, now: Duration) -> bool {
         self.share_age.is_some_and(|ours| ours.last_share_age(now) + HELLO_WAIT >= then.last_share_age(now))
     }
@@ -118,8 +120,8 @@ impl HostedCeremony {
         (!self.is_expired_or_complete(now)).then(|| self.progress().accepted.len())
     }
 
-    /// Returns true if the ceremony belongs to the current generation and seal epoch, and its custodians' shares are still valid. So a
-    /// seal-all and new shares end every earlier ceremony.
+    /// Returns true if the ceremony belongs to the current generation and seal epoch, and its custodians' shares are still valid. As a
+    /// result, a seal-all or a change of shares ends every earlier ceremony.
     pub fn is_valid_for_config(&self, config: &ClusterConfig) -> bool {
         let key = &self.signed_key.key;
         key.lineage == config.lineage
@@ -185,15 +187,15 @@ impl Unsealer {
         Ok(())
     }
 
-    /// Accepts a share for the ceremony on this node. The last share opens the root key, then this node, and every peer that proves its
-    /// identity.
+    /// Accepts a share for the ceremony on this node. With the last share, unlocks the root key, opens this node, and then opens every
+    /// peer that proves its identity.
     #[tracing::instrument(name = "ceremony", level = "error", skip_all, fields(id = %offer.ceremony))]
     pub(crate) async fn accept_share_and_try_open(
         self: &Arc<Self>,
         offer: &ShareOffer,
         view: &LedgerView,
     ) -> Result<OfferShareOutcome, Error> {
-        // Checked before the share is accepted, so that the custodian can offer it again, here or to another node.
+        // Check this before accepting the share. If the check fails, the custodian can offer the share again, here or to another node.
         let by_hsm = self.check_openable_and_unlock_hsm_half(view).await?;
         let seal_count = self.seal_history.lock().seals_since_start();
 
@@ -209,7 +211,7 @@ impl Unsealer {
 
         let after_restart = !self.service.seal.is_open() && !self.auto_unseal.requires_custodians();
 
-        // The shares are used up, so the opening must continue even if the caller of the last one disconnects.
+        // The shares are now used up, so the opening must continue even if the caller who sent the last share disconnects.
         let unsealer = self.clone();
         let opening = runtime::spawn(
             async move { unsealer.finish_any_recovery_and_open(root, seal_epoch, seal_count, share_age).await }
@@ -274,7 +276,7 @@ impl Unsealer {
         let now = self.service.env.clock.now();
         let mut hosted = self.ceremony.lock();
 
-        // The current records: a seal-all may have been applied since the share was sent.
+        // Use the current records, because a seal-all may have been applied since the share was sent.
         let view = self.service.ledger.view();
         let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
         if hosted.as_ref().is_some_and(|open| !open.is_valid_for_config(config)) {
@@ -302,7 +304,7 @@ impl Unsealer {
         Ok(AcceptedShareOutcome { progress, complete, seal_epoch: config.seal_epoch, share_age })
     }
 
-    /// Unlocks the newest root key. If it was replaced after `view`, asks the HSM for its half again.
+    /// Unlocks the newest root key. If the root key was replaced after `view` was taken, asks the HSM again for its half of the key.
     async fn unlock_newest_root(
         &self,
         unsealing: &Secret32,

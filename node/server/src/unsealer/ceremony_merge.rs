@@ -1,5 +1,5 @@
-//! Merges ceremonies that custodians began at nodes that could not reach each other: all shares go to the ceremony that began first.
-//! Otherwise each ceremony would wait forever for shares that the other one holds.
+//! Merges ceremonies that custodians began on nodes that could not reach each other. All shares go to the ceremony that began first.
+//! Without the merge, each ceremony would wait forever for shares that the other ceremony holds.
 
 use super::Unsealer;
 use super::ceremony::ShareOffer;
@@ -14,11 +14,11 @@ use claviger_env::{entropy, runtime};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How often the host of a ceremony that waits for shares looks for another one.
+/// How often the host of a waiting ceremony looks for ceremonies on other nodes.
 const MERGE_CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// Periodically drops an ended ceremony, and merges a waiting one into a better one on another node. Ends when the node
-/// is dropped.
+/// Periodically drops this node's ceremony if it has ended, or merges it into a preferred ceremony on another node if it still waits for
+/// shares. Runs until the node is dropped.
 pub(crate) async fn merge_ceremonies_loop(unsealer: Weak<Unsealer>) {
     loop {
         runtime::sleep(MERGE_CHECK_EVERY).await;
@@ -63,8 +63,9 @@ impl Unsealer {
         self.ceremony.lock().take_if(|open| open.is_expired(now) || !open.is_valid_for_config(head));
     }
 
-    /// Wipes the shares that wait here once custodians have opened the cluster elsewhere, with shares offered later (`share_age`).
-    /// Otherwise shares that were used once would count again after the next seal.
+    /// Wipes the shares in this node's ceremony if custodians have opened the cluster on another node with shares that they offered
+    /// later. `share_age` is the age of those later shares. Without the wipe, shares that were already used would count again after the
+    /// next seal.
     pub(super) fn drop_superseded_ceremony(&self, share_age: ShareAge) {
         let now = self.service.env.clock.boottime();
         let date = self.service.env.clock.now();
@@ -76,7 +77,7 @@ impl Unsealer {
     /// Checks again whether this node can open, if it could not when the last share came.
     async fn recheck_stuck_ceremony(&self) {
         if self.ceremony.lock().as_ref().is_some_and(|open| open.stuck) {
-            // The custodian that offered the share was told the reason.
+            // Ignore the error: the custodian who offered the share was already told the reason.
             let _ = self.check_openable_and_unlock_hsm_half(&self.service.ledger.view()).await;
         }
     }
@@ -114,7 +115,7 @@ impl Unsealer {
                 Ok(_) => passed += 1,
                 Err(Error::InvalidRequest(InvalidRequest::Share(why)))
                     if matches!(why.reason, ShareRefusalReason::Duplicate | ShareRefusalReason::Complete) => {}
-                // A refused share stays here, and does not stop the others.
+                // A share that the other host refuses stays on this node. The remaining shares are still forwarded.
                 Err(Error::InvalidRequest(InvalidRequest::Share(_))) => spare -= 1,
                 Err(why) => return Err(why),
             }
@@ -125,7 +126,7 @@ impl Unsealer {
         }
 
         let mut hosted = self.ceremony.lock();
-        // A share that arrived meanwhile is passed on next time.
+        // If a share arrived meanwhile, keep the ceremony, so that the share is forwarded in the next check.
         if hosted.as_ref().is_some_and(|open| open.has_id(&own.id) && open.progress().accepted.len() == spare) {
             *hosted = None;
         }

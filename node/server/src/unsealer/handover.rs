@@ -23,28 +23,31 @@ use prost::Message;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Attempts to give a peer the root key while the caller of the last share waits.
+/// Number of attempts to send a peer the root key while the caller who offered the last share waits for an answer.
 const ATTEMPTS: u32 = 3;
-/// How long later attempts continue after a ceremony. A peer that has just joined, or was unreachable, is usually found within seconds.
+/// How long this node keeps retrying to send the root key after a ceremony. A peer that has just joined, or was unreachable, is usually
+/// found within seconds.
 pub(super) const TRANSFER_RETRY_WINDOW: Duration = Duration::from_secs(30);
 /// Shares that were offered up to this long before a node started may still open it. This allows for clock differences and network delay.
 const START_GRACE: Duration = Duration::from_secs(3);
-/// Longest wait for a peer's one-time key. Shares must be newer than a seal by this much to open the node.
+/// Longest wait for a peer's one-time key. It is also a safety margin: shares open a node only if they were offered at least this long
+/// after its last seal.
 pub(super) const HELLO_WAIT: Duration = Duration::from_secs(2);
-/// How long a custodian waits for a member that has been silent for seconds. The attempts go on afterwards.
+/// How long a custodian's call waits for a member that has not responded for several seconds. After that, the attempts continue in the
+/// background.
 const SILENT_MEMBER_WAIT: Duration = Duration::from_millis(750);
 /// Pause between two attempts. It grows up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 const CUT_OFF_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A one-time key that this node has signed for a peer, and that is not used yet. Only the newest counts.
+/// An unused one-time key that this node has signed for a peer. Only the newest key for each peer is valid.
 pub struct PendingTransfer {
     key: OneTimeKey,
     secret: KemSecret,
-    /// When the shares were offered that opened the sender.
+    /// The age of the shares that opened the sending node.
     share_age: ShareAge,
-    /// This node's seal count, read before the node was checked or before it asked to be opened.
+    /// This node's seal count. It is read before the node checks that it may open, or before it asks a peer to open it.
     seal_count: u64,
     /// True if this node asked for the root key.
     requested: bool,
@@ -60,17 +63,17 @@ pub struct ShareAge {
 }
 
 impl ShareAge {
-    /// The share age of a node that an HSM opened, without shares. A root key from such a node does not open a node that an operator has
-    /// sealed, or that has started since.
+    /// The share age of a node that was opened by an HSM, without shares. A root key from such a node cannot open a peer that an operator
+    /// has sealed, or a peer that has started since.
     pub const NEVER: ShareAge = ShareAge { first: Duration::MAX, last: Duration::MAX, moment: Duration::ZERO };
 
-    /// All shares were offered at `moment`.
+    /// Returns the age of a set of shares that were all offered at `moment`.
     pub fn offered_at(moment: Duration) -> Self {
         ShareAge { first: Duration::ZERO, last: Duration::ZERO, moment }
     }
 
-    /// Adds a share. A share that another host has `passed_on` has the age that the other host reports. It is accepted only after a
-    /// custodian has offered a share here.
+    /// Returns the age after one more share is added. For a share that another host forwarded, `passed_on` is the age that this host
+    /// reports. A forwarded share is accepted only after a custodian has offered a share on this node.
     pub(super) fn with_added_share(
         before: Option<ShareAge>,
         passed_on: Option<Duration>,
@@ -82,7 +85,7 @@ impl ShareAge {
         Some(ShareAge { first, last, moment: now })
     }
 
-    /// Age of the first share. A node that was sealed after it was offered is not opened by these shares.
+    /// Returns the age of the first share. These shares do not open a node that was sealed after the first share was offered.
     pub(super) fn first_share_age(self, now: Duration) -> Duration {
         self.first.saturating_add(now.saturating_sub(self.moment))
     }
@@ -93,13 +96,13 @@ impl ShareAge {
     }
 }
 
-/// Why a peer receives a root key. Decides what it must prove first.
+/// Why a peer receives a root key. The reason determines what the peer must prove first.
 #[derive(Clone, Copy)]
 pub(super) enum TransferReason<'a> {
     /// Custodians have opened this node, and their shares open every member. There is one exception: if the ceremony was held because
     /// this node had restarted, a member that an operator has sealed stays sealed.
     Ceremony { after_restart: bool },
-    /// The peer asked for it, and the configuration lets peers open each other.
+    /// The peer asked for the root key, and the configuration lets peers open each other.
     PeerRequest,
     /// The next root key, for a peer that is open.
     NextRoot(&'a RootKey),
@@ -114,22 +117,22 @@ impl TransferReason<'_> {
     }
 }
 
-/// This node's seals since it started. Shares that were offered before the last one do not open the node again, even if another node sends
-/// the root key. A seal-all is recognised by its seal epoch instead.
+/// The history of this node's seals since it started. Shares that were offered before the last seal do not open the node again, even if
+/// another node sends the root key. A seal-all is recognized by its seal epoch instead.
 pub struct SealHistory {
     count: u64,
     /// True if one of the seals was requested, rather than caused by a missing root key or HSM.
     requested: bool,
     last_node_seal: Option<Duration>,
-    /// When the node started; none after it was opened. After a restart, earlier seals are unknown.
+    /// When the node started, or None once it has been opened. The start time matters because seals before a restart are unknown.
     started: Option<Duration>,
     /// When the shares that last opened the node were offered. If there were no such shares, this is the node's start time.
     opening_share_age: ShareAge,
 }
 
 impl SealHistory {
-    /// For a node that starts at `now`, by its monotonic clock. If it was sealed `by_hand` before, that counts as a
-    /// seal at `now`.
+    /// Creates the history for a node that starts at `now` on its monotonic clock. `by_hand` is true if an operator sealed the node
+    /// before the start, which counts as a seal at `now`.
     pub fn new(now: Duration, by_hand: bool) -> Self {
         SealHistory {
             count: 0,
@@ -162,7 +165,7 @@ impl SealHistory {
         self.requested
     }
 
-    /// The node was opened by shares offered after its last seal, so earlier seals no longer matter.
+    /// Records that the node was opened by shares offered after its last seal. Earlier seals no longer matter after that.
     pub fn record_opening(&mut self, by: ShareAge) {
         self.last_node_seal = None;
         self.started = None;
@@ -178,7 +181,8 @@ impl SealHistory {
         self.count
     }
 
-    /// Returns true if this node alone was sealed after the first of these shares was offered, or started well after the last one.
+    /// Returns true if this node was sealed individually after the first of these shares was offered, or if it started well after the
+    /// last share was offered.
     pub(super) fn was_sealed_or_started_after_shares(&self, share_age: ShareAge, now: Duration) -> bool {
         let ago = |moment: Duration| now.saturating_sub(moment);
         self.last_node_seal.is_some_and(|last| ago(last) <= share_age.first_share_age(now))
@@ -187,8 +191,8 @@ impl SealHistory {
 }
 
 impl Unsealer {
-    /// Gives the root key to every other member that proves its identity, and returns those that are open then.
-    /// Attempts for the rest continue in the background for `retry_window`.
+    /// Sends the root key to every other member that proves its identity, and returns the members that are open afterwards. For the
+    /// remaining members, attempts continue in the background for `retry_window`.
     pub(super) async fn send_root_to_all_members(
         self: &Arc<Self>,
         reason: TransferReason<'static>,
@@ -298,7 +302,8 @@ impl Unsealer {
         if matches!(reason, TransferReason::MissedRoot)
             && response.root == self.service.seal.unsealed_keys().map_err(|e| e.to_string())?.root.number()
         {
-            // It has the present root key already. Returning ends the attempts, which could disturb the transfer of the next one.
+            // The peer already has the current root key. Stop trying, because further attempts could disturb the transfer of the next
+            // root key.
             return Ok(true);
         }
 
@@ -328,7 +333,7 @@ impl Unsealer {
         self.other_active_members().iter().any(|there| there.node == member.node && there.key == member.key)
     }
 
-    /// The root key, encrypted for a peer, if this node is still open in the seal epoch of the peer's key.
+    /// Returns the root key, encrypted for a peer. Fails unless this node is still open in the seal epoch of the peer's one-time key.
     fn encrypt_root_for_member(
         &self,
         member: &Member,
@@ -336,8 +341,8 @@ impl Unsealer {
         reason: TransferReason<'_>,
     ) -> Result<Vec<u8>, String> {
         let opened = self.service.seal.unsealed_keys().map_err(|e| e.to_string())?;
-        // Checked after `opened` was read: the member list is then at least as new as the root key, so members that left before it are
-        // excluded.
+        // Check membership after reading `opened`, so that the member list is at least as new as the root key. A member that left before
+        // this root key was introduced is then always refused.
         if !self.is_still_member(member) {
             return Err("it has left the cluster".into());
         }
@@ -415,7 +420,7 @@ impl Unsealer {
     ) -> Result<peer::OneTimeKey, String> {
         self.refuse_on_witness().map_err(|e| e.to_string())?;
 
-        // Read under one lock, so that a seal after this is noticed when the root key arrives.
+        // Read both values under one lock, so that a later seal is noticed when the root key arrives.
         let (seal_count, open) = {
             let seal_history = self.seal_history.lock();
             (seal_history.seals_since_start(), self.service.seal.is_open())
@@ -424,7 +429,7 @@ impl Unsealer {
         let nonce: [u8; 32] = hello.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
 
         let now = self.service.env.clock.boottime();
-        // The ages were measured when the sender asked. The message may have been in transit until its deadline.
+        // The sender measured the ages when it sent this message. Add the longest time that the message may have been in transit.
         let age = |ms| Duration::from_millis(ms).saturating_add(HELLO_WAIT);
         let first = age(hello.first_age_ms.max(hello.age_ms));
         let last = age(hello.age_ms);
@@ -462,8 +467,8 @@ impl Unsealer {
         Ok(response)
     }
 
-    /// Opens this node with the root key from a peer, after reading the newest records. A root key that no cluster config names yet is kept
-    /// for later, if the node is open.
+    /// Reads the newest records, and opens this node with the root key from a peer. If the node is already open and no cluster config
+    /// names this root key yet, keeps the key for later.
     async fn open_with_received_root_or_keep_it(&self, from: NodeId, give: &peer::Give) -> Result<bool, String> {
         let pending_transfer = self.pending_transfer.lock().remove(&from).ok_or("this node expects no root key")?;
         let read_view = self.service.await_read_view(ReadOptions::default()).await.map_err(|e| e.to_string())?;
@@ -514,7 +519,8 @@ async fn retry_send_root_until(
         wait = (wait * 5 / 4).min(RETRY_DELAY_MAX);
         let Some(unsealer) = unsealer.upgrade().filter(|unsealer| unsealer.is_still_member(&member)) else { return };
 
-        // A cut-off learner seals itself as soon as the link is back, however late that is. It must get the key right then.
+        // A cut-off learner seals itself as soon as its connection is back, however late that is, and then needs the root key at once. So
+        // keep retrying for as long as the learner does not respond.
         if may_be_cut_off && unsealer.service.ledger.is_peer_silent(member.node) {
             until = unsealer.service.boottime() + MISSED_ROOT_RETRY_WINDOW;
             wait = CUT_OFF_RETRY_DELAY;

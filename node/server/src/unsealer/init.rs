@@ -31,14 +31,14 @@ use std::time::Duration;
 /// Prefix of the bytes that an enrolling node signs.
 const ENROL_DOMAIN: &[u8] = b"claviger/v1/enrol\0";
 
-/// Pause before an initialization without an outcome is proposed again.
+/// Pause before the initialization is proposed again, if the outcome of the last proposal is unknown.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The answer of a node that cannot be initialized again. Do not change these words: the asking node may run another release, and looks for
 /// them.
 const HAS_DATA: &str = "this node belongs to a cluster, or to a founding that was not finished";
-/// Newer releases add this if the cluster was initialized.
+/// Newer releases append this text to `HAS_DATA` if the cluster's initialization was completed.
 const INITIALIZED: &str = "; that cluster was initialized";
-/// The message for the operator of the asking node. The subject is the node that refuses.
+/// The message for the operator of the asking node. It is printed after the name of the node that refuses.
 const IN_A_CLUSTER: &str = "belongs to a cluster that was initialized. If this node was a member of it, check that its \
                             disk is mounted; if the data is lost, follow the runbook lost-node.md. For a new cluster, \
                             take that node out of [peers] here";
@@ -51,7 +51,7 @@ const EARLIER_DATA: &str = "has data already. If an initialization did not finis
 pub struct InitRequest {
     /// Shares that are needed to open the cluster; 0 for a static slot.
     pub threshold: u8,
-    /// One share for each, in order of the share index.
+    /// The custodians, in order of share index. Each custodian gets one share.
     pub custodians: Vec<CustodianKeys>,
     pub administrators: Vec<Identity>,
     /// Rights that exist from the start, for development nodes.
@@ -66,15 +66,15 @@ pub struct InitRequest {
 pub struct InitOutcome {
     /// The permanent id of the cluster.
     pub lineage: Lineage,
-    /// A file for each custodian with the share, encrypted to them. Not stored anywhere else.
+    /// One file for each custodian. It holds the custodian's share, encrypted to that custodian. The files are not stored anywhere else.
     pub shares: Vec<(Identity, String)>,
     /// The revision of the first transaction.
     pub revision: Revision,
 }
 
 impl Unsealer {
-    /// Initializes the cluster. Continues even if the caller disconnects, because shares that exist must reach the custodians. The caller
-    /// must be authorised already.
+    /// Initializes the cluster. Continues even if the caller disconnects, because once the shares exist they must reach the custodians.
+    /// The caller must already be authorized.
     pub(crate) async fn init_cluster_in_detached_task(
         self: &Arc<Self>,
         req: InitRequest,
@@ -99,7 +99,7 @@ impl Unsealer {
     async fn run_cluster_init_under_lock(&self, req: InitRequest) -> Result<InitOutcome, Error> {
         let _alone = self.initializing.try_lock().map_err(|_| UnavailableReason::Contended)?;
         self.refuse_on_witness()?;
-        // Keys generated here are used for the whole life of the cluster.
+        // Run the self-tests first, because the keys generated here are used for the whole life of the cluster.
         run_known_answer_tests()?;
 
         if self.service.ledger.view().newest_config().is_some() {
@@ -125,7 +125,7 @@ impl Unsealer {
         let count = req.custodians.len();
         let by_custodians = self.service.config.unseal.is_by_custodians();
 
-        // Checked first: later, all nodes would already have stored the genesis.
+        // Validate these now. If they were refused later, all nodes would already have stored the genesis.
         decide::validate_administrators_and_grants(&req.administrators, &req.grants)?;
         if !by_custodians && (count > 0 || req.threshold > 0) {
             return Err(InvalidRequest::BadRequest(
@@ -293,7 +293,7 @@ impl Unsealer {
         }
     }
 
-    /// Clears an unfinished initialization on all nodes. Fails if one cannot be reached.
+    /// Clears an unfinished initialization on all nodes. Fails if any node cannot be reached.
     pub(crate) async fn abandon_unfinished_init_on_all_nodes(&self) -> Result<(), Error> {
         let _alone = self.initializing.try_lock().map_err(|_| UnavailableReason::Contended)?;
         let Some(lineage) = self.service.ledger.lineage() else { return Ok(()) };
@@ -396,7 +396,7 @@ impl Unsealer {
     }
 }
 
-/// Refuses invalid age recipients, custodians that have not signed their duties, and duplicates.
+/// Refuses invalid age recipients, duplicates, and custodians who have not signed the statement of their duties.
 pub(crate) fn validate_custodian_keys(custodians: &[CustodianKeys]) -> Result<(), Error> {
     if custodians.iter().any(|c| parse_age_recipient(c).is_err()) {
         return Err(BAD_RECIPIENT.into());
@@ -434,8 +434,8 @@ const BAD_RECIPIENT: InvalidRequest = InvalidRequest::BadRequest(
     "a custodian's recipient is not an age recipient (age1...); use public files from `claviger custodian keygen`",
 );
 
-/// The file for one custodian: the share, encrypted to their age recipient, with some details in plain text. age uses its own randomness;
-/// none of this is replicated.
+/// Builds one custodian's file. It holds the share, encrypted to the custodian's age recipient, and some details in plain text. The age
+/// library uses its own source of randomness, which is fine because the file is not replicated.
 pub(crate) fn encrypt_share_file(dealt: &DealtShare) -> Result<(Identity, String), Error> {
     let holder = &dealt.holder;
     let recipient = parse_age_recipient(holder)?;

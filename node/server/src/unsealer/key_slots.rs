@@ -41,7 +41,7 @@ pub struct SlotView {
     pub kind: SlotKind,
     /// True if the slot can open a node now. After a seal-all, an HSM slot cannot open a node until custodians have opened the cluster.
     pub can_open: bool,
-    /// True if it opens only together with a slot of the other kind.
+    /// True if the slot opens a node only together with a slot of the other kind (custodians or HSM).
     pub needs_other_kind: bool,
     /// True for an HSM slot whose key comes from an external program, not from a device.
     pub is_locked_by_program: bool,
@@ -65,7 +65,7 @@ impl Unsealer {
         leaving: Option<NodeId>,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, &NextRootKey, TxnMetadata, &mut Drbg) -> Result<Decision<u64>, Error>,
     ) -> Result<(u64, Revision), Error> {
-        // Authorise first: only then may nodes be given new keys.
+        // Authorize first, so that only an authorized call can send new root keys to the nodes.
         self.service.refuse_early_if_approvals_are_missing::<A>(ctx, &request).await?;
 
         let _rotation_guard = self.root_rotation_lock.lock().await;
@@ -90,7 +90,7 @@ impl Unsealer {
             );
         }
 
-        // Test before custodians are asked to approve: if the HSM is broken or already has a slot, no approval is needed.
+        // Test the HSM before custodians are asked to approve. If the HSM is broken or already has a slot, there is nothing to approve.
         let module = self.service.config.hsm.as_ref().ok_or(InvalidRequest::BadRequest(WITHOUT_HSM))?;
         let _rotation_guard = self.root_rotation_lock.lock().await;
         let slot = self.build_and_test_hsm_slot(module).await?;
@@ -113,7 +113,7 @@ impl Unsealer {
         Ok(added)
     }
 
-    /// The slot with which this node's HSM can open it already, and the slot's version.
+    /// Returns the slot with which this node's HSM can already open the node, and the version of that slot.
     async fn existing_slot_of_own_hsm(&self) -> Result<Option<(u64, Revision)>, Error> {
         let unlocked = self.slots_unlockable_by_hsm().await?;
         let view = self.service.ledger.view();
@@ -157,7 +157,7 @@ impl Unsealer {
             return Ok(done);
         }
 
-        // Checked before custodians are asked to approve.
+        // Check this before custodians are asked to approve.
         let slots =
             decide::read_slots(&self.service.await_view_and_authorize_cluster_call::<RequireSlots>(ctx).await?.ledger)?;
         if decide::requires_custodians_and_hsm(&slots) == both {
@@ -184,7 +184,7 @@ impl Unsealer {
     }
 
     /// Called before a node leaves. Refuses if the cluster needs an HSM to open and no other node's HSM can unlock a slot now. One other
-    /// HSM is enough, because the leaving node may be stolen, and its removal must not have to wait for custodians' approval.
+    /// HSM is enough here: the leaving node may have been stolen, so its removal must not have to wait for custodians' approval.
     pub(super) async fn check_other_hsm_remains(&self, node: NodeId) -> Result<(), Error> {
         let of_theirs = |slot: &KeySlot| matches!(slot.kind, SlotKind::Hsm { node: of, .. } if of == node);
         let (gone, left): (Vec<_>, Vec<_>) =
@@ -239,7 +239,7 @@ impl Unsealer {
             return Ok(done);
         }
 
-        // Checked before custodians are asked to approve.
+        // Check this before custodians are asked to approve.
         let view = self.service.await_view_and_authorize_cluster_call::<RemoveSlot>(ctx).await?.ledger.clone();
         let gone = decide::find_hsm_slot(&view, slot, node)?;
         let mut left = decide::read_slots(&view)?;
@@ -261,6 +261,6 @@ impl Unsealer {
     }
 }
 
-/// For a node without an HSM.
+/// The error for a node that has no HSM.
 const WITHOUT_HSM: &str =
     "this node has no HSM; set a PKCS #11 module or a program under [hsm] in its configuration, and restart it";

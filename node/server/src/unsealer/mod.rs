@@ -1,5 +1,5 @@
-//! Opens and seals a node, and replaces what opens it: initialization, unseal ceremonies, HSMs, root keys from other nodes, key rotation,
-//! new shares, recovery. `seal.rs` holds what the root key decrypts.
+//! Opens and seals a node, and replaces the secrets that open it. This covers initialization, unseal ceremonies, HSMs, root keys from
+//! other nodes, key rotation, new shares, and recovery. The keys that the root key decrypts are held in `seal.rs`.
 
 mod auto_unseal;
 mod barrier_terms;
@@ -50,18 +50,20 @@ pub struct Unsealer {
     pub(crate) service: Arc<Service>,
     pub(crate) audit: Arc<AuditManager>,
     pub(crate) membership: Arc<Membership>,
-    /// Kept until the first share is accepted, for an administrator whose answer was lost.
+    /// The request and the result of the initialization, in case the administrator did not receive the answer. They are kept until the
+    /// first share is accepted.
     initialized: Mutex<Option<(InitRequest, InitOutcome)>>,
     initializing: tokio::sync::Mutex<()>,
     /// Notified when all holders have accepted new shares.
     pub(crate) reshare_agreed: Arc<tokio::sync::Notify>,
-    /// Held while the root key is replaced: a node keeps only a few candidates for the next one.
+    /// Held while the root key is replaced. Replacements must not overlap, because a node keeps only a few candidates for the next root
+    /// key.
     root_rotation_lock: tokio::sync::Mutex<()>,
     pub(crate) ceremony: Mutex<Option<HostedCeremony>>,
     pub(crate) seal_history: Mutex<SealHistory>,
     pub(crate) auto_unseal: AutoUnseal,
     reopening: PeerUnsealState,
-    /// Per node that sends the root key.
+    /// The pending root key transfers to this node, keyed by the sending node.
     pending_transfer: Mutex<BTreeMap<NodeId, PendingTransfer>>,
     /// The mandate that this node asks its custodians to sign.
     pub(crate) recovery: Mutex<Option<PendingRecovery>>,
@@ -70,7 +72,7 @@ pub struct Unsealer {
 }
 
 impl Unsealer {
-    /// For a node that has just started, and is sealed.
+    /// Creates the unsealer of a node that has just started, and is sealed.
     pub(crate) fn new(service: Arc<Service>, audit: Arc<AuditManager>, membership: Arc<Membership>) -> Arc<Self> {
         let auto_unseal = AutoUnseal::load_from_manual_seal_marker(
             &*service.env.disk,

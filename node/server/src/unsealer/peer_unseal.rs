@@ -1,10 +1,11 @@
-//! Open nodes open a restarted peer without custodians, if the configuration allows it.
+//! Lets nodes that are already open unseal a restarted peer without custodians, if the configuration allows it.
 //!
-//! An attacker receives the root key in place of a node if they have the node's identity key, which is stored in a file, and can answer
-//! at the node's address. That is why the setting is called `clone-risk`. Three rules limit the risk: two open peers must agree, each
-//! peer opens a node at most once in ten minutes, and a node that an operator sealed does not ask.
+//! An attacker can pose as a node and receive the root key. For that, the attacker needs the node's identity key, which is stored in a
+//! file, and must answer at the node's address. That is why the setting is called `clone-risk`. Three rules limit the risk: two open
+//! peers must agree, each peer opens a node at most once in ten minutes, and a node that an operator sealed does not ask to be opened.
 //!
-//! The setting is local to each node and not a replicated policy: root on an open host can read the root key whatever a policy says.
+//! The setting is local to each node instead of a replicated policy, because the root user on an open host can read the root key whatever
+//! a policy says.
 
 use super::Unsealer;
 use super::auto_unseal::BLOCKED_BY_MANUAL_SEAL;
@@ -24,17 +25,17 @@ use std::time::Duration;
 
 /// A peer opens the same node at most once in this time.
 const REOPEN_INTERVAL_MIN: Duration = Duration::from_secs(600);
-/// After a node has agreed to an opening, it accepts the report of it for this long.
+/// After this node has agreed that one peer opens another, it accepts the report of that opening for this long.
 const AGREEMENT_VALID_FOR: Duration = Duration::from_secs(60);
 const OPENED_RECENTLY: &str = "other nodes have opened it less than ten minutes ago";
 const NOT_RESTARTED_SINCE: &str = "other nodes have opened it, and it has not been started again since";
-/// Most characters of a peer's answer that are repeated in this node's status.
+/// Maximum number of characters of a peer's answer that are repeated in this node's status.
 const PEER_MESSAGE_CHARS_MAX: usize = 200;
 
 /// Requests between this node and its peers to open each other.
 #[derive(Default)]
 pub struct PeerUnsealState {
-    /// The peer that this node asks, and this node's seal count before that.
+    /// The peer that this node is asking to open it, and this node's seal count from before the request.
     pending_request: Mutex<Option<(NodeId, u64)>>,
     /// The last time that peers opened each node.
     opened: Mutex<BTreeMap<NodeId, PeerOpening>>,
@@ -44,9 +45,9 @@ pub struct PeerUnsealState {
 
 /// An opening of a node by its peers.
 struct PeerOpening {
-    /// By this node's monotonic clock.
+    /// When the node was opened, on this node's monotonic clock.
     at: Duration,
-    /// The run of the node that received the key. None if the node may not have received it.
+    /// Identifies the peer's process that received the root key. None if the peer may not have received the key.
     got: Option<PeerRun>,
 }
 
@@ -93,7 +94,7 @@ impl PeerUnsealState {
 impl Unsealer {
     /// Asks the peers one after the other to open this node, unless an operator has sealed it.
     pub(super) async fn request_unseal_from_peers(&self) {
-        // Read first: a seal increments this count before it wipes the keys.
+        // Read the seal count first, because a seal increments it before it wipes the keys.
         let seal_count = self.seal_history.lock().seals_since_start();
         if !self.can_request_peer_unseal().await {
             return;
@@ -117,7 +118,7 @@ impl Unsealer {
             }
         }
 
-        // On a node with an HSM, the message about the HSM is kept.
+        // On a node with an HSM, do not overwrite the message that says why the HSM did not open the node.
         if let Some(why) = last_error.filter(|_| self.service.config.hsm.is_none()) {
             let why: String = why.chars().filter(|c| !c.is_control()).take(PEER_MESSAGE_CHARS_MAX).collect();
             self.auto_unseal.set_blocked_reason(format!("other nodes do not open it: {why}"));
@@ -168,16 +169,16 @@ impl Unsealer {
         open
     }
 
-    /// Agrees that the peer `from` opens `node`.
+    /// Decides whether to agree that the peer `from` may open `node`.
     pub(super) async fn agree_that_peer_unseals_node(&self, from: NodeId, node: NodeId) -> Result<(), String> {
         self.check_may_reopen_peer(node).await?;
         self.reopening.agreed.lock().insert((from, node), self.service.env.clock.boottime());
         Ok(())
     }
 
-    /// Notes that a peer has opened a node, if this node agreed to that just before. With a false report, a member can keep peers from
-    /// opening a node for ten minutes at a time, but it cannot block custodians. Asking the opened node instead would let an attacker
-    /// posing as that node hide the opening.
+    /// Records that a peer has opened a node, if this node agreed to that shortly before. The report is trusted. A member that sends a
+    /// false report can keep peers from opening a node for ten minutes at a time, but cannot block custodians. Asking the opened node
+    /// instead would let an attacker who poses as that node hide the opening.
     pub(super) fn record_reported_peer_unseal_if_agreed(&self, from: NodeId, node: NodeId, open: bool) -> bool {
         let agreed = self.reopening.agreed.lock().remove(&(from, node));
         let now = self.service.env.clock.boottime();
@@ -206,7 +207,7 @@ impl Unsealer {
         self.reopening.check_reopen_limit(node, self.service.env.clock.boottime(), self.current_run_of_peer(node))
     }
 
-    /// Checks everything that this node knows before it opens `node`, or agrees to that.
+    /// Runs all local checks before this node opens `node`, or agrees that another peer opens it.
     async fn check_may_reopen_peer(&self, node: NodeId) -> Result<(), String> {
         if !self.service.config.by_peers {
             return Err("only custodians open nodes in this cluster".into());
@@ -217,7 +218,8 @@ impl Unsealer {
 
         let view = self.service.ledger.view();
         let member = view.member_list().and_then(|member_list| member_list.member(node).cloned());
-        // A node that was open before has an audit head in the ledger. A node that has just joined waits for custodians.
+        // Peers reopen only a node that was open before, which shows in its audit head in the ledger. A node that has just joined must
+        // wait for custodians.
         let was_open = view.record(&RecordKey::from_number(Table::AuditHead, node.0)).is_some();
         if !was_open || member.is_none_or(|member| member.role == MemberRole::Retired) {
             return Err("it has never been open, or has left".into());

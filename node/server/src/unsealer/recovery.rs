@@ -38,7 +38,7 @@ const IS_REAL: &str =
 pub struct RecoveryRequest {
     /// Members of a restored snapshot that are lost for good, and whose addresses the node does not know.
     pub confirmed_lost: BTreeSet<NodeId>,
-    /// Members that stay, as learners.
+    /// Members that stay in the recovered cluster, as learners.
     pub stay: BTreeSet<NodeId>,
     /// True to only rehearse the restore of a snapshot. The other fields are ignored then.
     pub rehearsal: bool,
@@ -64,9 +64,9 @@ pub struct RecoveryConsentRequest {
 
 /// The status of a mandate that custodians are signing.
 pub struct RecoveryStatus {
-    /// The mandate, and who has signed it.
+    /// The mandate, and the custodians who have signed it.
     pub gathering: PendingMandate,
-    /// True if enough have signed: the process ends, and the node recovers at its next start.
+    /// True if enough custodians have signed. The process then exits, and the node recovers at its next start.
     pub is_complete: bool,
     /// What custodians' tools need to verify the mandate.
     pub proof: ClusterProof,
@@ -115,7 +115,7 @@ struct RecoverableState {
     chain: ConfigChain,
     custodians: Custodians,
     proof: ClusterProof,
-    /// The header of the snapshot, if it is one.
+    /// The header of the snapshot, if the state comes from a snapshot.
     snapshot: Option<SnapshotHeader>,
 }
 
@@ -148,7 +148,7 @@ impl Unsealer {
         self.create_or_reuse_pending_mandate(state, opener, RecoveryRequest::default())
     }
 
-    /// Authorizes the caller to request a mandate. Refused if the node has a valid one already.
+    /// Authorizes the caller to request a mandate. Refuses if the node already has a valid mandate.
     fn authorize_mandate_request<'a>(&self, ctx: &'a RequestContext) -> Result<&'a Identity, Error> {
         let caller = ctx.caller()?;
         let view = self.service.ledger.view();
@@ -192,7 +192,7 @@ impl Unsealer {
             .into());
         }
 
-        // An equal request keeps the signatures, unless the node's state has changed meanwhile.
+        // Repeating the same request keeps the signatures collected so far, unless the node's state has changed meanwhile.
         let is_current = pending
             .as_ref()
             .is_some_and(|pending| is_pending_mandate_current(pending, &mandate, self.service.env.clock.now()));
@@ -220,7 +220,7 @@ impl Unsealer {
         Ok(pending.as_ref().map(|pending| pending.to_status(&self.service.ledger)).ok_or(InvalidRequest::NoCeremony)?)
     }
 
-    /// Refuses nodes that cannot stay.
+    /// Refuses if one of the named nodes cannot stay in the recovered cluster.
     fn check_named_members_can_stay(&self, stay: &BTreeSet<NodeId>) -> Result<(), Error> {
         if stay.is_empty() {
             return Ok(());
@@ -251,16 +251,17 @@ impl Unsealer {
         DataRecency { revision: Revision(state.revision), time: state.time, missing_entries }
     }
 
-    /// The members of a restored snapshot whose addresses this node does not know. If they still run, there would be two clusters of the
-    /// same lineage. (A survivor knows all addresses, because members announce them to each other.)
+    /// Returns the members of a restored snapshot whose addresses this node does not know. If those members are still running, the
+    /// recovery would create a second cluster of the same lineage. A node that recovers from its own disk knows all addresses, because
+    /// members announce them to each other.
     fn snapshot_members_without_address(&self, state: &RecoverableState) -> BTreeSet<NodeId> {
         let restored = matches!(state.source, RecoverySource::Restored(_));
         let members = state.chain.member_list().filter(|_| restored).map(MemberList::voters_and_learners);
         members.into_iter().flatten().filter(|node| self.service.ledger.peer_addresses(*node).is_empty()).collect()
     }
 
-    /// Returns true if the custodians' shares were replaced since the mandate was signed: the log contained new shares that this node had
-    /// not applied yet. Such a mandate cannot begin a generation, so the present custodians must sign another one.
+    /// Returns true if the custodians' shares were replaced after the mandate was signed. This happens if the log contained new shares
+    /// that this node had not applied yet. Such a mandate cannot begin a generation, so the current custodians must sign a new mandate.
     fn is_mandate_from_replaced_custodians(&self, mandate: &SignedMandate) -> bool {
         let gave = sha256(&[&mandate.custodians.to_bytes()]);
         self.service
@@ -286,8 +287,8 @@ impl Unsealer {
         Ok(status)
     }
 
-    /// Records a custodian's signature. With the last one, the mandate is stored on this node's disk, and the process
-    /// ends.
+    /// Records a custodian's signature. After the last required signature, the mandate is stored on this node's disk, and the process
+    /// exits.
     pub async fn consent_to_recovery(
         &self,
         ctx: &RequestContext,
@@ -360,7 +361,7 @@ impl Unsealer {
     }
 }
 
-/// Returns true if the pending mandate has not expired, and equals the one that would be requested now.
+/// Returns true if the pending mandate has not expired, and equals the mandate that a new request would produce.
 fn is_pending_mandate_current(pending: &PendingRecovery, now: &Mandate, clock: UnixMs) -> bool {
     let before = pending.gathering.mandate();
     let nonce = before.nonce;

@@ -19,30 +19,30 @@ const ACTIVATION_WAIT: Duration = Duration::from_secs(2);
 
 /// New shares that were just created.
 pub struct NewShares {
-    /// What the holders must consent to.
+    /// The pending resharing, which the holders must consent to.
     pub underway: PendingResharing,
-    /// A file for each new holder with the share, encrypted to them. Not stored anywhere else.
+    /// One file for each new holder. It holds the holder's share, encrypted to that holder. The files are not stored anywhere else.
     pub shares: Vec<(Identity, String)>,
 }
 
 /// New shares that are not in use yet, with what custodians' tools need to verify them.
 pub struct PendingReshare {
-    /// What the holders must consent to, and who has.
+    /// The pending resharing, and the holders who have already consented to it.
     pub underway: PendingResharing,
-    /// Proves the cluster config.
+    /// The proof of the cluster config.
     pub proof: ClusterProof,
 }
 
 pub enum ReshareConsent {
-    /// A holder has verified the new share, or consents with the old one.
+    /// A holder has verified their new share, or consents by using their old share.
     Holder(AgreeRequest),
-    /// An administrator names the holders that cannot verify theirs.
+    /// An administrator names the holders who cannot verify their new shares.
     Administrator(UnprovenSharesRequest, OptionalIdempotencyKey),
 }
 
 /// The progress of the resharing.
 pub struct ReshareProgress {
-    /// Who has verified a new share, and who consents.
+    /// The pending resharing. It lists who has verified a new share, and who has consented.
     pub underway: PendingResharing,
     /// True if the new shares are in use.
     pub done: bool,
@@ -56,7 +56,7 @@ impl ReplayableResult for BegunResharing {
 }
 
 impl ReplayableResult for PendingResharing {
-    /// Repeating a consent has no further effect, so no answer is kept.
+    /// No result is stored for a repeated request, because consenting twice has no further effect.
     fn from_stored_bytes(_: &[u8]) -> Option<Self> {
         None
     }
@@ -81,7 +81,7 @@ impl Unsealer {
         Ok((NewShares { underway: pending, shares }, version))
     }
 
-    /// The new shares that are not in use yet. For callers with a cluster role, and for the new holders.
+    /// Returns the new shares that are not in use yet. Callers with a cluster role and the new holders may call this.
     pub async fn get_pending_resharing(&self, ctx: &RequestContext, (): ()) -> Result<PendingReshare, Error> {
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let permit = self.service.authorize::<GetResharing>(ctx.caller()?, Cluster, &read_view)?;
@@ -140,7 +140,8 @@ impl Unsealer {
         if underway.has_all_proofs_and_enough_consents() {
             self.reshare_agreed.notify_one();
             let mut position = self.service.ledger.subscribe_to_applied_position();
-            // An unreachable node may delay this. The change then completes after this call has returned.
+            // An unreachable node may delay the activation of the new shares. In that case the activation completes after this call has
+            // returned.
             let _ = runtime::timeout(ACTIVATION_WAIT, position.wait_for(|_| in_place().then_some(()))).await;
         }
 
@@ -148,7 +149,7 @@ impl Unsealer {
         Ok((ReshareProgress { underway, done }, version))
     }
 
-    /// Puts the new shares into use though some holders cannot verify theirs. Returns the number of the new root key.
+    /// Activates the new shares even though some holders cannot verify their shares. Returns the number of the new root key.
     pub async fn finish_resharing_with_unproven_shares(
         &self,
         ctx: &RequestContext,
@@ -161,7 +162,7 @@ impl Unsealer {
             return Ok(done);
         }
 
-        // Checked before custodians are asked to approve.
+        // Check this before custodians are asked to approve.
         {
             let read_view = self.service.await_view_and_authorize_cluster_call::<ConsentToResharing>(ctx).await?;
             let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
@@ -183,8 +184,8 @@ impl Unsealer {
         underway.is_some_and(|underway| underway.has_all_proofs_and_enough_consents())
     }
 
-    /// Puts the new shares into use if all needed consents are there. Any open node may do this at any time; one of several attempts is
-    /// accepted.
+    /// Activates the new shares if all required consents are recorded. Any open node may do this at any time. If several nodes try, only
+    /// one attempt is accepted.
     pub(crate) async fn activate_new_shares_if_agreed(&self) -> Result<(), Error> {
         let _rotation_guard = self.root_rotation_lock.lock().await;
         if !self.is_resharing_agreed().await? {

@@ -23,8 +23,8 @@ pub struct RetireOutcome {
 }
 
 impl Unsealer {
-    /// Retires a learner for good, with a new root key for the remaining members. A node cannot retire itself, because it could not learn
-    /// afterwards which members have confirmed.
+    /// Permanently retires a learner, and gives the remaining members a new root key. A node cannot retire itself, because it could not
+    /// learn afterwards which members have confirmed the change.
     pub async fn retire_member(&self, ctx: &RequestContext, req: RetireMemberRequest) -> Result<RetireOutcome, Error> {
         let RetireMemberRequest { node, idempotency_key } = req;
         ctx.set_audit_subject(subject::for_node(node));

@@ -17,7 +17,8 @@ impl Unsealer {
     /// Generates the next root key, and gives it to every open node except the `leaving` one.
     ///
     /// # Errors
-    /// `Sealed`; `NotTaken` if an open node does not accept it; `NoQuorum` unless most voters answer.
+    /// Fails with `Sealed` if this node is sealed, with `NotTaken` if an open node does not accept the key, and with `NoQuorum` unless
+    /// most voters answer.
     pub(crate) async fn generate_and_distribute_next_root(
         &self,
         leaving: Option<NodeId>,
@@ -44,8 +45,9 @@ impl Unsealer {
             return Err(UnavailableReason::RootKeyNotAccepted(*refuses).into());
         }
 
-        // If this node is cut off, it could still commit the change when the partition heals. Most voters would then lack the key, and
-        // seal themselves. If this node failed at that moment, only custodians could open the cluster.
+        // Most voters must answer. Otherwise this node may be cut off, and could still commit the change when the partition heals. Most
+        // voters would then lack the new key, and seal themselves. If this node failed at that moment, only custodians could open the
+        // cluster.
         let voters = self.service.ledger.member_list().map(|members| members.voters()).unwrap_or_default();
         let silent =
             remains_open_without_key.iter().filter(|(node, is_open)| is_open.is_none() && voters.contains(node));

@@ -15,28 +15,28 @@ use claviger_ledger::ClusterProof;
 use std::sync::Weak;
 use std::time::Duration;
 
-/// How long storing a transcript is retried, until there is a quorum and the host is open.
+/// How long the host keeps retrying to store a transcript. Storing needs a quorum, and the host must be open.
 const TRANSCRIPT_RETRY_WINDOW: Duration = Duration::from_secs(3_600);
 const TRANSCRIPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The shares, with what a custodian's tool verifies and signs.
+/// The shares, with the data that a custodian's tool verifies and signs.
 pub struct ShareListing {
-    /// Who holds them, and when they were last verified.
+    /// The holder of each share, and when the share was last verified.
     pub shares: ShareStatus,
     /// The date, confirmed by cluster time.
     pub time: UnixMs,
-    /// Proves the cluster config.
+    /// The proof of the cluster config.
     pub proof: ClusterProof,
 }
 
 pub struct TranscriptListing {
     pub transcripts: Vec<Transcript>,
-    /// Proves the cluster config.
+    /// The proof of the cluster config.
     pub proof: ClusterProof,
 }
 
 impl ReplayableResult for ShareStatus {
-    /// Verifying a share again is recorded again, so no answer is kept.
+    /// No result is stored for a repeated request, because each verification of a share is recorded separately.
     fn from_stored_bytes(_: &[u8]) -> Option<Self> {
         None
     }
@@ -56,7 +56,7 @@ impl Unsealer {
         })
     }
 
-    /// Records a custodian's signature, made with their share, that they have it.
+    /// Records a custodian's proof of possession: a signature that the custodian made with their share.
     pub async fn record_share_possession_proof(
         &self,
         ctx: &RequestContext,

@@ -1,4 +1,5 @@
-//! Tries an open node's HSM on the slots, so that people learn before the next start whether the node would open itself.
+//! Tests whether an open node's HSM can unlock the slots, so that operators learn before the next start whether the node would open
+//! itself.
 
 use super::Unsealer;
 use crate::hsm::NodeHsm;
@@ -12,7 +13,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// A device's key can be replaced between two probes that both succeed, so its slot is tried again after this time.
+/// A slot that was unlocked is tested again after this time, because a device's key can be replaced without any probe failing.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The retry interval for other nodes' slots. The HSM can unlock those only if the nodes share a key.
 const RETRY_FOREIGN_AFTER: Duration = Duration::from_secs(300);
@@ -45,11 +46,13 @@ impl Unsealer {
             let is_by_program = locked.starts_with(NodeHsm::LOCKED_BY_PROGRAM);
 
             let is_due = match last.map(|last| last.has_unlocked) {
-                // A program's probe fails when its key changes. If the new key fits another slot, unlocking that slot clears the failure.
+                // The probe of an external program fails when the program's key changes. If the new key fits another slot, unlocking that
+                // slot clears the failure.
                 _ if self.auto_unseal.last_hsm_probe_needs_operator() => is_by_program && is_own,
                 _ if self.auto_unseal.last_hsm_probe_succeeded() != Some(true) => false,
                 None => is_own || !has_fitting_slot,
-                // Each run of a program may be billed, and its probe already notices another key.
+                // Do not retest the slot of an external program. Each run of the program may be billed, and its probe already detects a
+                // changed key.
                 Some(true) => age >= RETRY_AFTER && !is_by_program,
                 Some(false) => !has_fitting_slot && age >= if is_own { RETRY_AFTER } else { RETRY_FOREIGN_AFTER },
             };
@@ -61,7 +64,7 @@ impl Unsealer {
         }
     }
 
-    /// The slot's seed; none if the slot belongs to another key. Records the result for the status.
+    /// Returns the slot's seed, or None if the slot was locked with another key. Records the result for the status.
     pub(super) async fn unlock_slot(
         &self,
         module: &NodeHsm,

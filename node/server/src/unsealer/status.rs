@@ -20,7 +20,7 @@ pub struct SealStatus {
     pub seal: NodeSealState,
     /// Why the node cannot answer calls that use keys.
     pub health: Result<(), UnavailableReason>,
-    /// From the newest cluster config; 0 before the initialization.
+    /// The generation in the newest cluster config, or 0 before the cluster is initialized.
     pub generation: u64,
     /// Incremented by each seal-all.
     pub seal_epoch: u64,
@@ -47,7 +47,7 @@ pub struct SealStatus {
     pub is_witness: bool,
     pub is_sealed_by_operator: bool,
     pub required_hsm_probe_time: Option<std::time::Duration>,
-    /// Its certificates and CAs, by their setting.
+    /// The node's certificates and CAs, each with the name of its setting.
     pub certificates: Vec<(&'static str, ValidityPeriod)>,
     /// Empty for a caller who may not list identities.
     pub caller_certificates: BTreeMap<String, ValidityPeriod>,
@@ -69,7 +69,7 @@ impl Unsealer {
         let caller = ctx.caller()?;
         let _permit = self.service.authorizer.authorize::<GetSealStatus>(caller, Cluster, &view, opened.as_deref())?;
 
-        // The list of present and missing custodians would tell a thief whom to target next.
+        // Not every caller may see the ceremony: its list of present and missing custodians would tell an attacker whom to target next.
         let may_see_ceremony =
             self.service.authorizer.authorize::<GetCeremony>(caller, Cluster, &view, opened.as_deref()).is_ok();
         let has_role =

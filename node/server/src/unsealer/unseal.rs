@@ -1,4 +1,5 @@
-//! The calls that initialize, open and seal a cluster. Any node can be asked: it finds the ceremony's host and relays to it.
+//! The calls that initialize, open and seal a cluster. Callers can use any node: that node finds the ceremony's host and relays the call
+//! to it.
 
 use super::Unsealer;
 use crate::service::peer_calls::{ANSWER_WAIT, decode_body, to_wire_ms};
@@ -29,7 +30,8 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest time that a node looks for ceremonies at its peers. A peer that has been silent for seconds gets a quarter of it.
+/// Longest time that a node waits for its peers to report their ceremonies. For a peer that has not responded for several seconds, it
+/// waits only a quarter of this time.
 const FIND_WAIT: Duration = Duration::from_secs(1);
 
 /// A running ceremony, with what custodians' tools need to verify it.
@@ -40,7 +42,7 @@ pub struct RunningCeremony {
     pub host_key: VerifyingKey,
     /// Proves that the host belongs to the cluster.
     pub proof: ClusterProof,
-    /// The mandate of a host in recovery mode, until the config chain contains it.
+    /// Set if the host is in recovery mode and the config chain does not contain its mandate yet.
     pub mandate: Option<SignedMandate>,
 }
 
@@ -51,7 +53,7 @@ pub struct OfferShareRequest {
     pub index: u8,
     /// Encrypted to the one-time key.
     pub sealed_share: Vec<u8>,
-    /// Proves the share and the caller's presence.
+    /// Proofs that the caller holds the share and is present.
     pub proofs: PossessionProof,
 }
 
@@ -161,28 +163,28 @@ impl Unsealer {
         Ok(self.service.config.node)
     }
 
-    /// Seals every node of the region: each follows the new cluster config.
+    /// Seals every node of the region. Each node seals itself when it learns of the new cluster config.
     pub async fn seal_all(&self, ctx: &RequestContext, (): ()) -> Result<(u64, Revision), Error> {
         let done = self.service.commit_change::<SealAll, u64>(ctx, Cluster, None, decide::seal_all_nodes).await?;
         self.end_ceremony_and_seal_on_request().await;
         Ok(done)
     }
 
-    /// Refuses requests at once, and ends the hosted ceremony. A static slot does not open the node again before a restart. The future
-    /// completes when the keys are wiped.
+    /// Seals the node: it refuses requests at once, and ends the ceremony that it hosts. A static slot does not open the node again
+    /// before a restart. The future completes when the keys are wiped.
     pub(crate) fn end_ceremony_and_seal_on_request(&self) -> impl Future<Output = ()> + Send + 'static {
         self.end_ceremony_and_seal(None)
     }
 
-    /// As [`Unsealer::end_ceremony_and_seal_on_request`], because this node lacks the root key of the newest cluster
-    /// config. Peers that have it may open the node again.
+    /// As [`Unsealer::end_ceremony_and_seal_on_request`], but used when this node lacks the root key of the newest cluster config. Peers
+    /// that have that key may open the node again.
     pub(crate) fn seal_for_missing_root(&self) -> impl Future<Output = ()> + Send + 'static {
         self.seal_history.lock().record_automatic_seal();
         self.service.seal.seal_for_missing_root().wait_until_wiped()
     }
 
-    /// As [`Unsealer::end_ceremony_and_seal_on_request`], because the node's HSM does not answer. The HSM or custodians
-    /// may open the node again.
+    /// As [`Unsealer::end_ceremony_and_seal_on_request`], but used when the node's HSM does not answer. The HSM or custodians may open
+    /// the node again.
     pub(crate) fn seal_for_lost_hsm(&self) -> impl Future<Output = ()> + Send + 'static {
         self.seal_history.lock().record_automatic_seal();
         self.service.seal.seal().wait_until_wiped()
@@ -192,7 +194,7 @@ impl Unsealer {
     /// sealed the node before and it is still sealed. In that case the running ceremony continues.
     pub(crate) fn seal_this_node_only(&self, again: bool) -> impl Future<Output = ()> + Send + 'static {
         let earlier_seal = {
-            // An opening takes the same lock.
+            // Opening the node takes the same lock, so the node cannot open during this check.
             let mut seal_history = self.seal_history.lock();
             if again && !self.service.seal.is_open() {
                 seal_history.record_repeated_seal_request();
@@ -214,8 +216,8 @@ impl Unsealer {
         *self.ceremony.lock() = None;
         self.pending_transfer.lock().clear();
 
-        // Take the lock after the ceremony has ended. An opening takes the same lock, so it either happens before this or notices the
-        // seal.
+        // Take the lock after the ceremony has ended. Opening the node takes the same lock, so an opening either finishes before this
+        // seal or notices it.
         let mut seal_history = self.seal_history.lock();
         seal_history.record_requested_seal(alone);
         let sealing = self.service.seal.seal();
@@ -223,12 +225,13 @@ impl Unsealer {
         sealing.wait_until_wiped()
     }
 
-    /// Returns true if a seal was requested since this node started: then its static slot does not open it.
+    /// Returns true if a seal was requested since this node started. In that case the static slot does not open the node.
     pub(crate) fn was_seal_requested(&self) -> bool {
         self.seal_history.lock().was_seal_requested()
     }
 
-    /// The ceremony that this node hosts, unless it is stuck. Costly: the proof reads the whole config chain.
+    /// Returns the ceremony that this node hosts, unless the ceremony is stuck. This is expensive, because building the proof reads the
+    /// whole config chain.
     fn hosted_ceremony_with_proof(&self) -> Result<Option<RunningCeremony>, Error> {
         let hosted =
             self.with_hosted_ceremony(|open| (!open.stuck).then(|| (open.progress(), open.signed_key().clone())));
@@ -341,7 +344,7 @@ impl Unsealer {
         }
     }
 
-    /// Answers a peer that looks for a ceremony, or relays a share to this node's.
+    /// Answers a peer that looks for a ceremony, or that relays a share to this node's ceremony.
     pub(crate) async fn handle_peer_ceremony_find_or_offer(self: &Arc<Self>, body: Bytes) -> Result<Bytes, String> {
         let step = decode_body::<peer::CeremonyRequest>(body)?.step.ok_or("the frame is empty")?;
 
@@ -374,7 +377,8 @@ impl Unsealer {
             passed_on: message.passed_on.then(|| Duration::from_millis(message.age_ms)),
         };
 
-        // The relaying node has authorised the bearer. The proof shows that the share is theirs.
+        // The relaying node has already authorized the custodian who offers the share. The proof shows that the share belongs to that
+        // custodian.
         let read_view = self.service.await_read_view(ReadOptions::default()).await.map_err(|e| e.to_string())?;
         let view = read_view.ledger.clone();
         drop(read_view);
@@ -451,7 +455,7 @@ fn ceremony_from_proto(found: &peer::Found, proof: &ClusterProof, custodians: &C
         signed_key: SignedCeremonyKey { key, signature: Signature(*signature) },
         host_key: VerifyingKey(found.host_key.as_ref().try_into().ok()?),
         proof: proof.clone(),
-        // A node in recovery mode does not answer its peers.
+        // A ceremony found on a peer never has a mandate, because a node in recovery mode does not answer its peers.
         mandate: None,
     })
 }

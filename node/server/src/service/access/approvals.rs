@@ -14,7 +14,7 @@ use claviger_core::policy::{Action, Cluster, Operation};
 use claviger_env::entropy;
 use claviger_ledger::ClusterProof;
 
-/// Pending calls per page. Even at full length they fit into one message.
+/// Number of pending calls per page. A page fits into one message even if every call has the maximum length.
 const APPROVALS_PER_PAGE: usize = 32;
 
 /// The pending calls, with what a custodian's tool needs to verify them.
@@ -23,18 +23,18 @@ pub struct ApprovalsPage {
     pub pending: ApprovalListPage,
     /// The custodians that may approve; none if the cluster is not opened by custodians.
     pub custodians: Option<Custodians>,
-    /// Proves the cluster config. A tenant's administrator gets neither this nor the custodians.
+    /// The proof of the cluster config. A tenant's administrator gets neither the proof nor the custodians.
     pub proof: Option<ClusterProof>,
-    /// Custodians cannot list issuers and credentials, but must see who is affected by a `SetIssuer` call. Empty unless such a call is
-    /// pending.
+    /// The issuers, or empty if no `SetIssuer` call is pending. Custodians cannot list issuers and credentials, but they must see who is
+    /// affected by such a call.
     pub issuers: Issuers,
     pub credentials: Vec<Credential>,
-    /// The revision that it reflects.
+    /// The revision that this page reflects.
     pub revision: Revision,
 }
 
 impl ReplayableResult for (ApprovalRecord, usize) {
-    /// Approving twice has no further effect, so no answer is kept.
+    /// No result is stored for a repeated request, because approving twice has no further effect.
     fn from_stored_bytes(_: &[u8]) -> Option<Self> {
         None
     }
@@ -100,8 +100,7 @@ impl Service {
         change.await.map(|((), revision)| revision)
     }
 
-    /// Refuses a change that still waits for approvals before any work is done for it. `commit_change` checks the
-    /// approvals again.
+    /// Refuses a change that still needs approvals, so that no work is done for it. `commit_change` checks the approvals again.
     pub(crate) async fn refuse_early_if_approvals_are_missing<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,

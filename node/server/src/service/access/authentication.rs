@@ -16,7 +16,7 @@ use claviger_ledger::LedgerView;
 
 const USES_PER_TRANSACTION: usize = 128;
 
-/// The result of a login, in the form of each protocol.
+/// The result of a login. It holds the new credentials in the form that each protocol needs.
 pub struct LoginOutput {
     pub id: CredentialId,
     pub expires: UnixMs,
@@ -26,7 +26,7 @@ pub struct LoginOutput {
 }
 
 impl Service {
-    /// Returns the connection with the caller of one request. Writes no audit record.
+    /// Authenticates one request, and returns a copy of the connection that names the request's caller. Writes no audit record.
     ///
     /// # Errors
     /// Returns `Unauthenticated` only after a read index, so that a new credential works on every node at once. A sealed node cannot read
@@ -39,7 +39,7 @@ impl Service {
         self.check_token(connection, presented).await.map_err(|failed| failed.error)
     }
 
-    /// As [`Service::authenticate`], and names the credential of a refused token.
+    /// As [`Service::authenticate`], but the error also names the credential of a refused token.
     pub(crate) async fn check_token(
         &self,
         connection: &ClientConnection,
@@ -51,7 +51,7 @@ impl Service {
         drop(view);
 
         if verified.as_ref().is_err_and(|failed| may_pass_with_newer_records(&failed.error)) {
-            // Boxed, so that the futures of good requests stay small.
+            // Boxed, so that the futures of requests with a valid token stay small.
             Box::pin(self.await_freshness(ReadOptions::default(), self.default_read_timeouts())).await?;
             let view = self.ledger.view();
             if view.applied_position().revision != revision {

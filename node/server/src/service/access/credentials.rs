@@ -16,20 +16,20 @@ use claviger_core::record::{Collection, RecordView, Table, TenantTag};
 use claviger_core::secret::SecretBytes;
 use claviger_core::time::DAY_MS;
 
-/// The expiry of a credential is reported only if it was used within this time.
+/// A credential's expiry is reported only if the credential was used within this time.
 const RECENT_USE_MS: u64 = 30 * DAY_MS;
-/// How long a repeated request gets the secret again. A repeated request needs neither custodians nor a security key.
+/// For this long, repeating a request returns the secret again. The repeated request needs neither custodians nor a security key.
 const SECRET_REPEATED_MS_MAX: u64 = 600_000;
 
 pub struct CreatedCredential {
     pub credential: Credential,
-    /// None for a subject, whose secret stays in the cluster.
+    /// None for a credential that belongs to an issuer's subject. The secret of such a credential stays in the cluster.
     pub secret: Option<SecretBytes>,
     pub revision: Revision,
 }
 
 pub struct SetIssuerRequest {
-    /// Without keys.
+    /// The issuer, without its keys. The keys are in `keys`.
     pub issuer: Issuer,
     /// A JSON Web Key Set, or empty. The maximum number of keys depends on the feature level.
     pub keys: String,
@@ -38,7 +38,7 @@ pub struct SetIssuerRequest {
 
 pub struct SetIssuerKeysRequest {
     pub name: Segment,
-    /// A JSON Web Key Set. It is parsed only for the refresher.
+    /// A JSON Web Key Set. It is parsed only if the caller is the issuer's refresher.
     pub keys: String,
     pub idempotency_key: OptionalIdempotencyKey,
 }
@@ -58,7 +58,8 @@ impl ReplayableResult for CredentialId {
 }
 
 impl Service {
-    /// A request that is repeated within ten minutes gets the secret again. For that reason, the request id is kept out of the audit log.
+    /// Creates a credential. Repeating the request within ten minutes returns the secret again, so the request id is kept out of the
+    /// audit log.
     pub async fn create_credential(
         &self,
         ctx: &RequestContext,
@@ -150,7 +151,8 @@ impl Service {
         let mut skipped = Vec::new();
         if !keys.is_empty() {
             let level = ctx.await_read_view(ReadOptions::default()).await?.ledger.feature_level();
-            // A `kid` of another issuer is refused, not skipped: the administrator can correct that at once.
+            // Refuse a `kid` that belongs to another issuer instead of skipping it, because the administrator can correct the key set at
+            // once.
             let set = KeySet::parse(&keys, Issuer::keys_max(level), |_| false)?;
             issuer.keys = set.keys;
             skipped = set.skipped;
@@ -187,8 +189,8 @@ impl Service {
         Ok((issuers, read_view.revision()))
     }
 
-    /// Writes nothing if the issuer already has these keys. A timer calls this every minute, and each change ends the streams of the
-    /// issuer's subjects.
+    /// Replaces the issuer's keys. Writes nothing if the keys are unchanged, because a timer calls this every minute, and each write ends
+    /// the streams of the issuer's subjects.
     pub async fn set_issuer_keys(
         &self,
         ctx: &RequestContext,
@@ -239,7 +241,7 @@ impl Service {
         let versions = [Table::Credential, Table::CredentialUse]
             .map(|table| view.collection_version(&Collection { table, tenant: TenantTag::default() }));
 
-        // Reading all credentials at each scrape would hold up other calls.
+        // Use cached expiries, because reading all credentials at each scrape would delay other calls.
         let mut cached = opened.credentials.expiries.lock();
         if cached.0 != versions {
             let all = decide::list_credentials(&opened.txn_ctx(&view, now), None, CREDENTIALS_MAX)?.credentials;

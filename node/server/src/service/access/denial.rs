@@ -1,4 +1,5 @@
-//! The explanation for a denied caller. It depends on the call and the caller's own roles, never on whether a key exists.
+//! Explains to a caller why its call was denied. The explanation depends on the call and the caller's own roles, never on whether a key
+//! exists.
 
 use crate::error_detail::Explanation;
 use crate::service::Service;
@@ -8,7 +9,7 @@ use claviger_core::policy::action::{EnableKey, GetSealStatus};
 use claviger_core::policy::{AccessRule, AllowedCallers, Caller, Cluster, DenialReason, Operation, RoleKind};
 
 impl Service {
-    /// Names the caller, what it asked for, and the right or role that this needs.
+    /// Returns an explanation that names the caller, the requested operation, and the right or role that the operation needs.
     pub(in crate::service) fn explain_denial(
         &self,
         caller: &Caller,

@@ -20,7 +20,7 @@ pub struct ChangeGrantsRequest {
 pub struct ListGrantsRequest {
     /// None for all tenants.
     pub tenant: Option<Segment>,
-    /// If set, lists only this grantee and the patterns that cover it, in a single page.
+    /// If set, only this grantee and the patterns that match it are listed, in a single page.
     pub grantee: Option<Grantee>,
     pub limit: usize,
     /// The end of the previous page.
@@ -31,10 +31,10 @@ pub struct ListGrantsRequest {
 pub struct CallerSummary {
     pub caller: Caller,
     pub roles: RoleSet,
-    /// The caller's own grants, and then those of the patterns that cover it.
+    /// The caller's own grants, followed by the grants of the patterns that match the caller.
     pub records: Vec<GrantRecord>,
     pub revision: Revision,
-    /// The longest time that a learner may use keys without a leader.
+    /// The longest remaining time for which any learner may use keys without a leader, in milliseconds.
     pub cut_off_ms_left: u64,
 }
 
@@ -88,7 +88,7 @@ impl Service {
             let mut before = decide::read_grants_of(txn_ctx, &change.grantee)?;
             before.retain(|grant| grant.tenant == tenant);
             let changed = subject::changed_grant_texts(&before, &decision.outcome.grants);
-            // Without a change, the record names only the tenant.
+            // If no right changes, the audit record names only the tenant.
             ctx.set_audit_details(if changed.is_empty() { vec![subject::for_tenant_keys(&tenant)] } else { changed });
             Ok(decision)
         })

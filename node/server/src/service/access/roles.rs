@@ -48,7 +48,7 @@ pub struct RolePage {
     pub roles: Vec<RoleWithRevision>,
     /// Where the next page begins, if there is one.
     pub next: Option<RoleCursor>,
-    /// The revision that it reflects.
+    /// The revision that this page reflects.
     pub revision: Revision,
 }
 
@@ -60,7 +60,8 @@ impl Service {
 
         let (_, revision) = self
             .commit_change::<SetRole, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                // Custodians cannot read roles, so they must not probe their revisions either.
+                // Custodians may not read roles. So they may not set `expected` either, because they could use it to probe the revision
+                // of a role.
                 if expected.is_some() && !permit.has_role(RoleKind::Administrator) {
                     return Err(Error::Denied);
                 }
@@ -68,7 +69,7 @@ impl Service {
                 let before = decide::read_roles_and_grants(txn_ctx, &role.grantee)?;
                 check_role_has_expected_revision(expected, before.as_ref())?;
                 let before = before.map(|(role, _)| role);
-                // The audit record of a refused change shows what was requested.
+                // Set the requested rights as audit details now, so that the audit record shows them even if the change is refused.
                 let known = before.as_ref().and_then(CallerRoles::without_rights_unknown_to_roles);
                 ctx.set_audit_details(subject::changed_right_texts(known.as_ref(), Some(&role)));
 

@@ -27,7 +27,7 @@ impl ReplayableResult for TenantPolicy {
 }
 
 impl Service {
-    /// One page, and the revision that the answer reflects.
+    /// Returns one page of tenants, and the revision that the answer reflects.
     pub async fn list_tenants(&self, ctx: &RequestContext, after: TenantTag) -> Result<(TenantList, Revision), Error> {
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListTenants>(ctx.caller()?, Cluster, &read_view)?);
@@ -37,7 +37,8 @@ impl Service {
         Ok((decide::list_tenants(&txn_ctx, after, TENANTS_PER_PAGE)?, read_view.revision()))
     }
 
-    /// As [`Service::list_tenants`]. A caller who may not list tenants gets the tenants in which it has rights to keys, on one page.
+    /// As [`Service::list_tenants`], but also serves a caller who may not list tenants. That caller gets a single page with the tenants
+    /// in which it has rights to keys.
     pub async fn list_visible_tenants(
         &self,
         ctx: &RequestContext,

@@ -1,4 +1,4 @@
-//! The items of a batch, for its audit records: equal items share a record, and every item is counted in one record.
+//! Collects the items of a batch for the audit log. Equal items share one audit record, and every item is counted in exactly one record.
 
 use super::versions::UsedVersions;
 use claviger_core::audit::{AuditedContext, OutcomeCode};
@@ -19,7 +19,7 @@ impl KeyNames {
         KeyNames { resource: Some(name.clone()), destination: None }
     }
 
-    /// The names may be the same.
+    /// Names a source key and a destination key. Both may be the same key.
     pub fn pair(from: &KeyName, to: &KeyName) -> Self {
         KeyNames { resource: Some(from.clone()), destination: (from != to).then(|| to.clone()) }
     }
@@ -34,7 +34,7 @@ pub(crate) struct AuditedKeys {
 }
 
 impl AuditedKeys {
-    /// `audited_names`: the pairs of the context that are recorded.
+    /// `audited_names` selects the pairs of the encryption context that are recorded.
     pub fn new(names: KeyNames, context: &EncryptionContext, audited_names: &[String]) -> Self {
         AuditedKeys { context: AuditedContext::select(context, audited_names), names, versions: [0, 0] }
     }
@@ -60,7 +60,7 @@ pub(crate) struct AuditItemGroup {
 }
 
 impl AuditItems {
-    /// Items without an outcome yet.
+    /// Creates the items. They have no outcome yet.
     pub fn new(operation: Operation, keys: impl Iterator<Item = AuditedKeys>) -> Self {
         AuditItems(keys.map(|keys| AuditItem { operation, keys, outcome: None }).collect())
     }

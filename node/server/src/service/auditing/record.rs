@@ -20,7 +20,7 @@ pub(crate) struct AuditRecordFields<'a> {
     pub operation: Option<Operation>,
     pub origin: Option<&'a CallOrigin>,
     pub keys: &'a AuditedKeys,
-    /// The subject if it is not a key, and one changed detail. Both are texts of `claviger_core::decide::subject`.
+    /// The subject (if it is not a key), and one detail that changed. Both texts come from `claviger_core::decide::subject`.
     pub subject: Option<&'a String>,
     pub detail: Option<&'a String>,
     pub outcome: OutcomeCode,
@@ -71,7 +71,7 @@ impl Service {
         }
     }
 
-    /// An audit record, not written yet. While the node is sealed there is no key for the HMACs, so the record names no key and no tenant.
+    /// Builds an audit record without writing it. A sealed node has no key for the HMACs, so its records name no key and no tenant.
     pub(crate) fn build_audit_record(&self, fields: &AuditRecordFields<'_>) -> AuditRecord {
         let opened = self.seal.unsealed_keys().ok();
         let AuditedKeys { context, names, versions } = fields.keys;
@@ -89,7 +89,7 @@ impl Service {
         let details = || CallDetails {
             address: origin.and_then(|origin| origin.address),
             certificate_end: origin.and_then(|origin| origin.certificate_end),
-            // A protocol may still refuse the request after the key was used.
+            // Record key versions only on success. A protocol can refuse a request even after the key was used.
             key_versions: if fields.outcome == OutcomeCode::Ok { *versions } else { [0, 0] },
             tenants: match (tenant.flatten(), other_tenant.flatten()) {
                 (Some(one), Some(other)) if one != other => [Some(one), Some(other)],
@@ -120,8 +120,8 @@ impl Service {
         }
     }
 
-    /// Records a request that was refused before it became a call of the service. `outcome` applies if its caller is authenticated.
-    /// `token`: the credential of a refused token, if it is known, and the reason.
+    /// Records a request that was refused before it reached the service. `outcome` is used only if the caller is authenticated. For a
+    /// refused token, `token` holds the token's credential (if known) and the reason for the refusal.
     pub(crate) async fn audit_refused_request(
         &self,
         origin: Arc<CallOrigin>,
@@ -150,20 +150,21 @@ impl Service {
             self.metrics.count_responses(operation, outcome, 1);
         }
 
-        // Any program can cause this record. A record without an operation is only counted, so it does not use the disk reserve.
+        // Any program can cause this record, so it must not use up the disk reserve. Remove the operation, because records without an
+        // operation are only counted.
         if self.audit_log.is_reserve_in_use() {
             record.operation = None;
         }
 
-        // The request is refused even if the audit log cannot be written, so errors change nothing.
+        // Ignore write errors: the request is refused whether or not the audit log can be written.
         let written = self.audit_log.write_rate_limited(vec![record], self.boottime()).await;
         if written.is_ok() && self.config.strict_audit {
             let _ = self.audit_log.sync().await;
         }
     }
 
-    /// Records a TLS handshake in which the client's certificate was refused. The record has no key hash: the client has not proven
-    /// that it holds the key. `expired_at`: the certificate's end, if that was the reason.
+    /// Records a TLS handshake in which the client's certificate was refused. The record has no key hash, because the client has not
+    /// proven that it holds the key. `expired_at` is set if the certificate was refused because it had expired.
     pub fn audit_refused_certificate(&self, address: IpAddr, expired_at: Option<UnixMs>) {
         let origin = CallOrigin { certificate_end: expired_at, ..CallOrigin::new(None, Some(address)) };
         let fields = AuditRecordFields::new(None, OutcomeCode::Unauthenticated);

@@ -1,4 +1,4 @@
-//! Which key versions an answer was made with, for its audit record.
+//! Finds the key versions that produced an answer, for the answer's audit record.
 
 use crate::key_cache::{
     DecryptOutput, EncryptOutput, ExportedKeyVersion, PublicKey, PublicKeySet, ReEncryptOutput, Signing,

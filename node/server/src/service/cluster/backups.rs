@@ -12,7 +12,7 @@ use claviger_env::entropy;
 
 pub struct SnapshotConfirmation {
     pub lineage: Lineage,
-    /// None if the backup program is of version 0.4.0.
+    /// None if the confirmation comes from version 0.4.0 of the backup program.
     pub point: Option<BackupPoint>,
     pub problem: Option<BackupProblem>,
 }
@@ -74,7 +74,7 @@ impl Service {
         })
     }
 
-    /// From this node's own records. None below feature level 9.
+    /// Reads the backup coverage from this node's local records. Returns None below feature level 9.
     pub(crate) fn read_backup_coverage(&self) -> Option<BackupCoverage> {
         let view = self.ledger.view();
         if view.feature_level() < FeatureLevel::SAFE_ROTATION {

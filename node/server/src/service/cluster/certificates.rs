@@ -7,12 +7,12 @@ use claviger_core::spiffe::SpiffeId;
 use claviger_core::time::{DAY_MS, UnixMs};
 use std::collections::BTreeMap;
 
-/// `doctor` warns 60 days before an expiry. For a certificate with a lifetime below this limit, 60 days is more than a sixth of its
-/// lifetime.
+/// A certificate with a lifetime below this limit counts as short-lived. `doctor` warns 60 days before an expiry, which is more than a
+/// sixth of such a lifetime.
 const SHORT_LIFETIME_MS: u64 = 6 * 60 * DAY_MS;
 const CALLERS_MAX: usize = 1_024;
 
-/// Ordered by expiry.
+/// The validity period of a certificate. Periods are ordered by expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ValidityPeriod {
     pub expires_at: UnixMs,
@@ -31,16 +31,18 @@ impl ValidityPeriod {
 
 #[derive(Default)]
 pub(crate) struct CertificateStatus {
-    /// True while the newest certificate files are not those in use.
+    /// True while the newest certificate files have failed to load, so that older certificates are in use.
     pub reload_failed: bool,
-    /// The certificates and CAs in use, by their setting.
+    /// The certificates and CAs in use, each with the name of its setting.
     pub own: Vec<(&'static str, ValidityPeriod)>,
-    /// By identity. Audit records hold only the expiry of a certificate, which does not show its lifetime.
+    /// The callers' certificates, keyed by identity. They are kept here because audit records hold only a certificate's expiry, not its
+    /// lifetime.
     pub caller_certificates: BTreeMap<String, ValidityPeriod>,
 }
 
 impl Service {
-    /// The node stays healthy while its certificate for tokens or KMIP is valid. Otherwise those callers would be turned away too.
+    /// Fails if the certificate in `tls.clients` has expired, unless the certificate for tokens or KMIP is still valid. In that case the
+    /// node stays healthy, because a failed health check would also turn away the token and KMIP callers.
     pub(super) fn check_server_certificate(&self) -> Result<(), UnavailableReason> {
         let has_other = || ["tls.tokens", "tls.kmip"].iter().any(|setting| self.has_expired(setting) == Some(false));
         if self.has_expired("tls.clients") == Some(true) && !has_other() {
@@ -49,7 +51,8 @@ impl Service {
         Ok(())
     }
 
-    /// To Raft, an expired certificate looks like a broken network.
+    /// Replaces `NoQuorum` with `PeerCertificateExpired` if this node's peer certificate has expired. Raft cannot tell an expired
+    /// certificate from a broken network.
     pub(in crate::service) fn name_expired_peer_certificate(&self, reason: UnavailableReason) -> UnavailableReason {
         let is_cause = reason == UnavailableReason::NoQuorum && self.has_expired("tls.peers") == Some(true);
         if is_cause { UnavailableReason::PeerCertificateExpired } else { reason }

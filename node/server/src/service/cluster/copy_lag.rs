@@ -16,12 +16,15 @@ use parking_lot::Mutex;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Longer than two minutes, which is the interval between the copies of a backup program that has used up its budget.
+/// How far a copy may lag behind. This must exceed two minutes, because a backup program that has used up its budget makes a backup only
+/// every two minutes.
 const LAG_MAX: Duration = Duration::from_secs(180);
-/// A node that has just started knows nothing. A backup program needs a few seconds to find it again.
+/// How long a node trusts the copies after it starts. The node has no measurements yet, and a backup program needs a few seconds to find
+/// it again.
 const GRACE_AFTER_START: Duration = Duration::from_secs(30);
 const MEASURE_EVERY: Duration = Duration::from_secs(20);
-/// `claviger-backup run` asks for the backup status once a second while its backups succeed. `doctor` and the console ask too, but not at this pace.
+/// The gap between two status calls that indicates a backup program. `claviger-backup run` asks for the backup status once per second
+/// while its backups succeed. `doctor` and the console ask too, but at a different rate.
 const POLL_GAP: Range<Duration> = Duration::from_millis(500)..Duration::from_secs(2);
 const POLLS_OF_A_PROGRAM: u32 = 4;
 
@@ -34,17 +37,17 @@ const SECOND_REGION_BEHIND: InvalidRequest = InvalidRequest::FailedPrecondition(
      its nodes with `claviger doctor`, or have a cluster administrator run `claviger key policy --allow-kmip-without-backup 1h`",
 );
 
-/// All times are boot times.
+/// Tracks how far the backups and the second region lag behind. All times are in boottime.
 pub(crate) struct CopyLag(Mutex<LagState>);
 
 struct LagState {
     backups: CopyProgress,
     second_region: CopyProgress,
-    /// Without a newer sign of a backup program, the backups count as behind from this time on.
+    /// The backups count as behind from this time on, unless a backup program shows new activity first.
     program_deadline: Duration,
-    /// Earlier signs of a backup program no longer count.
+    /// Activity of a backup program before this time is ignored.
     program_doubted_at: Duration,
-    /// The last sign of a backup program at this node.
+    /// When this node last saw activity of a backup program.
     program_seen_at: Option<Duration>,
     last_poll: Duration,
     polls_in_a_row: u32,
@@ -113,15 +116,15 @@ impl CopyLag {
         self.0.lock().program_seen_at = Some(now);
     }
 
-    /// Call this when a rotation has timed out waiting for a backup. If the backup program still runs, it gives a new sign within a
-    /// second.
+    /// Call this when a rotation has timed out waiting for a backup. If the backup program is still running, it shows new activity within
+    /// a second.
     pub(in crate::service) fn doubt_backup_program(&self, now: Duration) {
         let mut state = self.0.lock();
         state.program_doubted_at = now;
         state.program_deadline = now;
     }
 
-    /// The value for this node's status.
+    /// Returns the time since this node last saw activity of a backup program, for the node's status.
     pub(super) fn program_silent_ms(&self, now: Duration) -> u64 {
         self.0.lock().program_seen_at.map_or(u64::MAX, |seen| now.saturating_sub(seen).as_millis() as u64)
     }
@@ -136,7 +139,8 @@ impl CopyLag {
 }
 
 impl Service {
-    /// Why the rule refuses a new object now. While the copies keep up, this reads no record and asks no node.
+    /// Returns the error if the rule `rotate_after_backup` refuses new objects now. While the copies keep up, this reads no record and
+    /// asks no other node.
     pub(in crate::service) fn find_copy_lag(&self) -> Option<InvalidRequest> {
         let refusal = self.copy_lag.find_refusal(self.boottime())?;
         let Ok(policy) = ClusterKeyPolicy::from_view(&self.ledger.view()) else { return Some(refusal) };
@@ -149,7 +153,7 @@ impl Service {
     pub(crate) async fn watch_copy_lag(&self) {
         let now = self.boottime();
         let view = self.ledger.view();
-        // Below this level, an administrator could not override a refusal.
+        // Treat the rule as off below this feature level, because an administrator could not override a refusal there.
         let is_rule_on = view.feature_level() >= FeatureLevel::KEY_POLICY_EXCEPTIONS
             && ClusterKeyPolicy::from_view(&view).is_ok_and(|policy| policy.rotate_after_backup);
 
@@ -160,7 +164,7 @@ impl Service {
         }
     }
 
-    /// Asks all members, because a backup program talks to only one of them.
+    /// Measures the lag of the copies. Asks all members, because a backup program talks to only one of them.
     pub(in crate::service) async fn measure_copy_lag(&self) {
         let now = self.boottime();
         let Ok(coverage) = BackupCoverage::from_view(&self.ledger.view()) else { return };

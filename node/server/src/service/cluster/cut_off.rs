@@ -1,6 +1,7 @@
 //! Lets an open learner keep using keys without a leader, for as long as the key policy's rule `serve_cut_off` and its lease allow.
 //!
-//! A voter never does this, because a surviving voter of a lost region would encrypt with keys that a takeover discards.
+//! A voter never uses keys without a leader. Otherwise a surviving voter of a lost region would encrypt with keys that a takeover
+//! discards.
 
 use crate::service::read_view::READ_VIEW_AGE_MAX;
 use crate::service::{AgeLimit, ReadOptions, ReadTimeouts, ReadView, Service};
@@ -18,14 +19,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Members confirm their leader, and report that to each other, twice a second.
+/// Time without a leader after which the leader counts as lost. Members confirm their leader twice per second, and report that to each
+/// other.
 const LEADER_LOST_AFTER: Duration = Duration::from_millis(1_500);
 /// A call keeps waiting for this long after the last confirmed round, because the node may be about to notice that it is cut off.
 const DETECTION_TIME_MAX: Duration = Duration::from_secs(6);
 
 #[derive(Default)]
 pub(crate) struct CutOffWatch {
-    /// All calls read this, so it needs no lock.
+    /// An atomic instead of a lock, because every call reads it.
     is_cut_off: AtomicBool,
     began: Notify,
     /// When this node last found no leader anywhere, in boottime.
@@ -33,7 +35,8 @@ pub(crate) struct CutOffWatch {
     opt_outs: Mutex<OptOutCache>,
 }
 
-/// Whether each tenant has opted out, at one revision. Only authorized calls add a tenant.
+/// Caches, for one revision, whether each tenant has opted out of the rule `serve_cut_off`. Only authorized calls add a tenant to the
+/// cache.
 #[derive(Default)]
 struct OptOutCache {
     revision: Revision,
@@ -81,7 +84,8 @@ impl Service {
         was_cut_off && (is_reconnecting || self.ledger.time_since_leader_confirmed() < LEADER_SILENCE)
     }
 
-    /// Returns None if the time is over, or if this node's state is in doubt. An answer may be sent two seconds after this check.
+    /// Returns how much longer the lease lets this node use keys without a leader. Returns None if that time is over, or if this node's
+    /// state is in doubt. Two seconds are subtracted, because an answer may be sent that long after this check.
     fn time_left_without_leader(&self) -> Option<Duration> {
         let confirmed_at = self.ledger.last_confirmed_round_start()?;
         if mutation!(CutOffWithoutRule) || (self.holds_lease() && mutation!(CutOffNeverEnds)) {
@@ -163,8 +167,9 @@ impl Service {
     }
 }
 
-/// Converts an error to the one that a cut-off node sends. Such a node cannot know whether a key, a version or a right is still missing,
-/// so the client must ask another node. Only two refusals are final: a malformed request, and a wrong signature for a named version.
+/// Converts an error to the error that a cut-off node sends. Such a node cannot know whether a missing key, version or right was added in
+/// the meantime, so the client must ask another node. Only two refusals are final: a malformed request, and a wrong signature for a named
+/// version.
 pub(crate) fn soften_refusal(error: Error) -> Error {
     use InvalidRequest::{
         BadField, BadName, BadNameIn, BadRequest, BadSignature, FieldTooLong, TooLong, TooManyInRequest, WrongPurpose,

@@ -31,7 +31,8 @@ impl FeatureLevelWatch {
         }
     }
 
-    /// Refuses unless the cluster has this feature level. A cluster that was just initialized or upgraded gets a moment to reach it.
+    /// Fails unless the cluster has reached this feature level. Waits briefly first, because a cluster that was just initialized or
+    /// upgraded may be about to reach it.
     pub(crate) async fn await_level(&self, level: FeatureLevel) -> Result<(), Error> {
         let has_level = || self.ledger.view().feature_level() >= level;
         if !has_level() {
@@ -44,7 +45,8 @@ impl FeatureLevelWatch {
         if has_level() { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade.into()) }
     }
 
-    /// A new cluster reaches the level for bound streams almost at once. During an upgrade, only one call waits for that level.
+    /// Waits for the feature level of context-bound streams, which a new cluster reaches almost at once. During an upgrade the wait times
+    /// out, and later calls do not wait again.
     pub(crate) async fn await_bound_streams(&self) {
         if !self.has_older_members.load(Ordering::Relaxed)
             && self.await_level(FeatureLevel::BOUND_STREAMS).await.is_err()
@@ -53,7 +55,8 @@ impl FeatureLevelWatch {
         }
     }
 
-    /// Returns true if audit records may have details, and may name workloads. An older release does not start on a log with either.
+    /// Returns true if audit records may have details and may name workloads. An older release refuses to start if its audit log contains
+    /// such records.
     pub(crate) fn has_teams_level(&self) -> bool {
         if self.reached_teams_level.load(Ordering::Relaxed) {
             return true;

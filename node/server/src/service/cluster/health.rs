@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Pause between two probes while they succeed. With `READ_VIEW_AGE_MAX` for the probe itself, a failure is known after
-/// 2.5 s.
+/// Pause between two successful probes. A probe itself may take `READ_VIEW_AGE_MAX`, so a failure is detected within 2.5 s.
 pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// How long a caller waits for the cluster while the probe fails. gRPC clients that ignore health checks then try the next node.
+/// How long a call waits for the cluster while the probe is failing. The wait is short, so that gRPC clients that ignore health checks
+/// soon try the next node.
 const WAIT_WHILE_FAILING: Duration = Duration::from_millis(250);
 
 impl Service {
@@ -42,7 +42,8 @@ impl Service {
         self.draining.load(Ordering::Relaxed)
     }
 
-    /// As [`Service::check_health`], but a cut-off node fails it. The status reports this, because released clients choose nodes by it.
+    /// As [`Service::check_health`], but also fails on a cut-off node. The node's status reports this result, because released clients
+    /// use the status to choose a node.
     pub fn check_health_with_current_data(&self) -> Result<(), UnavailableReason> {
         self.check_health()?;
         self.cut_off_time_left().map_or(Ok(()), |_| Err(UnavailableReason::CutOff))
@@ -78,8 +79,9 @@ impl ClusterProbe {
         ClusterProbe { ledger, clock, failure: Mutex::default() }
     }
 
-    /// Gets a read index and applies the log up to it, as every call does, unless a call has just done so. It also runs while the node is
-    /// sealed, so that the result is known when the node opens. Returns true if it succeeded.
+    /// Probes the cluster, and returns true on success. Like a call, the probe gets a read index and applies the log up to it. That step
+    /// is skipped if a call has just done it. The probe also runs while the node is sealed, so that the result is known when the node
+    /// opens.
     pub(crate) async fn run_once(&self, seal: &Seal) -> bool {
         let failure = if self.has_read_index_confirmed_within(PROBE_EVERY) {
             None
@@ -99,7 +101,8 @@ impl ClusterProbe {
         failure.is_none()
     }
 
-    /// On a slow disk, the read index can be too old when it has been applied. A call then asks again, and so does the probe.
+    /// Waits for a read index that is still fresh once the log is applied up to it. On a slow disk it can be too old by then, so the
+    /// probe asks again, as a call does.
     async fn read_fresh_state(&self) -> Result<(), LedgerUnavailable> {
         let deadline = runtime::now() + READ_VIEW_AGE_MAX + 2 * self.ledger.slow_disk_allowance();
         while !deadline.remaining().is_zero() {
@@ -118,7 +121,7 @@ impl ClusterProbe {
         Err(LedgerUnavailable::Behind)
     }
 
-    /// How long a caller waits for a leader, and for progress in applying the log.
+    /// Returns how long a call may wait for a leader, and for progress in applying the log. The wait is shorter while the probe fails.
     pub(in crate::service) fn limit_leader_wait(&self, configured: Duration) -> Duration {
         match self.current_failure() {
             Some(_) => configured.min(WAIT_WHILE_FAILING),
@@ -132,12 +135,12 @@ impl ClusterProbe {
         failure.filter(|_| !self.has_read_index_confirmed_within(READ_VIEW_AGE_MAX))
     }
 
-    /// The probe is overdue if the process has just started, or was paused.
+    /// Returns the probe's failure, or `NoQuorum` if the probe is overdue. It is overdue if the process has just started, or was paused.
     fn failure_or_overdue(&self) -> Option<UnavailableReason> {
         self.current_failure().or_else(|| self.is_overdue().then_some(UnavailableReason::NoQuorum))
     }
 
-    /// A slow disk may have delayed both the last probe and the current one.
+    /// The time limit is longer on a slow disk, which may have delayed both the last probe and the current probe.
     fn is_overdue(&self) -> bool {
         !self.has_read_index_confirmed_within(
             2 * PROBE_EVERY + 3 * self.ledger.slow_disk_allowance() + READ_VIEW_AGE_MAX,
@@ -149,7 +152,7 @@ impl ClusterProbe {
     }
 }
 
-/// The reason as `docs/errors.md` names it; empty for a healthy node.
+/// Returns the name of the reason as listed in `docs/errors.md`, or an empty string for a healthy node.
 pub(crate) fn not_serving_reason(health: Result<(), UnavailableReason>) -> &'static str {
     match health {
         Ok(()) => "",

@@ -1,4 +1,4 @@
-//! Keeps this learner's lease under the rule `serve_cut_off`, and finds the holders of leases that may lack a change.
+//! Maintains this learner's lease for the rule `serve_cut_off`, and finds lease holders that may not have applied a change yet.
 
 use crate::service::{ReadOptions, Service};
 use claviger_core::cluster::member_list::MemberRole;
@@ -19,13 +19,13 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 /// A learner that is about to be removed takes no new lease for this long.
 const REMOVAL_PAUSE: Duration = Duration::from_secs(30);
-/// How long a holder may take to apply a change, and the pause before it is asked again.
+/// How long a lease holder may take to apply a change, and the pause before it is asked again.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(crate) struct OwnLease {
-    /// All calls read this, so it needs no lock.
+    /// An atomic instead of a lock, because every call reads it.
     is_held: AtomicBool,
     state: Mutex<LeaseState>,
 }
@@ -33,16 +33,17 @@ pub(crate) struct OwnLease {
 #[derive(Default)]
 struct LeaseState {
     held: Option<HeldLease>,
-    /// In boottime.
+    /// The node takes no new lease before this time, in boottime.
     paused_until: Duration,
-    /// A cut-off node needs the rule for each call, so it decodes the key policy only once per revision.
+    /// The cached value of the rule `serve_cut_off`. A cut-off node needs it for each call, so the key policy is decoded only once per
+    /// revision.
     rule: Duration,
     rule_read_at: Option<Revision>,
 }
 
 #[derive(Clone, Copy)]
 struct HeldLease {
-    /// In boottime, and before the lease was decided.
+    /// When this node began to request the lease, in boottime. The time is read before the lease's transaction is decided.
     requested_at: Duration,
     serve_cut_off: Duration,
 }
@@ -92,12 +93,12 @@ impl Service {
         Some(confirmed_at.min(latest_start) + allowed)
     }
 
-    /// Reads this node's local records. Returns zero if the rule is off.
+    /// Returns the duration of the rule `serve_cut_off` from this node's local records, or zero if the rule is off.
     pub(crate) fn serve_cut_off_rule(&self) -> Duration {
         read_rule(&self.ledger.view())
     }
 
-    /// Reads this node's local records.
+    /// Returns the leases in this node's local records.
     pub(crate) fn read_leases(&self) -> Vec<Lease> {
         let view = self.ledger.view();
         decide::read_leases(&view, view.applied_position().cluster_time).unwrap_or_default()
@@ -156,7 +157,8 @@ impl Service {
         };
         drop(read_view);
 
-        // The new lease may replace a longer one, even if this node never learns the outcome.
+        // Shorten the held lease before proposing. The new lease may replace a longer one, even if this node never learns the outcome of
+        // the proposal.
         if let Some(held) = &mut self.lease.state.lock().held {
             held.serve_cut_off = held.serve_cut_off.min(serve_cut_off);
         }
@@ -205,7 +207,7 @@ impl Service {
         Ok(())
     }
 
-    /// The leases of learners that may use keys, and have not shown that they have `revision`.
+    /// Returns the leases of learners that may be using keys and have not confirmed that they have applied `revision`.
     pub(in crate::service) async fn find_leases_without_revision(&self, revision: Revision) -> Vec<Lease> {
         let deadline = runtime::now() + CONFIRMATION_WAIT;
         let confirm = async |lease: Lease| loop {

@@ -19,28 +19,28 @@ use std::time::Duration;
 pub(in crate::service) const STATUS_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait for other nodes to confirm that they have the same state.
 const STATE_CONFIRMATION_WAIT: Duration = Duration::from_secs(2);
-/// Replaces a member's own claim that it serves.
+/// The not-serving reason of a member whose state has diverged. It overrides the member's own report that it is serving.
 pub(super) const DIVERGED: &str = "diverged";
 
 /// The status of one node, as it reports itself, or as unreachable.
 #[derive(Clone, Debug)]
 pub struct NodeStatusView {
     pub node: NodeId,
-    /// Its address for peers, as it announced or as configured.
+    /// The node's peer address, either announced by the node or taken from the configuration.
     pub address: String,
     /// Its location, as it last announced.
     pub location: Option<Segment>,
     /// Its entry in the newest member list, once the cluster is initialized.
     pub member: Option<Member>,
-    /// True if it is a voter in Raft's membership as this node knows it; none if it is not in that membership.
+    /// Whether the node is a voter in the Raft membership that this node knows. None if the node is not in that membership.
     pub votes: Option<bool>,
-    /// The log index up to which its log matches the leader's. Known only if the leader is asked.
+    /// The log index up to which the node's log matches the leader's log. Only the leader knows this value.
     pub matched: Option<u64>,
     /// Its own report, if it answered in time.
     pub report: Option<peer::StatusResponse>,
     /// True if the node is reachable, but refuses calls from this node.
     pub refuses: bool,
-    /// Why this node cannot connect to it, if that is known.
+    /// Why the connection to the node failed, if the reason is known.
     pub dial_failure: Option<DialFailure>,
     /// How long the node's lease lets it use keys without a leader, according to the local records.
     pub lease_ms_left: Option<u64>,
@@ -53,7 +53,8 @@ impl NodeStatusView {
 
     /// Returns true if the node answers and can take part in Raft. A voter with a wiped disk answers, but cannot vote.
     pub(crate) fn is_reachable_and_not_wiped(&self) -> bool {
-        // A node that has just joined has heard a leader, and so has a term.
+        // A node that has just joined is not wiped. It can be recognized by its term, which is above 0 once the node has heard from a
+        // leader.
         let wiped = |report: &peer::StatusResponse| {
             report.seal() == peer::PeerSeal::Unfounded && (self.votes == Some(true) || report.term == 0)
         };
@@ -141,8 +142,8 @@ impl Service {
         self.env.network.dial_failure(&self.ledger.address_of_node(node)?)
     }
 
-    /// Returns true if the node reports at any of its known addresses that it is open. All are asked, because an attacker with the node's
-    /// key could announce a false address.
+    /// Returns true if the node reports at any of its known addresses that it is open. All addresses are asked, because an attacker with
+    /// the node's key could announce a false address.
     pub(crate) async fn is_peer_unsealed_at_any_address(&self, node: NodeId) -> bool {
         let addresses = self.ledger.peer_addresses(node);
         let queries = addresses
@@ -156,7 +157,7 @@ impl Service {
             .any(|(_, report): (_, peer::StatusResponse)| report.seal() == peer::PeerSeal::Open)
     }
 
-    /// 0 while the node is sealed.
+    /// Returns 0 while the node is sealed.
     pub(crate) fn count_unreadable_records(&self) -> usize {
         self.seal.unsealed_keys().map_or(0, |opened| opened.unreadable_records.count(&self.ledger.view()))
     }

@@ -17,7 +17,8 @@ use std::time::Duration;
 /// Maximum number of concurrent snapshot exports. Each export keeps old versions of the records on the disk.
 const CONCURRENT_EXPORTS_MAX: usize = 2;
 
-/// Longest time for one file, in seconds. Otherwise a caller that stops reading would keep old versions forever.
+/// Longest time that the export of one file may take, in seconds. Without this limit, a caller that stops reading would keep old record
+/// versions on the disk forever.
 const EXPORT_SECONDS_MAX: u64 = 3_600;
 
 type PinnedExport = Mutex<Option<(SnapshotExport, Arc<()>)>>;
@@ -40,13 +41,13 @@ enum SnapshotFileStage {
 }
 
 impl Service {
-    /// Exports the current state, as fresh as every other answer.
+    /// Begins to export the current state. The state is as fresh as the state behind any other answer.
     pub async fn begin_snapshot_export(self: &Arc<Self>, ctx: &RequestContext) -> Result<SnapshotFile, Error> {
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let _permit = self.authorize::<SaveSnapshot>(ctx.caller()?, Cluster, &read_view)?;
         drop(read_view);
 
-        // A snapshot of a rehearsal node would look like the newest backup.
+        // Refuse on a rehearsal node, because its snapshot would look like the newest backup.
         if self.ledger.is_restore_rehearsal() {
             return Err(InvalidRequest::FailedPrecondition(
                 "this node only rehearses a restore: save the real cluster",
@@ -80,7 +81,7 @@ impl Service {
 }
 
 impl SnapshotFile {
-    /// The next bytes of the file, at most one part; none after its end.
+    /// Returns the next bytes of the file, up to one part. Returns None after the end of the file.
     pub fn next_piece(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let mut pinned = self.pinned.lock();
         let (export, _) = pinned.as_mut().ok_or(UnavailableReason::Deadline)?;

@@ -39,7 +39,7 @@ pub struct BatchResponse<T> {
 
 #[allow(private_bounds, reason = "only this module decides which requests a batch may hold")]
 impl<T: KeyOperation> BatchRequest<T> {
-    /// Items that could not be parsed hold their error, and are answered with it.
+    /// Builds a batch. An item that could not be parsed holds its parse error, and gets that error as its answer.
     ///
     /// # Errors
     /// The batch has no items, more than [`BATCH_ITEMS_MAX`], or more than [`BATCH_BYTES_MAX`].
@@ -97,7 +97,7 @@ impl Service {
         self.run_batch::<BatchSign, _>(ctx, req).await
     }
 
-    /// One read view serves all items. Its age is checked after the last item.
+    /// Answers all items from one read view. The view's age is checked after the last item.
     async fn run_batch<A, U>(
         &self,
         ctx: &RequestContext,
@@ -145,8 +145,8 @@ impl Service {
                     let computed = Box::pin(turns).await;
                     items = computed.items;
 
-                    // The workers may take longer than a read view stays valid. The answers are valid for the last read
-                    // view if no record that they depend on has changed.
+                    // The workers may take longer than a read view stays valid. Their answers are still valid for the last read view,
+                    // provided that no record they depend on has changed.
                     read_view = self.current_read_view(computed.limit);
                     if self.versions_of_rights_and_key_records::<A, U>(ctx, &read_view, &items)? != before {
                         continue;
@@ -157,19 +157,19 @@ impl Service {
 
             if hsm_keys.has_requests() {
                 drop((answers, read_view, admission));
-                // The rest of the time is for the items that do not need the HSM.
+                // Wait for only three quarters of the time, to leave time for answering the items that do not need the HSM.
                 let wait = ctx.time_left_up_to(DERIVATION_WAIT) * 3 / 4;
                 Box::pin(self.fetch_message_keys(ctx.caller()?, &hsm_keys, wait)).await;
                 continue;
             }
 
-            // Clients ask another node only if the whole call fails.
+            // If the HSM is unavailable and no item succeeded, fail the whole call, because only then do clients try another node.
             let is_hsm_away = answers.iter().any(|answer| answer.as_ref().err() == Some(&HSM_AWAY));
             if is_hsm_away && answers.iter().all(Result::is_err) {
                 return Err(HSM_AWAY);
             }
 
-            // Newer records do not help an item that could not be parsed.
+            // Ignore items that could not be parsed: repeating them with newer records would not help.
             let parsed_answers = answers.iter().zip(&items).filter(|(_, item)| item.is_ok());
             if attempts.must_repeat(parsed_answers.filter_map(|(answer, _)| answer.as_ref().err())) {
                 continue;

@@ -44,7 +44,7 @@ impl<'a> CallerAccess<'a> {
         Ok(permit)
     }
 
-    /// The keys; `Sealed` if the node is sealed.
+    /// Returns access to the keys, or the error `Sealed` if the node is sealed.
     pub(in crate::service) fn key_access(&self) -> Result<&KeyAccess<'a>, Error> {
         self.key_access.as_ref().map_err(Clone::clone)
     }

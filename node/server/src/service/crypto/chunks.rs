@@ -46,7 +46,7 @@ pub struct EncryptStreamRequest {
     pub name: KeyName,
     /// Authenticated with every chunk.
     pub context: EncryptionContext,
-    /// The read view reflects at least this revision.
+    /// The read view must reflect at least this revision.
     pub min_revision: Revision,
 }
 
@@ -56,7 +56,7 @@ pub struct DecryptStreamRequest {
     pub context: EncryptionContext,
     /// The first 112 bytes of the encrypted stream. The pieces hold the rest.
     pub header: Vec<u8>,
-    /// The read view reflects at least this revision.
+    /// The read view must reflect at least this revision.
     pub min_revision: Revision,
 }
 
@@ -67,7 +67,7 @@ pub trait StreamStart: Send + Sync + 'static {
     fn context(&self) -> &EncryptionContext;
     /// The read view must reflect at least this revision.
     fn min_revision(&self) -> Revision;
-    /// Authorizes the caller and begins.
+    /// Authorizes the caller, and creates the processor for the stream's chunks.
     #[doc(hidden)]
     fn authorize_and_create_processor(&self, access: &CallerAccess<'_>) -> Result<Self::Processor, Error>;
 }
@@ -117,7 +117,7 @@ pub struct ChunkStream<C, P> {
     header: StreamHeader,
     /// The revision at which the stream was opened.
     revision: Revision,
-    /// The request that all chunks belong to. None once its audit record is written.
+    /// The request that all chunks belong to. None once the request's audit record is written.
     ctx: Option<RequestContext>,
     pieces: P,
     cutter: Option<Chunker>,
@@ -214,7 +214,8 @@ where
     P: Stream<Item = Result<StreamInput<A>, Error>> + Send + Unpin + 'static,
     A: StreamStart,
 {
-    /// The finished chunks; an error ends the stream. A decrypted text is complete only if the stream ends without an error.
+    /// Returns the stream of processed chunks. An error ends the stream. A decrypted text is complete only if the stream ends without an
+    /// error.
     pub fn into_output_stream(self) -> impl Stream<Item = Result<SecretBytes, Error>> + Send + 'static {
         let idle_timer = self.idle_timer.clone();
         let answers = stream::unfold(Some(self), |chunks| async move {
@@ -269,7 +270,7 @@ where
         Ok((chunks, None))
     }
 
-    /// The next piece; none at the end of the input.
+    /// Returns the next piece, or None at the end of the input.
     async fn receive_piece(&mut self) -> Result<Option<SecretBytes>, Error> {
         let piece = match select(&mut self.stopping, self.pieces.next()).await {
             Either::Left(((), _)) => return Err(UnavailableReason::Stopping.into()),
@@ -328,11 +329,11 @@ where
         ctx.audit_answer(Ok(chunk)).await.into_inner()
     }
 
-    /// Writes the audit record with the error, if there is none yet.
+    /// Records the error in the audit log, unless the stream's audit record is already written.
     async fn audit_failure(&mut self, error: Error) -> Error {
         let Some(ctx) = self.ctx.take() else { return error };
 
-        // Otherwise an old read view would replace the real error with `Overloaded`.
+        // Skip the staleness check. Otherwise an old read view would replace the real error with `Overloaded`.
         ctx.exempt_answer_from_staleness_check();
         let audited: Result<(), Error> = ctx.audit_answer(Err(error.clone())).await.into_inner();
         audited.err().unwrap_or(error)

@@ -26,8 +26,8 @@ pub struct DataKeyRequest {
     /// From [`DATA_KEY_BYTES_MIN`] to [`RANDOM_BYTES_MAX`].
     pub length_bytes: usize,
     pub without_plaintext: bool,
-    /// Only Transit sets this, because its ciphertext prefix names the version. If it is set, RSA and Transit keys can also encrypt data
-    /// keys. They use this version, or the primary version if it is 0.
+    /// If set, RSA and Transit keys can also encrypt data keys. They use this key version, or the primary version if it is 0. Only the
+    /// Transit API sets this field, because its ciphertext prefix names the version.
     pub transit_version: Option<u32>,
     pub read: ReadOptions,
 }
@@ -116,7 +116,7 @@ impl Service {
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
-    /// For a new stream or an existing one. Also returns the revision that the answer reflects.
+    /// Returns the message key of a new or an existing stream, and the revision that the answer reflects.
     pub async fn generate_or_open_message_key(
         &self,
         ctx: &RequestContext,
@@ -126,7 +126,7 @@ impl Service {
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
-    /// For a new stream whose key depends on its context. Also returns the revision that the answer reflects.
+    /// Returns the key of a new stream, bound to the stream's context. Also returns the revision that the answer reflects.
     pub async fn generate_file_key(
         &self,
         ctx: &RequestContext,
@@ -143,7 +143,7 @@ impl Service {
         .await
     }
 
-    /// At most [`RANDOM_BYTES_MAX`] bytes.
+    /// Returns up to [`RANDOM_BYTES_MAX`] random bytes.
     pub async fn generate_random_bytes(&self, ctx: &RequestContext, length_bytes: usize) -> Result<SecretBytes, Error> {
         drop(self.await_view_and_authorize_cluster_call::<GenerateRandomBytes>(ctx).await?);
 

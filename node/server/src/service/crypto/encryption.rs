@@ -17,14 +17,14 @@ use claviger_core::policy::Operation;
 use claviger_core::policy::action::{Decrypt, Encrypt, ReEncrypt};
 use claviger_core::secret::SecretBytes;
 
-/// Maximum number of attempts to compute an answer, if the answer keeps becoming too old.
+/// Maximum number of attempts to compute an answer. An attempt is repeated if its answer became too old to send.
 pub(super) const COMPUTE_ATTEMPTS_MAX: usize = 8;
 
 pub struct EncryptRequest {
     pub name: KeyName,
     /// At most 64 KiB.
     pub plaintext: SecretBytes,
-    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
+    /// The version of an RSA or Transit key, or 0 for the primary version. For other keys this is 0.
     pub version: u32,
     /// Authenticated with the ciphertext.
     pub context: EncryptionContext,
@@ -35,9 +35,9 @@ pub struct EncryptRequest {
 pub struct DecryptRequest {
     pub name: KeyName,
     pub ciphertext: Vec<u8>,
-    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
+    /// The version of an RSA or Transit key, or 0 for the primary version. For other keys this is 0.
     pub version: u32,
-    /// The context that it was encrypted with.
+    /// The context that the ciphertext was encrypted with.
     pub context: EncryptionContext,
     /// How fresh the key's state must be. Ignored in a batch, which has one read view for all items.
     pub read: ReadOptions,
@@ -47,9 +47,9 @@ pub struct ReEncryptRequest {
     /// The key that the ciphertext was made with.
     pub name: KeyName,
     pub ciphertext: Vec<u8>,
-    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
+    /// The version of an RSA or Transit key, or 0 for the primary version. For other keys this is 0.
     pub version: u32,
-    /// The context that it was encrypted with.
+    /// The context that the ciphertext was encrypted with.
     pub context: EncryptionContext,
     /// The key for the new ciphertext, if it differs from the source key.
     pub destination: Option<KeyName>,
@@ -64,7 +64,7 @@ pub struct ReEncryptRequest {
 /// A use of keys that needs no transaction: rights and the keys' state are checked with one read view.
 pub(crate) trait KeyOperation: Send + Sync + 'static {
     type Output: VersionedOutput + Send + 'static;
-    /// The operation that it is authorized and recorded as.
+    /// The operation under which the request is authorized and audited.
     const OPERATION: Operation;
     fn key_names(&self) -> KeyNames;
     /// Size of the plaintext or ciphertext.
@@ -169,7 +169,8 @@ impl ReEncryptRequest {
     fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: [OaepHash; 2]) -> Result<ReEncryptOutput, Error> {
         let from = access.authorize::<ReEncrypt>(self.name.clone())?;
 
-        // With another key or context, an accomplice could decrypt the result. So that case needs the rights to decrypt and to encrypt.
+        // If the key or the context changes, an accomplice of the caller might be able to decrypt the new ciphertext. So in that case the
+        // caller needs the rights to decrypt and to encrypt.
         let new_context = self.new_context.as_ref().unwrap_or(&self.context);
         let is_in_place = *self.destination_key() == self.name && *new_context == self.context;
         let to = if is_in_place && from.allows_same_key_and_context() {
@@ -195,7 +196,7 @@ struct FinishedWork<T, W> {
     output: T,
     /// The view that `output` was computed with.
     read_view: ReadView,
-    /// Handed back for another attempt: it may have moved to a worker thread.
+    /// The closure is returned for the next attempt, because it may have been moved to a worker thread.
     work: W,
 }
 
@@ -333,7 +334,7 @@ impl Service {
         .await
     }
 
-    /// Access to the keys with this read view; `Sealed` if the node is sealed.
+    /// Returns access to the keys with this read view, or the error `Sealed` if the node is sealed.
     pub(in crate::service) fn key_access<'a>(
         &'a self,
         read_view: &'a ReadView,

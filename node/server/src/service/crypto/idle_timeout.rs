@@ -80,7 +80,7 @@ async fn drop_stream_when_idle<T>(shared: Arc<Mutex<IdleStreamState<T>>>, idle_t
         (shared.inner.take(), shared.waker.take())
     };
 
-    // Dropped outside the lock, because dropping it writes an audit record.
+    // Drop the stream outside the lock, because dropping it writes an audit record.
     drop(inner);
     if let Some(waker) = waker {
         waker.wake();

@@ -1,9 +1,9 @@
 //! A stream of items from one caller. Items that arrive together share one read view, taken after they arrived. Each
 //! item is authorized, executed and audited on its own.
 //!
-//! Items are processed only while gRPC asks for the next answer, a few at a time; an answer that became too old before
-//! it was sent is computed again. So a caller that stops reading stops its stream, and the stream costs no more than
-//! its limits. No key is held between two answers, except for the message keys of items that have waited for the HSM.
+//! Items are processed a few at a time, and only while gRPC asks for the next answer. So a caller that stops reading stops its stream,
+//! and the stream never uses more than its limits allow. An answer that became too old before it was sent is computed again. No key is
+//! held between two answers, except for the message keys of items that have waited for the HSM.
 
 mod coalescer;
 mod limits;
@@ -35,7 +35,7 @@ use std::time::Duration;
 /// How long a caller may leave answers unread while the stream holds items, in milliseconds.
 pub(crate) const ANSWERS_UNREAD_MS_MAX: u64 = 30_000;
 
-/// Most items that are answered and recorded in one batch.
+/// Maximum number of items that are answered and audited in one batch.
 pub(crate) const ITEMS_PER_BATCH_MAX: usize = 64;
 /// A batch ends once its plaintexts and ciphertexts reach this many bytes, so that other callers get their turn.
 const BYTES_PER_BATCH_MAX: usize = 256 << 10;
@@ -46,7 +46,7 @@ pub struct PipelineItem {
     pub req: PipelineRequest,
 }
 
-/// A request that could not be parsed holds the error: the item is answered with it, and recorded.
+/// The request of one item. If it could not be parsed, it holds the parse error, and the item is answered and audited with that error.
 pub enum PipelineRequest {
     Encrypt(Result<EncryptRequest, Error>),
     Decrypt(Result<DecryptRequest, Error>),
@@ -81,7 +81,7 @@ struct QueuedItem {
     req: Box<PipelineRequest>,
     ctx: RequestContext,
     bytes: usize,
-    /// How often it was computed already.
+    /// How many times the item has been computed so far.
     attempts: usize,
 }
 
@@ -89,7 +89,7 @@ struct QueuedItem {
 struct ItemGroup {
     items: VecDeque<QueuedItem>,
     read: ReadOptions,
-    /// The result of their shared read index round. If it is an error, each item is answered with it.
+    /// The result of the read index round that the items share. If it is an error, each item is answered with that error.
     limit: Result<AgeLimit, Error>,
     read_attempts: usize,
     hsm_keys: HsmMessageKeys,
@@ -188,7 +188,7 @@ impl Service {
         ComputedBatch { computed: requests.into_iter().zip(pending).map(to_computed).collect(), needs_hsm, rest: group }
     }
 
-    /// Computes in place, or on a worker if an item is slow.
+    /// Computes the items on this thread, or on a worker thread if an item is slow.
     async fn compute_items(
         self: &Arc<Self>,
         caller: &Caller,
@@ -213,7 +213,8 @@ impl Service {
         }
         drop(read_view);
 
-        // Use a separate task: a stream is not polled while its caller does not read, so it must hold neither a worker nor the keys.
+        // Use a separate task. A stream is not polled while its caller does not read, so the stream itself must not hold a worker or the
+        // keys.
         let service = self.clone();
         let caller = caller.clone();
         let hsm_keys = group.hsm_keys.clone();
@@ -237,8 +238,8 @@ impl Service {
         Arrival { arrived_at: self.boottime(), seal: self.current_seal_state() }
     }
 
-    /// Returns the error if the caller may no longer open pipelines. Uses the records that this node has applied, which are at least as
-    /// new as the records that just caused an item to be refused.
+    /// Returns an error if the caller may no longer open pipelines. This is called after an item was refused. It uses this node's applied
+    /// records, which are at least as new as the records that caused the refusal.
     fn pipeline_refusal(&self, caller: &Caller) -> Option<Error> {
         let view = self.ledger.view();
         let opened = self.seal.unsealed_keys().ok();
@@ -251,10 +252,10 @@ fn refuses_caller(error: &Error) -> bool {
     matches!(error, Error::Denied | Error::Unauthenticated(_) | Error::Unavailable(UnavailableReason::Contended))
 }
 
-/// When items arrived, and this node's seal state then: shared by all items that are received at once.
+/// The arrival time of items, and this node's seal state at that time. All items that are received together share one value.
 #[derive(Clone, Copy)]
 struct Arrival {
-    /// In boottime.
+    /// When the items arrived, in boottime.
     arrived_at: Duration,
     seal: NodeSealState,
 }
@@ -349,8 +350,8 @@ impl ItemGroup {
         }
     }
 
-    /// Returns how many items to compute in the next batch, at least one. An item whose answer became too old before is computed alone,
-    /// because a larger batch could be late again, and each attempt is recorded in the audit log.
+    /// Returns how many items to compute in the next batch, at least one. If an item's previous answer became too old to send, the item
+    /// is computed alone. A larger batch could be too slow again, and each attempt is recorded in the audit log.
     fn next_batch_size(&self) -> usize {
         if self.items.front().is_some_and(|first| first.attempts > 0) {
             return 1;

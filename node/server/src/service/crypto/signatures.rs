@@ -25,12 +25,12 @@ pub struct SignRequest {
 
 pub struct SignVersionRequest {
     pub sign: SignRequest,
-    /// 0 for the primary one.
+    /// The key version, or 0 for the primary version.
     pub version: u32,
     pub format: SignatureEncoding,
 }
 
-/// As an item of a batch.
+/// Lets the request be an item of a batch.
 impl KeyOperation for SignVersionRequest {
     type Output = VersionedSignature;
     const OPERATION: Operation = Operation::Sign;
@@ -57,7 +57,7 @@ impl KeyOperation for SignVersionRequest {
 
 pub struct KeyVersionRef {
     pub name: KeyName,
-    /// 0 for the primary one.
+    /// The key version, or 0 for the primary version.
     pub version: u32,
     pub read: ReadOptions,
 }
@@ -139,7 +139,7 @@ impl Service {
         });
 
         match verified.await {
-            // The primary version may be newer than this node knows.
+            // A cut-off node may not know the newest primary version, so the signature may still be valid.
             Err(Error::InvalidRequest(InvalidRequest::BadSignature))
                 if !names_version && self.cut_off_time_left().is_some() =>
             {

@@ -24,7 +24,7 @@ pub(crate) struct WorkerPool {
     /// Lets only a few calls of each caller into the queue of `threads`, so that callers take turns.
     callers: CallerLimit,
     threads: Arc<Semaphore>,
-    /// A thread of its own, because a new RSA key takes as long as a thousand signatures.
+    /// RSA key generation has its own thread, because generating one key takes as long as a thousand signatures.
     generator: Arc<Semaphore>,
     /// Lets only one key of each tenant into the queue of `generator`, so that tenants take turns.
     generating_tenants: PerCaller<Semaphore>,
@@ -41,9 +41,9 @@ pub(in crate::service) struct ReservedWorker {
 /// The maximum age of the records that slow work may use.
 #[derive(Clone, Copy)]
 pub(in crate::service) struct Freshness {
-    /// From the caller's last read index round.
+    /// The age limit from the caller's last read index round.
     pub limit: AgeLimit,
-    /// For a new round, if the wait for a thread has used up half of `limit`.
+    /// The options for a new read index round. One is needed if waiting for a thread has used up half of `limit`.
     pub read: ReadOptions,
     pub continues_when_cut_off: bool,
 }
@@ -55,7 +55,7 @@ impl Freshness {
 }
 
 pub(super) struct WorkerAnswers<I, T> {
-    /// One for each item, or the reason why no worker could be reserved.
+    /// One answer for each item, or the reason why no worker could be reserved.
     pub answers: Result<Vec<Result<T, Error>>, Error>,
     pub items: Vec<I>,
     /// The age limit of the last read view.
@@ -78,7 +78,7 @@ impl WorkerPool {
         }
     }
 
-    /// `Overloaded` if the generation cannot begin within `wait`.
+    /// Generates an RSA key. Fails with `Overloaded` if the generation cannot begin within `wait`.
     pub(crate) async fn generate_rsa(
         &self,
         tenant: &Segment,
@@ -97,7 +97,7 @@ impl WorkerPool {
 }
 
 impl ReservedWorker {
-    /// `Overloaded` if no thread is free within `wait`.
+    /// Reserves a worker thread. Fails with `Overloaded` if no thread becomes free within `wait`.
     pub(in crate::service) async fn reserve(
         service: &Arc<Service>,
         caller: &Caller,
@@ -123,7 +123,7 @@ impl ReservedWorker {
         Ok(ReservedWorker { service: service.clone(), caller: caller.clone(), limit, permits })
     }
 
-    /// The thread stays taken until `work` ends, even if the caller has left.
+    /// Runs `work` on the reserved thread. The thread stays reserved until `work` ends, even if the caller has disconnected.
     pub(in crate::service) async fn run_on_blocking_thread<T: Send + 'static>(
         self,
         hsm_keys: HsmMessageKeys,

@@ -13,17 +13,18 @@ use futures_util::stream::{self, StreamExt};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
-/// Limits the calls that wait for message keys. Once a second, all encryptions with one key wait at the same time, so this limit is well
-/// above the limit for signatures.
+/// Limits the calls that wait for message keys. This limit is well above the limit for signatures, because once per second all
+/// encryptions with one key wait for a new message key at the same time.
 const WAITING_CALLS: CallsMax = CallsMax { per_key: 256, per_id: 448, node: 512 };
-/// Equals the number of requests that the HSM works on at once. With a higher value, a batch would only queue ahead of other calls.
+/// Maximum number of concurrent derivations for one call. It equals the number of requests that the HSM works on at once. A higher value
+/// would only put a batch's requests in the queue ahead of other calls.
 const DERIVATIONS_PER_CALL: usize = 4;
 pub(in crate::service) const DERIVATION_WAIT: Duration = HSM_SIGN_WAIT;
 pub(in crate::service) const HSM_AWAY: Error = Error::Unavailable(UnavailableReason::HsmCannotSign);
 
 pub(crate) struct HsmDerivations {
     callers: CallerLimit,
-    /// The next message key of each version that encrypts, while calls wait for it.
+    /// The next message key of each key version that is used to encrypt. An entry exists only while calls wait for that message key.
     next_message_keys: PerCaller<OnceCell<DerivationResult>>,
 }
 
@@ -34,7 +35,7 @@ impl HsmDerivations {
 }
 
 impl Service {
-    /// For a call with one result. Fails if the HSM could not answer.
+    /// Fetches the message keys for a call that has a single result. Fails if the HSM could not answer.
     pub(in crate::service) async fn fetch_keys_for_call(
         &self,
         ctx: &RequestContext,
@@ -44,7 +45,8 @@ impl Service {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Answers each request in `keys` with a key or an error. If any error is not caused by a ciphertext, returns one such error.
+    /// Answers each request in `keys` with a message key or an error. If some of the errors were not caused by a bad ciphertext, returns
+    /// one of those errors.
     pub(in crate::service) async fn fetch_message_keys(
         &self,
         caller: &Caller,

@@ -19,10 +19,10 @@ const TICK: Duration = Duration::from_secs(1);
 const SCAN_EVERY: Duration = Duration::from_secs(3_600);
 /// How soon a node notices that an operator has copied a missing key into its HSM.
 const RECHECK_EVERY: Duration = Duration::from_secs(5);
-/// Time allowed between a failed test of a new key and the moment when its transaction is applied.
+/// If a new key fails its test on this node, the next scan waits this long, so that the key's transaction can be applied first.
 const COMMIT_WAIT: Duration = Duration::from_secs(3);
 const FIND_WAIT: Duration = Duration::from_secs(10);
-/// Reading this many keys takes about as long as one call.
+/// Number of keys that one step reads. Reading this many keys takes about as long as serving one call.
 const KEYS_PER_STEP: usize = 128;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 
@@ -33,7 +33,7 @@ pub(crate) struct HsmInventory {
     lookup: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Cleared when the node is sealed, because it holds names.
+/// This state is cleared when the node is sealed, because it holds key names.
 #[derive(Default)]
 struct InventoryState {
     /// None means that the next scan is due now.
@@ -42,12 +42,13 @@ struct InventoryState {
     unchecked: BTreeSet<KeyName>,
     /// The numbers of each key's missing versions.
     missing: BTreeMap<KeyName, BTreeSet<u32>>,
-    /// The HSM objects that have failed to sign. Finding such an object is not enough to clear it: it must sign successfully again.
+    /// The HSM objects that have failed to sign. An object leaves this set only after it signs successfully; finding it in the HSM is not
+    /// enough.
     suspect_ids: BTreeSet<Vec<u8>>,
     has_hsm_keys: bool,
     /// The last result of the HSM's probe that this check has seen.
     was_hsm_up: Option<bool>,
-    /// False if keys may have been added or lost unnoticed.
+    /// False if a full scan is needed, because keys may have been added or lost without this node noticing.
     has_scanned: bool,
     /// True once every key has been checked since the node opened, or since the HSM last went down or came back.
     is_complete: bool,
@@ -71,13 +72,13 @@ impl HsmInventory {
         self.state.lock().suspect_ids.insert(id.to_vec());
     }
 
-    /// For a key that may get committed, and whose name this node does not know.
+    /// Schedules a scan. Call this when a new key may be about to be committed, and this node does not know the key's name.
     pub(super) fn scan_soon(&self) {
         self.state.lock().next_scan = Some(runtime::now() + COMMIT_WAIT);
     }
 }
 
-/// Runs until the node is dropped. A node without an HSM lacks every version.
+/// Checks the keys in the HSM until the node is dropped. On a node without an HSM, every version counts as missing.
 pub(crate) async fn check_hsm_keys_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(TICK).await;
@@ -85,7 +86,7 @@ pub(crate) async fn check_hsm_keys_loop(service: Weak<Service>) {
         if !service.seal.is_open() {
             *service.hsm_inventory.state.lock() = InventoryState::default();
         } else if service.check_can_answer().is_err() {
-            // The node may miss the test of a new key.
+            // A node that cannot answer calls may miss the test of a new key, so it must scan all keys again later.
             service.hsm_inventory.state.lock().has_scanned = false;
         } else if let Err(why) = service.update_hsm_inventory().await {
             tracing::debug!(%why, "cannot check the keys in the HSM yet");
@@ -102,8 +103,8 @@ impl Service {
         (is_known && self.seal.is_open()).then_some(count)
     }
 
-    /// As [`Service::check_health`], for callers of keys in the HSM. That check ignores the HSM, because the outage of a shared HSM
-    /// would otherwise take every node out of service for all keys.
+    /// As [`Service::check_health`], but also checks the HSM, for callers that use keys in the HSM. The general health check ignores the
+    /// HSM. Otherwise the outage of a shared HSM would take every node out of service for all keys.
     pub fn check_hsm_health(&self) -> Result<(), UnavailableReason> {
         self.check_health()?;
 
@@ -123,7 +124,7 @@ impl Service {
         let is_hsm_up = *self.hsm_findings.is_up.lock();
         let planned = {
             let mut state = inventory.lock();
-            // The token may have been erased, or restored from an older backup.
+            // The HSM went down or came back. Its token may have been erased meanwhile, or restored from an older backup.
             if std::mem::replace(&mut state.was_hsm_up, is_hsm_up) != is_hsm_up {
                 state.has_scanned = false;
                 state.is_complete = false;
@@ -153,7 +154,7 @@ impl Service {
             state.unchecked.iter().chain(state.missing.keys()).cloned().collect()
         };
 
-        // One key that cannot be looked up must not hide the others.
+        // If the lookup of one key fails, still check the other keys.
         let mut result = Ok(());
         for name in names {
             result = self.check_hsm_key(name).await.and(result);
@@ -162,8 +163,8 @@ impl Service {
         result
     }
 
-    /// Makes a test signature only with a key that has failed before or looks wrong. Test signatures appear in the HSM's own log, but not
-    /// in our audit log.
+    /// Checks an HSM object. Makes a test signature only if the object has failed before or looks wrong, because test signatures appear
+    /// in the HSM's own log but not in our audit log.
     async fn check_hsm_object(&self, algorithm: Algorithm, key: &HsmKey) -> Result<(), HsmKeyFailed> {
         let signer = self.hsm_signer().ok_or(HsmKeyFailed::Missing)?;
         let key_type =
@@ -210,7 +211,7 @@ impl Service {
                 }
                 Ok(()) => {}
                 Err(why @ HsmKeyFailed::Unavailable(_)) => {
-                    // A failed probe has its own log line.
+                    // If the HSM's probe is failing, the probe has already logged the problem.
                     if *self.hsm_findings.is_up.lock() == Some(true) {
                         self.hsm_signing.log_failure(&key.id, &why);
                     }
@@ -220,7 +221,7 @@ impl Service {
                     if !known.contains(&version) {
                         tracing::error!(id, version, %why, "this node cannot use a key version in the HSM");
                     }
-                    // The object that comes back must be the right one.
+                    // When an object with this ID appears again, a test signature must prove that it is the right object.
                     self.hsm_inventory.suspect(&key.id);
                     missing.insert(version);
                 }
@@ -256,7 +257,7 @@ impl Service {
         }
     }
 
-    /// The versions that are not destroyed. Leaves out unreadable records, which have their own metric.
+    /// Returns the key's versions that are not destroyed. Skips unreadable records, which have their own metric.
     pub(super) fn read_hsm_versions(&self, name: &KeyName) -> Result<Vec<(u32, Algorithm, HsmKey)>, Error> {
         self.inspect_local_records(|txn_ctx| {
             let Ok(Some((key, _))) = decide::read_key(txn_ctx, name) else { return Ok(Vec::new()) };

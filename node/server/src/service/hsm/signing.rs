@@ -15,13 +15,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tracing::Instrument;
 
-/// Signatures that wait for the HSM. One caller cannot fill the queue.
+/// Limits the calls that wait for an HSM signature, so that one caller cannot fill the queue.
 const WAITING_CALLS: CallsMax = CallsMax { per_key: 48, per_id: 56, node: 64 };
-/// For a caller without a shorter deadline.
+/// Longest wait for an HSM signature, unless the caller's deadline is shorter.
 const CALLER_WAIT_MAX: Duration = Duration::from_secs(60);
-/// With a short deadline, the signature matters more than the time to send a reason.
+/// Shortest wait for an HSM signature. If the deadline is short, it is better to keep waiting than to reserve time for sending an error.
 const CALLER_WAIT_MIN: Duration = Duration::from_millis(1_500);
-/// A broken HSM fails every call, and must not flood the log.
+/// The same failure is logged only this often. A broken HSM fails every call, and would otherwise flood the log.
 const LOG_FAILURE_EVERY: Duration = Duration::from_secs(10);
 
 pub(crate) struct HsmSigning {
@@ -70,7 +70,8 @@ impl Service {
         self.config.hsm.as_ref()?.hsm.signer()
     }
 
-    /// Returns true while this node is serving and a call waits for an HSM signature. Another node would only ask the same HSM.
+    /// Returns true while this node is serving and a call is waiting for an HSM signature. Trying another node would not help, because
+    /// that node would ask the same HSM.
     pub(crate) fn is_waiting_for_hsm(&self) -> bool {
         self.hsm_signing.waiting_calls.load(Ordering::Relaxed) > 0 && self.check_can_answer().is_ok()
     }
@@ -92,7 +93,7 @@ impl Service {
             return Ok((signed?, None));
         }
 
-        // Otherwise an error would reach the caller as `overloaded`.
+        // Skip the staleness check of the old read view. Otherwise any error would reach the caller as `overloaded`.
         ctx.exempt_answer_from_staleness_check();
         Ok((signed?, Some(check_again.await?)))
     }
@@ -138,7 +139,7 @@ impl Service {
         if found == key.public_key { Ok(()) } else { Err(HsmKeyFailed::WrongCheckValue) }
     }
 
-    /// Logs a failure.
+    /// Asks the HSM for a signature, and logs a failure.
     async fn request_hsm_signature(
         &self,
         request: HsmSignRequest,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A member repeats its notice every second or two.
+/// How long a member's notice that its HSM is generating a key stays valid. The member repeats the notice every one or two seconds.
 const GENERATION_NOTICE_LASTS: Duration = Duration::from_secs(5);
 
 /// What the unsealer has learned about the HSM.
@@ -21,7 +21,7 @@ pub(crate) struct HsmFindings {
     pub attempts: Mutex<BTreeMap<Vec<u8>, UnlockAttempt>>,
     /// True if only custodians may open the node.
     pub requires_custodians: Arc<Mutex<bool>>,
-    /// Until then, a member's HSM counts as generating a key.
+    /// Until this time, this node assumes that a member's HSM is generating a key.
     pub generates_until: Mutex<Option<Instant>>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct AutoUnsealStatus {
 #[derive(Clone, Copy)]
 pub(crate) struct UnlockAttempt {
     pub has_unlocked: bool,
-    /// In boottime.
+    /// When the attempt was made, in boottime.
     pub at: Duration,
 }
 
@@ -56,19 +56,19 @@ pub enum AutoUnsealState {
     Ready,
     /// The HSM's key fits a slot that also needs the custodians' shares.
     WithCustodians,
-    /// People have sealed the node or the cluster, or the sealed node needs shares too.
+    /// An operator has sealed the node or the cluster, or the sealed node also needs custodians' shares.
     NeedsCustodians,
     HsmAway,
     /// The HSM's key fits no slot, and the node has no slot of its own.
     NoSlot,
     /// The node has slots, but the HSM's key fits none of them.
     WrongKey,
-    /// The node has slots, and its configuration names no HSM, or no key in it.
+    /// The node has slots, but its configuration names no HSM, or no key in the HSM.
     NoHsm,
 }
 
 impl AutoUnsealState {
-    /// As `seal.proto` lists them.
+    /// Returns the name of the state, as listed in `seal.proto`.
     pub fn as_str(self) -> &'static str {
         match self {
             AutoUnsealState::Ready => "ready",
@@ -81,14 +81,14 @@ impl AutoUnsealState {
         }
     }
 
-    /// Returns true if the HSM would do its part at the next start.
+    /// Returns true if the HSM would do its part in opening the node at the next start.
     pub fn is_working(self) -> bool {
         matches!(self, AutoUnsealState::Ready | AutoUnsealState::WithCustodians)
     }
 }
 
 impl Service {
-    /// The slots of all HSMs, this node's first, each with its locked seed.
+    /// Returns the slots of all HSMs, each with its locked seed. This node's slots come first.
     pub(crate) fn hsm_slots_with_locked_seeds(&self) -> Vec<(KeySlot, Vec<u8>)> {
         let Some(lineage) = self.ledger.lineage() else { return Vec::new() };
 
@@ -107,7 +107,7 @@ impl Service {
         matches!(slot.kind, SlotKind::Hsm { node, .. } if node == self.config.node)
     }
 
-    /// Does not wait for the HSM.
+    /// Returns the status from the results of earlier checks, without waiting for the HSM.
     pub(crate) fn auto_unseal_status(&self) -> AutoUnsealStatus {
         let slots = self.hsm_slots_with_locked_seeds();
         let view = self.ledger.view();

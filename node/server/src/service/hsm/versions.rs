@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How long the members get to sign with an object, because vendors replicate objects with a delay.
+/// How long the members may take until they can sign with an object. HSM vendors replicate objects with a delay.
 const REPLICATION_WAIT: Duration = Duration::from_secs(5);
 const TEST_RETRY_DELAY: Duration = Duration::from_millis(250);
 const TEST_ANSWER_WAIT: Duration = HSM_SIGN_WAIT.saturating_add(Duration::from_secs(1));
@@ -50,7 +50,7 @@ pub struct AttachKeyParams {
     pub key: AttachKeyRequest,
     /// The object's `CKA_ID`.
     pub id: Vec<u8>,
-    /// None to read it from the token.
+    /// The object's public key. If None, the public key is read from the token.
     pub public_key: Option<Vec<u8>>,
     pub idempotency_key: OptionalIdempotencyKey,
 }
@@ -97,7 +97,8 @@ impl Drop for NewObject<'_> {
                 );
             }
             ObjectUsage::Unused => {
-                // The device goes on generating after the caller has left, and the deletion waits for that.
+                // The device keeps generating the key after the caller has disconnected. The deletion waits until the generation has
+                // finished.
                 let discarded = announce_generation_during(self.signer.discard(self.id), self.service.clone());
                 spawn_detached(async move {
                     match discarded.await {
@@ -125,7 +126,7 @@ impl Service {
         let id = self.new_material_id();
         let key_type = HsmKeyType::for_algorithm(algorithm)?;
 
-        // After a crash, only this line tells the operator about the object.
+        // If the node crashes, this log line is the only way for the operator to learn about the object.
         tracing::info!(label = hsm_label(&id), algorithm = algorithm.as_str(), "the node generates a key in the HSM");
         let service = Arc::downgrade(&change.ctx.service);
         let mut object = NewObject { service: service.clone(), signer, id, usage: ObjectUsage::Unused };
@@ -133,7 +134,7 @@ impl Service {
         let generation = await_hsm(GENERATION_WAIT, signer.generate(key_type, id));
         let generated = announce_generation_during(generation, service).await;
         if generated == Err(HsmKeyFailed::Doubled) {
-            // The token held objects with this ID before.
+            // The token already had objects with this ID, so they must not be deleted.
             object.usage = ObjectUsage::InDoubt;
         }
         let key = generated.map_err(log_and_convert)?;
@@ -147,12 +148,13 @@ impl Service {
         object.usage = match &result {
             Ok((key, _)) if uses_object(key) => ObjectUsage::Used,
             Err(Error::Unavailable(_)) if mutation!(HsmKeyDiscardedInDoubt) => ObjectUsage::Unused,
-            // The ledger refuses a repeated proposal as too old, even if it has applied the first proposal.
+            // Trust the stored key over the result: the ledger may refuse a repeated proposal as too old, even though it applied the
+            // first proposal.
             _ if stored.as_ref().is_ok_and(|found| found.as_ref().is_some_and(|(key, _)| uses_object(key))) => {
                 ObjectUsage::Used
             }
             _ if stored.is_err() => ObjectUsage::InDoubt,
-            // Another attempt of the same request has won.
+            // Another attempt of the same request was committed first, with a different object.
             Ok(_) => ObjectUsage::Unused,
             // These errors occur only before a proposal, or after a proposal that was certainly refused.
             Err(Error::InvalidRequest(_) | Error::Denied | Error::Unauthenticated(_)) => ObjectUsage::Unused,
@@ -162,7 +164,8 @@ impl Service {
         result
     }
 
-    /// For a rotation or a confirmation: the object may have been lost since its version was added.
+    /// Tests an existing version's HSM object, and commits a rotation or a confirmation. The test is needed because the object may have
+    /// been lost since the version was added.
     pub(in crate::service) async fn test_hsm_version_and_commit<A: Action<On = KeyName>>(
         &self,
         change: &PendingChange<'_, impl DecideKey<A>>,
@@ -225,7 +228,8 @@ impl Service {
             // Message keys depend on their version's number. So an object that was first attached under a wrong number may be attached
             // again, to the lost version that it belongs to.
             let may_renumber = wanted.algorithm == Algorithm::Aes256Gcm && wanted.version.is_some();
-            // The decision refuses a sample that some version decrypts. Any other user of the object was attached by mistake.
+            // With a sample, skip this check. The decision refuses the sample if an existing version can decrypt it. If no version can,
+            // then any other version that uses the object was attached by mistake.
             if wanted.sample.is_none() {
                 self.check_object_unused(&tested.key, may_renumber.then_some(&name)).await?;
             }
@@ -249,7 +253,8 @@ impl Service {
         self.prefer_earlier_result(&PendingChange { ctx, name, idempotency_key, decide }, result).await
     }
 
-    /// Another node may have committed the same request meanwhile. The caller must then not be told that it was refused.
+    /// If `result` is a refusal, checks whether another node has committed the same request meanwhile. If so, returns that result instead
+    /// of the refusal.
     pub(in crate::service) async fn prefer_earlier_result<A: Action<On = KeyName>>(
         &self,
         change: &PendingChange<'_, impl DecideKey<A>>,
@@ -282,7 +287,7 @@ impl Service {
         };
 
         let key = HsmKey { id, public_key, export };
-        // The members' test would take five seconds to fail.
+        // Test on this node first, because the test on all members would take five seconds to fail.
         match self.test_hsm_object(algorithm, &key).await {
             Err(HsmKeyFailed::WrongSignature) => {
                 let why = "the object's signature does not match the public key: check the ID, the algorithm and the public key";
@@ -307,7 +312,8 @@ impl Service {
         derived.map(drop).ok_or(NOT_OBJECT_OF_SAMPLE.into())
     }
 
-    /// If two keys shared an object, disabling one of them would not stop its signatures.
+    /// Refuses an object that another key uses. If two keys shared an object, disabling one key would not stop signatures with that
+    /// object.
     async fn check_object_unused(&self, key: &HsmKey, except_by: Option<&KeyName>) -> Result<(), Error> {
         for name in self.list_hsm_keys(Duration::ZERO).await?.into_iter().filter(|name| Some(name) != except_by) {
             if self.read_hsm_versions(&name)?.iter().any(|(.., used)| used.public_key == key.public_key) {
@@ -353,7 +359,7 @@ impl Service {
         let mut tests: FuturesUnordered<_> =
             failing.iter().map(|node| self.test_member_until(end, *node, algorithm, &key)).collect();
         loop {
-            // A slow device gets more time only while its answer matters.
+            // Wait for a slow device beyond the deadline only while the result still depends on its answer.
             let is_enough = most_voters_sign(&failing) && !failing.contains(&self.config.node);
             let answer = if is_enough {
                 runtime::timeout(end.remaining(), tests.next()).await.ok().flatten()
@@ -369,7 +375,7 @@ impl Service {
         drop(tests);
 
         if failing.contains(&self.config.node) {
-            // This node can tell the caller the exact reason.
+            // Repeat the test on this node, to give the caller the exact reason for the failure.
             self.test_hsm_object(algorithm, &key).await.map_err(log_and_convert)?;
             failing.remove(&self.config.node);
         }
@@ -389,7 +395,7 @@ impl Service {
         Ok(TestedHsmKey { material, key })
     }
 
-    /// Starts no attempt after `end`.
+    /// Asks the member to sign until it succeeds. Starts no new attempt after `end`.
     async fn test_member_until(
         &self,
         end: Instant,
@@ -419,7 +425,7 @@ impl Service {
         )
     }
 
-    /// A sealed node answers too.
+    /// Tests whether this node's HSM can sign with the key. This also works while the node is sealed.
     pub(crate) async fn answer_hsm_key_test(&self, test: &peer::TestHsmKey) -> peer::HsmKeyTested {
         let signs = match (Algorithm::from_number(test.algorithm), HsmKey::from_bytes(&test.reference)) {
             (Some(algorithm), Ok(key)) => self.test_hsm_object(algorithm, &key).await.is_ok(),
@@ -435,7 +441,8 @@ impl Service {
     }
 }
 
-/// A device may not answer probes while it generates a key. Members that require their HSM must not mistake this for an HSM outage.
+/// Tells the members that a key is being generated while `work` runs. A device may not answer probes during that time, and members that
+/// require their HSM must not mistake this for an outage.
 async fn announce_generation_during<T>(work: impl Future<Output = T>, service: Weak<Service>) -> T {
     let announce = async {
         let request = peer::RootRequest { step: Some(root_request::Step::HsmGenerates(peer::HsmGenerates {})) };

@@ -98,8 +98,8 @@ impl Service {
         Ok((decide::list_aliases(&txn_ctx, &permit, query)?, read_view.revision()))
     }
 
-    /// Returns the key of an alias, using records as old as `[protocols] allow_stale_ms` allows. Returns None whenever
-    /// [`Service::resolve_alias`] is needed.
+    /// Returns the key that an alias refers to, using records up to `[protocols] allow_stale_ms` old. If it returns None, use
+    /// [`Service::resolve_alias`] instead.
     pub(crate) fn resolve_alias_from_stale_view(&self, caller: &Caller, name: &AliasName) -> Option<KeyName> {
         self.confirmed_round_start_within(Duration::from_millis(self.config.allow_stale_ms.into()))?;
 
@@ -121,7 +121,7 @@ impl Service {
         name: &AliasName,
         on_denied: impl FnOnce(KeyName),
     ) -> Result<(KeyName, ReadOptions), Error> {
-        // A key keeps its name for ever, so a cached key proves that there is no such alias.
+        // A key keeps its name forever. So if a key with this name is cached, no alias can have the same name.
         let same_name = name.to_key_name();
         if let Some(key) = &same_name
             && self.seal.unsealed_keys()?.key_cache.cached_audit_tags_of_key(key).is_some()
@@ -132,7 +132,8 @@ impl Service {
         if !mutation!(AliasReadWithoutBarrier) {
             Box::pin(self.await_freshness_unless_cut_off(ReadOptions::default(), self.default_read_timeouts())).await?;
         }
-        // That read index began after the request arrived, so the call is linearizable without a second one.
+        // The read index round above began after the request arrived. So the call that uses the key is linearizable without a second
+        // round.
         let read = ReadOptions { min_revision: Revision::ZERO, allow_stale_ms: STALE_MS_MAX };
 
         let opened = self.seal.unsealed_keys()?;

@@ -1,4 +1,5 @@
-//! Refuses to retire or destroy a key version while a cut-off learner may still encrypt with it: that data would be unreadable.
+//! Refuses to retire or destroy a key version while a cut-off learner may still encrypt with it. Data that the learner encrypts would
+//! otherwise be unreadable.
 
 use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::decide::{self, Lease, TxnContext};
@@ -14,7 +15,8 @@ const MAY_STILL_ENCRYPT: &str = "is unreachable, and may still encrypt with this
 pub(super) struct UnconfirmedLearners(Vec<Lease>);
 
 impl UnconfirmedLearners {
-    /// `ends_version` is true for the versions that the change takes out of use.
+    /// Refuses the change if a learner may still encrypt with a version that the change takes out of use. `ends_version` returns true for
+    /// those versions.
     pub(super) fn check_change(
         &self,
         txn_ctx: &TxnContext<'_>,

@@ -23,10 +23,11 @@ use claviger_core::policy::action::{
 use claviger_core::policy::{Action, Caller, Operation, Permit};
 use std::collections::BTreeMap;
 
-/// With the value `true`, Transit encrypts with the key only if it gets a context. Stored keys depend on this name.
+/// If this label has the value `true`, Transit encrypts with the key only if the request has a context. Do not rename it: stored keys use
+/// this name.
 pub const DERIVED_LABEL: &str = "transit-derived";
 
-/// A key, and the version at which it was written.
+/// A key, and the revision at which it was written.
 pub type KeyWithRevision = (KeyRecord, Revision);
 
 pub struct CreateKeyParams {
@@ -66,7 +67,7 @@ pub struct KeyDetails {
     pub revision: Revision,
     pub last_use: LastUse,
     pub annotations: KeyAnnotations,
-    /// The reference of each attached version that is not destroyed, by its number.
+    /// The HSM reference of each attached version that is not destroyed, keyed by version number.
     pub attached: BTreeMap<u32, HsmKey>,
 }
 
@@ -80,7 +81,7 @@ pub struct KeyPage {
     pub waiting_rotations: Vec<KeyName>,
     /// Has entries only for keys whose older versions can sign.
     pub last_uses: BTreeMap<KeyName, LastUse>,
-    /// The revision that it reflects.
+    /// The revision that this page reflects.
     pub revision: Revision,
 }
 
@@ -268,7 +269,8 @@ impl Service {
         Ok(KeyDetails { key, key_revision, revision: read_view.revision(), last_use, annotations, attached })
     }
 
-    /// Returns None if the key is absent or hidden from the caller: its use is then refused anyway. A key's algorithm never changes.
+    /// Returns the key's algorithm, which never changes. Returns None if the key is absent or hidden from the caller; a call that uses
+    /// the key is refused anyway in that case.
     pub async fn key_algorithm(&self, ctx: &RequestContext, name: &KeyName) -> Result<Option<Algorithm>, Error> {
         self.inspect_key(ctx, name, |key| key.algorithm).await
     }
@@ -334,7 +336,8 @@ impl Service {
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         let list = decide::list_keys(&txn_ctx, &permit, req.after, req.limit)?;
 
-        // A signing key with a published next version has no record of a waiting rotation. It just stays due.
+        // A signing key whose next version is published has no record of a waiting rotation. Its rotation simply stays due, so check for
+        // that.
         let is_held_back = |key: &KeyRecord| {
             key.is_rotation_due(txn_ctx.now)
                 && decide::check_next_version_is_safe(&txn_ctx, key) == Err(decide::WAITS_FOR_BACKUP)
@@ -343,7 +346,7 @@ impl Service {
             list.keys.iter().filter(|(key, _)| decide::has_waiting_rotation(&txn_ctx, key) || is_held_back(key));
         let waiting_rotations = waiting.map(|(key, _)| key.name.clone()).collect();
 
-        // A record that cannot be read must not hide the keys.
+        // An unreadable last-use record must not make the listing fail.
         let read_last_use =
             |key: &KeyRecord| Some((key.name.clone(), decide::read_last_use(&txn_ctx, &key.name).ok()?));
         let has_old_signer = |key: &&KeyRecord| key.primary > 1 && key.algorithm.check_purpose(Purpose::Sign).is_ok();
@@ -360,7 +363,8 @@ impl Service {
     }
 }
 
-/// New labels replace all old labels. So setting an unrelated label must not remove a label that changes the key's behavior.
+/// Refuses new labels that would drop a label that changes the key's behavior. New labels replace all old labels, so setting an unrelated
+/// label could otherwise remove such a label by accident.
 fn check_keeps_transit_labels(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
     let Some((key, _)) = decide::read_key(txn_ctx, name)? else { return Ok(()) };
     let dropped_value = |label: &str| {

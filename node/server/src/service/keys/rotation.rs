@@ -10,10 +10,11 @@ use claviger_env::runtime;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Half of the 30 seconds after which hvac gives up.
+/// Longest time that a rotation waits until the new version is safe. This is half of the 30-second timeout of hvac, the Python client for
+/// Vault.
 const COPY_WAIT_MAX: Duration = Duration::from_secs(15);
 const POLL_EVERY: Duration = Duration::from_millis(200);
-/// A backup program polls once a second, so a shorter wait does not show whether the program is running.
+/// Shortest wait after which a timeout suggests that no backup program is running. A backup program polls once per second.
 const TELLING_WAIT_MIN: Duration = Duration::from_secs(2);
 
 impl Service {
@@ -61,7 +62,7 @@ impl Service {
         mut step: Error,
     ) -> Result<KeyWithRevision, Error> {
         let started = self.boottime();
-        // The last attempt needs time too, or the caller would learn only that its deadline has passed.
+        // Leave time for the last attempt. Otherwise the caller would learn only that its deadline has passed.
         let wait_max = ctx.time_left_up_to(COPY_WAIT_MAX).saturating_sub(2 * POLL_EVERY);
 
         let mut second_region_revision = Revision::ZERO;
@@ -100,7 +101,7 @@ impl Service {
         }
     }
 
-    /// The new version stays even if the rotation fails, so it gets an audit record of its own.
+    /// Adds the new version, with an audit record of its own, because the version stays even if the rotation fails.
     async fn prepare_rotation(&self, rotation: &RequestContext, name: &KeyName, old_primary: u32) -> Result<(), Error> {
         let ctx = rotation.begin_part(Operation::PrepareKeyVersion);
         let prepared =

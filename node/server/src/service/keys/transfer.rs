@@ -15,8 +15,8 @@ pub struct ImportRequest {
     pub key: ImportKeyRequest,
     pub wrapping_key: KeyName,
     pub wrapped: Vec<u8>,
-    /// Makes the idempotency key, with a fingerprint in place of the wrapped key. A call that waits for approvals is
-    /// stored for months, and must count as the same call when the key is wrapped again.
+    /// Builds the idempotency key from a fingerprint of the key instead of the wrapped key. A call that waits for approvals is stored for
+    /// months, and must count as the same call if the caller wraps the key again.
     pub make_idempotency_key: Box<dyn FnOnce([u8; 32]) -> Result<OptionalIdempotencyKey, Error> + Send>,
 }
 
@@ -51,7 +51,8 @@ impl Service {
             key_cache::unwrap_imported_key(access.key_access()?, permit, req.key.algorithm, &req.wrapped)
         });
         let (secret, _) = unwrapped.await?;
-        // The answer depends on the change, not on that read view, which may expire before the change ends.
+        // Skip the staleness check: the answer depends on the change, not on the earlier read view, which may expire before the change
+        // ends.
         ctx.exempt_answer_from_staleness_check();
 
         let fingerprint = self.seal.unsealed_keys()?.keyring.keyed_fingerprint_of_secret(&secret);

@@ -96,7 +96,7 @@ impl Service {
         ctx.set_audit_details(vec![subject::for_key_version(req.version)]);
 
         let learners = match change {
-            // A disabled version can be enabled again, and a revocation must never wait.
+            // These changes ignore cut-off learners: a disabled version can be enabled again, and a revocation must never wait.
             VersionChange::Enable | VersionChange::Disable | VersionChange::Restore => UnconfirmedLearners::default(),
             _ => self.find_unconfirmed_learners::<A>(ctx, &req.name).await?,
         };

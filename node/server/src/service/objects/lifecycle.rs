@@ -37,9 +37,9 @@ impl ReplayableResult for ObjectRecord {
 }
 
 impl Service {
-    /// Chooses the tenant for a protocol without tenants. If the caller has rights to objects in only one tenant, chooses that tenant. If
-    /// there are several, `named` selects one. A name that belongs to no tenant is ignored, because many clients must send a name. This
-    /// authorizes nothing, so this node's local records are good enough if they give an answer.
+    /// Chooses the tenant for a protocol that has no tenants. If the caller has rights to objects in only one tenant, chooses that
+    /// tenant. If there are several, `named` selects one. If `named` matches no tenant, it is ignored, because many clients always have
+    /// to send a name. This function authorizes nothing, so it uses this node's local records if they give an answer.
     pub async fn choose_object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
         self.check_seal_state_permits_operation(ctx.operation())?;
 
@@ -52,8 +52,8 @@ impl Service {
         }
     }
 
-    /// Returns the path of object `id` in the tenant that [`Service::choose_object_tenant`] chooses. A name that belongs to no tenant
-    /// needs no read index if the request allows stale reads and the local records have the object in the chosen tenant.
+    /// Returns the path of object `id` in the tenant that [`Service::choose_object_tenant`] chooses. If the request allows stale reads
+    /// and the local records have the object in the chosen tenant, no read index is needed, even if `named` matches no tenant.
     pub async fn choose_object_path(
         &self,
         ctx: &RequestContext,
@@ -127,7 +127,8 @@ impl Service {
         correct_audit_subject_after_creation(ctx, &req.tenant, registered.await)
     }
 
-    /// Every new object passes here. A repeated request gets its earlier object even while the copies are behind.
+    /// Commits a new object; every call that creates an object uses this function. A repeated request gets the object that it created
+    /// earlier, even while the backups or the second region are behind.
     pub(super) async fn commit_new_object<A: Action<On = Segment>>(
         &self,
         ctx: &RequestContext,
@@ -152,7 +153,7 @@ impl Service {
         self.commit_change(ctx, tenant.clone(), idempotency_key, decide_unless_behind).await
     }
 
-    /// Draws the ID before the decision, so that the audit record inside the transaction names the object.
+    /// Generates the object's ID before the decision, so that the audit record inside the transaction can name the object.
     pub(super) fn draw_object_id_and_set_audit_subject(&self, ctx: &RequestContext, tenant: &Segment) -> ObjectId {
         let id = self.draw_object_id();
         ctx.set_audit_subject(ObjectPath { tenant: tenant.clone(), id }.to_string());
@@ -272,8 +273,8 @@ impl Service {
         })
     }
 
-    /// As [`Service::get_object`], for attributes that a use of the object needs. Where the node allows stale reads, an older state is
-    /// good enough if `has_attributes` accepts it.
+    /// As [`Service::get_object`], but for reading the attributes that are needed to use the object. If the node allows stale reads, a
+    /// stale record is returned as long as `has_attributes` accepts it.
     pub async fn get_object_before_use(
         &self,
         ctx: &RequestContext,
@@ -352,7 +353,7 @@ impl Service {
             .into())
     }
 
-    /// For a public key, the right to encrypt is enough.
+    /// Exports an object. To export a public key, the right to encrypt is enough.
     pub async fn export_object(
         &self,
         ctx: &RequestContext,
@@ -445,8 +446,8 @@ impl Service {
     }
 }
 
-/// Corrects the subject of the audit record: a refused request created no object, and a repeated request created it
-/// earlier, with another ID.
+/// Corrects the subject of the audit record, which names the newly generated ID. A refused request created no object. A repeated request
+/// returns an object that was created earlier, with another ID.
 pub(super) fn correct_audit_subject_after_creation(
     ctx: &RequestContext,
     tenant: &Segment,

@@ -63,7 +63,7 @@ impl Service {
         input: Arc<OaepInput>,
         work: OaepWork<T>,
     ) -> ResultWithRevision<T> {
-        // A caller without the right never takes a thread.
+        // Authorize first, so that a caller without the right never occupies a worker thread.
         let limit = ctx.await_freshness(read).await?;
         drop(self.authorize::<A>(ctx.caller()?, path.clone(), &self.current_read_view(limit))?);
 

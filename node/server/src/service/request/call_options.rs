@@ -1,4 +1,4 @@
-//! Options of a change that arrive beside its request. `claviger_proto::headers` explains each.
+//! Options of a change that are sent in headers instead of the request message. `claviger_proto::headers` explains each option.
 
 use claviger_core::name::NodeId;
 use claviger_core::time::UnixMs;

@@ -12,14 +12,14 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Open chunk streams. Each holds memory for as long as its caller keeps it open.
+/// Limits open chunk streams. Each stream holds memory for as long as its caller keeps it open.
 const STREAMS: CallsMax = CallsMax { per_key: 64, per_id: 224, node: 256 };
 /// Lists and batches that run at once. Each takes as much CPU time as hundreds of encryptions.
 const LONG_CALLS: CallsMax = CallsMax { per_key: 4, per_id: 64, node: Semaphore::MAX_PERMITS };
-/// Changes that wait for Raft. Another caller's change queues behind them, and every read waits until their batch is applied.
+/// Limits the changes that wait for Raft. Other callers' changes queue behind them, and every read waits until their batch is applied.
 const CHANGES: CallsMax = CallsMax { per_key: 128, per_id: 256, node: Semaphore::MAX_PERMITS };
-/// Concurrent cluster status calls, which need no right. Each call asks every node, over the connections that also carry read index
-/// rounds. A node accepts up to 512 requests from one peer.
+/// Limits concurrent cluster status calls, which any caller may make without a right. Each call asks every node, over the connections
+/// that also carry read index rounds. A node accepts up to 512 requests from one peer.
 const STATUS_CALLS: CallsMax = CallsMax { per_key: 32, per_id: 64, node: 128 };
 /// Audit log searches whose answers are not sent yet. Each keeps a thousand records in memory.
 const SEARCHES: CallsMax = CallsMax { per_key: 16, per_id: 64, node: Semaphore::MAX_PERMITS };
@@ -32,8 +32,8 @@ pub(in crate::service) struct CallsMax {
     /// The limit for one certificate or credential.
     pub per_key: usize,
     pub per_id: usize,
-    /// The limit for the whole node. If calls queue for admission, only workloads' calls count towards it, so that people never wait
-    /// behind pods.
+    /// The limit for the whole node. For calls that queue for admission, only workloads count towards this limit, so that human callers
+    /// never wait behind pods.
     pub node: usize,
 }
 
@@ -81,7 +81,7 @@ impl CallerLimit {
         CallerLimit { max, node_wide, per_key: PerCaller::default(), per_id: PerCaller::default() }
     }
 
-    /// Admits a call or refuses it, without waiting. The only call of a key is always admitted.
+    /// Admits a call or refuses it, without waiting. A call is always admitted if its caller's key has no other call in flight.
     ///
     /// # Errors
     /// `Overloaded` if the key already has a call in flight, and the limit of the key, of its ID or of the node is reached.
@@ -113,7 +113,7 @@ impl CallerLimit {
         Ok(Admission { _key_permit: key, _id_permit: Some(id), _node_permit: node })
     }
 
-    /// Lets waiting calls of the same caller run first. For long calls, between two steps.
+    /// Lets waiting calls of the same caller run first. A long call should call this between two steps.
     pub(crate) async fn yield_to_other_calls(&self, caller: &Caller) {
         drop(self.await_admission(caller).await);
     }
@@ -128,7 +128,7 @@ impl CallerLimit {
 }
 
 impl<T> PerCaller<T> {
-    /// The state of one caller; a new one if the caller has no call in flight.
+    /// Returns the caller's state. Creates a new state if the caller has no call in flight.
     pub(crate) fn get_or_create(&self, caller: KeyHash, new: impl FnOnce() -> T) -> Arc<T> {
         let mut callers = self.0.lock();
         if let Some(known) = callers.get(&caller).and_then(Weak::upgrade) {
@@ -157,7 +157,7 @@ pub(crate) struct CallLimits {
     pub changes: CallerLimit,
     /// Bytes of pipeline items on all streams of each key, and of each ID.
     pub pipeline_bytes_per_caller: PerCaller<AtomicUsize>,
-    /// Each running snapshot export holds a clone, so the reference count limits them.
+    /// Each running snapshot export holds a clone, so the reference count is used to limit the number of exports.
     pub snapshot_exports: Arc<()>,
 }
 
@@ -190,8 +190,8 @@ impl Service {
 
         let admission = self.admit_long_call(ctx, caller).await?;
 
-        // Yield, because a call may compute without ever awaiting. All calls of one round would then run one after another, and never
-        // reach the limit.
+        // Yield, because a call may compute its answer without ever awaiting. Without the yield, all calls of one read index round would
+        // run one after another, and the limit would never apply.
         runtime::yield_now().await;
         if !limit.has_half_of_max_age_left(self.boottime()) {
             limit = ctx.await_freshness(read).await?;
@@ -200,7 +200,8 @@ impl Service {
         Ok((admission, self.current_read_view(limit)))
     }
 
-    /// As [`Service::admit_long_call_with_read_view`] with a linearizable read view; without a quorum, with this node's local records.
+    /// As [`Service::admit_long_call_with_read_view`], with a linearizable read view. If there is no quorum, falls back to this node's
+    /// local records.
     pub(crate) async fn admit_long_call_with_local_fallback(
         &self,
         ctx: &RequestContext,

@@ -38,11 +38,11 @@ pub struct RequestContext {
     pub(in crate::service) service: Arc<Service>,
     operation: Operation,
     origin: Arc<CallOrigin>,
-    /// Boxed: each future that the request is moved into holds a copy of this struct.
+    /// The state is boxed, because each future that the request is moved into holds a copy of this struct.
     state: Box<Mutex<RequestState>>,
-    /// When the request arrived, in boottime. None if the caller decides how long it takes.
+    /// When the request arrived, in boottime. None if the duration is not measured because the caller controls it, as with a stream.
     arrived_at: Option<Duration>,
-    /// When it must be answered. None if the caller sent no deadline.
+    /// When the request must be answered. None if the caller sent no deadline.
     deadline: Option<Instant>,
     confirmation: Option<Box<Confirmation>>,
     /// The staleness that the node's setting allows for this request, in milliseconds.
@@ -60,15 +60,15 @@ struct RequestState {
     details: Vec<String>,
     /// The `request_id` of a change.
     change_id: Option<RequestId>,
-    /// Boxed, because few calls have one.
+    /// The digest of the change's effect, for approvals. It is boxed, because few calls have one.
     effect: Option<Box<Digest>>,
     /// Chunks of a stream that were sent.
     chunks_sent: u64,
     proposed: Option<(TxnId, Digest)>,
-    /// The key or subject of the proposed transaction, and its tenant. They are kept because a node that is sealed
-    /// before it writes the audit record can no longer compute the tags.
+    /// The tags of the proposed transaction's key or subject, and of its tenant. They are kept because the node can no longer compute
+    /// them if it is sealed before it writes the audit record.
     proposed_tags: (Option<ResourceTag>, Option<TenantTag>),
-    /// Hands the request, if it is dropped, to the task that awaits the outcome of its transaction.
+    /// If the request is dropped, this channel passes it to the task that awaits the outcome of its transaction.
     handover: Option<oneshot::Sender<RequestContext>>,
     revision: Revision,
     age_limit: Option<AgeLimit>,
@@ -101,8 +101,8 @@ impl<T> Audited<T> {
         self.answer
     }
 
-    /// The outcome in the audit record. If the answer became too old, or the node was sealed, after the record was written, the record says
-    /// `ok` but the caller receives the error.
+    /// Returns the outcome in the audit record, which can differ from the answer. If the answer became too old or the node was sealed
+    /// after the record was written, the record says `ok` but the caller receives an error.
     pub fn recorded_outcome(&self) -> OutcomeCode {
         self.recorded_outcome
     }
@@ -122,7 +122,7 @@ impl<T> Audited<T> {
 
 /// One of several requests that were computed together.
 pub(crate) struct PendingResponse<T> {
-    /// Its audit record is written by [`RequestContext::audit_batch`].
+    /// The request. Its audit record is written by [`RequestContext::audit_batch`].
     pub ctx: RequestContext,
     pub answer: Result<T, Error>,
 }
@@ -281,7 +281,7 @@ impl RequestContext {
         self.state.lock().effect = effect.map(Box::new);
     }
 
-    /// For the node's own work: the request gets an audit record only if it is finished, and none if it is dropped.
+    /// Makes the request write an audit record only if it is finished, not if it is dropped. Use this for the node's own work.
     pub(crate) fn without_audit_on_drop(mut self) -> Self {
         self.audited = true;
         self
@@ -302,7 +302,7 @@ impl RequestContext {
         self.await_freshness(read).await.map(|limit| self.service.current_read_view(limit))
     }
 
-    /// As [`RequestContext::await_read_view`], but returns only how old an answer may become.
+    /// As [`RequestContext::await_read_view`], but returns only the age limit for the answer.
     pub(in crate::service) async fn await_freshness(&self, read: ReadOptions) -> Result<AgeLimit, Error> {
         self.service.check_seal_state_permits_operation(self.operation)?;
 
@@ -317,7 +317,7 @@ impl RequestContext {
             self.service.await_freshness(read, timeouts).await?
         };
 
-        // `GenerateFileKey` also works at lower feature levels.
+        // Wait for the operation's feature level. `GenerateFileKey` is exempt, because it also works at lower levels.
         if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE && self.operation != Operation::GenerateFileKey
         {
             Box::pin(self.service.feature_level.await_level(self.operation.feature_level())).await?;
@@ -341,8 +341,8 @@ impl RequestContext {
         self.state.lock().is_cut_off
     }
 
-    /// Refuses unauthenticated callers. Refuses every request except sealing if the audit log cannot be written. Also keeps programs from
-    /// using the disk's reserve.
+    /// Refuses unauthenticated callers. Refuses every request except sealing if the audit log cannot be written. While only the disk
+    /// reserve is free, also refuses the calls that may not use it.
     pub fn authenticated(&self) -> Result<&RequestContext, Error> {
         let caller = self.caller()?;
 
@@ -368,7 +368,8 @@ impl RequestContext {
         &self.origin
     }
 
-    /// For a call about keys, returns a message for a missing alias, or an `AlreadyExists` message that names the key.
+    /// Returns a more specific error message for a call about keys: one for a missing alias, or an `AlreadyExists` message that names the
+    /// key.
     pub(crate) fn error_message_with_key_name(&self, refused: &InvalidRequest) -> Option<String> {
         let state = self.state.lock();
         match (refused, &state.keys.names.resource) {
@@ -416,7 +417,8 @@ impl RequestContext {
 
     /// Sets the id that is recorded if the caller sent no header `x-request-id`.
     pub(crate) fn set_audited_change_id(&self, idempotency_key: &OptionalIdempotencyKey) {
-        // With the id of this call, a thief of the caller's certificate could repeat it and get the secret.
+        // Do not record the id of a `CreateCredential` call. With that id, an attacker who stole the caller's certificate could repeat
+        // the call and get the secret.
         let is_public = self.operation != Operation::CreateCredential;
         self.state.lock().change_id = idempotency_key.as_ref().map(|key| key.id).filter(|_| is_public);
     }
@@ -456,14 +458,14 @@ impl RequestContext {
         self.state.lock().bind_to_read_view(read_view);
     }
 
-    /// As [`RequestContext::bind_answer_to_read_view`], for an answer that these key versions made.
+    /// As [`RequestContext::bind_answer_to_read_view`], and also records the key versions that produced the answer.
     pub(in crate::service) fn bind_output_to_read_view(&self, read_view: &ReadView, versions: UsedVersions) {
         let mut state = self.state.lock();
         state.bind_to_read_view(read_view);
         state.keys.versions = versions;
     }
 
-    /// Clears the read view, for an answer that discloses nothing: such an answer cannot become too old.
+    /// Clears the read view, so that the answer is never refused as too old. Use this for an answer that discloses nothing.
     pub(crate) fn exempt_answer_from_staleness_check(&self) {
         let mut state = self.state.lock();
         state.age_limit = None;

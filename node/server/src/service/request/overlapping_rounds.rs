@@ -1,8 +1,9 @@
 //! Keeps read views fresh on a slow disk while keys keep changing.
 //!
-//! A node can need more than two seconds to apply a committed entry. A view is then too old when its read index round ends, and a new
-//! round waits just as long for the next entry. But a second round that began during the wait often needs the same entry, and ends at the
-//! same moment. The second round is also linearizable, and gives a fresher view.
+//! A node can need more than two seconds to apply a committed entry. A view is then already too old when its read index round ends.
+//! Starting a new round at that point does not help, because that round waits just as long for the next entry. So this module starts a
+//! second round while the first is still waiting. The second round often needs the same entry, and so ends at the same moment. It is also
+//! linearizable, and gives a fresher view.
 
 use claviger_env::runtime;
 use claviger_ledger::{AppliedPosition, LedgerUnavailable};
@@ -10,7 +11,8 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-/// With faster syncs, a node applies an entry long before a view becomes too old.
+/// Rounds overlap only if disk syncs take longer than this. With faster syncs, a node applies an entry long before a view becomes too
+/// old.
 pub(in crate::service) const OVERLAP_SYNC_TIME_MIN: Duration = Duration::from_millis(200);
 const ROUND_EVERY: Duration = Duration::from_millis(250);
 

@@ -8,10 +8,10 @@ use claviger_core::policy::{AccessRule, AllowedCallers, Caller, Operation};
 pub enum Priority {
     /// A workload without grants, or a denied certificate. A sealed node cannot read grants, so it puts every workload in this class.
     NoRights,
-    /// Includes Claviger's own identities without rights: an issuer's refresher needs no rights, and a service mesh cannot issue their
-    /// names.
+    /// Callers with rights. Claviger's own identities are in this class even without rights, because an issuer's refresher needs no
+    /// rights, and a service mesh cannot issue certificates with such names.
     Normal,
-    /// Must be able to seal and open the node during a flood.
+    /// Callers with a cluster role. They must be able to seal and open the node during a flood of requests.
     ClusterRole,
 }
 
@@ -22,8 +22,8 @@ impl Service {
 
         let Some(rule) = AccessRule::for_operation(operation) else { return false };
         let uses_key = matches!(rule.callers, Users(_) | ReEncrypters | KeyUsers | ObjectUsers(_));
-        // These calls ask for the status, or come with a share. `SetIssuerKeys` is excluded, because an issuer's refresher is a program
-        // that writes.
+        // Calls that need no right either ask for the status or carry a share, so anyone may use the reserve for them. `SetIssuerKeys` is
+        // excluded, because its caller, an issuer's refresher, is a program that writes.
         let is_for_anyone = rule.needs_no_right() && operation != Operation::SetIssuerKeys;
 
         !uses_key && (is_for_anyone || self.priority_of(caller) == Priority::ClusterRole)

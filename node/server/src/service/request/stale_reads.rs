@@ -1,7 +1,7 @@
-//! Lets the other protocols use keys without a round trip to the leader, if `[protocols] allow_stale_ms` is set.
+//! Lets protocols other than our own gRPC API use keys without a round trip to the leader, if `[protocols] allow_stale_ms` is set.
 //!
-//! Their clients can send no minimum revision. So a refusal is never final until a linearizable read confirms it: the key, its version
-//! or the right may be newer than this node's records.
+//! Clients of those protocols cannot send a minimum revision, and the key, its version or the right may be newer than this node's
+//! records. So a refusal is not final until a linearizable read confirms it.
 
 use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::error::Error;
@@ -9,8 +9,9 @@ use claviger_core::mutation;
 use claviger_core::name::KeyName;
 use claviger_core::policy::Operation;
 
-/// Leaves out `GetKey`, because tools read a key's state and then write it back. Leaves out `ReEncrypt`, because its callers rely on
-/// getting the newest version, and then retire the older ones. `GetObject` counts only in [`Service::get_object_before_use`].
+/// Returns true if the operation may use stale records. `GetKey` may not, because tools read a key's state and then write it back.
+/// `ReEncrypt` may not, because its callers rely on getting the newest version, and then retire the older versions. `GetObject` reads
+/// stale records only in [`Service::get_object_before_use`].
 pub(crate) fn may_read_stale(operation: Operation) -> bool {
     use Operation::*;
     let uses_key = matches!(
@@ -35,13 +36,14 @@ pub(crate) fn continues_when_cut_off(operation: Operation) -> bool {
 /// The read options for each attempt of one call.
 pub(in crate::service) struct ReadAttempts {
     requested: ReadOptions,
-    /// What the node's setting allows. 0 after a refusal.
+    /// The staleness that the node's setting allows. It is set to 0 after a refusal.
     allow_stale_ms: u32,
 }
 
 impl ReadAttempts {
     pub(in crate::service) fn new(ctx: &RequestContext, requested: ReadOptions) -> Self {
-        // The AWS API asks for a stale read after it has resolved an alias with a read index. That view needs no second attempt.
+        // If the request itself asks for a stale read, do not repeat it after a refusal. The AWS API asks for one after it has resolved
+        // an alias with a read index, so its view is already fresh.
         ReadAttempts { requested, allow_stale_ms: if requested.allow_stale_ms == 0 { ctx.allow_stale_ms } else { 0 } }
     }
 
@@ -62,8 +64,8 @@ impl ReadAttempts {
 }
 
 impl Service {
-    /// For a request that names the version which it expects to encrypt. If this node's records have another primary version, waits
-    /// until they are current, so that a stale read does not miss a rotation. Does nothing for version 0.
+    /// Waits until this node's records are current, if their primary version is not `version`, the version that the request expects to
+    /// encrypt with. This keeps a stale read from missing a rotation. Does nothing if `version` is 0.
     pub async fn await_primary_version(&self, ctx: &RequestContext, name: &KeyName, version: u32) -> Result<(), Error> {
         if ctx.allow_stale_ms == 0 || version == 0 {
             return Ok(());

@@ -18,7 +18,8 @@ impl Service {
         self.metrics.set_clock_offset_ms(choose_median_offset(offsets.into_iter().flatten().collect()));
     }
 
-    /// Positive if this node is ahead. The peer has read its clock during the call, so a slow answer adds no offset.
+    /// Returns the offset from the peer's clock, which is positive if this node is ahead. Any time between the start and the end of the
+    /// call counts as no offset, so a slow answer does not distort the result.
     async fn measure_clock_offset_ms(&self, peer: NodeId) -> Option<i64> {
         let before = self.env.clock.now();
         let (_, report): (_, StatusResponse) =
@@ -30,7 +31,8 @@ impl Service {
     }
 }
 
-/// Of two middle values, picks the smaller, so that a node reports no offset if it belongs to a majority of correct clocks.
+/// Returns the median offset by absolute value. Of two middle values, picks the smaller one, so that a node reports no offset if it
+/// belongs to a majority of correct clocks.
 fn choose_median_offset(mut offsets: Vec<i64>) -> Option<i64> {
     offsets.sort_unstable_by_key(|offset| offset.unsigned_abs());
     offsets.get(offsets.len().checked_sub(1)? / 2).copied()

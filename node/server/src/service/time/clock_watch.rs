@@ -18,7 +18,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(600);
 /// The key of the [`StoredJump`] in [`Space::Node`].
 const JUMP_KEY: &[u8] = b"clock-leap";
 const FORMAT: u16 = 1;
-/// How often the age of a jump is stored. A restart prolongs the distrust by up to this time.
+/// How often the age of a jump is stored. So a restart extends the time in which the clock is distrusted by up to this interval.
 const STORE_EVERY: Duration = Duration::from_secs(60);
 
 pub(crate) struct ClockWatch {
@@ -41,7 +41,7 @@ struct ClockJump {
     stored_at: Duration,
     /// How long the node had run since the last jump, at `stored_at`.
     stored_age: Duration,
-    /// The offset before the first jump.
+    /// The wall clock minus boottime before the first jump, in milliseconds.
     offset_before_ms: i64,
 }
 
@@ -51,7 +51,7 @@ impl ClockJump {
     }
 }
 
-/// A [`ClockReading`] after a jump, as the disk holds it.
+/// The on-disk form of a [`ClockReading`] that was taken after a jump.
 struct StoredJump {
     now: UnixMs,
     without_jumps: UnixMs,
@@ -90,7 +90,7 @@ pub(crate) struct ClockReading {
 }
 
 impl ClockReading {
-    /// The earlier of the wall clock with and without its jumps: both agree that this time has passed.
+    /// Returns the earlier of two times: the wall clock, and the wall clock without its jumps. By both, the returned time has passed.
     pub(crate) fn earliest_time(&self) -> UnixMs {
         self.now.min(self.without_jumps)
     }
@@ -101,13 +101,13 @@ impl ClockReading {
 }
 
 impl ClockWatch {
-    /// Continues with the jump that the disk holds, if there is one.
+    /// Creates the watch, and loads the last jump from the disk if one is stored.
     pub(crate) fn load(clock: Arc<dyn Clock>, disk: Arc<dyn Disk>) -> Result<Self, DiskFailed> {
         let now = clock.now();
         let elapsed = clock.boottime();
 
         let jump = disk.read(Space::Node, JUMP_KEY)?.map(|bytes| {
-            // A value that cannot be read still says that there was a jump.
+            // Even if the stored value cannot be parsed, its presence shows that there was a jump.
             let stored = StoredJump::from_bytes(&bytes).unwrap_or(StoredJump { now, without_jumps: now, age_ms: 0 });
             let stored_age = Duration::from_millis(stored.age_ms);
             tracing::warn!(
@@ -163,7 +163,8 @@ impl ClockWatch {
         reading
     }
 
-    /// Queues the write, and does not wait for it. If the disk fails, so does the ledger's next write, which stops the node.
+    /// Queues the write, and does not wait for it. A disk failure is still noticed: the ledger's next write fails too, and that stops the
+    /// node.
     fn store_jump(&self, reading: &ClockReading) {
         let ClockReading { now, without_jumps, .. } = *reading;
         let mut batch = Batch::default();

@@ -19,7 +19,7 @@ use std::time::Duration;
 const COMPARE_CLOCKS_EVERY: Duration = Duration::from_secs(60);
 /// How often a node checks whether a tick is due.
 const TICK_CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Number of ticks that the rare branch "ticks come in swarms" proposes.
+/// Number of ticks that are proposed when the simulator takes the rare branch "ticks come in swarms".
 const TICK_BURST_COUNT: u32 = 24;
 const TICK_BURST_GAP: Duration = Duration::from_millis(15);
 
@@ -41,7 +41,7 @@ pub(crate) async fn tick_cluster_time_loop(service: Weak<Service>) {
             continue;
         }
 
-        // A refusal means that another node was faster. A failure is tried again in the next round.
+        // If the tick is refused, another node was faster. If it fails, the next iteration tries again.
         if let Some(reports) = service.query_clocks_of_voters().await
             && service.advance_cluster_time_to_voter_clocks(&reports).await.is_none()
         {
@@ -63,7 +63,7 @@ struct ClockReports {
 }
 
 struct ReportedClock {
-    /// 0 for a node of 0.1.0.
+    /// The node's clock. A node of release 0.1.0 reports 0.
     time: UnixMs,
     has_leapt: bool,
 }
@@ -85,7 +85,7 @@ impl Service {
 
         match self.clocks_compared_at.try_lock() {
             Ok(compared_at) => self.is_clock_comparison_due(*compared_at),
-            // They are being asked now: wait for the result.
+            // The voters are being asked right now, so the caller must wait for the result.
             Err(_) => true,
         }
     }
@@ -99,8 +99,8 @@ impl Service {
             return;
         }
 
-        // If most voters do not answer, `compared_at` stays unchanged. They are then asked again, so the time is right
-        // for the first decision after the outage.
+        // If most voters do not answer, leave `compared_at` unchanged, so that the voters are asked again. That way the time is right for
+        // the first decision after the outage.
         let Some(reports) = self.query_clocks_of_voters().await else { return };
         let majority = reports.majority;
         let clock = self.clock_watch.read_and_detect_jump();
@@ -139,7 +139,8 @@ impl Service {
         self.ledger.advance_cluster_time(to, self.config.leader_wait).await
     }
 
-    /// Proposes many ticks of a millisecond without waiting for their outcomes. If the leader is cut off, all are truncated later.
+    /// Proposes many ticks of one millisecond each, without waiting for their outcomes. If the leader is cut off, Raft later truncates
+    /// all of them from its log.
     fn propose_tick_burst(&self) {
         for n in 0..TICK_BURST_COUNT {
             let ledger = self.ledger.clone();

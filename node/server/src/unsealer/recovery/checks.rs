@@ -1,4 +1,4 @@
-//! Checks that the cluster is really lost, and that this node has the best state to go on with.
+//! Checks that the cluster is really lost, and that this node has the best state to recover from.
 
 use super::RecoverableState;
 use crate::service::NodeStatusView;
@@ -16,20 +16,20 @@ use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// For a survivor that knows of a newer cluster config, but does not have it.
+/// The error for a surviving node that knows of a newer cluster config, but does not have that config.
 const BEHIND: &str = "another node has reported changes that this node does not have: recover that other node, or restart this node if \
      the other one is lost";
 
-/// The same message for a recovery in which other nodes stay. It never asks for a restart, which would seal nodes that programs depend
-/// on.
+/// Replaces `BEHIND` in a recovery in which other nodes stay. This message never asks for a restart, because a restart would seal nodes
+/// that programs depend on.
 const ALL_BEHIND: &str = "another node has reported changes that this node does not have: try again in ten seconds, or \
                           recover the node with the longest log";
 
-/// For a witness that should stay.
+/// The error for a witness that was named to stay in the cluster, and has a longer log than this node.
 const WITNESS_HAS_LONGER_LOG: &str =
     "is a witness with a longer log, which no other node can fetch: leave it out of --with";
 
-/// For a node that leads, or had a leader a moment ago.
+/// The error for a node that is the leader, or had a leader a moment ago.
 const STILL_HAS_LEADER: &str = "still has a leader, or has just started; try again in ten seconds. If that node is \
      then the leader, recover it instead. If it follows another leader, the cluster is not lost";
 
@@ -37,23 +37,23 @@ const TLS_WITHOUT_ANSWER: &str = "may still run: something speaks TLS at its add
      certificate and a CA that the members accept. If a different service uses that address, stop it or block the \
      address";
 
-/// For a node that should stay.
+/// The error for a node that was named to stay in the cluster, but does not answer.
 const SILENT: &str = "does not answer: start it, or leave it out of --with";
 
-/// For a cluster whose voters still have a majority.
+/// The error for a cluster whose voters still have a majority.
 const NOT_LOST: &str = "most nodes of the cluster still answer, so there is nothing to recover";
 
-/// For a node of the real cluster that is reachable from a rehearsal.
+/// The error for a node of the real cluster that is reachable from a rehearsal.
 const REAL_CLUSTER_REACHABLE: &str = "belongs to the real cluster, and this node reaches it: rehearse a restore only on a host that reaches none of its \
                     nodes, and leave them out of [peers]";
 
-/// For another survivor with a longer log.
+/// The error for another surviving node that has a longer log.
 const HAS_LONGER_LOG: &str = "has a longer log: recover that one";
 
 /// How often the members that stay are asked again if they had a leader a moment ago.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns true if these nodes can decide: a majority of each set of voters. There are two sets while the membership changes.
+/// Returns true if these nodes form a quorum, that is, a majority of each set of voters. There are two sets while the membership changes.
 pub(super) fn is_majority_of_every_voter_set(votes: &[BTreeSet<NodeId>], reached: &BTreeSet<NodeId>) -> bool {
     let most = |set: &BTreeSet<NodeId>| set.intersection(reached).count() > set.len() / 2;
     !votes.is_empty() && votes.iter().all(most)
@@ -81,7 +81,7 @@ impl Unsealer {
             },
         };
 
-        // A node that stays may be unreachable only for a moment: keep the signatures.
+        // Keep the signatures if the problem is a node that stays in the cluster, because it may be unreachable only for a moment.
         let is_temporary =
             matches!(result, Err(Error::InvalidRequest(InvalidRequest::BlockedByNode(_, SILENT | STILL_HAS_LEADER))));
         if result.is_err() && !is_temporary {
@@ -120,7 +120,7 @@ impl Unsealer {
         }
 
         let view = self.service.ledger.view();
-        // Checked first: otherwise the node could not be opened after its generation has begun.
+        // Check the audit log first. If it does not match the ledger, the node could not be opened after its new generation has begun.
         self.audit.check_log_against_ledger_head(&view)?;
         drop(self.unlock_hsm_half_of_root_if_needed(&view).await?);
 
@@ -136,8 +136,8 @@ impl Unsealer {
         Ok(RecoverableState { source: RecoverySource::Survivor(end), chain, custodians, proof, snapshot: None })
     }
 
-    /// The remaining nodes may have heard of a config whose log entry was lost with the voters. Unless they forget it, they keep
-    /// reporting it to each other forever.
+    /// The remaining nodes may have heard of a cluster config whose log entry was lost with the voters. They must forget that config, or
+    /// they keep reporting it to each other forever.
     async fn forget_configs_if_no_remaining_node_has_them(&self) {
         let others = self.service.ledger.other_nodes();
         let own_count = self.service.ledger.status().config_chain_length;
@@ -156,8 +156,8 @@ impl Unsealer {
         join_all(others.into_iter().map(tell)).await;
     }
 
-    /// Returns false if this node, or a member that it reaches, has had a leader recently. A seal-all is not forgotten: it seals this
-    /// node.
+    /// Forgets the cluster configs that this node has heard of but does not have. If a lost config was a seal-all, seals this node first.
+    /// Does nothing and returns false if this node, or a member that it reaches, has had a leader recently.
     pub(crate) async fn forget_lost_configs_if_leaderless(&self) -> bool {
         if self.service.ledger.time_without_leader() < LEADER_SILENCE {
             return false;
@@ -233,7 +233,8 @@ impl Unsealer {
             return Err(InvalidRequest::FailedPrecondition(NOT_LOST).into());
         }
 
-        // A survivor that led may have written more entries meanwhile, and others may have received them.
+        // Read the end of the log again. If this node was the leader, it may have written more entries meanwhile, and other nodes may
+        // have received them.
         let end = self.service.ledger.log_end().map_or(*end, |now| now.max(*end));
         let further = |status: &peer::StatusResponse| {
             let theirs = SnapshotLogId {

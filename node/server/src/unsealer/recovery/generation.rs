@@ -14,7 +14,8 @@ use std::time::Duration;
 const BEGIN_WAIT: Duration = Duration::from_secs(10);
 
 impl Unsealer {
-    /// Refuses if this node has a mandate, but other nodes are back. Nothing has changed for other nodes yet.
+    /// Refuses if this node has a mandate, but the lost nodes are reachable again. At this point the recovery has not affected other
+    /// nodes yet.
     pub(crate) async fn check_lost_nodes_not_back_if_recovering(&self) -> Result<(), Error> {
         let Some(SignedMandate { mandate, .. }) = self.service.ledger.pending_mandate() else { return Ok(()) };
         self.audit.check_log_against_ledger_head(&self.service.ledger.view())?;
@@ -35,8 +36,9 @@ impl Unsealer {
         self.audit.check_log_against_ledger_head(&self.service.ledger.view())
     }
 
-    /// If this node has a mandate, begins the mandate's generation with the opened root key. No request is served before that. This
-    /// removes from the cluster all members that the mandate does not name, so it first checks once more for other nodes.
+    /// If this node has a mandate, begins the mandate's generation with the unlocked root key. No request is served before that. The new
+    /// generation removes all members that the mandate does not name, so this function first checks once more that no other nodes are
+    /// back.
     pub(crate) async fn begin_generation_if_mandate_pending(&self, root: &RootKey) -> Result<(), Error> {
         let Some(mandate) = self.service.ledger.pending_mandate() else { return Ok(()) };
         self.check_openable_after_recovery().await?;

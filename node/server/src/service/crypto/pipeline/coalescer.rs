@@ -1,5 +1,5 @@
-//! Decides when the items that have arrived on a pipeline begin their read index round: once most of the expected items
-//! are there.
+//! Decides when the items that have arrived on a pipeline begin their read index round. The round begins once most of the expected items
+//! have arrived.
 
 use claviger_env::runtime::{self, Instant, Sleep};
 use futures_util::FutureExt;
@@ -7,11 +7,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Longest time that items wait for others.
+/// Longest time that items wait for more items to arrive.
 const COALESCE_WAIT_MAX: Duration = Duration::from_millis(1);
-/// Items wait while they are fewer than a quarter of the previous batch.
+/// Items wait for more items while their number is below a quarter of the previous batch's size.
 const SMALL_BATCH_DIVISOR: usize = 4;
-/// Items wait only if the previous batch began this recently. Later items are assumed to come alone.
+/// Items wait only if the previous batch began within this time. Items that arrive later are assumed not to be part of a burst.
 const PREVIOUS_BATCH_AGE_MAX: Duration = Duration::from_millis(5);
 
 /// Delays the first items of a burst, so that they share a read index round with the rest.
@@ -28,8 +28,8 @@ pub(super) struct ItemCoalescer {
 }
 
 impl ItemCoalescer {
-    /// Returns true if the items should begin their read index round now. If false, call again when more have arrived or the wait is
-    /// over. `accepts_more`: true if the pipeline accepts more items at all.
+    /// Returns true if the items should begin their read index round now. If it returns false, call it again when more items have arrived
+    /// or the wait is over. `accepts_more` is true if the pipeline can still accept items.
     pub fn poll_batch_ready(&mut self, arrived: usize, accepts_more: bool, cx: &mut Context<'_>) -> bool {
         if accepts_more && self.is_batch_too_small(arrived) && self.poll_coalescing_delay(cx).is_pending() {
             return false;
@@ -39,7 +39,7 @@ impl ItemCoalescer {
         true
     }
 
-    /// Once the items wait, the waiting time does not count against [`PREVIOUS_BATCH_AGE_MAX`].
+    /// Returns true if the items should wait for more. Once they have begun to wait, [`PREVIOUS_BATCH_AGE_MAX`] no longer applies.
     fn is_batch_too_small(&self, arrived: usize) -> bool {
         let recent = |at: Instant| self.wait.is_some() || runtime::now() - at < PREVIOUS_BATCH_AGE_MAX;
         self.previous_batch

@@ -12,7 +12,7 @@ pub const PIPELINE_BYTES_MAX: usize = 4 << 20;
 /// Bytes that all streams of one caller may hold in the node. At this limit, each stream accepts one item at a time. So a stream whose
 /// answers are being read still makes progress, however much the other streams hold.
 pub const PIPELINE_BYTES_PER_CALLER_MAX: usize = 32 << 20;
-/// The same for all certificates and credentials with one SPIFFE ID.
+/// The byte limit for all streams of all certificates and credentials that share one SPIFFE ID.
 const BYTES_PER_ID_MAX: usize = 256 << 20;
 /// The approximate memory that an item takes beside its payload, in bytes.
 const ITEM_OVERHEAD_BYTES: usize = 1 << 10;

@@ -30,23 +30,23 @@ const UNREAD_ANSWERS_ERROR: Error = Error::InvalidRequest(InvalidRequest::TooMan
 struct PipelineStream<S> {
     service: Arc<Service>,
     caller: Caller,
-    /// From the call that opened the stream.
+    /// The origin of the call that opened the stream.
     origin: Arc<CallOrigin>,
     /// None once no more input is accepted.
     items: Option<Pin<Box<S>>>,
-    /// Groups that arrived while others were in flight. One read view serves them all once those are answered.
+    /// Groups that arrived while earlier groups were in flight. Once the earlier groups are answered, these groups share one read view.
     arrived: Vec<ItemGroup>,
     coalescer: ItemCoalescer,
     /// Groups that wait for their read view.
     awaiting_read_index: FuturesUnordered<BoxFuture<'static, ItemGroup>>,
-    /// Other items overtake these groups, so that a slow HSM delays only its own keys.
+    /// Groups that wait for the HSM. Other items overtake them, so that a slow HSM delays only the items that use its keys.
     awaiting_hsm: FuturesUnordered<BoxFuture<'static, ItemGroup>>,
     /// Groups that have their read view.
     ready: VecDeque<ItemGroup>,
     computing: Option<BoxFuture<'static, ComputedBatch>>,
     computed: VecDeque<ComputedItem>,
     usage: PipelineUsage,
-    /// Runs from when the caller last took an answer, while other answers wait.
+    /// Measures the time since the caller last took an answer, while more answers are waiting.
     idle_timer: IdleTimer,
     /// True if an answer was returned since gRPC last had to wait for one. gRPC collects all available answers, and sends them only when
     /// it has to wait again.
@@ -116,8 +116,8 @@ where
         }
     }
 
-    /// Begins one read index round for all items that have arrived, once earlier ones are answered: a round costs the
-    /// same for one item and for many.
+    /// Begins one read index round for all items that have arrived, once the earlier items are answered. A round costs the same for many
+    /// items as for one.
     fn begin_read_index_rounds_if_idle(&mut self, cx: &mut Context<'_>) {
         let busy = !self.awaiting_read_index.is_empty() || !self.ready.is_empty() || self.computing.is_some();
         let arrived: usize = self.arrived.iter().map(|group| group.items.len()).sum();
@@ -134,7 +134,7 @@ where
         self.awaiting_read_index.push(Box::pin(self.service.clone().await_group_freshness(group)));
     }
 
-    /// From here on the item has an audit record, even if the stream ends before the item is computed.
+    /// Accepts an item. From now on the item gets an audit record, even if the stream ends before the item is computed.
     fn accept_item(&mut self, PipelineItem { id, req }: PipelineItem, arrival: Arrival) {
         let (read, item) = self.new_item_with_request_context(id, Box::new(req), 0, arrival.arrived_at);
         self.usage.add_item(item.bytes);
@@ -176,7 +176,7 @@ where
         }
     }
 
-    /// Accepts no more input. The caller receives the first error.
+    /// Stops accepting input. If this is called more than once, the caller receives the first error.
     fn stop_input_with_error(&mut self, error: Error) {
         self.items = None;
         self.final_error.get_or_insert(error);
@@ -221,7 +221,7 @@ where
         true
     }
 
-    /// The answer, if it may still be sent. An answer that became too old is computed again.
+    /// Returns the answer if it may still be sent. If the answer has become too old, queues the item to be computed again.
     fn release_answer_or_requeue_if_stale(&mut self, computed: ComputedItem) -> Option<PipelineItemAnswer> {
         let ComputedItem { id, req, bytes, attempts, pending } = computed;
         let final_check = pending.check_staleness_before_sending();

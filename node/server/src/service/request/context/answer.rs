@@ -46,8 +46,8 @@ impl RequestContext {
         }
     }
 
-    /// Writes the audit record and returns the answer to send. If the audit log cannot be written, the answer becomes an error, except for
-    /// sealing.
+    /// Writes the audit record and returns the answer to send. If the audit log cannot be written, the answer becomes an error, unless
+    /// the request seals the node or the cluster.
     pub async fn audit_answer<T>(mut self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
         self.audited = true;
         if mutation!(PageAfterAnswer) {
@@ -64,7 +64,7 @@ impl RequestContext {
             runtime::sleep(SIMULATED_ANSWER_DELAY).await;
         }
 
-        // Checked last: a sync may take long, and the node may be sealed meanwhile.
+        // Check staleness last, because a sync may take a long time, and the node may be sealed meanwhile.
         let now = self.service.boottime();
         let is_cut_off = self.is_cut_off();
         let answer = match (written, self.stale_reason_at(now)) {
@@ -100,7 +100,7 @@ impl RequestContext {
                 let detailed_message = message.or(refusal_if_cut_off).map(|refusal| format!("{error} ({refusal})"));
                 ServiceError { error, detailed_message, explanation: None }
             }
-            // For example, writing the audit record has failed. `message` does not describe that.
+            // `message` does not apply to other errors, such as a failure to write the audit record.
             _ => error.into(),
         })
     }
@@ -138,7 +138,7 @@ impl RequestContext {
         Audited { answer, recorded_outcome: outcome, is_cut_off: false }
     }
 
-    /// Shares one write to the file with other requests: a write costs as much as an encryption.
+    /// Writes the request's audit records. Several requests share one file write, because a write costs as much as an encryption.
     async fn write_audit_records(&self, outcome: OutcomeCode) -> Result<(), AuditLogFailed> {
         let proposed = self.state.lock().proposed;
         if let Some((txn, _)) = proposed
@@ -170,7 +170,8 @@ impl Drop for RequestContext {
             let mut moved =
                 RequestContext::new(self.service.clone(), self.origin.clone(), self.operation, self.arrived_at);
             std::mem::swap(&mut moved.state, &mut self.state);
-            // If the task is gone, the moved request is dropped here, and recorded as below.
+            // If the task no longer exists, the moved request is dropped here. That drop writes its audit record in the `else` branch
+            // below.
             drop(handover.send(moved));
         } else {
             let late: Result<(), Error> = Err(UnavailableReason::Deadline.into());

@@ -14,7 +14,8 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl RequestContext {
-    /// Without this, the `ok` record would be written only at the node's next start, which may be months away.
+    /// Waits in the background for the outcome of the transaction, and writes the `ok` audit record if it is accepted. Otherwise that
+    /// record would be written only at the node's next start, which may be months away.
     pub(super) fn follow_in_doubt_txn(&self, txn: TxnId) {
         let records = self.build_records_of_accepted_change();
         let last_chance = self.service.ledger.view().applied_position().txn_count + OUTCOME_RETENTION_TXNS;
@@ -23,7 +24,7 @@ impl RequestContext {
     }
 }
 
-/// `last_chance`: the count of transactions after which the ledger refuses this one as too old.
+/// `last_chance` is the transaction count after which the ledger refuses `txn` as too old.
 async fn log_txn_when_accepted(service: Weak<Service>, txn: TxnId, records: Vec<AuditRecord>, last_chance: u64) {
     loop {
         runtime::sleep(CHECK_EVERY).await;
@@ -34,7 +35,7 @@ async fn log_txn_when_accepted(service: Weak<Service>, txn: TxnId, records: Vec<
                 let time = service.env.clock.now();
                 let records = records.into_iter().map(|record| AuditRecord { time, revision, ..record });
 
-                // After an error, the audit log keeps the records, and resolves the intent when it has written them.
+                // If the write fails, the audit log keeps the records, and resolves the intent itself once it has written them.
                 if service.audit_log.append_records(records).is_ok() {
                     service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
                 }

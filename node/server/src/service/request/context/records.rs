@@ -17,7 +17,7 @@ impl RequestContext {
         let record =
             self.service.build_audit_record(&AuditRecordFields { revision: Revision::ZERO, proposed: None, ..fields });
 
-        // The details are final only once the transaction is decided. So an intent takes only the tenant from them.
+        // The audit details are final only after the transaction is decided. So the intent record takes only the tenant from the details.
         let is_final = state.keys.names.destination.is_some() || self.operation == Operation::SetIssuerKeys;
         AuditRecord { destination: record.destination.filter(|_| is_final), ..record }
     }
@@ -36,7 +36,7 @@ impl RequestContext {
         let is_denied = outcome == OutcomeCode::Denied;
 
         let mut records = if is_denied { Vec::new() } else { self.build_item_records(&state, outcome) };
-        // A first push would make room for four records, and the allocator wipes all that is freed.
+        // Reserve exactly one record. A first push would allocate room for four, and the allocator has to wipe all memory that is freed.
         records.reserve_exact(1);
         if broke_off {
             let sent_chunks = AuditRecordFields { proposed: None, ..self.audit_fields(&state, OutcomeCode::Ok) };
@@ -61,7 +61,7 @@ impl RequestContext {
         records
     }
 
-    /// The records that would say `ok` for the request's change. The metrics do not count them.
+    /// Builds the audit records to write if the request's change is accepted. The metrics do not count these records.
     pub(super) fn build_records_of_accepted_change(&self) -> Vec<AuditRecord> {
         let state = self.state.lock();
         let mut records = self.build_detail_records(&state, OutcomeCode::Ok);
@@ -69,7 +69,7 @@ impl RequestContext {
         records
     }
 
-    /// One record for each detail except the last, which is in the request's own record.
+    /// Builds one record for each detail except the last. The last detail is in the request's own record.
     fn build_detail_records(&self, state: &RequestState, outcome: OutcomeCode) -> Vec<AuditRecord> {
         let fields =
             |detail| AuditRecordFields { detail: Some(detail), proposed: None, ..self.audit_fields(state, outcome) };
@@ -115,8 +115,8 @@ impl RequestContext {
     }
 }
 
-/// The audit records of items of one stream, which are also counted in the metrics. Equal items share a record. Each item is compared
-/// with all earlier records: there are at most 64, and a comparison costs far less than a record.
+/// Builds the audit records for items of one stream, and counts them in the metrics. Equal items share a record. Comparing each item with
+/// all earlier records is cheap enough: there are at most 64, and a comparison costs far less than a record.
 pub(super) fn build_merged_records<T>(service: &Service, items: &[PendingResponse<T>]) -> Vec<AuditRecord> {
     let mut records: Vec<AuditRecord> = Vec::new();
     // The first item of each record.

@@ -7,8 +7,8 @@ use tracing::instrument::{Instrument, Instrumented};
 use tracing::{Level, Span, field};
 
 impl RequestContext {
-    /// Runs `work` in this request's span. Calls that use a key log almost nothing, and a span would add to the cost of each. They get one
-    /// only at the level `debug`, or around a step that does log.
+    /// Runs `work` in this request's tracing span. Calls that use a key log almost nothing, and a span would slow down each of them. So
+    /// those calls get a span only at the log level `debug`, or around a step that does log.
     pub fn in_span<F: Future>(&self, work: F) -> Instrumented<F> {
         let uses_key = may_read_stale(self.operation) || self.operation == Operation::ReEncrypt;
         work.instrument(if uses_key && !tracing::enabled!(Level::DEBUG) { Span::none() } else { self.span() })
