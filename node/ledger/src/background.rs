@@ -1,4 +1,5 @@
-//! Background proposals of a node that can sign: checkpoints of the state, and the ticks that the server asks for.
+//! Background proposals of a node that can sign transactions: state checkpoints, and ticks (advances of cluster time) that the server
+//! requests.
 
 use crate::corruption_checker::{CorruptionChecker, StateVerdict};
 use crate::propose::Proposer;
@@ -28,11 +29,12 @@ pub(crate) struct BackgroundTasks {
     pub corruption_checker: Arc<CorruptionChecker>,
     pub env: LedgerEnv,
     pub timings: LedgerTimings,
-    /// Cluster time, and when this node first saw that value, by `Clock::boottime`.
+    /// The last cluster time that this node has seen, and the `Clock::boottime` at which it first saw that value.
     pub last_seen_time: Mutex<(UnixMs, Duration)>,
     /// Log index of this node's last checkpoint.
     pub last_checkpoint_index: Mutex<u64>,
-    /// When voters disagree about the state, this node scans its stored data only if its state has reached this log index.
+    /// Limits how often this node scans its stored data when voters disagree about the state: the next scan is allowed once the state
+    /// has reached this log index.
     pub next_self_check_index: Mutex<u64>,
 }
 
@@ -44,7 +46,7 @@ impl BackgroundTasks {
                 continue;
             }
 
-            // Followers wait a little longer than the leader, because one proposal is enough.
+            // One checkpoint proposal is enough, so followers wait longer than the leader before they propose a checkpoint.
             let lag = if self.raft.is_leader() { 0 } else { 1 };
             if self.is_checkpoint_due(self.timings.checkpoint_entries * (1 + lag)) {
                 let _ = self.propose_checkpoint(SLOW_DISKS_WAIT).await;
@@ -64,7 +66,7 @@ impl BackgroundTasks {
         ClusterTimeReading { time, age: now.saturating_sub(seen.1) }
     }
 
-    /// Advances cluster time to `to`, however far that is.
+    /// Advances cluster time to `to`, with no limit on the size of the step.
     pub async fn propose_tick_to_time(&self, to: UnixMs, limit: Duration) -> Option<Result<TxnOutcome, ProposeFailed>> {
         let before = self.shared_state.view.read().applied_position().cluster_time;
         if to <= before {

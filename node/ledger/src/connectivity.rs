@@ -3,8 +3,8 @@
 //! Raft keeps a leader as long as the leader can call a majority. But a member answers callers only if the member and the leader can
 //! call each other. So a leader behind a firewall rule, or without a route to one region, would block other nodes forever.
 //!
-//! The leader judges its own connections leniently, and each voter judges its own connections strictly. So leadership does not move
-//! when a member stops or returns, although the nodes notice the change at different times.
+//! The leader judges its own connections leniently, and each voter judges its own connections strictly. Nodes notice at different times
+//! that a member has stopped or returned. The stricter rule for voters keeps that delay from causing a leadership transfer.
 //!
 //! A witness transfers leadership to an open voter that is connected with at least as many members. So a witness stays leader only
 //! while it is the only link between two regions.
@@ -64,12 +64,12 @@ struct MemberConnection {
 struct LeadHistory {
     leading_since: Option<Instant>,
     transferred_at: Option<Instant>,
-    /// The members that this node was disconnected from when it last transferred leadership. Cleared once it leads again with a
-    /// steady connection to one of them.
+    /// The members that this node was disconnected from when it last transferred leadership. The set is cleared once this node is the
+    /// leader again and has a steady connection to one of these members.
     lost: BTreeSet<NodeId>,
 }
 
-/// The first and the last call in a series without a long pause.
+/// The times of the first and the last call in a series of calls without a long pause.
 #[derive(Clone, Copy)]
 struct CallStreak {
     first: Instant,
@@ -98,7 +98,7 @@ impl Connectivity {
         Connectivity { peers, raft, read_index, proposer, connections: Mutex::default(), sightings, first_contact }
     }
 
-    /// False after a voter's restart, until the other voters have called it.
+    /// Returns false if this node is a voter that has restarted, and the other voters have not called it yet.
     pub fn is_found_by_voters(&self) -> bool {
         self.first_contact.lock().is_complete()
     }
@@ -108,7 +108,7 @@ impl Connectivity {
         self.sightings.lock().time_without_leader()
     }
 
-    /// Notes a call from a member, and returns the answer.
+    /// Records a ping from a member, and returns the reply.
     pub fn handle_ping(&self, from: NodeId) -> pb::ConnectivityReply {
         let now = runtime::now();
         if let Some(connection) = self.connections.lock().get_mut(&from) {
@@ -125,7 +125,8 @@ impl Connectivity {
         }
     }
 
-    /// True if a member has neither answered nor called for some seconds. Callers need not wait long for it.
+    /// Returns true if the member has neither answered nor called this node for several seconds. Calls to such a member can use a short
+    /// timeout.
     pub fn is_silent(&self, node: NodeId) -> bool {
         let now = runtime::now();
         let connections = self.connections.lock();
@@ -182,7 +183,7 @@ impl Connectivity {
         join_all(members.iter().copied().map(call)).await.into_iter().flatten().collect()
     }
 
-    /// The other voters. Empty unless this node votes.
+    /// Returns the other voters, or an empty set if this node is not a voter.
     fn fellow_voters(&self) -> BTreeSet<NodeId> {
         let mut voters = self.peers.member_list().map(|member_list| member_list.voters()).unwrap_or_default();
         if voters.remove(&self.peers.own_node_id()) { voters } else { BTreeSet::new() }
@@ -198,7 +199,7 @@ impl Connectivity {
         let running: BTreeSet<NodeId> =
             reports.keys().chain(reported).copied().filter(|node| voters.contains(node)).collect();
 
-        // Old releases refuse pings, and send none.
+        // Nodes of old releases refuse pings, and do not send pings.
         let is_refused =
             self.connections.lock().values().any(|both| both.refused_at.is_some_and(|at| at >= round_start));
         let is_known = !running.is_empty() || is_refused || voters.is_empty();
@@ -207,7 +208,7 @@ impl Connectivity {
         self.first_contact.lock().record_round(is_known.then_some(running), leader, runtime::now());
     }
 
-    /// Keeps one entry for each member. A new entry starts as neither steady nor lost.
+    /// Keeps one connection entry for each member. A new connection starts as neither steady nor lost.
     fn sync_tracked_members(&self, members: &BTreeSet<NodeId>) {
         let now = runtime::now();
         let new = CallStreak { first: now, last: now };
@@ -219,7 +220,7 @@ impl Connectivity {
         }
     }
 
-    /// The members for which `works` holds in both directions.
+    /// Returns the members whose inbound and outbound calls both satisfy `works`.
     fn connected_members(&self, works: impl Fn(&CallStreak) -> bool) -> BTreeSet<NodeId> {
         let connections = self.connections.lock();
         let connected = connections.iter().filter(|(_, both)| works(&both.outbound) && works(&both.inbound));
@@ -245,7 +246,8 @@ impl Connectivity {
         let own = self.connected_members(|streak| is_called && (!streak.is_lost(now) || mutation!(CutLeaderStays)));
         let lost: BTreeSet<NodeId> = self.peers.other_members().difference(&own).copied().collect();
 
-        // Some faults, such as dropped large packets, affect the leader's connections no matter which node leads.
+        // Some faults, such as dropped large packets, affect whichever node is the leader. A transfer does not fix such a fault, so
+        // wait longer if the same connections are lost again.
         let is_repeat = is_called && !lost.is_disjoint(&history.lost);
         let pause = if is_repeat { REPEATED_TRANSFER_PAUSE } else { TRANSFER_PAUSE };
         if history.transferred_at.is_some_and(|at| now - at < pause) {
@@ -287,7 +289,8 @@ impl Connectivity {
     }
 }
 
-/// The best connected voter that can win an election, if it is connected with more members than the leader's `own_count`.
+/// Returns the best connected voter that can win an election. Returns `None` unless that voter is connected with more members than the
+/// leader is (`own_count`).
 fn choose_better_connected_voter(replication: &Replication, own_count: usize, reports: &Reports) -> Option<NodeId> {
     let voters = replication.voter_sets.last()?;
 
@@ -298,7 +301,7 @@ fn choose_better_connected_voter(replication: &Replication, own_count: usize, re
     })
 }
 
-/// An open voter that is connected with at least `own_count` members.
+/// Returns an open (unsealed) voter that is connected with at least `own_count` members.
 fn choose_open_voter(replication: &Replication, own_count: usize, reports: &Reports) -> Option<NodeId> {
     replication.choose_successor(|voter| {
         let report = reports.get(&voter)?;

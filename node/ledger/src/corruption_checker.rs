@@ -24,9 +24,9 @@ use std::time::Duration;
 pub(crate) enum StateVerdict {
     /// A majority has the same state.
     Agreed,
-    /// A majority agrees on another state: this node's state is wrong.
+    /// A majority agrees on a different state, so this node's state is wrong.
     Outvoted,
-    /// Some voters have another state, but no majority agrees on one.
+    /// Some voters have a different state, but no state has a majority.
     Disputed,
     /// Too few voters have answered.
     Unclear,
@@ -47,7 +47,7 @@ pub(crate) struct CorruptionChecker {
 }
 
 impl CorruptionChecker {
-    /// This node's state at its applied position, if it still remembers that entry.
+    /// Returns a checkpoint of this node's state at its last applied entry, or `None` if the node no longer remembers that entry.
     pub fn checkpoint_of_applied_state(&self) -> Option<Checkpoint> {
         let index = self.shared_state.view.read().applied_position().index;
         self.shared_state.machine.lock().checkpoint_at(index)
@@ -96,7 +96,7 @@ impl CorruptionChecker {
         pb::CompareReply { envelope: None, state, proven: machine.state_verification().is_proven() }
     }
 
-    /// Reads all stored data of this node, and returns what is damaged.
+    /// Reads all stored data of this node. Returns a description of the damage, if there is any.
     pub fn scan_for_damage(&self) -> Option<String> {
         let view = self.shared_state.view.read().clone();
         match StateMachine::load_and_verify(&*view.0.pinned_disk, self.peers.lineage()) {
@@ -105,7 +105,7 @@ impl CorruptionChecker {
         }
     }
 
-    /// The voters of both configurations during joint consensus.
+    /// Returns all voters. During joint consensus, this includes the voters of both configurations.
     fn voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         metrics.membership_config.membership().voter_ids().map(NodeId).collect()
@@ -120,7 +120,7 @@ impl CorruptionChecker {
     }
 }
 
-/// The answers so far.
+/// The states that the voters have reported so far.
 struct StateTally {
     majority: usize,
     own: Checkpoint,
@@ -129,14 +129,15 @@ struct StateTally {
 }
 
 impl StateTally {
-    /// True if any voter has reported another state, whatever the verdict is.
+    /// Returns true if any voter has reported a state that differs from this node's state, regardless of the verdict.
     fn has_dissent(&self) -> bool {
         self.responses.iter().any(|response| response.state != self.own)
     }
 
-    /// Unproven states can confirm a proven state, but they never outvote another state. Unproven states confirm each other only if
-    /// all voters were asked (`all_answered`) and no voter disagrees. Without this exception, a cluster that has lost every proven
-    /// state could never write a checkpoint again.
+    /// Decides whether this node's state is correct. A state is unproven if no checkpoint has confirmed it since a snapshot was
+    /// installed. Unproven states can confirm a proven state, but they never outvote another state. Unproven states confirm each other
+    /// only if all voters were asked (`all_answered`) and no voter disagrees. Without this exception, a cluster that has lost every
+    /// proven state could never write a checkpoint again.
     fn verdict(&self, all_answered: bool) -> StateVerdict {
         let has_majority = |state: &Checkpoint, count_unproven: bool| {
             let counted = self.responses.iter().filter(|response| count_unproven || response.proven);

@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 /// Maximum number of configs in one answer.
 const CONFIGS_PER_PAGE: u64 = 256;
-/// Maximum number of answers that are requested in a row: enough for a million configs.
+/// Maximum number of config pages that are requested in a row. This is enough for a million configs.
 const PAGES_MAX: usize = 4_096;
 
 pub(crate) struct Discovery {
@@ -42,11 +42,12 @@ pub(crate) struct Discovery {
     pub leaders: LeaderTracker,
     pub files: Arc<NodeFiles>,
     pub halt: HaltHandle,
-    /// Held while this node checks the chain of a node that reports a split (`torn`): one check at a time.
+    /// Held while this node checks the config chain of a node that reports a split brain (`torn`), so that only one such check runs at
+    /// a time.
     pub split_check_lock: tokio::sync::Mutex<()>,
     /// Held while this node queries an unknown node, so that only one such query runs at a time.
     pub unknown_node_lock: tokio::sync::Mutex<()>,
-    /// What the last check before a recovery found.
+    /// What the last pre-recovery check found at each member's address.
     pub member_answers: parking_lot::Mutex<Vec<crate::MemberAnswer>>,
 }
 
@@ -66,20 +67,20 @@ struct PeerReport {
 /// What a node tells others about its config chain and its log.
 pub(crate) struct NodeStanding {
     pub chain: Arc<ConfigChain>,
-    /// The generation for which the node has a mandate, but which it has not begun. 0 if there is none.
+    /// The generation that the node has a mandate to begin, or 0 if the node has no pending mandate.
     pub mandated: u64,
     pub log_end: SnapshotLogId,
 }
 
 /// The leader that a node last heard from, as the node reports it to others.
 pub(crate) struct LeaderSighting {
-    /// A leader reports its own id. 0 if the node has not heard from a leader since it started.
+    /// The leader's node id, or 0 if the node has not heard from a leader since it started. A leader reports its own id.
     pub leader: u64,
     pub ms_ago: u64,
 }
 
 impl Discovery {
-    /// Asks the other nodes in turn.
+    /// Periodically fetches new configs and addresses from the other nodes, one node at a time.
     pub async fn sync_from_peers_forever(self: Arc<Self>) {
         let mut last = self.peers.own_node_id();
         let mut stored = self.peers.announcements_to_persist();
@@ -96,7 +97,7 @@ impl Discovery {
             let Some(next) = next else { continue };
             last = next;
 
-            // A node that cannot be reached is asked again in its turn.
+            // If the node cannot be reached, a later round asks it again.
             let answer = self.sync_from_node(next).await;
             self.log_reachability_change(&mut silent, next, &answer);
             self.store_announcements_if_changed(&mut stored).await;
@@ -121,7 +122,8 @@ impl Discovery {
         }
     }
 
-    /// Stores the other nodes' addresses if they have changed. After a restart, there may be no node that reports them.
+    /// Stores the other nodes' addresses if they have changed, because after a restart there may be no reachable node that reports
+    /// them.
     async fn store_announcements_if_changed(&self, stored: &mut Vec<AddressAnnouncement>) {
         let announced = self.peers.announcements_to_persist();
         if announced == *stored {
@@ -134,7 +136,7 @@ impl Discovery {
         *stored = announced;
     }
 
-    /// Learns from one node what this node does not know yet.
+    /// Fetches new configs and addresses from the node `to`.
     pub async fn sync_from_node(&self, to: NodeId) -> Result<(), PeerCallFailed> {
         runtime::timeout(CONFIG_SYNC_WAIT, self.sync_from_node_without_timeout(to))
             .await
@@ -162,7 +164,7 @@ impl Discovery {
         certificate.claimed_id == node && self.peers.member(node).is_none_or(|member| member.key == certificate.key)
     }
 
-    /// Learns from the node that listens at `address`, and returns its certificate.
+    /// Fetches new configs and addresses from the node that listens at `address`. Returns that node's certificate.
     async fn sync_from_address(&self, address: &str) -> Result<Option<PeerCertificate>, PeerCallFailed> {
         let lineage = self.peers.lineage().ok_or(PeerCallFailed::Unreachable)?;
         if self.peers.is_restore_rehearsal() {
@@ -226,7 +228,7 @@ impl Discovery {
         Ok(other.and_then(|theirs| divergence_reason(self.peers.own_node_id(), &self.peers.newest_chain(), &theirs)))
     }
 
-    /// Asks the other node to check this node's chain. This node halts whether that succeeds or not.
+    /// Asks the other node to check this node's config chain. This node halts even if the request fails.
     async fn report_split_brain_to_peer(&self, address: &str, lineage: Lineage) {
         let announcements = self.encode_announcements();
         let chain_length = self.peers.newest_chain().config_count();
@@ -240,7 +242,8 @@ impl Discovery {
         }
     }
 
-    /// Checks the chain of a node that reports a split (`torn`). The report alone is not trusted: the chain must prove the split.
+    /// Checks the config chain of a node that reports a split brain (`torn`). This node halts only if the chain proves the split,
+    /// because the report alone is not trusted.
     pub async fn halt_if_reported_split_is_proven(&self, from: &PeerCertificate, body: &Bytes) {
         let Ok(request) = pb::AcquaintRequest::decode(body.clone()) else { return };
         let Some(lineage) = self.peers.lineage().filter(|ours| request.torn && request.lineage[..] == ours.0) else {
@@ -267,7 +270,7 @@ impl Discovery {
     pub fn address_of_unknown_node_with_longer_chain(&self, from: &PeerCertificate, body: &Bytes) -> Option<String> {
         let request = pb::AcquaintRequest::decode(body.clone()).ok()?;
         let ours = self.peers.lineage().is_some_and(|lineage| request.lineage[..] == lineage.0);
-        // A recovery check sends `u64::MAX`, which is not the length of a chain.
+        // A node that runs the pre-recovery check sends `u64::MAX` as a marker. Do not treat that value as a chain length.
         let further = request.links > self.peers.newest_chain().config_count() && request.links < u64::MAX;
         let stranger = self.peers.member(from.claimed_id).is_none() && self.peers.pending_mandate().is_none();
 
@@ -280,7 +283,7 @@ impl Discovery {
         Some(own.address)
     }
 
-    /// Learns from the node at `address`, and accepts only what can be verified.
+    /// Fetches configs and addresses from the unknown node at `address`. Accepts only data that can be verified.
     pub async fn sync_from_unknown_node(&self, address: &str) {
         if let Ok(_guard) = self.unknown_node_lock.try_lock() {
             // If this fails, the other node will contact this node again.
@@ -288,7 +291,7 @@ impl Discovery {
         }
     }
 
-    /// True if the owner of this certificate has signed the announcement. It may be a retired member.
+    /// Returns true if the owner of the certificate has signed the announcement. The owner may be a retired member.
     fn is_announcement_signed_by(&self, announcement: &AddressAnnouncement, from: &PeerCertificate) -> bool {
         let member = self
             .peers
@@ -297,7 +300,7 @@ impl Discovery {
         member.is_some_and(|member| announcement.is_signed_by(&member))
     }
 
-    /// Learns about a cluster that this node does not belong to yet, from the node at `address`.
+    /// Asks the node at `address` to describe its cluster, which this node does not belong to yet.
     pub async fn discover_cluster(&self, address: &str, lineage: Lineage) -> Result<DiscoveredCluster, PeerCallFailed> {
         let mut report = PeerReport::default();
         let newer_chain = self.fetch_configs_after(address, lineage, ConfigChain::default(), &mut report).await?;
@@ -344,7 +347,8 @@ impl Discovery {
             if !reply.roster.is_empty() {
                 let member_list = MemberList::from_bytes(&reply.roster).map_err(|_| unreadable_reply_error())?;
                 let chain = Arc::new(chain.with_member_list(member_list).ok_or_else(unreadable_reply_error)?);
-                // A restore rehearsal may have begun this node's generation, or the next generation. That is no reason to halt.
+                // A node that rehearses a restore may have begun the same generation as this node, or the next generation. This node
+                // must not halt because of a rehearsal.
                 if chain.is_rehearsal() {
                     return Err(PeerCallFailed::Refused(REHEARSAL.into()));
                 }
@@ -358,9 +362,10 @@ impl Discovery {
         Err(unreadable_reply_error())
     }
 
-    /// True unless the other node's chain contradicts `base`, by the length, head and generation that it reports.
+    /// Returns false if the length, head or generation that the other node reports for its chain contradicts `base`.
     fn is_consistent_with_chain(&self, reply: &pb::AcquaintReply, base: &ConfigChain) -> bool {
-        // A node without configs reports length 0. If only a part of a longer chain arrived, it is requested again.
+        // There is nothing to compare if the other node has no configs (length 0), or has a longer chain. If only a part of a longer
+        // chain has arrived, the chain is requested again.
         let Some(last) = reply.length.checked_sub(1).filter(|_| reply.length <= base.config_count()) else {
             return true;
         };
@@ -399,7 +404,7 @@ impl Discovery {
         Ok(())
     }
 
-    /// Halts this node if the member list says that it is retired: other nodes refuse its frames.
+    /// Halts this node if the member list says that it is retired, because other nodes refuse the frames of a retired node.
     fn halt_if_retired(&self) {
         let own = self.peers.member(self.peers.own_node_id());
         if own.is_some_and(|member| member.role == MemberRole::Retired) {
@@ -407,7 +412,7 @@ impl Discovery {
         }
     }
 
-    /// Answers any sender, because the answer can be verified on its own and contains no secret.
+    /// Answers a discovery request from any sender. This is safe because the answer contains no secret and can be verified on its own.
     pub fn handle_discovery_request(&self, body: Bytes) -> Result<Bytes, FrameRejection> {
         if body.len() > FRAME_BYTES_MAX {
             return Err(FrameRejection::Unreadable);
@@ -478,7 +483,7 @@ impl Discovery {
         }
     }
 
-    /// Proves the cluster's config, as far as this node has verified it.
+    /// Returns a proof of the newest cluster config that this node has verified.
     pub fn cluster_proof(&self) -> Option<ClusterProof> {
         let chain = self.peers.newest_chain();
         let signed_genesis = chain.signed_genesis()?.clone();
@@ -519,12 +524,12 @@ impl Discovery {
     }
 }
 
-/// Announcements that can be decoded. Their signatures are checked later, against the member list.
+/// Returns the announcements that can be decoded. Their signatures are checked later, against the member list.
 fn decode_announcements(encoded: &[Bytes]) -> Vec<AddressAnnouncement> {
     encoded.iter().take(ACTIVE_MEMBERS_MAX).filter_map(|bytes| AddressAnnouncement::from_bytes(bytes).ok()).collect()
 }
 
-/// A chain of one config. Fails unless `signed_genesis` is the genesis of `lineage`.
+/// Builds a chain that contains only the first config. Fails unless `signed_genesis` is the genesis of `lineage`.
 fn chain_from_genesis(
     signed_genesis: &[u8],
     first: SignedConfig,
@@ -539,8 +544,8 @@ fn decode_all<T: Canonical>(values: &[Bytes]) -> Result<Vec<T>, PeerCallFailed> 
     values.iter().map(|bytes| T::from_bytes(bytes).map_err(|_| unreadable_reply_error())).collect()
 }
 
-/// Compares this node's chain with another verified chain, and returns why this node must halt. Returns `None` if this node's chain
-/// is a prefix of the other chain. In that case the refusal had a different cause.
+/// Compares this node's chain with another verified chain, and returns why this node must halt. Returns `None` if this node's chain is
+/// a prefix of the other chain, because then the chains have not diverged.
 pub(crate) fn divergence_reason(node: NodeId, own: &ConfigChain, theirs: &NewerChain) -> Option<FatalError> {
     if let Some(generation) = own.first_forked_generation(&theirs.chain) {
         return Some(FatalError::SplitBrain { generation });

@@ -39,10 +39,10 @@ impl ReplicaProgress {
     }
 }
 
-/// True if no log can hold both entries. Leader ids never decrease along a log.
+/// Returns true if `entry` and `committed` cannot be in the same log. This relies on leader ids never decreasing along a log.
 ///
-/// An entry that passes this check may still differ from an older committed entry. The check is sufficient anyway: a leader must
-/// name its entry at the index of `committed` before it can append the next entry.
+/// An entry that passes this check may still differ from an older committed entry. The check is sufficient anyway: before a leader can
+/// append an entry after `committed`, it must send the id of its own entry at that index, and that id is checked here.
 pub(crate) fn contradicts(entry: &LogId, committed: &LogId) -> bool {
     match entry.index.cmp(&committed.index) {
         std::cmp::Ordering::Less => entry.leader_id > committed.leader_id,
@@ -58,11 +58,11 @@ pub(crate) struct DivergenceSign {
     pub index: u64,
     /// The node whose message revealed the sign.
     pub witness: Option<NodeId>,
-    /// True if a later generation would explain the sign, once that generation is proven.
+    /// True if the sign may be caused by a later generation (a recovery) that this node has not verified yet.
     pub suggests_later_generation: bool,
 }
 
-/// The unexplained signs about this node, and the members that are known to have diverged.
+/// The unexplained signs that this node has diverged, and the other members that are known to have diverged.
 pub(crate) struct DivergenceSigns {
     own: watch::Sender<Option<DivergenceSign>>,
     diverged_members: Mutex<BTreeMap<NodeId, Instant>>,
@@ -73,7 +73,7 @@ impl DivergenceSigns {
         DivergenceSigns { own: watch::channel(None).0, diverged_members: Mutex::default() }
     }
 
-    /// From now on this node serves no reads, until [`DivergenceCheck`] has cleared the sign.
+    /// Records a sign of divergence. This node then serves no reads until [`DivergenceCheck`] has cleared the sign.
     pub fn record(&self, sign: DivergenceSign) {
         if mutation!(GenerationsMatched) {
             return;
@@ -95,7 +95,7 @@ impl DivergenceSigns {
     }
 
     pub async fn wait_until_cleared(&self) {
-        // The sender lives as long as `self`.
+        // The wait cannot fail, because the channel's sender lives as long as `self`.
         let _ = self.own.subscribe().wait_for(|own| own.is_none().then_some(())).await;
     }
 
@@ -111,13 +111,14 @@ impl DivergenceSigns {
         }
     }
 
-    /// A leader gives a diverged member no read index. This also stops members whose release does not check its own state.
+    /// Returns true if the member is known to have diverged. The leader refuses to give such a member a read index. This stops the
+    /// member's reads even if it runs a release that does not check its own state.
     pub fn is_member_diverged(&self, node: NodeId) -> bool {
         self.diverged_members.lock().get(&node).is_some_and(|until| until.remaining() > Duration::ZERO)
     }
 }
 
-/// Finds the cause of each sign, and then clears the sign or halts the node.
+/// Finds the cause of each sign of divergence, and then clears the sign or halts the node.
 pub(crate) struct DivergenceCheck {
     pub discovery: Arc<Discovery>,
     pub corruption_checker: Arc<CorruptionChecker>,
@@ -162,14 +163,14 @@ impl DivergenceCheck {
 
         match self.corruption_checker.compare_with_voters(&own, ANSWER_WAIT).await {
             StateVerdict::Agreed => {
-                // The voters agree with this node, so the node that caused the sign is wrong. Its next claims must not keep stopping
-                // this node's reads. The exception is a sign of a later generation, which voters of an old generation cannot
-                // disprove.
+                // The voters agree with this node, so the node that caused the sign is wrong. Mark that node as diverged, so that its
+                // later messages do not stop this node's reads again. Do not mark it if the sign suggests a later generation, because
+                // voters of an old generation cannot disprove such a sign.
                 if let Some(witness) = sign.witness.filter(|_| !sign.suggests_later_generation) {
                     shared_state.divergence.record_diverged_member(witness);
                 }
 
-                // A sign that came meanwhile needs a check of its own.
+                // Clear only the sign that was checked. A sign that arrived during the check needs its own check.
                 let signs = &shared_state.divergence.own;
                 Ok(signs.modify_and_notify_if_changed(|now| now.take_if(|now| *now == sign).is_some()))
             }
@@ -183,7 +184,7 @@ impl DivergenceCheck {
     async fn check_generation(&self, witness: Option<NodeId>) -> Result<bool, FatalError> {
         let discovery = &self.discovery;
         if let Some(witness) = witness {
-            // If this fails, the next attempt or the regular discovery brings the chain.
+            // Ignore a failure: the next attempt, or the periodic discovery, fetches the config chain.
             let _ = runtime::timeout(ANSWER_WAIT, discovery.sync_from_node(witness)).await;
         }
 
@@ -191,7 +192,8 @@ impl DivergenceCheck {
         let configs = discovery.peers.chain_if_newer_than_records().map(|newer| newer.configs).unwrap_or_default();
         let applied = discovery.log.last_applied().as_ref().map(log_id_to_header_form);
 
-        // A node that only lags, or that replays the log after it has joined, must not halt because of a false sign.
+        // Halt only if this node has applied entries beyond the end of the survivor's log. A node that only lags, or that replays the
+        // log after it has joined, must not halt because of a false sign.
         let passed_end = |mandate: &Mandate| {
             let RecoverySource::Survivor(end) = mandate.source else { return None };
             let stays = mandate.generation == generation && mandate.stay.contains(&discovery.peers.own_node_id());

@@ -1,4 +1,4 @@
-//! Decides when the other voters have found a voter that has restarted.
+//! Decides when the other voters can reach a voter again after it has restarted.
 //!
 //! The voter calls the others at once, and can then serve reads. But they may still dial its old address, as they do in Kubernetes
 //! until their DNS records expire. If the voter counted as healthy meanwhile, a rolling restart would stop the next voter too early.
@@ -17,9 +17,9 @@ pub(crate) struct FirstContact {
 enum State {
     /// No voter has responded yet.
     Asking,
-    /// These voters run, and must call this node.
+    /// The voters that are running, and that must still call this node.
     Awaiting(BTreeSet<NodeId>),
-    /// Final: a link that breaks later does not fail the health check.
+    /// The wait is over. This state is final, so a link that breaks later does not fail the health check.
     Complete,
 }
 
@@ -32,7 +32,7 @@ impl FirstContact {
         matches!(self.state, State::Complete)
     }
 
-    /// Skips the wait. Use this for a node that no majority depends on.
+    /// Skips the wait for calls from other voters. Use this if no majority depends on this node.
     pub fn skip(&mut self) {
         self.state = State::Complete;
     }

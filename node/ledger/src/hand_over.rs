@@ -29,11 +29,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A test write deletes this key, which never exists.
+/// A test write to the disk deletes this key. The key never exists, so the write changes nothing.
 const PROBE_KEY: &[u8] = b"probe";
 const SLOW_PROBES: usize = 5;
-/// Other voters must store an entry this many times faster than the leader's fastest test write. The factor allows for a test write
-/// that took two syncs.
+/// To replace a slow leader, other voters must store an entry this many times faster than the leader's fastest test write. The factor
+/// is this high because a test write may take two syncs.
 const SUCCESSOR_SPEEDUP: u32 = 4;
 
 pub(crate) struct HandOver {
@@ -100,11 +100,11 @@ impl HandOver {
         }
     }
 
-    /// Returns how long a test write has taken.
+    /// Makes a test write to the disk, and returns how long it took.
     async fn probe_disk(&self) -> Duration {
         let mut batch = Batch::default();
         batch.delete(Space::Node, PROBE_KEY);
-        // If this write fails, so does the next write to the log, which halts the node.
+        // Ignore the result. If this write fails, the next write to the log fails too, and halts the node.
         let began = runtime::now();
         let mut probe = self.disk.write(batch);
         if runtime::timeout(HANGS_AFTER, &mut probe).await.is_err() {
@@ -115,7 +115,7 @@ impl HandOver {
         runtime::now() - began
     }
 
-    /// Never completes.
+    /// Keeps trying to transfer leadership to a voter with a working disk. This future never completes.
     async fn leave_lead_to_faster_voter(&self) {
         while self.leads() && !self.transfer_to_voter_that_stores_within(SUCCESSOR_STORES_WITHIN).await {
             runtime::sleep(RETRY_PAUSE).await;
@@ -123,7 +123,7 @@ impl HandOver {
         pending().await
     }
 
-    /// Returns false if no voter stores an entry within `limit`.
+    /// Transfers leadership to a voter that stores a new entry within `limit`. Returns false if there is no such voter.
     async fn transfer_to_voter_that_stores_within(&self, limit: Duration) -> bool {
         if mutation!(HungLeaderStays) {
             return false;
@@ -131,12 +131,14 @@ impl HandOver {
         let Some(successor) = self.find_successor(None, limit).await else { return false };
 
         tracing::warn!(successor, "the disk of this leader hangs or is slow: it transfers the lead");
-        // Fails only if Raft has stopped. If the message is lost, the others elect a leader, because the heartbeats end.
+        // This call fails only if Raft has stopped. If the transfer message is lost, the other voters still elect a leader, because
+        // this node stops sending heartbeats.
         let _ = self.raft.trigger().transfer_leader(successor).await;
         true
     }
 
-    /// Appends a blank entry, and waits until a majority of voters has stored it. Returns one of them, or `wanted`.
+    /// Appends a blank entry, and waits until a majority of voters has stored it. Returns a voter that has stored the entry. If
+    /// `wanted` is set, no other voter is returned.
     async fn find_successor(&self, wanted: Option<NodeId>, limit: Duration) -> Option<u64> {
         let mut metrics = self.raft.metrics();
         let index = metrics.borrow_watched().last_log_index? + 1;
@@ -144,8 +146,8 @@ impl HandOver {
         let choose = |now: &RaftMetrics<Types>| choose_voter_that_stored(now, index, rank);
         let stored = metrics.wait_until(|now| !now.state.is_leader() || choose(now).is_some());
 
-        // Only a refusal matters here. The proposal succeeds only once this node has applied the entry, which a hanging disk
-        // prevents.
+        // Stop waiting if Raft refuses the blank entry. Do not wait for the proposal to succeed: that requires this node to apply the
+        // entry, which is impossible while its disk hangs.
         let refused = async {
             if self.raft.write_blank().await.is_ok() {
                 pending::<()>().await;

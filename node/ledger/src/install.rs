@@ -19,7 +19,7 @@ use std::task::Poll;
 use tokio::sync::{Mutex, RwLock};
 use tokio::task::unconstrained;
 
-/// Hands appends and snapshots to Raft in their order of arrival, which Raft's own queues do not keep.
+/// Passes appends and snapshots to Raft in their order of arrival. This is needed because Raft's own queues do not keep that order.
 #[derive(Clone)]
 pub(crate) struct SnapshotInstaller(Arc<InstallerState>);
 
@@ -29,18 +29,19 @@ struct InstallerState {
     /// An append holds this lock shared until it is in Raft's queue. A snapshot holds it exclusively until Raft has taken the
     /// snapshot.
     order: RwLock<()>,
-    /// Held while a snapshot is installed, even if its sender no longer waits: each snapshot is a whole state in memory.
+    /// Held until a snapshot is installed, even if its sender has stopped waiting. Only one snapshot is installed at a time, because
+    /// each snapshot holds a whole state in memory.
     install_lock: Arc<Mutex<()>>,
     newest_leader: parking_lot::Mutex<Option<Ballot>>,
 }
 
 /// How a snapshot relates to this node's Raft state.
 enum SnapshotRelation {
-    /// The log or the state already contains its last entry.
+    /// This node's log or state already contains the snapshot's last entry.
     AlreadyContained,
-    /// Raft can install it.
+    /// Raft can install the snapshot.
     New,
-    /// It contradicts entries that are committed on this node.
+    /// The snapshot contradicts entries that are committed on this node.
     Contradicts,
 }
 
@@ -55,7 +56,7 @@ impl SnapshotInstaller {
         }))
     }
 
-    /// The newest leader that has sent an append, even if Raft has not taken it from its queue yet.
+    /// Returns the newest leader that has sent an append, even if that append is still in Raft's queue.
     pub fn newest_leader(&self) -> Option<Ballot> {
         *self.0.newest_leader.lock()
     }
@@ -65,7 +66,7 @@ impl SnapshotInstaller {
         *newest = (*newest).max(Some(vote_to_ballot(vote)));
     }
 
-    /// Hands an append to Raft. A heartbeat has no entries and need not wait for its turn.
+    /// Passes an append to Raft in order of arrival. A heartbeat has no entries, so it does not wait for earlier requests.
     pub async fn submit_append_in_order(
         &self,
         request: AppendEntriesRequest<Types>,
@@ -77,7 +78,7 @@ impl SnapshotInstaller {
         }
 
         let guard = self.0.order.read().await;
-        // The first poll puts the request into Raft's queue. `unconstrained`: tokio's budget for this task must not prevent that.
+        // The first poll puts the request into Raft's queue. Use `unconstrained`, so that tokio's task budget cannot delay that step.
         let mut appending = pin!(unconstrained(raft.append_entries(request)));
         let answer = match poll!(appending.as_mut()) {
             Poll::Ready(answer) => answer,

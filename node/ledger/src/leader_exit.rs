@@ -5,7 +5,8 @@
 //! so a leader that has lost only a minority stays leader. A leader whose packets are dropped is replaced after the timeout. Reads
 //! do not rely on the lease, so a mistake costs at most an election.
 //!
-//! openraft's own pre-vote cannot do this. The lease would have to be turned off, and it would stay off for the rest of the term.
+//! openraft's own pre-vote cannot be used for this. It would require turning the leader's lease off, and the lease would then stay off
+//! for the rest of the term.
 
 use crate::peers::Peers;
 use crate::raft::log::RaftLog;
@@ -42,14 +43,14 @@ pub(crate) struct LeaderExitWatch {
 }
 
 impl LeaderExitWatch {
-    /// True if Raft's only possible reason to refuse this pre-vote was the lease of a leader that has exited.
+    /// Returns true if Raft can have refused this pre-vote only because of the lease of a leader that has exited.
     pub fn overrides_refusal(&self, request: &VoteRequest<Types>, refusal: &VoteResponse<Types>) -> bool {
         *self.exited.lock() == Some(refusal.vote)
             && request.vote.leader_id > refusal.vote.leader_id
             && request.last_log_id >= refusal.last_log_id
     }
 
-    /// Runs until Raft stops.
+    /// Campaigns for leadership each time the leader's process exits. Runs until Raft stops.
     pub async fn campaign_after_each_exit(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         loop {
@@ -63,7 +64,7 @@ impl LeaderExitWatch {
         }
     }
 
-    /// Never completes.
+    /// Watches the leader that `vote` names, and campaigns if its process exits. This future never completes.
     async fn watch<T>(&self, vote: Vote) -> T {
         let leader = NodeId(vote.leader_id.node_id);
         if !vote.committed || leader == self.peers.own_node_id() {
@@ -103,7 +104,8 @@ impl LeaderExitWatch {
             self.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
         let voters: BTreeSet<u64> = sets.iter().flatten().copied().filter(|voter| *voter != leader).collect();
 
-        // The voter with the highest node number goes first, because openraft prefers its vote within one term.
+        // The voter with the highest node number campaigns first, because within one term openraft prefers the candidate with the
+        // highest number.
         let Some(turn) = voters.iter().rev().position(|voter| *voter == me) else { return };
         runtime::sleep(CAMPAIGN_TURN * turn as u32).await;
 
@@ -112,7 +114,8 @@ impl LeaderExitWatch {
                 && (mutation!(CampaignWithoutPreVote) || self.wins_pre_vote(vote, &voters, &sets).await)
             {
                 tracing::info!(leader, "the leader's host refuses connections: this node stands for election");
-                // Votes for a transfer ignore leases. Raft drops the request if this node has voted since, and fails only if it has stopped.
+                // Campaign as in a leadership transfer, because voters then ignore the leader's lease. Raft drops the request if this
+                // node's vote has changed in the meantime. The call fails only if Raft has stopped.
                 let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, me, None)).await;
                 return;
             }
@@ -120,7 +123,7 @@ impl LeaderExitWatch {
         }
     }
 
-    /// True if a majority of each set would vote for this node.
+    /// Returns true if a majority of each voter set would vote for this node.
     async fn wins_pre_vote(&self, vote: Vote, voters: &BTreeSet<u64>, sets: &[BTreeSet<u64>]) -> bool {
         let me = self.peers.own_node_id().0;
         let request = VoteRequest::<Types>::new(Vote::new(vote.leader_id.term + 1, me), self.log.last_log_id());

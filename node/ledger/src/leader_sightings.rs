@@ -6,7 +6,7 @@ use claviger_env::runtime::{self, Instant};
 use std::time::Duration;
 
 pub(crate) struct LeaderSightings {
-    /// When the newest report arrived, and how old its sighting was then.
+    /// When the newest report of a working leader arrived. `age_when_reported` is how long before that time the leader was seen.
     reported_at: Instant,
     age_when_reported: Duration,
     /// When this node last finished asking all members.

@@ -8,7 +8,7 @@ pub(crate) struct LeaderTracker(Mutex<LastHeardLeader>);
 
 #[derive(Clone, Copy)]
 pub(crate) struct LastHeardLeader {
-    /// `None` until a leader was heard.
+    /// The last leader that this node heard from, or `None` if it has not heard from any leader.
     pub leader: Option<NodeId>,
     /// When this node last heard from the leader, or when the node started if it has not heard from any leader.
     pub at: Instant,
@@ -21,7 +21,7 @@ impl LeaderTracker {
         LeaderTracker(Mutex::new(LastHeardLeader { leader: None, at: runtime::now(), committed: 0 }))
     }
 
-    /// Records a message of a leader, and the log index up to which it has committed.
+    /// Records that a message from `leader` has arrived, and the commit index in that message.
     pub fn record_leader_message(&self, leader: NodeId, committed: Option<u64>) {
         let mut heard = self.0.lock();
         let committed = heard.committed.max(committed.unwrap_or(0));

@@ -45,7 +45,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An entry needs one sync for the log and one for the state. Each of the two may first wait for an earlier sync.
+/// Maximum number of disk syncs until an entry is applied. An entry needs one sync for the log and one for the state, and each of them
+/// may first wait for an earlier sync.
 const SYNCS_PER_ENTRY_MAX: u32 = 4;
 
 /// A handle to this node's replica of the ledger. Cheap to clone.
@@ -85,7 +86,7 @@ impl Ledger {
         Duration::from_millis(self.0.config.timings.heartbeat_ms)
     }
 
-    /// This node's disk, as the member list must name it.
+    /// Returns the id of this node's disk. The member list must have the same id for this node.
     pub fn disk_id(&self) -> DiskId {
         self.0.files.disk_id()
     }
@@ -95,7 +96,8 @@ impl Ledger {
         self.0.files.start_count()
     }
 
-    /// Proposes a batch that is already signed: the cluster init, by the transaction key in the genesis, or a new generation.
+    /// Proposes a batch that is already signed. The batch is either the cluster init, which is signed by the transaction key in the
+    /// genesis, or the start of a new generation.
     pub async fn propose_signed(&self, batch: SignedBatch, deadline: Duration) -> Result<TxnOutcome, ProposeFailed> {
         self.0.proposer.propose_signed(batch, deadline).await
     }
@@ -110,8 +112,8 @@ impl Ledger {
         self.0.proposer.propose(txn, deadline).await
     }
 
-    /// Determines the outcome of a transaction. If it was not applied yet, it is cancelled and never will be: the result is then
-    /// `Refused(Cancelled)`, and the caller may decide again.
+    /// Determines the outcome of a transaction. If the transaction was not applied yet, this cancels it, so that it will never be
+    /// applied. The result is then `Refused(Cancelled)`, and the caller may build a new transaction.
     pub async fn resolve_or_cancel(
         &self,
         unknown: InDoubtTxn,
@@ -127,8 +129,8 @@ impl Ledger {
             match self.0.proposer.propose(txn, deadline.remaining()).await? {
                 TxnOutcome::Accepted(_) => return Ok(TxnOutcome::Refused(Conflict::Cancelled)),
                 TxnOutcome::Refused(Conflict::Decided) => {
-                    // The view includes the cancellation, so it also includes the earlier transaction. It may lack later
-                    // transactions.
+                    // The view already includes the refused cancellation, so it also includes the original transaction, which came
+                    // earlier in the log. The view may lack later transactions.
                     let outcome = self.0.shared_state.machine.lock().txn_outcome(&unknown.id).cloned();
                     return outcome.ok_or(ProposeFailed::Unknown(unknown));
                 }
@@ -139,7 +141,7 @@ impl Ledger {
         }
     }
 
-    /// Waits until this node has applied what the conflict names, so that a new decision can take it into account.
+    /// Waits until this node has applied the change that caused the conflict, so that a retry can take that change into account.
     pub async fn wait_until_conflict_applied(
         &self,
         conflict: &Conflict,
@@ -169,7 +171,7 @@ impl Ledger {
     }
 
     /// Like [`Ledger::wait_for_read_index`], but fails early if no leader is confirmed within `stall`, or if this node then applies
-    /// nothing for `stall`. With a slow disk, the limit is up to three times as long.
+    /// nothing for `stall`. If the disk is slow, the early failure can take up to three times as long.
     pub async fn wait_for_read_index_or_stall(
         &self,
         scope: ReadScope,
@@ -236,7 +238,8 @@ impl Ledger {
         self.0.read_index.did_last_round_fail()
     }
 
-    /// How long ago a leader confirmed a read index of this node. The node may not have caught up with it.
+    /// Returns the time since a leader last confirmed a read index for this node. The node may not have applied the log up to that
+    /// index.
     pub fn time_since_leader_confirmed(&self) -> Duration {
         self.0.read_index.time_since_leader_confirmed().unwrap_or(Duration::MAX)
     }
@@ -246,7 +249,7 @@ impl Ledger {
         self.time_since_leader_confirmed().min(self.0.handler.connectivity.time_without_leader_at_peers())
     }
 
-    /// False while a sync hangs, or if syncs are too slow for callers to wait.
+    /// Returns false while a disk sync hangs, or if syncs are too slow for callers to wait for them.
     pub fn is_disk_usable(&self) -> bool {
         self.disk_sync_time().is_none_or(|time| time <= USABLE_SYNC_TIME_MAX)
     }
@@ -255,7 +258,7 @@ impl Ledger {
         to_raft_role(self.0.raft.server_metrics().borrow_watched().state)
     }
 
-    /// The records that this node shows now. They may be behind the leader's.
+    /// Returns a view of this node's current records. They may be older than the leader's records.
     pub fn view(&self) -> LedgerView {
         self.0.shared_state.view.read().clone()
     }
@@ -263,7 +266,7 @@ impl Ledger {
     /// How much of the log this node has applied. `started_at` is [`Ledger::last_confirmed_round_start`], or zero
     /// before the first confirmed round.
     pub fn applied_position(&self) -> AppliedPosition {
-        // Read the time before the view: the records must not be older than the round.
+        // Read the round's start time before taking the view, so that the view is at least as new as that round.
         let started_at = self.last_confirmed_round_start().unwrap_or_default();
         AppliedPosition { started_at, ..self.view().applied_position() }
     }
@@ -280,8 +283,9 @@ impl Ledger {
         self.0.shared_state.applied_position.subscribe()
     }
 
-    /// Returns the outcome of a transaction, as long as it is remembered. Returns `None` until this node's view shows the result.
-    /// Read index rounds rely on this, because a caller that knows the outcome may read the result from any node.
+    /// Returns the outcome of a transaction, as long as it is remembered. Returns `None` until this node's view includes the
+    /// transaction. Read index rounds rely on this delay, because a caller that knows the outcome may then read the result from any
+    /// node.
     pub fn txn_outcome(&self, id: &TxnId) -> Option<TxnOutcome> {
         let machine = self.0.shared_state.machine.lock();
         let outcome = machine.txn_outcome(id)?.clone();
@@ -347,8 +351,8 @@ impl Ledger {
         self.0.background_tasks.propose_checkpoint(deadline).await
     }
 
-    /// True if this node may be unsealed: no snapshot was installed since a checkpoint last confirmed its state, or
-    /// [`Ledger::confirm_state_with_voters`] has found a majority with the same state since.
+    /// Returns true if this node's state is trusted, so that the node may be unsealed. After a snapshot is installed, the state is not
+    /// trusted until a checkpoint confirms it, or until [`Ledger::confirm_state_with_voters`] finds a majority with the same state.
     pub fn is_state_trusted(&self) -> bool {
         self.0.shared_state.machine.lock().state_verification().is_trusted() || mutation!(OpenedUnproven)
     }
@@ -385,7 +389,7 @@ impl Ledger {
         self.0.shared_state.machine.lock().corrupt_hashes();
     }
 
-    /// Addresses where another node may listen: as announced, and as configured.
+    /// Returns the addresses where another node may listen: its announced address and its configured address.
     pub fn peer_addresses(&self, node: NodeId) -> Vec<String> {
         self.0.peers.candidate_addresses(node)
     }
@@ -395,7 +399,7 @@ impl Ledger {
         self.0.handler.connectivity.is_silent(node)
     }
 
-    /// False after a voter's restart, until the other voters have called it.
+    /// Returns false if this node is a voter that has restarted, and the other voters have not called it yet.
     pub fn is_found_by_voters(&self) -> bool {
         self.0.handler.connectivity.is_found_by_voters()
     }
@@ -416,7 +420,7 @@ impl Ledger {
         self.0.hand_over.transfer_lead(None, deadline).await
     }
 
-    /// As [`Ledger::transfer_leader`], but only to this voter.
+    /// Like [`Ledger::transfer_leader`], but transfers leadership only to `successor`.
     pub async fn transfer_leader_to(&self, successor: NodeId, deadline: Duration) -> Result<(), LedgerUnavailable> {
         self.0.hand_over.transfer_lead(Some(successor), deadline).await
     }
@@ -471,8 +475,8 @@ impl Ledger {
         }
     }
 
-    /// A node whose disk hangs keeps asking a leader that was replaced. In that case the cluster has a quorum, and this node is
-    /// behind.
+    /// Says why no read index was obtained. A node whose disk hangs keeps asking a leader that was already replaced. In that
+    /// case the cluster has a quorum, and this node is behind.
     fn reason_for_no_read_index(&self) -> LedgerUnavailable {
         match self.0.hand_over.unreported_leader() {
             Some(_) => LedgerUnavailable::Behind,
@@ -525,7 +529,7 @@ impl Ledger {
     }
 }
 
-/// If this node leads: the log index up to which each node's log matches its own.
+/// On the leader, returns for each node the index up to which that node's log matches the leader's log.
 fn matched_indexes(metrics: &openraft::RaftMetrics<crate::raft::Types>) -> BTreeMap<NodeId, u64> {
     let replication = metrics.replication.iter().flatten();
     replication.map(|(node, at)| (NodeId(*node), at.map_or(0, |at| at.index))).collect()

@@ -21,7 +21,7 @@ pub(crate) struct MembershipReconciler {
     pub peers: Arc<Peers>,
 }
 
-/// The next step towards the member list.
+/// One change that brings Raft's membership closer to the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MembershipStep {
     Add(NodeId),
@@ -36,8 +36,8 @@ impl MembershipReconciler {
         loop {
             runtime::sleep(wait).await;
             wait = match self.reconcile_once().await {
-                // A leader that has moved its vote to another region hands over at once. Until it does, every write crosses the link
-                // between the regions twice.
+                // Take the next step almost at once after the voters have changed. If they have moved to another region, the leader
+                // must hand over quickly, because until then every write crosses the link between the regions twice.
                 Ok(Some(MembershipStep::Vote(_))) => VOTER_CHANGE_PAUSE,
                 Ok(_) => RETRY_PAUSE,
                 Err(why) => {
@@ -48,7 +48,8 @@ impl MembershipReconciler {
         }
     }
 
-    /// Takes the next step towards the member list, if there is one, and returns it.
+    /// Makes the next change that brings Raft's membership closer to the member list. Returns that change, or `None` if no change was
+    /// made.
     async fn reconcile_once(&self) -> Result<Option<MembershipStep>, String> {
         // In recovery mode, the node votes alone. It must add no other node until the mandate is in the config chain.
         if !self.raft.is_leader() || self.peers.pending_mandate().is_some() {
@@ -73,7 +74,7 @@ impl MembershipReconciler {
         taken.map_err(|_| "it has not been confirmed yet")?.map(|()| Some(step))
     }
 
-    /// If a step fails, the leader takes it again after a pause.
+    /// Executes one membership change. If it fails, the leader tries again after a pause.
     async fn execute_step(&self, step: MembershipStep, lead: LeaderId) -> Result<(), String> {
         let ids = |nodes: BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect::<BTreeSet<u64>>();
         let change = match step {
@@ -91,7 +92,8 @@ impl MembershipReconciler {
     }
 }
 
-/// The next step towards the member list. `None` if the membership matches it, or a new voter has not caught up yet.
+/// Returns the next change that brings Raft's membership closer to the member list. Returns `None` if they already match, or if a new
+/// voter has not caught up yet.
 fn next_membership_step(member_list: &MemberList, replication: &Replication) -> Option<MembershipStep> {
     let wanted = member_list.voters();
     let present = member_list.voters_and_learners();
@@ -114,7 +116,8 @@ fn next_membership_step(member_list: &MemberList, replication: &Replication) -> 
         return wanted.iter().all(is_ready).then_some(MembershipStep::Vote(wanted));
     }
 
-    // If all voters were replaced in one step, openraft lets the leader continue as a learner. It must stay until it has a successor.
+    // If all voters were replaced in one step, openraft lets the leader continue as a learner. Do not remove any node until that leader
+    // has a successor.
     let gone: BTreeSet<NodeId> = nodes.difference(&present).copied().collect();
     (!gone.is_empty() && !must_hand_over).then_some(MembershipStep::Drop(gone))
 }

@@ -29,17 +29,17 @@ impl LedgerCounters {
         self.snapshots_installed.fetch_add(1, Relaxed);
     }
 
-    /// A snapshot transfer continues where it was interrupted.
+    /// Counts a snapshot transfer that has resumed after an interruption.
     pub fn count_snapshot_resumed(&self) {
         self.snapshots_resumed.fetch_add(1, Relaxed);
     }
 
-    /// A completely received snapshot was not valid.
+    /// Counts a snapshot that was received completely, but was not valid.
     pub fn count_snapshot_refused(&self) {
         self.snapshots_refused.fetch_add(1, Relaxed);
     }
 
-    /// A voter has reported another state than this node's.
+    /// Counts a case in which a voter has reported a state that differs from this node's state.
     pub fn count_state_dispute(&self) {
         self.disputes.fetch_add(1, Relaxed);
     }
@@ -55,7 +55,7 @@ pub struct LedgerMetrics {
     pub leader: Option<NodeId>,
     /// True if this node leads.
     pub is_leader: bool,
-    /// True if this node votes, by the newest membership in its log.
+    /// True if this node is a voter, according to the newest membership in its log.
     pub is_voter: bool,
     /// The newest term that this node knows.
     pub term: u64,
@@ -63,7 +63,7 @@ pub struct LedgerMetrics {
     /// Log index of the last purged entry. A node that lacks entries up to there needs a snapshot.
     pub purged_index: u64,
     pub applied_index: u64,
-    /// If this node leads: the number of entries that each other member is not known to have.
+    /// For each other member, the number of log entries that it is not known to have. Only the leader reports this.
     pub peers_lag: BTreeMap<NodeId, u64>,
     /// The age of the oldest entry that each member lacks, capped at this node's uptime. Zero if the member lacks no entry.
     pub peers_lag_time: BTreeMap<NodeId, Duration>,
@@ -73,7 +73,8 @@ pub struct LedgerMetrics {
     pub snapshots_installed: u64,
     /// Snapshot transfers that continued where they were interrupted, since the process started.
     pub snapshots_resumed: u64,
-    /// Completely received snapshots that were not valid, since the process started. This node's disk or the sender's is faulty.
+    /// Number of snapshots that were received completely but were not valid, since the process started. Each case means that this
+    /// node's disk or the sender's disk is faulty.
     pub snapshots_refused: u64,
     /// How often another voter reported a different state than this node's for the same entry, since the process started. Each case is a fault.
     pub disputes: u64,

@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const IDENTITY_KEY: &[u8] = b"node";
 const GENESIS_KEY: &[u8] = b"genesis";
-/// If present, the next start clears everything except `IDENTITY_KEY`.
+/// If this key is present, the next start clears everything except `IDENTITY_KEY`.
 const ABANDONED_KEY: &[u8] = b"abandoned";
-/// The config chain with which this node joined its cluster, until the records contain it.
+/// Key of the config chain that this node received when it joined. The value is needed until the node's records contain that chain.
 const CHAIN_KEY: &[u8] = b"chain";
 /// The addresses that the other nodes have announced.
 const ANNOUNCEMENTS_KEY: &[u8] = b"announced";
@@ -27,7 +27,7 @@ const FORMAT: u16 = 1;
 /// Maximum number of configs in a stored chain.
 const CONFIGS_MAX: usize = 1 << 20;
 
-/// The value at `IDENTITY_KEY`: to which node and disk the folder belongs.
+/// The value stored at `IDENTITY_KEY`. It says which node and which disk the data folder belongs to.
 pub(crate) struct FolderIdentity {
     node: NodeId,
     pub disk: DiskId,
@@ -47,7 +47,7 @@ impl Canonical for FolderIdentity {
     }
 }
 
-/// What the folder contains before this start writes to it.
+/// The contents of the data folder at startup, before the node writes to it.
 pub(crate) struct FolderContents {
     identity: Option<FolderIdentity>,
     genesis: Option<Genesis>,
@@ -77,7 +77,7 @@ impl FolderContents {
         Ok(FolderContents { identity, genesis, abandoned: read(ABANDONED_KEY)?.is_some() })
     }
 
-    /// `None` if the folder is new.
+    /// Returns the stored identity, or `None` if the data folder is new.
     pub fn identity(&self) -> Option<&FolderIdentity> {
         self.identity.as_ref()
     }
@@ -92,7 +92,7 @@ impl FolderContents {
     }
 }
 
-/// The data folder, after it was accepted as this node's.
+/// The data folder, after the check that it belongs to this node.
 pub(crate) struct NodeFiles {
     disk: Arc<dyn Disk>,
     identity: FolderIdentity,
@@ -138,7 +138,7 @@ impl NodeFiles {
         self.genesis.lock().clone()
     }
 
-    /// Pins a genesis. Its member list must have this node with this disk.
+    /// Pins a genesis. The member list in the genesis must contain this node with this disk.
     pub async fn pin_genesis(&self, cluster: &LedgerConfig, genesis: &Genesis) -> Result<(), PinRefused> {
         if self.abandoned.load(Ordering::SeqCst) {
             return Err(PinRefused::InitBegun);
@@ -250,7 +250,7 @@ impl NodeFiles {
         Ok(())
     }
 
-    /// Unpins the genesis, and makes the next start clear everything that Raft has written under it.
+    /// Unpins the genesis, and makes the next start clear everything that Raft has written since the genesis was pinned.
     pub async fn abandon_genesis(&self) -> Result<(), PinRefused> {
         self.abandoned.store(true, Ordering::SeqCst);
         let mut batch = Batch::default();
@@ -285,7 +285,7 @@ fn encode_chain(newer_chain: &NewerChain) -> Vec<u8> {
     w.into_bytes()
 }
 
-/// Clears everything except `IDENTITY_KEY`, because this is still the same disk.
+/// Clears everything except `IDENTITY_KEY`. The identity stays because the disk is still the same disk.
 fn clear_all_but_identity(batch: &mut Batch) {
     for space in Space::ALL.into_iter().filter(|space| *space != Space::Node) {
         batch.delete_range(space, &[][..], &AFTER_ALL_KEYS[..]);

@@ -18,12 +18,12 @@ use openraft_rt::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of the config up to which old keys were removed, in 8 bytes.
+/// The value at this key (8 bytes) is the number of the newest config for which old keys have been removed.
 const REMOVED_UP_TO_CONFIG_KEY: &[u8] = b"old-keys-removed";
-/// Revision of the destruction up to which material was removed, in 8 bytes.
+/// The value at this key (8 bytes) is the revision of the newest key destruction for which the key material has been removed.
 const REMOVED_UP_TO_DESTRUCTION_KEY: &[u8] = b"destroyed-keys-removed";
 
-/// Members compact one after another. This many members get a turn in each quiet period.
+/// Members compact their disks one after another. This many members start their compaction in each quiet period.
 const TURNS_PER_QUIET_PERIOD: u32 = 4;
 
 /// Removes old keys after each new config, and after each destruction of a key version.
@@ -104,16 +104,18 @@ impl OldKeyRemover {
         }
     }
 
-    /// A view that was pinned before the purge keeps the old log on the disk, however often the tables are rewritten.
+    /// Waits until all views that were pinned before the purge are released. Such a view keeps the old log on the disk, even after a
+    /// compaction.
     async fn wait_until_pinned_views_are_released(&self) -> Result<(), RemovalStopped> {
         let mut position = self.shared_state.applied_position.subscribe();
         let views = self.disk.take_pinned_views();
-        // The node's own view is replaced when it applies the next entry.
+        // The node itself holds a view, which it releases when it applies the next entry. Wait for that entry.
         position.changed().await?;
 
         let mut next_warning = runtime::now() + OLD_KEYS_WARNING_INTERVAL;
         while !views.are_released() {
-            // A transfer that is in flight goes on. After an interruption it begins again with a new snapshot.
+            // Drop the cached outgoing snapshot, because it pins a view. A running transfer continues, but if it is interrupted, it
+            // restarts with a new snapshot.
             *self.shared_state.outgoing_snapshot.lock() = None;
             self.warn_if_due(&mut next_warning, "a snapshot that contains them is still being sent or saved");
             runtime::sleep(BACKGROUND_INTERVAL).await;
@@ -121,8 +123,8 @@ impl OldKeyRemover {
         Ok(())
     }
 
-    /// All nodes reach this step at the same time. If they compacted together, every voter would slow down at once, and nodes that
-    /// share a disk would all count on the same free space.
+    /// Waits for this node's turn to compact. All nodes reach this step at the same time. If they compacted together, every voter would
+    /// slow down at once, and nodes that share a disk would compete for the same free space.
     async fn wait_for_own_turn(&self) {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let turn = metrics.membership_config.membership().nodes().filter(|(node, _)| **node < metrics.id).count();
@@ -187,7 +189,7 @@ impl OldKeyRemover {
         Ok(())
     }
 
-    /// True if a follower lacks an entry up to `upto`.
+    /// Returns true if any follower has not yet stored the log up to `upto`.
     fn has_follower_behind(&self, upto: u64) -> bool {
         let replication = self.raft.metrics().borrow_watched().replication.clone();
         replication.into_iter().flatten().any(|(_, matched)| matched.is_none_or(|last| last.index < upto))

@@ -1,4 +1,5 @@
-//! Frames from other nodes: checked against the member list, then handed to Raft, to the read index, or into the log.
+//! Handles frames from other nodes. Each frame is checked against the member list, and then passed to Raft, to the read index, or to
+//! the log.
 
 use crate::connectivity::Connectivity;
 use crate::corruption_checker::CorruptionChecker;
@@ -32,10 +33,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tracing::Instrument;
 
-/// Number of Raft frames after which a node without a cluster logs an error. A node that is just joining receives some before it has the
-/// genesis.
+/// A node that belongs to no cluster logs an error after it has received this many Raft frames. A few such frames are normal, because a
+/// joining node receives them before it has the genesis.
 const UNINITIALIZED_FRAMES_BEFORE_ERROR: u64 = 100;
-/// Maximum number of terms that a peer may be ahead. Even nonstop elections would need months to get that far.
+/// Maximum number of terms by which a peer may be ahead of this node. Even nonstop elections would need months to use that many terms.
 const TERMS_AHEAD_MAX: u64 = 1 << 24;
 
 const EMPTY_DISK_MESSAGE: &str = "another node says that this node belongs to its cluster, but this disk holds no data of a \
@@ -145,9 +146,9 @@ impl LedgerFrameHandler {
 
         for entry in &request.entries {
             if let EntryPayload::Membership(membership) = &entry.payload {
-                // Entries of earlier leaders were checked when they were proposed, so this node must not wait for their commit. A
-                // new leader reports no commit until an entry of its own term is committed, and that commit may need this node's
-                // acknowledgement.
+                // Treat entries from earlier leaders as decided, because they were checked when they were proposed. Waiting for their
+                // commit could deadlock: a new leader reports no commit until an entry of its own term is committed, and that commit
+                // may need this node's acknowledgement.
                 let inherited = entry.log_id.leader_id != request.vote.leader_id;
                 let decided = inherited || request.leader_commit.is_some_and(|commit| commit >= entry.log_id);
                 let known = self.peers.is_membership_allowed(membership, decided)
@@ -173,7 +174,8 @@ impl LedgerFrameHandler {
         Ok(reply.to_wire())
     }
 
-    /// Refuses a leader whose log contradicts what this node has committed. Raft would assume that the two logs are equal.
+    /// Refuses a leader whose log contradicts the entries that this node has committed. Without this check, Raft would assume that the
+    /// two logs are equal.
     ///
     /// `entries` are ignored if the leader is known to be replaced, because the next leader may have overwritten them.
     fn check_against_committed(
@@ -190,7 +192,8 @@ impl LedgerFrameHandler {
         };
         let Some(committed) = committed else { return Ok(()) };
 
-        // The vote in the metrics is the one on disk, which can be older than the entries that are committed.
+        // The metrics report the vote that is stored on disk. That vote can be older than the last committed entry, so compare with
+        // both.
         let is_current = vote.leader_id >= own_vote.leader_id.max(committed.leader_id);
         let mut named = entries.filter(|_| is_current).chain(leader_commit);
         if !named.any(|entry| contradicts(&entry, &committed)) || mutation!(GenerationsMatched) {
@@ -236,7 +239,8 @@ impl LedgerFrameHandler {
         self.check_vote_is_plausible(from, &request.vote)?;
 
         if !is_pre_vote {
-            // A transfer overrides the lease of this node's leader, unless that leader was elected after the transfer began.
+            // A leadership transfer overrides the lease of this node's current leader, unless that leader was elected after the
+            // transfer began.
             let earlier_vote = Some(self.own_vote()).filter(|own| own.leader_id.term < request.vote.leader_id.term);
             request.leadership_transfer_from = request.leadership_transfer_from.and(earlier_vote);
             let candidate = request.vote.leader_id;
@@ -276,9 +280,9 @@ impl LedgerFrameHandler {
         Ok(more_parts_reply(&vote, position))
     }
 
-    /// True if this node follows that leader, and false if a newer leader has replaced it. Fails for a leader that this node does
-    /// not know yet, which must send a heartbeat first. Otherwise this node could keep a vote that no election produced, even after
-    /// the sender is gone.
+    /// Returns true if this node follows the leader that `vote` names, and false if a newer leader has replaced that leader. Fails if
+    /// this node does not know the leader yet: the leader must send a heartbeat first. Without that rule, this node could keep a vote
+    /// that no election produced, even after the sender is gone.
     fn is_current_leaders_vote(&self, from: NodeId, vote: &Vote) -> Result<bool, FrameRejection> {
         self.check_vote_is_plausible(from, vote)?;
         let own = self.own_vote();
@@ -407,7 +411,7 @@ impl LedgerFrameHandler {
         self.peers.encode_enveloped(from, reply)
     }
 
-    /// Tells a leader whether this node still follows it, that is, has not voted for a newer one.
+    /// Tells a leader whether this node still follows it. The node follows the leader until it votes for a newer leader.
     fn answer_whether_following_leader(&self, from: NodeId, leads: pb::RaftVote) -> Result<Bytes, FrameRejection> {
         let vote = Vote::from_wire(leads).map_err(to_unreadable_rejection)?;
         self.check_vote_is_plausible(from, &vote)?;
@@ -449,7 +453,8 @@ pub(crate) enum WriteOutcome {
     Unknown,
 }
 
-/// Hands a batch to this node's Raft. The limit is necessary because openraft may never answer after it has lost its lease.
+/// Proposes a batch to this node's Raft. The timeout `limit` is necessary because openraft may never answer after the leader has lost
+/// its lease.
 pub(crate) async fn propose_batch_to_local_raft(raft: &Raft, batch: Bytes, limit: Duration) -> WriteOutcome {
     match runtime::timeout(limit, raft.client_write(Proposal(batch))).await {
         Ok(done) => to_write_outcome(done.map(drop)),
@@ -457,7 +462,8 @@ pub(crate) async fn propose_batch_to_local_raft(raft: &Raft, batch: Bytes, limit
     }
 }
 
-/// Only a refusal before the append is certain. An entry that was discarded later may be in the logs of other nodes.
+/// Converts Raft's result. Only a refusal before the append proves that the batch is in no log. If this node discarded the entry later,
+/// other nodes may still have it.
 fn to_write_outcome(result: Result<(), RaftError<Types, ClientWriteError<Types>>>) -> WriteOutcome {
     match result {
         Ok(()) => WriteOutcome::Applied,

@@ -1,5 +1,5 @@
-//! Frames to and from other nodes, each in an envelope. Certificate, claimed node number, disk and member list must agree on both ends
-//! before anything else is read.
+//! Sends frames to other nodes and checks their frames. Each frame has an envelope. Before anything else is read, both ends check that
+//! the certificate, the claimed node number and the disk match the member list.
 
 use crate::divergence::{DivergenceSign, ReplicaProgress};
 use crate::machine::{ConfigChain, compute_lineage, verify_batch};
@@ -27,11 +27,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Throughput that a link needs, in bytes per millisecond: 4 Mbit/s. All other members may be behind the same link.
+/// Minimum throughput of a link, in bytes per millisecond (4 Mbit/s). The traffic to all other members may share one such link.
 const LINK_BYTES_PER_MS_MIN: u64 = 500;
 
-/// Why a frame was refused. It is safe to tell the sender: either the sender belongs to this cluster, or the reason reveals nothing
-/// to it.
+/// Why a frame was refused. The reason can safely be sent back: either the sender belongs to this cluster, or the reason reveals
+/// nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameRejection {
     NotInitialized,
@@ -120,7 +120,7 @@ pub(crate) struct Peers {
     genesis: RwLock<Option<(Lineage, Genesis)>>,
     /// The mandate that this disk has carried out, if any.
     mandate: Option<SignedMandate>,
-    /// A chain that peers have proven and that may be newer than this node's records.
+    /// A verified config chain from peers. It may be newer than the chain in this node's records.
     newer_chain: RwLock<Option<NewerChain>>,
     /// When this node last forgot `newer_chain`.
     forgot_chain_at: RwLock<Option<Instant>>,
@@ -172,15 +172,16 @@ impl Peers {
         }
     }
 
-    /// Returns the mandate under which this node is the only voter, until the mandate's generation has begun. During that time, this
-    /// node exchanges only discovery frames with other nodes.
+    /// Returns the mandate that makes this node the only voter, or `None` once the mandate's generation has begun. While a mandate is
+    /// pending, this node exchanges only discovery frames with other nodes.
     pub fn pending_mandate(&self) -> Option<&SignedMandate> {
         let chain = self.shared_state.view.read().0.chain.clone();
         let generation = chain.newest_config().map_or(0, |signed_config| signed_config.config.generation);
         self.mandate.as_ref().filter(|signed| generation < signed.mandate.generation)
     }
 
-    /// True if this node is only rehearsing a restore. Such a node looks for other nodes for one reason: it halts if it finds one.
+    /// Returns true if this node is only rehearsing a restore. Such a node looks for other nodes only so that it can halt if it finds
+    /// any.
     pub fn is_restore_rehearsal(&self) -> bool {
         self.newest_chain().is_rehearsal() || self.pending_mandate().is_some_and(|signed| signed.mandate.is_rehearsal())
     }
@@ -287,8 +288,8 @@ impl Peers {
         }
     }
 
-    /// Stores an announcement from before this node's restart. It may also be from a node that was left behind when custodians began a new
-    /// generation.
+    /// Restores an announcement that was stored before this node restarted. After a recovery, this also accepts announcements of the
+    /// nodes that the new generation left behind.
     pub fn restore_persisted_announcement(&self, announcement: AddressAnnouncement) {
         let was_recovered = self.newest_chain().generation() > 1;
         if let Some(member) =
@@ -310,8 +311,8 @@ impl Peers {
         }
     }
 
-    /// Returns the announcements to store, because after a restart there may be no node that sends them. They cover the members, and
-    /// also nodes that a recovery left behind, because those nodes may have continued on their own too.
+    /// Returns the announcements to store on disk, because after a restart there may be no node that sends them. The result covers the
+    /// members. It also covers nodes that a recovery left behind, because those nodes may have continued as a separate cluster.
     pub fn announcements_to_persist(&self) -> Vec<AddressAnnouncement> {
         let mut kept = self.active_member_announcements();
         if self.newest_chain().generation() > 1 {
@@ -377,7 +378,7 @@ impl Peers {
         all
     }
 
-    /// The other members of the newest verified member list. Only they can be called in an envelope.
+    /// Returns the other members in the newest verified member list. Calls with an envelope can go only to these nodes.
     pub fn other_members(&self) -> BTreeSet<NodeId> {
         if self.pending_mandate().is_some() {
             return BTreeSet::new();
@@ -401,7 +402,8 @@ impl Peers {
         self.newer_chain.read().clone().filter(|newer_chain| newer_chain.chain.precedence_rank() > own)
     }
 
-    /// Forgets the configs of this generation that the records lack, as a restart would.
+    /// Forgets the configs of the current generation that came from peers and are not in this node's records. A restart has the same
+    /// effect.
     pub fn forget_newer_chain(&self) {
         let generation = self.shared_state.view.read().0.chain.generation();
         *self.forgot_chain_at.write() = Some(runtime::now());
@@ -426,7 +428,7 @@ impl Peers {
         }
     }
 
-    /// The newest verified member list. Before the cluster init is applied, that of the genesis.
+    /// Returns the newest verified member list. Before the cluster init is applied, returns the member list in the genesis.
     pub fn member_list(&self) -> Option<MemberList> {
         let chain = self.newest_chain();
         chain
@@ -458,7 +460,7 @@ impl Peers {
         ReplicaProgress { index: position.index, revision: position.revision.0 }
     }
 
-    /// Notices if this node or the sender has missed a change.
+    /// Compares this node's progress with the sender's progress, to detect whether either node has missed a change.
     fn compare_progress(&self, sender: NodeId, theirs: ReplicaProgress) {
         let own = self.own_progress();
         if own.lacks_changes_of(theirs) {
@@ -479,7 +481,8 @@ impl Peers {
         Ok(Bytes::from(reply.encode_to_vec()))
     }
 
-    /// True if a signed batch may enter the log. Checked before the append, so that no peer can fill the log with other data.
+    /// Returns true if a signed batch may enter the log. The check runs before the append, so that a peer cannot fill the log with
+    /// invalid data.
     pub fn is_batch_admissible(&self, signed: &SignedBatch) -> bool {
         let view = self.shared_state.view.read().clone();
         verify_batch(self.lineage(), &view.0.chain, signed).is_ok()

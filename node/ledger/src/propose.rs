@@ -1,5 +1,5 @@
-//! Proposes transactions: those that wait at the same time are signed together as one batch. The same bytes are offered to
-//! the current leader again and again, until a leader confirms that they are in the log.
+//! Proposes transactions. Transactions that are queued at the same time are signed together as one batch. The same batch is offered to
+//! the current leader repeatedly, until a leader confirms that the batch is in the log.
 
 use crate::peer_handler::{WriteOutcome, propose_batch_to_local_raft};
 use crate::peers::Peers;
@@ -27,7 +27,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 /// Maximum number of this node's batches in flight. Later transactions collect in the queue meanwhile. This saves work, because each
 /// batch, whatever its size, costs every node a pass through Raft and a disk sync.
 const BATCHES_IN_FLIGHT: usize = 2;
-/// Maximum number of times that a batch waits for more transactions. Later transactions go into the next batch.
+/// Maximum number of times that a batch waits for more transactions before it is sent. Later transactions go into the next batch.
 const GATHERS_MAX: usize = 4;
 /// Maximum size of a batch without its transactions, in bytes.
 const BATCH_MARGIN_BYTES: usize = 512;
@@ -42,20 +42,20 @@ struct QueuedTxn {
 /// The state of one transaction, shared by its proposer and its batch. The proposer may give up, and the batch may be offered to a
 /// leader. Once the proposer was told that a transaction will not be applied, the transaction is never offered.
 struct ProposalHandle {
-    /// Position in the queue. A transaction that is requeued keeps it.
+    /// The transaction's position in the queue. A requeued transaction keeps its original position.
     queue_position: u64,
     state: Mutex<ProposalState>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ProposalState {
-    /// No leader has it.
+    /// No leader has the transaction.
     Waiting,
-    /// It may be in the log of a node.
+    /// The transaction was offered to a leader, so it may be in a node's log.
     Offered,
-    /// The proposer gave up before it was offered. It must not be offered any more.
+    /// The proposer gave up before the transaction was offered. The transaction must never be offered.
     Abandoned,
-    /// The proposer gave up after it was offered. It may still be applied.
+    /// The proposer gave up after the transaction was offered. The transaction may still be applied.
     GivenUpAfterOffer,
 }
 
@@ -64,7 +64,7 @@ impl ProposalHandle {
         Arc::new(ProposalHandle { queue_position, state: Mutex::new(ProposalState::Waiting) })
     }
 
-    /// Returns true if the transaction may be offered. From then on it may be in the log of a node.
+    /// Marks the transaction as offered, which means that it may reach a node's log. Returns false if it must not be offered.
     fn try_mark_offered(&self) -> bool {
         let mut state = self.state.lock();
         if *state == ProposalState::Waiting {
@@ -82,7 +82,7 @@ impl ProposalHandle {
         }
     }
 
-    /// The proposer stops waiting. Returns true if the transaction will certainly not be applied.
+    /// Records that the proposer has stopped waiting. Returns true if the transaction will certainly not be applied.
     fn give_up(&self) -> bool {
         let mut state = self.state.lock();
         *state = match *state {
@@ -119,7 +119,7 @@ impl Drop for ProposalWait<'_> {
     }
 }
 
-/// An outcome that the state machine remembers. A view shows the outcome once the view has reached `txn_count`.
+/// An outcome that the state machine remembers. A view includes the transaction once the view has reached `txn_count`.
 struct KnownOutcome {
     outcome: TxnOutcome,
     txn_count: u64,
@@ -133,9 +133,9 @@ struct OutgoingBatch {
 
 #[derive(PartialEq, Eq)]
 enum OfferOutcome {
-    /// Done: the transactions are in the log, no proposer waits any more, or the outcome is unknown.
+    /// The batch needs no further offer: it is in the log, or all of its proposers have stopped waiting, or its outcome is unknown.
     Finished,
-    /// No leader has the batch. It must not be offered any more, because one of its transactions was given up.
+    /// No leader has the batch. The batch must not be offered again, because a proposer gave up on one of its transactions.
     NeedsRequeue,
 }
 
@@ -144,7 +144,7 @@ pub(crate) struct Proposer {
     raft: Raft,
     shared_state: Arc<SharedState>,
     signer: RwLock<Option<Arc<dyn TxnSigner>>>,
-    /// By [`ProposalHandle::queue_position`].
+    /// The queued transactions, keyed by [`ProposalHandle::queue_position`].
     queue: Mutex<BTreeMap<u64, QueuedTxn>>,
     next_queue_position: AtomicU64,
     queue_notify: Notify,
@@ -217,7 +217,8 @@ impl Proposer {
         .await
     }
 
-    /// Registers a waiter, calls `send`, and waits. If the transaction was applied before, returns its known outcome without `send`.
+    /// Registers a waiter, calls `send`, and waits for the outcome. If the transaction was already applied, returns its known outcome
+    /// and does not call `send`.
     async fn send_and_await_outcome(
         &self,
         unknown: InDoubtTxn,
@@ -274,7 +275,7 @@ impl Proposer {
         }
     }
 
-    /// Yields as long as the queue grows, so that tasks that are about to propose get into this batch.
+    /// Yields to other tasks while the queue keeps growing, so that their transactions can join this batch.
     async fn yield_while_queue_grows(&self) {
         let mut waiting = 0;
         for _ in 0..GATHERS_MAX {
@@ -346,7 +347,7 @@ impl Proposer {
         })
     }
 
-    /// Offers the same bytes to the current leader until one has accepted them, or no proposer waits any more.
+    /// Offers the same batch to the current leader until a leader accepts it, or until all of its proposers have stopped waiting.
     async fn offer_to_leader_until_accepted(&self, batch: Bytes, waiting: &[QueuedTxn]) -> OfferOutcome {
         let Some(deadline) = waiting.iter().map(|w| w.deadline).max() else { return OfferOutcome::Finished };
         let mut may_be_in_log = false;

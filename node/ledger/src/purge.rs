@@ -21,23 +21,24 @@ pub(crate) struct Purger {
 
 struct RaftStopped;
 
-/// What another node needs of the log.
+/// The part of the log that another node still needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LogNeed {
-    /// The first index that it needs.
+    /// The first log index that the node needs.
     index: u64,
-    /// Bytes that were already sent to bring the node this far. A log of up to that size is kept for it. Otherwise the log could be purged past
-    /// the end of a snapshot again and again, even if the snapshot is sent faster than the log grows.
+    /// Number of bytes already sent to bring the node up to `index`. The leader keeps up to this many bytes of log for the node.
+    /// Otherwise the log could be purged past the end of each snapshot during its transfer, even if the transfer is faster than the
+    /// log's growth.
     sent_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PurgeBounds {
-    /// Kept at the end of the log, whether a node needs it or not.
+    /// The amount of recent log that is always kept, even if no node needs it.
     pub usual: LogExtent,
-    /// The most that is kept for a follower that still needs the entries.
+    /// The maximum amount of log that is kept for a follower that still needs the entries.
     pub most: LogExtent,
-    /// Number of entries beyond `usual` at which a purge begins, so that it removes many at once.
+    /// A purge begins when the log exceeds `usual` by this many entries, so that each purge removes many entries.
     pub slack_entries: u64,
 }
 
@@ -94,8 +95,8 @@ impl Purger {
         }
     }
 
-    /// Collects the needs of other nodes between two reads of the log size, so that no lock is held while another one
-    /// is taken.
+    /// Returns the first index to keep, or `None` if no purge is due. The log size is read twice, so that its lock is not held while
+    /// `peer_log_needs` takes other locks.
     fn first_index_to_keep_if_purge_due(&self) -> Option<u64> {
         if !self.log.with_log_size(|log_size| self.bounds.is_exceeded_by(log_size.size())) {
             return None;
@@ -105,8 +106,8 @@ impl Purger {
         Some(self.log.with_log_size(|log_size| self.bounds.first_index_to_keep(log_size, &needs)))
     }
 
-    /// If a snapshot covers `upto`, purges the log up to there and returns true. Otherwise triggers a snapshot, which costs nothing,
-    /// and the purge follows after a later batch. Fails if Raft has stopped.
+    /// If a snapshot covers `upto`, purges the log up to that index and returns true. Otherwise triggers a snapshot, which is cheap,
+    /// and leaves the purge until a later batch is applied. Fails if Raft has stopped.
     async fn purge_or_trigger_snapshot(&self, upto: u64) -> Result<bool, RaftStopped> {
         let covered = self.raft.metrics().borrow_watched().snapshot.is_some_and(|last| last.index >= upto);
         let result =
@@ -114,7 +115,7 @@ impl Purger {
         result.map(|()| covered).map_err(|_| RaftStopped)
     }
 
-    /// What other nodes need of the log: the followers, and a node that is receiving a snapshot.
+    /// Returns the parts of the log that other nodes still need. This covers the followers, and any node that is receiving a snapshot.
     fn peer_log_needs(&self) -> Vec<LogNeed> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let matched = metrics.replication.into_iter().flatten().map(|(_, id)| id.map_or(0, |id| id.index + 1));

@@ -1,10 +1,11 @@
-//! Linearizable reads, as Raft's ReadIndex, shared by many requests: one round is in flight, and one is forming. A request joins
-//! only a round that has not begun, so that what it reads is no older than the request. A slow round does not hold up the next one.
+//! Linearizable reads with Raft's ReadIndex. Many requests share one round: while one round is in flight, new requests collect for the
+//! next round. A request joins only a round that has not begun, so that the data it reads is no older than the request. A slow round
+//! does not delay the next round.
 //!
-//! In a round, the leader asks the voters that answered first last time (and the others, if those are late) whether their
-//! stored vote is still for it. A voter that still follows this leader has not voted for a newer one, so no newer leader can have
-//! committed anything before the round began. This costs one round trip and bypasses Raft. If it fails for any reason, Raft's own
-//! ReadIndex follows, which sends heartbeats to all nodes.
+//! In a round, the leader asks voters whether their stored vote is still for this leader. It first asks the voters that answered
+//! fastest last time, and asks the other voters only if the fastest are late. A voter that still follows this leader has not voted for
+//! a newer leader, so no newer leader can have committed anything before the round began. This check costs one round trip and bypasses
+//! Raft. If it fails for any reason, the round falls back to Raft's own ReadIndex, which sends heartbeats to all nodes.
 
 mod audit_heads;
 
@@ -39,14 +40,14 @@ use tokio::sync::{Notify, oneshot};
 const ROUNDS_PER_RACE: usize = 64;
 /// Maximum number of times that a round yields so that other tasks can join it. Later requests go into the next round.
 const GATHERS_MAX: usize = 4;
-/// A round waits for more requests until it has the previous round's request count divided by this number.
+/// Before it starts, a round waits until it has this fraction (1/N) of the previous round's request count.
 const BATCHING_DIVISOR: usize = 4;
 
 /// Which records must be up to date for a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadScope {
     Everything,
-    /// Leaves out the audit heads after this revision, and the audit records that they delete.
+    /// All records, except audit heads that are newer than this revision, and the audit records that those heads delete.
     WithoutAuditHeadsAfter(Revision),
 }
 
@@ -69,11 +70,11 @@ impl CommittedEnd {
     }
 }
 
-/// A leader has confirmed, after the round began, that it still leads.
+/// A round in which the leader has confirmed, after the round began, that it is still the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConfirmedRound {
     pub end: CommittedEnd,
-    /// By `Clock::boottime`.
+    /// When the round began, measured by `Clock::boottime`.
     pub started_at: Duration,
 }
 
@@ -81,7 +82,7 @@ pub(crate) struct ConfirmedRound {
 struct FinishedRound {
     /// Number of requests in the round.
     waiting: usize,
-    /// By `Clock::boottime`.
+    /// When the round ended, measured by `Clock::boottime`.
     ended: Duration,
 }
 
@@ -99,13 +100,14 @@ pub(crate) struct ReadIndex {
     round_limit: Duration,
     forming: Mutex<Vec<RoundWaiter>>,
     round_notify: Notify,
-    /// `round_notify` also fires when this many requests are in the forming round. 0 if no round waits for more.
+    /// The number of requests that the next round is waiting for, or 0 if it is not waiting. `round_notify` also fires when the round
+    /// has this many requests.
     wanted: AtomicUsize,
     /// Start of the last confirmed round that this node has caught up with.
     caught_up: Mutex<Option<Duration>>,
     /// End of the last confirmed round, whether or not this node has caught up with it.
     confirmed_at: Mutex<Option<Instant>>,
-    /// The voters that made the last majority.
+    /// The voters whose answers formed the majority in the last round.
     fastest_voters: Mutex<BTreeSet<NodeId>>,
     rounds: AtomicUsize,
     audit_heads: AuditHeadCounter,
@@ -114,7 +116,7 @@ pub(crate) struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// `round_limit`: longest duration of a round before its requests fail.
+    /// Creates the read index. If a round takes longer than `round_limit`, its requests fail.
     pub fn new(
         peers: Arc<Peers>,
         raft: Raft,
@@ -165,7 +167,7 @@ impl ReadIndex {
         *self.caught_up.lock()
     }
 
-    /// Joins the forming round and waits for it. If the round fails, returns a receiver that reports the next leader change.
+    /// Joins the next round and waits for its result. If the round fails, returns a receiver that reports the next leader change.
     pub async fn join_and_await_next_round(&self) -> Result<ConfirmedRound, LeaderChanges> {
         let (tx, rx) = oneshot::channel();
         let waiting = {
@@ -188,7 +190,7 @@ impl ReadIndex {
         leader_changes
     }
 
-    /// Yields as long as the round grows, so that tasks that are about to ask get into this round.
+    /// Yields to other tasks while the round keeps growing, so that their requests can join this round.
     async fn yield_while_round_grows(&self) {
         let mut waiting = 0;
         for _ in 0..GATHERS_MAX {
@@ -202,8 +204,8 @@ impl ReadIndex {
         }
     }
 
-    /// Waits for more requests if the previous round has just ended: most of its callers ask again at once, and a round costs the same
-    /// for one request as for all of them.
+    /// Waits for more requests if the previous round has just ended. Most callers of that round are about to ask again, and a round
+    /// costs the same regardless of how many requests it serves.
     async fn wait_for_more_requests(&self, previous: &FinishedRound) {
         let wanted = previous.waiting / BATCHING_DIVISOR;
         if self.forming.lock().len() >= wanted || self.elapsed_since(previous.ended) > RECENT_ROUND_WINDOW {
@@ -264,7 +266,7 @@ impl ReadIndex {
                 Some(end) => Ok(ConfirmedRound { end, started_at }),
                 None => Err(leader_changes.clone()),
             };
-            // Fails if the caller gave up meanwhile, which does not matter.
+            // Sending fails if the caller has stopped waiting. That is harmless.
             let _ = waiter.send(result);
         }
     }
@@ -292,7 +294,8 @@ impl ReadIndex {
             });
         }
 
-        // This index may not be committed yet, so its entries can still be replaced.
+        // The index from Raft may not be committed yet, so its entries can still be replaced. Therefore no audit head entries are
+        // skipped.
         let (read, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
         Some(CommittedEnd { index: read.index(), audit_head_entries: 0 })
     }
@@ -313,7 +316,7 @@ impl ReadIndex {
         (followed && self.own_leader_vote() == Some(vote)).then_some(read)
     }
 
-    /// During a change of voters, each set needs its majority.
+    /// Returns true if a majority of voters still follows this leader. During joint consensus, each voter set needs a majority.
     async fn is_followed_by_majority(&self, vote: Vote) -> bool {
         let sets = self.voter_sets();
         let mut following = BTreeSet::from([self.peers.own_node_id()]);
@@ -357,8 +360,8 @@ impl ReadIndex {
         self.log.durable_vote().filter(|vote| vote.committed && vote.leader_id.node_id == self.peers.own_node_id().0)
     }
 
-    /// True if this node's stored vote is still for `leader`. If so, no newer leader has this node's vote, because a vote is stored
-    /// before it is sent.
+    /// Returns true if this node's stored vote is still for `leader`. That proves that this node has not voted for a newer leader,
+    /// because a node stores its vote before sending it.
     pub fn is_stored_vote_for_leader(&self, leader: &Vote) -> bool {
         leader.committed && self.log.durable_vote() == Some(*leader)
     }

@@ -1,9 +1,9 @@
-//! A mandate on this node's disk. It is stored while the node runs, and carried out at the next start, before Raft begins. If it
-//! were carried out while Raft runs, a node could become the only voter without being authorized.
+//! Stores and carries out a recovery mandate on this node's disk. The mandate is stored while the node runs, and is carried out at the
+//! next start, before Raft begins. If it were carried out while Raft runs, a node could become the only voter without being authorized.
 //!
-//! From then on the node votes alone, and its log ends with an entry that says so. It answers only discovery frames and
-//! serves no keys until the config that begins the next generation is applied. A crash can interrupt any step: the step
-//! is then repeated.
+//! After carrying out the mandate, the node is the only voter, and its log ends with a membership entry that says so. The node answers
+//! only discovery frames, and serves no keys, until it has applied the first config of the next generation. If a crash interrupts a
+//! step, the step is repeated.
 //!
 //! Must not contain: who may request a mandate and how signatures are gathered (server), what a mandate says (core).
 
@@ -18,7 +18,7 @@ use claviger_core::time::UnixMs;
 use claviger_env::disk::{Batch, Disk, DiskFailed, Space};
 use std::sync::Arc;
 
-/// In `Space::Node`.
+/// Key of the stored mandate in `Space::Node`.
 const MANDATE_KEY: &[u8] = b"mandate";
 const FORMAT: u16 = 1;
 
@@ -42,8 +42,8 @@ impl Canonical for StoredMandate {
     }
 }
 
-/// Stores a mandate for the next start. If this disk has already carried out a mandate for the same generation, the
-/// node continues to vote alone, under the new mandate. A mandate for an earlier generation has no effect any more.
+/// Stores a mandate for the next start. If this disk has already carried out a mandate for the same generation, the node remains the
+/// only voter, under the new mandate. A mandate that was carried out for an earlier generation no longer has any effect.
 pub(crate) async fn store_mandate(disk: &dyn Disk, signed: SignedMandate) -> Result<(), DiskFailed> {
     let before = disk.read(Space::Node, MANDATE_KEY)?.and_then(|stored| StoredMandate::from_bytes(&stored).ok());
     let carried_out = before
@@ -54,7 +54,7 @@ pub(crate) async fn store_mandate(disk: &dyn Disk, signed: SignedMandate) -> Res
     disk.write(batch).await
 }
 
-/// A mandate is still carried out this long after it has expired, in milliseconds, because a host takes time to start.
+/// Grace period in milliseconds: an expired mandate is still carried out within this time, because a host takes time to start.
 const GRACE_MS: u64 = 3_600_000;
 
 /// Whether a disk has carried out a mandate, and when.
@@ -116,7 +116,7 @@ fn add_recovery_writes_if_source_exists(
     batch: &mut Batch,
 ) -> Result<bool, StartFailed> {
     match &signed.mandate.source {
-        // All log entries stay: some of them may have been acknowledged.
+        // Keep all log entries, because some of them may have been acknowledged.
         RecoverySource::Survivor(end) => {
             if pinned != Some(signed.mandate.lineage) {
                 return Ok(false);

@@ -1,6 +1,6 @@
-//! Checks that must pass before a node continues without a majority. The node asks every known node once more for the
-//! state of the cluster, even if it has no contact with others. The answers are not proven, but they can only prevent a
-//! recovery.
+//! Checks that must pass before a node recovers the cluster without a majority. The node asks every known node for the state of the
+//! cluster once more, even if it has lost contact with them. The answers are not verified. That is safe, because an answer can only
+//! block a recovery.
 
 use crate::discovery::{Discovery, LeaderSighting, NodeStanding};
 use crate::peers::PeerReply;
@@ -16,34 +16,36 @@ use futures_util::future::{join, join_all};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Why a node must not continue alone from a config chain: another node has already continued the cluster, or could continue it.
+/// Why a node must not recover the cluster alone from a config chain: another node has already recovered the cluster, or could keep it
+/// running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryBlocker {
     /// A majority of the voters in the member list answers.
     MajorityReachable,
-    /// The named node is a better survivor. This node does not vote: it was restored from a snapshot, or was still joining. The
-    /// named node answers, and either votes or has joined since. It still has its disk, with at least as much data as this node.
+    /// The named node is a better survivor than this node. This node is not a voter, because it was restored from a snapshot or was
+    /// still joining. The named node is reachable, and is either a voter or a node that joined later. It still has its disk, with at
+    /// least as much data as this node.
     BetterSurvivor(NodeId),
-    /// This node has a mandate, but that voter, which was absent when the mandate was signed, is back. It may have
-    /// found other voters that this node cannot reach.
+    /// This node has a mandate, but the named voter has come back after being absent when the mandate was signed. That voter may be in
+    /// contact with other voters that this node cannot reach.
     VoterReturned(NodeId),
-    /// That node has log entries that this node lacks. They would be lost.
+    /// The named node has log entries that this node lacks. The recovery would lose these entries.
     LongerLog(NodeId),
-    /// That node has a mandate for the generation that this node would begin, or for a later one.
+    /// The named node has a mandate for the generation that this node would begin, or for a later generation.
     OtherMandate(NodeId),
-    /// That node reports a later generation.
+    /// The named node reports a later generation.
     LaterGeneration(NodeId),
-    /// That node would stay in the cluster, but does not answer.
+    /// The named node is listed to stay in the cluster, but does not answer.
     StayingNodeSilent(NodeId),
-    /// That member answers, but the request does not list it among the nodes that stay.
+    /// The named member answers, but the request does not list it among the nodes that stay.
     UnlistedMember(NodeId),
-    /// That node is the leader, has recently heard from a leader that this node cannot reach, or started too recently to know of a
-    /// leader.
+    /// The cluster may still have a leader. The named node is the leader, or has recently heard from a leader that this node cannot
+    /// reach, or started too recently to know whether there is a leader.
     LeaderAlive(NodeId),
-    /// That node would stay in the cluster, and knows configs of the chain that this node lacks.
+    /// The named node is listed to stay in the cluster, and has configs that this node's chain lacks.
     LongerChain(NodeId),
-    /// A TLS server listens at that member's address, but this node cannot query it. The server may be the member itself, if the two
-    /// nodes use different CAs or one of their certificates has expired.
+    /// A TLS server listens at the named member's address, but this node cannot query it. The server may be the member itself, if the
+    /// two nodes use different CAs or one of their certificates has expired.
     UnverifiedTlsListener(NodeId),
 }
 
@@ -57,9 +59,9 @@ pub struct MemberAnswer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberProbeResult {
-    /// This node of the cluster answers.
+    /// The named node answers, and belongs to this cluster.
     Node(NodeId),
-    /// A node answers that is empty, or of another cluster.
+    /// A node answers, but it is empty or belongs to another cluster.
     ForeignNode,
     NoAnswer(PortState),
 }
@@ -70,35 +72,36 @@ struct ClusterStateReport {
     from: PeerCertificate,
     generation: u64,
     mandated: u64,
-    /// Length of its config chain.
+    /// Length of the answering node's config chain.
     length: u64,
     log_end: SnapshotLogId,
     /// True if this node's log contains the last entry of the answering node's log, and therefore all earlier entries too.
     held: bool,
-    /// A leader that may still lead. Node 0 if the answering node has just started.
+    /// The leader that the answering node heard from recently, and that may therefore still be the leader. The id is 0 if the answering
+    /// node has just started and has not heard from a leader yet.
     leader: Option<NodeId>,
 }
 
-/// What came back from one address of a node.
+/// The result of probing one address of a node.
 struct MemberProbe {
     answer: MemberAnswer,
     report: Option<ClusterStateReport>,
 }
 
-/// The node that wants to continue, and what it knows.
+/// The node that wants to recover the cluster, and what that node knows.
 struct RecoveryCandidate<'a> {
     node: NodeId,
     /// The candidate's own reports, from before and after it asked the other nodes.
     own: [ClusterStateReport; 2],
     generation: u64,
-    /// Length of the config chain from which it would continue.
+    /// Length of the config chain from which the candidate would recover the cluster.
     length: u64,
     /// The end of the candidate's log, if the recovery would use that log.
     end: Option<SnapshotLogId>,
     member_list: &'a MemberList,
-    /// The mandate that it has carried out. Since then it votes alone.
+    /// The mandate that the candidate has already carried out, which has made it the only voter.
     active_mandate: Option<&'a Mandate>,
-    /// Members that would continue with it.
+    /// The members that would stay in the cluster with the candidate.
     stay: &'a BTreeSet<NodeId>,
 }
 
@@ -150,7 +153,8 @@ impl Discovery {
             return Some(blocker);
         }
 
-        // Once custodians have signed, another program at an old address must not keep the cluster down.
+        // An unidentified TLS server blocks the recovery only until custodians have signed. After that, an unrelated program at an old
+        // address must not keep the cluster down.
         unasked.filter(|_| active_mandate.is_none()).map(RecoveryBlocker::UnverifiedTlsListener)
     }
 
@@ -175,12 +179,13 @@ impl Discovery {
         found.into_iter().flatten().next().map(|from| from.claimed_id)
     }
 
-    /// The node of this cluster that answers at `address`. The request tells it nothing about this node.
+    /// Returns the certificate of the node at `address`, if that node belongs to this cluster. The request reveals nothing about this
+    /// node.
     pub async fn cluster_node_at_address(&self, address: String, lineage: Lineage) -> Option<PeerCertificate> {
         self.fetch_cluster_state_report(&address, lineage).await.ok().map(|report| report.from)
     }
 
-    /// This node's own answer to the question that it asks others. `own`: its identity key.
+    /// Builds the same report about this node that it requests from other nodes. `own` is this node's identity key.
     fn own_cluster_state_report(&self, own: VerifyingKey) -> ClusterStateReport {
         let NodeStanding { chain, mandated, log_end } = self.own_standing();
         let from = PeerCertificate { key: own, claimed_id: self.peers.own_node_id() };
@@ -203,7 +208,7 @@ impl Discovery {
         address: &str,
         lineage: Lineage,
     ) -> Result<ClusterStateReport, PeerCallFailed> {
-        // With `u64::MAX`, the other node sends no configs, as if this node had them all.
+        // Claim to have `u64::MAX` configs, so that the other node sends no configs.
         let request = pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: u64::MAX, ..Default::default() };
         let PeerReply { from, reply }: PeerReply<pb::AcquaintReply> =
             self.peers.call_without_envelope(address, FrameKind::Discovery, &request, ANSWER_WAIT).await?;
@@ -212,7 +217,8 @@ impl Discovery {
             SnapshotLogId { term: reply.last_log_term, leader: reply.last_log_leader, index: reply.last_log_index };
         let pb::AcquaintReply { generation, mandated, length, leader, leader_ms_ago, committed_index, .. } = reply;
         if self.peers.member(from.claimed_id).is_some_and(|member| member.key == from.key) {
-            // A witness cannot be the survivor, so the entries that only it has are lost. They may have been committed.
+            // A witness cannot be the survivor, so a recovery loses the entries that only the witness has. Count these entries as
+            // committed, because they may have been.
             let lost_with_witness = if self.peers.is_witness(from.claimed_id) { log_end.index } else { 0 };
             self.leaders.record_committed_index(committed_index.max(lost_with_witness));
         }
@@ -223,7 +229,7 @@ impl Discovery {
     }
 }
 
-/// The leader, if it was heard less than `LEADER_SILENCE` ago, so that it may still lead.
+/// Returns the leader if it was last heard less than `LEADER_SILENCE` ago. Such a leader may still be active.
 fn recently_heard_leader(sighting: LeaderSighting) -> Option<NodeId> {
     (Duration::from_millis(sighting.ms_ago) < LEADER_SILENCE).then_some(NodeId(sighting.leader))
 }
@@ -234,8 +240,8 @@ fn find_blocker_in_reports(
 ) -> Option<RecoveryBlocker> {
     let generation = candidate.generation;
 
-    // This node may now listen at another node's former address, so ignore its own answer. An answer from a copy of this node still
-    // counts if it differs.
+    // Ignore this node's own answer, which it gets if it now listens at another node's former address. An answer from a clone of this
+    // node still counts if it differs from this node's own report.
     reports.retain(|report| !candidate.own.contains(report));
     if let Some(later) = reports.iter().find(|report| report.generation > generation) {
         return Some(RecoveryBlocker::LaterGeneration(later.from.claimed_id));
@@ -270,16 +276,17 @@ fn find_blocker_for_lone_survivor(
         return Some(RecoveryBlocker::MajorityReachable);
     }
 
-    // A witness cannot continue in this node's place, whatever it has.
+    // Ignore witnesses: a witness cannot be the survivor, no matter how much data it has.
     let rivals = || reports.iter().filter(|report| !member_list.is_witness(report.from.claimed_id));
     let newer = rivals().find(|report| report.length > length).map(|report| report.from.claimed_id);
     let end = active_mandate.map_or(candidate.end, survivor_log_end);
-    // Between a voter and a learner, the node with the longer log continues. If the logs are equal, the voter continues.
+    // If the choice is between a voter and a learner, the node with the longer log is the survivor. If the logs are equal, the voter is
+    // the survivor.
     let has_as_much = |report: &&ClusterStateReport| end.is_none_or(|end| report.log_end >= end);
     let survivor =
         rivals().filter(has_as_much).map(|report| report.from.claimed_id).find(|from| reached.contains(from));
 
-    // A node that was restored from a snapshot gives way to every member that still has its disk, even to a learner.
+    // If this node was restored from a snapshot, any member that still has its disk is a better survivor, even a learner.
     let present = member_list.voters_and_learners();
     let mut stores = rivals().filter(|_| end.is_none()).filter(is_verified_member).map(|report| report.from.claimed_id);
     let stores = stores.find(|from| present.contains(from));
@@ -287,7 +294,8 @@ fn find_blocker_for_lone_survivor(
         return Some(RecoveryBlocker::BetterSurvivor(survivor));
     }
 
-    // A node that has carried out its recovery grant votes alone, so it no longer counts towards a majority.
+    // After this node has carried out its mandate, it is the only voter of its own cluster, so it no longer counts towards the old
+    // majority.
     if active_mandate.is_none() && is_most(with_this_one) {
         return Some(RecoveryBlocker::MajorityReachable);
     }
@@ -328,10 +336,11 @@ fn find_blocker_with_staying_nodes(
         return Some(RecoveryBlocker::StayingNodeSilent(*silent));
     }
 
-    // After custodians have signed, only voters that come back count. These include the previous voters, because Raft may still be changing
-    // from them to the current ones.
+    // After custodians have signed, an unlisted node blocks the recovery only if it is a voter. Previous voters count too, because Raft
+    // may still be switching from the previous voters to the current voters.
     let votes = |node: &NodeId| member_list.voters().contains(node) || member_list.previous_voters.contains(node);
-    // A witness need not be listed to stay, because it cannot stay if it has the longest log.
+    // A witness may answer without being listed in `stay`. Listing it cannot be required, because a witness that has the longest log
+    // cannot stay.
     let is_unlisted = |node: &NodeId| !stay.contains(node) && !member_list.is_witness(*node);
     let in_the_way = |node: &NodeId| is_unlisted(node) && (active_mandate.is_none() || votes(node));
     if let Some(unnamed) = reports.iter().map(|report| report.from.claimed_id).find(in_the_way) {
@@ -342,15 +351,15 @@ fn find_blocker_with_staying_nodes(
         });
     }
 
-    // A leader that answers is judged by its own report.
+    // Consider only unreachable leaders here. A leader that answers is checked below, by its own report.
     let leads_on = |leader: NodeId| leader != node && !answers(leader);
     if active_mandate.is_none() && candidate.own[1].leader.is_some_and(leads_on) {
         return Some(RecoveryBlocker::LeaderAlive(node));
     }
 
     let end = active_mandate.map_or(candidate.end, survivor_log_end);
-    // An entry of a later term proves that this leader was replaced. The leader may not know this: if it was transferring leadership
-    // at the time, it sends no more heartbeats, and without a new leader it never learns of the later term.
+    // If the survivor's log has an entry of a later term, the reporting leader was replaced. That leader may not know it: if it was
+    // transferring leadership at the time, it sends no more heartbeats, and without a new leader it never learns of the later term.
     let is_replaced = |report: &ClusterStateReport| end.is_some_and(|end| end.term > report.log_end.term);
     let has_leader = |report: &&&ClusterStateReport| {
         // A node that has just started cannot know whether there is a leader. This blocks the recovery only before custodians have

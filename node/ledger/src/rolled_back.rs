@@ -1,5 +1,5 @@
-//! A disk that holds less than it once did: it was restored from a copy, or its end is damaged. The node must not vote or acknowledge anything
-//! with it, because other nodes rely on what it has lost.
+//! Describes a rolled-back disk: a disk that has lost data because it was restored from a copy, or because its newest data is damaged.
+//! A node must not vote or acknowledge entries with such a disk, because other nodes rely on the lost data.
 
 use claviger_core::cluster::watermark::{Ballot, WatermarkPosition};
 use claviger_core::name::NodeId;
@@ -8,21 +8,21 @@ use std::fmt;
 /// What was lost, and which node knew of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskRollback {
-    /// The node that knew what the disk had held. `None` if the disk's own watermark shows it.
+    /// The node that knew what the disk had held, or `None` if the disk's own watermark revealed the loss.
     pub known_by: Option<NodeId>,
     pub lost: RollbackLoss,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RollbackLoss {
-    /// Starts of the node.
+    /// The disk records fewer starts of the node than are known to have happened.
     Start {
         /// The number of starts that the disk holds.
         held: u64,
-        /// The number of starts that is known.
+        /// The number of starts that are known to have happened.
         known: u64,
     },
-    /// Another start of the node had the same number: one of the two has run on a copy of the disk.
+    /// Two starts of the node had the same number, so one of them ran on a copy of the disk.
     DuplicateStart {
         /// The number that both starts have.
         start: u64,
@@ -30,13 +30,13 @@ pub enum RollbackLoss {
     Vote {
         /// The vote that the disk holds.
         held: Option<Ballot>,
-        /// The vote that it is known to have held.
+        /// The vote that the disk is known to have held.
         known: Ballot,
     },
     Log {
         /// The last entry that the disk holds.
         held: Option<WatermarkPosition>,
-        /// The last entry that it is known to have held.
+        /// The last entry that the disk is known to have held.
         known: WatermarkPosition,
     },
 }
@@ -77,14 +77,14 @@ impl fmt::Display for RollbackLoss {
     }
 }
 
-/// What was lost, if a log that ends at `held` once reached `known`.
+/// Returns the loss, if any, of a log that now ends at `held` and once reached `known`.
 pub(crate) fn find_log_loss(held: Option<WatermarkPosition>, known: Option<WatermarkPosition>) -> Option<RollbackLoss> {
     let known = known?;
     let whole = held.is_some_and(|held| held >= known && held.index >= known.index);
     (!whole).then_some(RollbackLoss::Log { held, known })
 }
 
-/// What was lost, if a disk that holds the vote `held` once held `known`.
+/// Returns the loss, if any, of a disk that now has the vote `held` and once had the vote `known`.
 pub(crate) fn find_vote_loss(held: Option<Ballot>, known: Option<Ballot>) -> Option<RollbackLoss> {
     known.filter(|known| held < Some(*known)).map(|known| RollbackLoss::Vote { held, known })
 }

@@ -19,7 +19,7 @@ impl SnapshotExport {
         &self.header
     }
 
-    /// The next part in its canonical form, with its digest: the chunks, then the end, then `None`.
+    /// Returns the next part in its canonical form, with its digest. The chunks come first, then the end part, and then `None`.
     ///
     /// # Errors
     /// If the state cannot be read. The text is for the log.

@@ -9,12 +9,13 @@ use claviger_env::disk::{Batch, DiskChange, DiskFailed, DiskReader, KeyValue, Sp
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// In `Space::Raft`: how many snapshots have become the current state. Absent if there was none.
+/// Key in `Space::Raft` of the number of snapshots that have become the current state. The key is absent if that number is 0.
 const SWITCH_COUNT_KEY: &[u8] = b"bank";
-/// Greater than every key of the tables, and than every key that a snapshot could contain.
+/// A key that sorts after every key in the tables, and after every key that a snapshot could contain.
 pub(crate) const AFTER_ALL_KEYS: [u8; 160] = [0xff; 160];
 
-/// One of the two copies. The number increases with each snapshot that becomes the current state. Its parity selects the tables.
+/// Identifies one of the two copies of the state. The number increases each time a snapshot becomes the current state. Even numbers use
+/// one pair of tables, and odd numbers use the other pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateCopy(u64);
 
@@ -45,7 +46,7 @@ impl StateCopy {
         }
     }
 
-    /// The table that this copy uses for a space of the state machine. Other spaces stay the same.
+    /// Maps a space of the state machine to the table of this copy. Other spaces are returned unchanged.
     pub fn map_space(self, space: Space) -> Space {
         match (space, self.0 % 2) {
             (Space::Records, 1) => Space::RecordsOdd,
@@ -94,7 +95,7 @@ impl DiskReader for CopyReader {
     }
 }
 
-/// The copy that is the current state in a running node.
+/// Tracks which copy is the current state while the node runs.
 pub(crate) struct StateCopies(AtomicU64);
 
 impl StateCopies {

@@ -1,4 +1,4 @@
-//! Chooses the voter to which a leader hands over, whatever its reason is.
+//! Chooses the voter that a leader transfers leadership to. All kinds of transfer use this module.
 
 use crate::raft::Types;
 use claviger_core::name::NodeId;
@@ -20,7 +20,7 @@ pub(crate) struct Replication {
 }
 
 impl Replication {
-    /// `None` unless this node leads.
+    /// Reads the replication state from Raft's metrics. Returns `None` if this node is not the leader.
     pub fn from_metrics(metrics: &RaftMetrics<Types>) -> Option<Replication> {
         let matched = metrics.replication.as_ref()?;
         let log_end = |node: u64| matched.get(&node).copied().flatten().map(|last| last.index);

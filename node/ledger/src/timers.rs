@@ -19,7 +19,8 @@ macro_rules! timers {
 pub const DEFAULT_HEARTBEAT_MS: u64 = 100;
 pub const DEFAULT_ELECTION_MIN_MS: u64 = 300;
 pub const DEFAULT_ELECTION_MAX_MS: u64 = 600;
-/// The pauses before each probe of a leader's port. The host may close a process's connections before its listener.
+/// The pauses before each probe of a leader's port. Several probes are needed, because the host may close the connections of an exiting
+/// process before it closes the listener.
 pub const PROBE_PAUSES_MS: [u64; 4] = [0, 5, 20, 50];
 /// A cluster keeps working on disks whose syncs take up to this long.
 const SLOWEST_SYNC_MS: u64 = 1_000;
@@ -27,13 +28,14 @@ const SLOWEST_SYNC_MS: u64 = 1_000;
 timers! {
     // Waits for other nodes.
 
-    /// The longest round trip to a learner. Its read index round lasts that much longer than a voter's.
+    /// The longest supported round trip to a learner. A learner's read index round takes that much longer than a voter's round.
     LEARNER_ROUND_TRIP_MAX = 1_000;
     /// Timeout for an append, not counting the time to transfer its bytes. Also the timeout for calls of the rollback check.
     CALL_WAIT = 1_100, exceeds LEARNER_ROUND_TRIP_MAX;
-    /// Added to `CALL_WAIT` for a node that keeps answering heartbeats, because only its disk can be slow.
+    /// Extra time on top of `CALL_WAIT` for a node that still answers heartbeats. The link to such a node works, so any delay comes
+    /// from its disk.
     SLOW_APPEND_WAIT = 3_000, exceeds 2 * SLOWEST_SYNC_MS;
-    /// How long a voter may take to apply the entry at which another node wants to compare states.
+    /// When another node asks to compare states at a log entry, a voter waits up to this long to apply that entry.
     APPLY_WAIT = 1_000, exceeds DEFAULT_HEARTBEAT_MS;
     /// Timeout for a query about a node's state.
     ANSWER_WAIT = 2_000, exceeds LEARNER_ROUND_TRIP_MAX, exceeds APPLY_WAIT;
@@ -51,21 +53,21 @@ timers! {
 
     // Pauses between attempts and checks.
 
-    /// After the voters have changed, so that Raft's metrics show the change.
+    /// Pause after the voters have changed, so that Raft's metrics have time to show the change.
     VOTER_CHANGE_PAUSE = 5;
     /// Interval between checks for a new leader that Raft has not reported.
     LEADER_POLL_INTERVAL = 25;
-    /// Before the same batch is offered to the same leader again.
+    /// Pause before the same batch is offered to the same leader again.
     OFFER_PAUSE = 50;
-    /// Before an attempt is repeated.
+    /// Pause before a failed attempt is repeated.
     RETRY_PAUSE = 200, exceeds LEADER_POLL_INTERVAL;
-    /// Between two checks of the connections, the leader's port and the leader's disk. Also the wait for a ping.
+    /// Interval between checks of the connections, the leader's port and the leader's disk. It is also the timeout for a ping.
     CHECK_INTERVAL = 500, exceeds DEFAULT_HEARTBEAT_MS;
-    /// Between two steps of work that is not urgent.
+    /// Interval between two steps of background work that is not urgent.
     BACKGROUND_INTERVAL = 1_000;
-    /// The pause after a failed change of Raft's membership doubles up to this.
+    /// Maximum pause after a failed change of Raft's membership. The pause doubles after each failure.
     MEMBERSHIP_RETRY_PAUSE_MAX = 2_000, exceeds RETRY_PAUSE;
-    /// Between two rounds of the rollback check, after enough nodes have answered.
+    /// Interval between two rounds of the rollback check, once enough nodes have answered.
     ROLLBACK_QUERY_INTERVAL = 5_000, exceeds CALL_WAIT;
 
     // Reads.
@@ -80,47 +82,49 @@ timers! {
     /// The next round may begin when a round has lasted this long. Otherwise a request on a distant node would wait for two round
     /// trips.
     NEXT_ROUND_AFTER = 20, exceeds ASK_OTHERS_AFTER;
-    /// Key operations wait for audit heads that are older than this. A node whose disk hangs cannot sync its audit log, so it must
-    /// stop serving.
+    /// Key operations do not wait for recent audit heads to be applied, but they do wait for heads that are older than this. The limit
+    /// stops a node whose disk hangs from serving, because that node cannot sync its audit log.
     SKIPPED_HEAD_AGE_MAX = 5_000, exceeds 4 * SLOWEST_SYNC_MS;
 
     // Elections.
 
-    /// After a leader's exit, voters campaign this far apart: about the time of an election within a region.
+    /// After the leader's process exits, the voters campaign one after another at this interval. It is about the duration of an
+    /// election within a region.
     CAMPAIGN_TURN = 20;
-    /// Longest wait for a probe of the leader's port, or for a pre-vote after its exit.
+    /// Timeout for a probe of the leader's port, and for a pre-vote after the leader's process has exited.
     EXIT_CALL_WAIT = 150, exceeds DEFAULT_HEARTBEAT_MS;
-    /// The pause after one failed election. It doubles with each further one.
+    /// The pause after the first failed election. It doubles with each further failed election.
     FAILED_ELECTION_PAUSE = 150;
-    /// How long a leader that has handed over leaves the election to others.
+    /// After a leadership transfer, the former leader does not campaign for this long.
     SUCCESSOR_ELECTION_WAIT = 4_000, exceeds 3 * SLOWEST_SYNC_MS;
     /// The longest pause after a vote.
     ELECTION_PAUSE_MAX = 8_000, exceeds 5 * SLOWEST_SYNC_MS, exceeds FAILED_ELECTION_PAUSE;
-    /// A leader that was heard less than this ago may still lead.
+    /// A leader may still be active if a node has heard from it within this time.
     LEADER_SILENCE = 10_000, exceeds ELECTION_PAUSE_MAX + DEFAULT_ELECTION_MAX_MS;
 
     // Connections.
 
-    /// A leader that no member has called for this long has lost all connections.
+    /// If no member has called the leader for this long, the leader counts all of its connections as lost.
     UNCALLED_AFTER = 900, exceeds CHECK_INTERVAL;
-    /// A steady connection may miss one ping.
+    /// The longest gap between calls on a connection that counts as steady. It allows for one missed ping.
     STEADY_PAUSE_MAX = 1_250, exceeds 2 * CHECK_INTERVAL;
-    /// A connection is lost after this pause. By then, no voter still reports it as steady.
+    /// A connection counts as lost after this long without a call. By that time, no voter still reports the connection as steady.
     LOST_AFTER = 2_500, exceeds STEADY_PAUSE_MAX + 2 * CHECK_INTERVAL;
     /// A connection is steady after it has worked for this long. By then, the leader no longer counts it as lost.
     STEADY_AFTER = 3_000, exceeds LOST_AFTER;
-    /// A node has recovered once it has led for this long and the connections that it had lost work again.
+    /// A node counts as recovered once it has been the leader for this long, and its previously lost connections work again.
     RECOVERED_AFTER = 4_000, exceeds STEADY_AFTER;
     /// How long a restarted voter waits for a call from each follower. Kubernetes' DNS caches an old address for 30 s.
     FIRST_CONTACT_WAIT = 60_000, exceeds STEADY_AFTER;
-    /// Least time between two transfers of the lead by one node.
+    /// Minimum interval between two leadership transfers by the same node.
     TRANSFER_PAUSE = 10_000, exceeds SUCCESSOR_ELECTION_WAIT + STEADY_AFTER;
-    /// Replaces `TRANSFER_PAUSE` if the node lacks the same connections again and has not recovered in between.
+    /// Used instead of `TRANSFER_PAUSE` if the node has lost the same connections as at its last transfer, and has not recovered since
+    /// then.
     REPEATED_TRANSFER_PAUSE = 600_000, exceeds TRANSFER_PAUSE;
 
     // The disk.
 
-    /// A held batch is written alone if no other write comes within this time.
+    /// A batch that is held in memory waits up to this long to share a sync with another write. After that, it is written alone.
     HELD_MAX = 20;
     /// A leader's disk is slow if several test writes in a row take longer than this.
     SLOW_AFTER = 200;
@@ -128,21 +132,22 @@ timers! {
     WATERMARK_DELAY_MAX = 250;
     /// If a node's syncs take longer than this, callers should try another node instead of waiting.
     USABLE_SYNC_TIME_MAX = 1_500, exceeds SLOWEST_SYNC_MS;
-    /// How fast other voters must store an entry to replace a leader whose disk hangs.
+    /// If the leader's disk hangs, other voters must store an entry within this time to take over leadership.
     SUCCESSOR_STORES_WITHIN = 1_000, exceeds DEFAULT_HEARTBEAT_MS;
     /// A disk hangs if a test write takes longer than this. The write may have waited for one earlier sync.
     HANGS_AFTER = 2_000, exceeds 2 * SUCCESSOR_STORES_WITHIN - 1, exceeds SLOW_AFTER;
-    /// Minimum time between two attempts to hand over because of a slow disk. The successor may transfer leadership back for another
-    /// reason.
+    /// Minimum interval between two attempts to transfer leadership because of a slow disk. The limit is needed because the successor
+    /// may transfer leadership back for another reason.
     SLOW_ATTEMPT_PAUSE = 120_000, exceeds TRANSFER_PAUSE;
 
     // Diverged members, and old keys.
 
-    /// How long a member counts as diverged after the last evidence. A snapshot may have replaced its state since.
+    /// How long a member counts as diverged after the last evidence of divergence. The mark expires because a snapshot may have
+    /// replaced the member's state.
     DIVERGED_MEMBER_EXPIRY = 60_000, exceeds SNAPSHOT_INSTALL_WAIT;
     /// How often a node warns that it cannot remove old keys. Also how long a view may stay pinned without a warning.
     OLD_KEYS_WARNING_INTERVAL = 600_000;
-    /// The pause after a failed compaction doubles up to this. Each attempt rewrites all tables.
+    /// Maximum pause after a failed compaction. The pause doubles after each failure, because each attempt rewrites all tables.
     COMPACTION_RETRY_PAUSE_MAX = 900_000, exceeds BACKGROUND_INTERVAL;
     /// How long a leader keeps old keys for followers that lack part of the log. Removing the keys would restart their snapshot
     /// transfer.

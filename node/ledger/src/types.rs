@@ -24,7 +24,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct LedgerConfig {
     pub node: NodeId,
-    /// A data folder of another cluster is refused.
+    /// The name of the cluster. A data folder that belongs to another cluster is refused.
     pub cluster: Segment,
     /// Peer addresses of all nodes, including this one.
     pub addresses: BTreeMap<NodeId, String>,
@@ -38,7 +38,7 @@ pub struct LedgerConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LedgerTimings {
     pub heartbeat_ms: u64,
-    /// A follower starts an election after a silence between this and `election_max_ms`.
+    /// A follower starts an election if it hears nothing from the leader for a time between this value and `election_max_ms`.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     /// Log entries between two snapshots.
@@ -47,17 +47,18 @@ pub struct LedgerTimings {
     pub snapshot_chunk_bytes: usize,
     /// Log entries that are kept after a snapshot covers them, even if no follower needs them.
     pub log_entries_kept: u64,
-    /// Maximum size of these entries, in bytes.
+    /// Maximum total size of the entries that are kept because of `log_entries_kept`, in bytes.
     pub log_bytes_kept: u64,
     /// Log entries that are kept for a follower that needs them. A follower that is further behind gets a snapshot.
     pub log_entries_max: u64,
-    /// Maximum size of these entries, in bytes.
+    /// Maximum total size of the entries that are kept because of `log_entries_max`, in bytes.
     pub log_bytes_max: u64,
     /// Log entries between two checkpoints.
     pub checkpoint_entries: u64,
     /// Time between two ticks of cluster time.
     pub tick_ms: u64,
-    /// Wait before old keys are removed from the disk, because several configs or destructions may come in a row.
+    /// How long to wait before old keys are removed from the disk. The delay lets one removal cover several config changes or key
+    /// destructions in a row.
     pub old_keys_quiet_ms: u64,
 }
 
@@ -90,7 +91,8 @@ pub struct LedgerEnv {
 
 /// Receives events in log order, before waiting callers are woken. The methods must not block.
 pub trait LedgerEventObserver: Send + Sync + 'static {
-    /// These records were put or deleted: sorted, without duplicates. A view at this position is already available.
+    /// Called with the keys of the records that were put or deleted, sorted and without duplicates. A view at `position` is already
+    /// available.
     fn on_records_changed(&self, changed: &[RecordKey], position: &AppliedPosition);
 
     /// A snapshot was installed: any record may have changed.
@@ -113,13 +115,13 @@ pub struct AppliedPosition {
     pub revision: Revision,
     /// Log index of the last applied entry.
     pub index: u64,
-    /// Number of applied transactions, accepted or refused. A new transaction states the count at which it was decided.
+    /// Number of applied transactions, accepted or refused. Each new transaction carries the count of the state that it is based on.
     pub txn_count: u64,
-    /// Cluster time. A new transaction states the time at which it was decided.
+    /// The cluster time. Each new transaction carries the cluster time of the state that it is based on.
     pub cluster_time: UnixMs,
-    /// The meaning depends on the source. `Ledger::wait_for_read_index` sets the start of its round, by `Clock::boottime`.
-    /// `Ledger::applied_position` sets the value of `Ledger::last_confirmed_round_start`, or zero before the first confirmed round.
-    /// All other sources set zero, which says nothing about freshness.
+    /// Says how fresh the position is, as a `Clock::boottime` value. `Ledger::wait_for_read_index` sets it to the start of its round.
+    /// `Ledger::applied_position` sets it to `Ledger::last_confirmed_round_start`, or to zero before the first confirmed round. All
+    /// other functions set it to zero, which means that the freshness is unknown.
     pub started_at: Duration,
 }
 
@@ -131,23 +133,23 @@ pub struct ClusterTimeReading {
     pub age: Duration,
 }
 
-/// A transaction with an unknown outcome: it may have been applied, or may still be.
+/// A transaction with an unknown outcome: it may have been applied already, or may be applied later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InDoubtTxn {
     pub id: TxnId,
-    /// The `txn_count` at which it was decided.
+    /// The `txn_count` of the state that the transaction is based on.
     pub txn_count: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeFailed {
-    /// It may have been applied, or may still be. Propose the same transaction again, or cancel it.
+    /// The transaction may have been applied already, or may be applied later. Propose the same transaction again, or cancel it.
     Unknown(InDoubtTxn),
-    /// It was not applied and never will be: there was no leader in time.
+    /// No leader was available before the deadline. The transaction was not applied, and will never be applied.
     NoQuorum,
-    /// It was not applied: this node is sealed, or there is no cluster yet.
+    /// The transaction was not applied, because this node is sealed or the cluster is not initialized.
     CannotSign,
-    /// It was not applied: it is larger than a batch may be.
+    /// The transaction was not applied, because it exceeds the maximum size of a batch.
     TooLarge,
     Stopped,
 }
@@ -199,13 +201,13 @@ pub enum StartFailed {
     OtherCluster {
         found: Segment,
     },
-    /// The node should be a witness, but its data folder was made for a node that can be opened.
+    /// The node is configured as a witness, but its data folder was created for a regular node, which can be unsealed.
     NotWitness,
-    /// Says which part of the data folder is damaged, and how.
+    /// The data folder is damaged. The text says which part is damaged, and how.
     Damaged(String),
     /// The data folder has a feature level that this release cannot read.
     NewerRelease(FeatureLevel),
-    /// The data folder holds less than it once did.
+    /// The data folder has lost data that it once held.
     RolledBack(DiskRollback),
     /// The timings contradict each other.
     Config(String),
@@ -254,11 +256,11 @@ impl StartFailed {
 pub enum PinRefused {
     /// Another genesis is already pinned.
     OtherGenesis,
-    /// It names another cluster than the configuration.
+    /// The cluster name in the genesis differs from the name in this node's configuration.
     OtherCluster,
-    /// Its member list does not have this node with this disk.
+    /// The member list in the genesis does not contain this node with this disk.
     NotMember,
-    /// The log is already in use. Either it holds a cluster init, or it was begun under a genesis that is being abandoned.
+    /// The Raft log is already in use. Either it holds a cluster init, or it was started under a genesis that is being abandoned.
     InitBegun,
     Disk(DiskFailed),
 }
@@ -281,13 +283,13 @@ impl std::error::Error for PinRefused {}
 /// `claviger_core::cluster::config_chain::ConfigChain::verify_from_genesis` verifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterProof {
-    /// The lineage is the hash of this genesis.
+    /// The signed genesis. The cluster's lineage is the hash of the genesis.
     pub signed_genesis: SignedGenesis,
     /// Every config of the chain.
     pub configs: Vec<SignedConfig>,
     /// The member list that the last config names.
     pub member_list: MemberList,
-    /// The newest head of each node's audit log: what the cluster has done since its last config.
+    /// The newest head of each node's audit log. The heads show the cluster's activity since its last config.
     pub audit_heads: Vec<SignedHead>,
 }
 
@@ -324,7 +326,7 @@ pub enum FatalError {
         /// Log index of the state that the checkpoint describes.
         checkpoint: u64,
     },
-    /// A majority of voters has another state than this replica.
+    /// A majority of voters has a state that differs from this replica's state.
     Outvoted {
         /// Log index at which the states were compared.
         index: u64,
@@ -334,7 +336,7 @@ pub enum FatalError {
         /// First log index to truncate.
         index: u64,
     },
-    /// Stored data does not match its format. Says which data, and how.
+    /// Stored data does not match its format. The text says which data is damaged, and how.
     Damaged(String),
     /// The cluster has a feature level that this release cannot read.
     NewerRelease(FeatureLevel),
@@ -346,9 +348,10 @@ pub enum FatalError {
     Abandoned,
     /// The newest member list says that this node is retired.
     Retired,
-    /// The mandate lets this node stay, but this node has applied entries of the old generation that the survivor did not have.
+    /// A recovery mandate lists this node to stay, but this node has applied entries of the old generation that the survivor did not
+    /// have.
     MissedRecovery {
-        /// The generation that it cannot follow.
+        /// The new generation, which this node cannot join.
         generation: u64,
     },
     /// Custodians have given two nodes a mandate for the same generation. An operator must choose the cluster to keep.
@@ -356,14 +359,14 @@ pub enum FatalError {
         /// The generation that was begun twice.
         generation: u64,
     },
-    /// This generation was begun with old shares, although this node knows newer ones. An operator must choose the cluster to keep.
+    /// A generation was begun with old shares, although this node knows of newer shares. An operator must choose which cluster to keep.
     Forked {
         /// The generation that was begun with old shares.
         generation: u64,
     },
     /// This node only rehearses a restore, but has reached the original cluster.
     Rehearsal,
-    /// The custodians have given this node a mandate. The next start carries it out.
+    /// The custodians have given this node a mandate. The node carries out the mandate at its next start.
     Mandated,
 }
 
@@ -466,7 +469,7 @@ impl HaltHandle {
         HaltHandle { observer, is_halted: Arc::default(), has_fault: Arc::default() }
     }
 
-    /// Only the first call has an effect.
+    /// Halts the node. Only the first call has an effect.
     pub fn halt(&self, why: FatalError) {
         if !matches!(why, FatalError::Mandated) {
             self.has_fault.store(true, Ordering::SeqCst);
@@ -481,7 +484,8 @@ impl HaltHandle {
         self.is_halted.load(Ordering::SeqCst)
     }
 
-    /// False for a survivor that exits for its mandate: its state is sound, so it can finish its calls.
+    /// Returns true if the node has halted because of a fault. A survivor that exits to carry out its mandate has no fault: its state
+    /// is sound, so it can finish its calls.
     pub fn has_fault(&self) -> bool {
         self.has_fault.load(Ordering::SeqCst)
     }
@@ -518,7 +522,7 @@ pub struct LedgerStatus {
     pub voter_sets: Vec<BTreeSet<NodeId>>,
     /// True during joint consensus.
     pub in_joint_consensus: bool,
-    /// If this node leads: the log index up to which each node's log matches its own.
+    /// For each node, the index up to which its log matches the leader's log. Only the leader reports this.
     pub matched: BTreeMap<NodeId, u64>,
     /// Length of the config chain that this node has applied.
     pub config_chain_length: u64,
@@ -530,7 +534,7 @@ pub struct LedgerStatus {
     pub proven: bool,
     /// True if the node may be unsealed: its state is proven, or the other voters have confirmed it since.
     pub trusted: bool,
-    /// True while the rollback check of a start is not complete. Until then the node neither votes nor follows.
+    /// True until the rollback check at startup is complete. During that time, the node neither votes nor follows a leader.
     pub rollback_check_pending: bool,
     /// The state that this node would write as a checkpoint now.
     pub state: Option<Checkpoint>,

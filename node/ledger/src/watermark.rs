@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 
 /// When a file reaches this length, in bytes, the next watermark goes to the other file.
 const FILE_BYTES_MAX: usize = 600 * WATERMARK_BYTES;
-/// One file holds the watermarks. Both files exist only during a rotation.
+/// The two watermark files. Normally only one of them exists. Both exist only during a rotation.
 const FILE_NAMES: [&str; 2] = ["mark-1", "mark-2"];
 
 /// The vote and the last log position of a watermark.
@@ -38,9 +38,9 @@ impl LogProgress {
 /// How urgent a watermark is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WatermarkUrgency {
-    /// The caller cannot continue without it.
+    /// The caller cannot continue unless the watermark is written.
     Now,
-    /// If it cannot be written, a later one is enough.
+    /// The write may fail, because a later watermark can replace this watermark.
     Soon,
 }
 
@@ -62,7 +62,7 @@ struct WrittenMarks {
 struct WatermarkFile {
     file_index: usize,
     file: Arc<dyn AppendFile>,
-    /// Length of its complete watermarks, in bytes.
+    /// Total length of the complete watermarks in the file, in bytes.
     length: usize,
 }
 
@@ -99,7 +99,7 @@ impl WatermarkWriter {
         })
     }
 
-    /// The last watermark from before this start.
+    /// Returns the last watermark that was written before this process started.
     pub fn last_before_start(&self) -> Option<DurableWatermark> {
         self.last_before_start
     }
@@ -135,8 +135,8 @@ impl WatermarkWriter {
         self.sync_and_remove_old_file(&mut written_marks).await
     }
 
-    /// Writes how far log and vote are durable. Calls `progress` when it is this watermark's turn. Returns when the
-    /// watermark is durable.
+    /// Writes a watermark that records how far the log and the vote are durable. Calls `progress` only after earlier watermark writes
+    /// have finished. Returns when the watermark is durable.
     pub async fn record_progress(
         &self,
         urgency: WatermarkUrgency,
@@ -184,7 +184,7 @@ impl WatermarkWriter {
         Ok(())
     }
 
-    /// Deletes the other file as soon as this one has a durable watermark.
+    /// Deletes the previous watermark file as soon as the current file has a durable watermark.
     fn remove_old_file(&self, written_marks: &WrittenMarks) -> Result<(), DiskFailed> {
         match &written_marks.watermark_file {
             Some(watermark_file) if watermark_file.length == WATERMARK_BYTES => {
@@ -261,7 +261,8 @@ fn read_watermark_file(file: &dyn AppendFile, name: &str) -> Result<WatermarkSca
         .ok_or_else(|| StartFailed::Damaged(format!("the watermarks in the file {name} cannot be decoded")))
 }
 
-/// `None` if a watermark is damaged: all except the last must be readable, with consecutive numbers.
+/// Parses a watermark file. Returns `None` if the file is damaged: all watermarks except the last must be readable, and must have
+/// consecutive numbers.
 fn parse_watermarks(bytes: &[u8]) -> Option<WatermarkScan> {
     if bytes.len() > FILE_BYTES_MAX + WATERMARK_BYTES {
         return None;

@@ -1,5 +1,5 @@
-//! Lets the state machine's batches share the sync of the next write to the log. Raft's log already holds their entries, so after a
-//! crash they are applied again.
+//! Holds the state machine's batches in memory, so that they can share a disk sync with the next write to the log. This is safe because
+//! Raft's log already holds their entries, which are applied again after a crash.
 //!
 //! A held batch is readable at once, and goes to the disk as the first part of the next write of any kind. So the disk still gets all
 //! changes in their order, in synced batches, and a crash loses only the newest held ones.
@@ -18,7 +18,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Batches that may be in memory at once. Each read looks into all of them.
+/// Maximum number of batches in memory. The limit is low because each read must search all of them.
 const LAYERS_MAX: usize = 4;
 
 /// The changes of one batch. `None` deletes the key.
@@ -28,7 +28,7 @@ pub(crate) struct WriteBehindDisk {
     disk: Arc<dyn Disk>,
     layers: Arc<Mutex<Layers>>,
     held_notify: Notify,
-    /// Each pinned view holds a clone.
+    /// Each pinned view holds a clone of this token, so its reference count shows whether those views still exist.
     view_token: Mutex<Arc<()>>,
 }
 
@@ -45,9 +45,9 @@ impl PinnedViews {
 #[derive(Default)]
 struct Layers {
     unconfirmed: Vec<Arc<Layer>>,
-    /// Number of the first one in `unconfirmed`.
+    /// Sequence number of the first batch in `unconfirmed`.
     first: usize,
-    /// Number of the first one that was not given to the disk.
+    /// Sequence number of the first batch that has not been passed to the disk yet.
     first_held: usize,
     /// When the batch `first_held` arrived.
     held_since: Option<Instant>,
@@ -117,7 +117,7 @@ impl WriteBehindDisk {
 
 impl Disk for WriteBehindDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        // Locked until the disk has queued the batch, so that two writes cannot change places.
+        // Hold the lock until the disk has queued the batch, so that two writes cannot be reordered.
         let mut layers = self.layers.lock();
         if layers.unconfirmed.is_empty() {
             return self.disk.write(batch);
@@ -147,8 +147,8 @@ impl Disk for WriteBehindDisk {
         })
     }
 
-    /// The view also includes held batches, which are not durable yet. They are copied before the disk is pinned, so a batch that
-    /// leaves memory in between is not missed.
+    /// Pins a view that also includes the held batches, which are not durable yet. The batches are copied before the disk is pinned, so
+    /// that the view cannot miss a batch that moves from memory to disk between the two steps.
     fn pin_view(&self) -> Arc<dyn DiskReader> {
         let layers = self.layers.lock().unconfirmed.clone();
         let view_token = self.view_token.lock().clone();
@@ -195,11 +195,11 @@ impl DiskReader for WriteBehindDisk {
     }
 }
 
-/// A disk's content after these batches. It may already include some of them.
+/// A view of the disk with in-memory batches layered on top. The disk may already contain some of these batches.
 struct LayeredView {
     layers: Vec<Arc<Layer>>,
     below: Arc<dyn DiskReader>,
-    /// Last, because fields are dropped in order: the view counts as pinned until `below` is released.
+    /// This field must be last, because fields are dropped in order, and the view must count as pinned until `below` is dropped.
     _view_token: Option<Arc<()>>,
 }
 
@@ -220,8 +220,8 @@ impl DiskReader for LayeredView {
             changes.extend(inside.map(|((_, key), value)| (key.clone(), value.clone())));
         }
 
-        // Read extra pairs, so that `limit` pairs remain after all deletions. Then no change beyond the last pair that was read is
-        // returned.
+        // Read one extra pair for each deletion, so that `limit` pairs remain after the deletions. This also ensures that the result
+        // has no in-memory change beyond the last pair that was read from disk.
         let deletions = changes.values().filter(|value| value.is_none()).count();
         let stored = self.below.scan(space, from, to, limit.saturating_add(deletions))?;
         if changes.is_empty() {

@@ -29,7 +29,7 @@ impl JoinableCluster {
         self.0.newer_chain.chain.member_list()
     }
 
-    /// The lineage is the hash of this genesis.
+    /// Returns the cluster's genesis. The cluster's lineage is the hash of this genesis.
     pub fn genesis(&self) -> Option<&Genesis> {
         self.0.newer_chain.chain.signed_genesis().map(|signed_genesis| &signed_genesis.genesis)
     }
@@ -52,8 +52,8 @@ impl Ledger {
         run_uncancellable(async move { parts.pin_genesis(genesis).await }).await
     }
 
-    /// Learns about a cluster that this node does not belong to yet, from the node at `address`. The answer is verified starting
-    /// from `lineage`.
+    /// Asks the node at `address` to describe its cluster, which this node does not belong to yet. The answer is verified starting from
+    /// `lineage`.
     pub async fn discover_cluster(&self, address: &str, lineage: Lineage) -> Result<JoinableCluster, PeerCallFailed> {
         self.0.discovery.discover_cluster(address, lineage).await.map(JoinableCluster)
     }
@@ -64,7 +64,7 @@ impl Ledger {
         run_uncancellable(async move { parts.join_cluster(cluster).await }).await
     }
 
-    /// Proves the cluster's config to others. `None` before the cluster init.
+    /// Returns a proof of the cluster's config that others can verify. Returns `None` before the cluster is initialized.
     pub fn cluster_proof(&self) -> Option<ClusterProof> {
         self.0.discovery.cluster_proof()
     }
@@ -116,13 +116,13 @@ impl Ledger {
         run_uncancellable(async move { parts.abandon_genesis().await }).await
     }
 
-    /// True if the log holds a batch (not only blank and membership entries), or the state machine has applied one. The genesis
-    /// cannot be abandoned then.
+    /// Returns true if the log holds a batch (not only blank and membership entries), or if the state machine has applied a batch. From
+    /// that point on, the genesis cannot be abandoned.
     pub fn has_init_begun(&self) -> bool {
         self.0.log.contains_txn_batch() || self.0.shared_state.machine.lock().is_initialized()
     }
 
-    /// Initializes Raft with these voters: once, on one node, after all of them have pinned the genesis.
+    /// Initializes Raft with these voters. Call this once, on one node only, after all voters have pinned the genesis.
     pub async fn initialize_raft(&self, voters: &BTreeSet<NodeId>) -> Result<(), InitializeFailed> {
         if self.lineage().is_none() || !self.0.peers.are_all_members(voters.iter().map(|v| v.0)) {
             return Err(InitializeFailed::NotInitialized);
@@ -161,8 +161,8 @@ impl Ledger {
         SnapshotRestore::begin(parts.disk.clone(), parts.shared_state.clone(), staging).await
     }
 
-    /// Stores a mandate for this node, durably. The observer receives [`FatalError::Mandated`]: the next start carries
-    /// it out.
+    /// Stores a mandate for this node durably, and halts the node: the observer receives [`FatalError::Mandated`]. The node carries out
+    /// the mandate at its next start.
     ///
     /// # Errors
     /// If the disk fails, which stops the node.
@@ -182,14 +182,14 @@ impl Ledger {
         storing.await.unwrap_or_else(|_| Err(ended()))
     }
 
-    /// Returns the mandate under which this node is the only voter, or `None` once the mandate's generation has begun.
+    /// Returns the mandate that makes this node the only voter. Returns `None` once the mandate's generation has begun.
     pub fn pending_mandate(&self) -> Option<SignedMandate> {
         self.0.peers.pending_mandate().cloned()
     }
 
-    /// Returns a reason why this node must not continue from `chain`, either alone or with only the nodes in `stay`. `own` is this
-    /// node's identity key. `end` is the end of its log, if the recovery would use that log. Asks every known node, and waits up to
-    /// two seconds.
+    /// Returns a reason why this node must not recover the cluster from `chain`, either alone or with only the nodes in `stay`. `own`
+    /// is this node's identity key. `end` is the end of this node's log, if the recovery would use that log. Asks every known node, and
+    /// waits up to two seconds.
     pub async fn find_recovery_blocker(
         &self,
         chain: &ConfigChain,
@@ -212,7 +212,7 @@ impl Ledger {
         self.0.discovery.leaders.committed_index().saturating_sub(end)
     }
 
-    /// A reachable node of this cluster, if there is one. Waits two seconds at most.
+    /// Returns a reachable node of this cluster, if there is one. Waits up to two seconds.
     pub async fn find_reachable_node(&self, lineage: Lineage) -> Option<NodeId> {
         self.0.discovery.find_reachable_node(lineage).await
     }
@@ -233,17 +233,17 @@ impl Ledger {
         self.0.shared_state.machine.lock().preview_applied_state(entries)
     }
 
-    /// True if other nodes have proven more of the config chain than this node's records hold.
+    /// Returns true if this node has verified a config chain from other nodes that is newer than the chain in its own records.
     pub fn is_behind_config_chain(&self) -> bool {
         self.0.peers.chain_if_newer_than_records().is_some()
     }
 
-    /// Forgets the configs that other nodes have proven, but that this node's records lack.
+    /// Forgets the verified configs from other nodes that are not in this node's records.
     pub fn forget_configs_beyond_records(&self) {
         self.0.peers.forget_newer_chain();
     }
 
-    /// True if other nodes have proven a seal-all that this node has not applied.
+    /// Returns true if the verified config chain from other nodes shows a seal of all nodes that this node has not applied yet.
     pub fn is_behind_seal_epoch(&self) -> bool {
         let seal_epoch = |chain: &ConfigChain| chain.newest_config().map(|signed| signed.config.seal_epoch);
         let newer = self.0.peers.chain_if_newer_than_records();
@@ -267,7 +267,8 @@ impl LedgerParts {
         Ok(lineage)
     }
 
-    /// The rollback check's data about other disks belongs to one cluster. It is cleared when another genesis is pinned.
+    /// Clears the rollback check's data about other nodes' disks when a different genesis is pinned, because that data is valid for
+    /// only one cluster.
     async fn reset_disk_facts_if_other_lineage(&self, lineage: Lineage) -> Result<(), PinRefused> {
         if self.peers.lineage() == Some(lineage) {
             return Ok(());

@@ -291,7 +291,7 @@ struct DataFolder {
     mandate: Option<SignedMandate>,
 }
 
-/// Opens the data folder. Nothing is written to it before the durable watermark was compared with the tables.
+/// Opens the data folder. Writes nothing to it until the durable watermark has been compared with the database tables.
 async fn open_data_folder_and_log(
     config: &LedgerConfig,
     env: &LedgerEnv,
@@ -342,7 +342,7 @@ async fn halt_when_raft_stops(
     halt: HaltHandle,
 ) {
     let died = metrics.wait_until(|m| m.running_state.is_err()).await;
-    // A closed log refuses appends, which stops Raft.
+    // If the log was closed, Raft has stopped because the log refused an append.
     if log.is_closed_for_appends() {
         return halt.halt(FatalError::Abandoned);
     }
@@ -376,13 +376,13 @@ fn raft_config(config: &LedgerConfig) -> Result<Arc<Config>, StartFailed> {
         election_timeout_min: election_timeout.start,
         election_timeout_max: election_timeout.end,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.timings.snapshot_entries),
-        // `purge.rs` decides how much is kept.
+        // Disable openraft's own log purging: `purge.rs` decides how much of the log to keep.
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: config.timings.snapshot_entries,
         enable_pre_vote: Some(true),
         // The rollback check enables elections, once other nodes have reported what they know of this disk.
         enable_elect: false,
-        // A restarted leader would stand for election at once, before its rollback check.
+        // With this option on, a restarted leader would stand for election at once, before its rollback check has passed.
         enable_leader_restore: Some(false),
         ..Config::default()
     };

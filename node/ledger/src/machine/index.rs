@@ -1,4 +1,5 @@
-//! The version at each key, in memory. Preconditions are compared with it, and readers need the disk less often.
+//! An in-memory index of the version at each key. The state machine checks preconditions against it, and it saves readers many disk
+//! reads.
 
 use super::AppliedState;
 use claviger_core::name::Digest;
@@ -22,15 +23,16 @@ pub(crate) enum SlotContent {
     Tombstone(u64),
 }
 
-/// All slots. Only the state machine writes them, slightly ahead of what readers see: a reader at an older revision must treat a newer slot
-/// as unknown.
+/// The slots of all keys. Only the state machine writes to the index, and the index is slightly ahead of the readers' views. So a
+/// reader must treat a slot as unknown if the slot is newer than the reader's revision.
 #[derive(Default)]
 pub(crate) struct VersionIndex(RwLock<IndexSlots>);
 
 #[derive(Default)]
 struct IndexSlots {
     by_key: ShardedMap<Box<(RecordKey, PackedSlot)>>,
-    /// The `txn_count` at which the last tombstone was removed. Before that count, a key that has no slot now may have had a slot.
+    /// The `txn_count` at which a tombstone was last removed. In a state older than that count, a key may have had a slot that is now
+    /// gone.
     tombstone_removed_at: u64,
 }
 
@@ -77,14 +79,14 @@ impl NewSlots {
     }
 }
 
-/// What the index knows of a key, for a reader at an earlier state.
+/// The result of an index lookup for a reader, whose state may be older than the index.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IndexLookup {
     /// The key had this slot.
     Slot(IndexSlot),
     /// The key had neither a record nor a tombstone.
     Nothing,
-    /// The key may have changed since: the reader must ask the disk.
+    /// The key may have changed since the reader's state, so the reader must read it from the disk.
     Changed,
 }
 
@@ -98,7 +100,7 @@ impl VersionIndex {
         self.slot(key).map_or(0, |slot| slot.version)
     }
 
-    /// What was at `key` in the state `at`, which must not be newer than the state machine's.
+    /// Returns what `key` held in the state `at`. `at` must not be newer than the state machine's current state.
     pub fn lookup_at_state(&self, key: &RecordKey, at: &AppliedState) -> IndexLookup {
         let slots = self.0.read();
         match slots.by_key.get(key).map(|entry| entry.1.unpack()) {

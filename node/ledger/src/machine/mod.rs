@@ -47,7 +47,8 @@ pub(crate) struct StateVerification {
     pub agreed: Option<u64>,
     /// Log index of the last installed snapshot.
     pub installed: Option<u64>,
-    /// Log index at which the voters reported the same state. Not stored: after a restart they are asked again.
+    /// Log index at which the voters reported the same state as this node. It is not stored, so the voters are asked again after a
+    /// restart.
     pub confirmed: Option<u64>,
 }
 
@@ -72,16 +73,16 @@ pub(crate) struct EntryEffects {
     pub outcomes: Vec<(TxnId, TxnOutcome)>,
 }
 
-/// Why a whole entry was skipped. It does not change the state.
+/// Why a whole log entry was skipped. A skipped entry does not change the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SkipReason {
     /// The entry is not a signed batch.
     Malformed,
-    /// It belongs to another cluster, or to an earlier generation of this one.
+    /// The batch belongs to another cluster, or to an earlier generation of this cluster.
     Foreign,
-    /// It names a generation that has not begun in this state.
+    /// The batch names a generation that has not begun in this state.
     LaterGeneration,
-    /// It is not signed by a transaction key of this cluster.
+    /// The batch is not signed by a transaction key of this cluster.
     Forged,
     /// The first batch of a cluster must be the cluster init, and no later batch may be an init.
     OutOfPlace,
@@ -100,7 +101,7 @@ pub(crate) struct StateMachine {
     applied_state: AppliedState,
     index: Arc<VersionIndex>,
     collections: BTreeMap<Collection, Version>,
-    /// `txn_count`, key and version, ordered by `txn_count`.
+    /// The `txn_count`, key and version of each tombstone, ordered by `txn_count`.
     tombstones: VecDeque<(u64, RecordKey, Version)>,
     outcomes: TxnOutcomes,
     chain: Arc<ConfigChain>,
@@ -216,7 +217,7 @@ impl StateMachine {
         self.verification
     }
 
-    /// Sets Raft's membership as of the last applied entry. It is the same on every replica.
+    /// Sets Raft's voters as of the last applied entry. Every replica has the same voters at the same entry.
     pub fn set_voter_sets(&mut self, voter_sets: VoterSets) {
         self.voter_sets = voter_sets;
     }
@@ -339,7 +340,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Rules that every honest signer follows.
+    /// Returns true if the transaction follows the rules that every honest signer follows.
     fn follows_signer_rules(&self, txn: &Txn) -> bool {
         let writes = !txn.puts.is_empty() || !txn.deletes.is_empty();
         let effect = match &txn.effect {
@@ -370,8 +371,9 @@ impl EntryApplier<'_> {
         key.table.is_sealed() && exists
     }
 
-    /// True if Raft's membership, as of the previous entry, matches either the current or the previous voters of the next member
-    /// list. This ensures that Raft never needs a membership that the newest member list does not name.
+    /// If the transaction changes the member list, checks Raft's voters (as of the previous log entry) against the new list. Returns
+    /// true if they match the list's current or previous voters. This ensures that Raft never needs a membership that the newest member
+    /// list does not name.
     fn voters_fit_next_member_list(&self, txn: &Txn) -> bool {
         let Some(old) = self.machine.chain.member_list() else { return true };
         let Some(chain) = self.machine.chain.with_txn(txn) else { return true };
@@ -448,7 +450,8 @@ impl EntryApplier<'_> {
         self.machine.chain = Arc::new(chain);
     }
 
-    /// Compares a checkpoint with the state that this replica remembers. A checkpoint of an older state is skipped.
+    /// Compares a checkpoint with this replica's state at the same log index. Skips the checkpoint if the replica no longer remembers
+    /// that state.
     fn verify_state_against_checkpoint(&mut self, theirs: &Checkpoint) -> Result<(), StateDivergence> {
         let machine = &mut *self.machine;
         let Some(ours) = machine.checkpoint_at(theirs.index) else { return Ok(()) };
@@ -457,7 +460,7 @@ impl EntryApplier<'_> {
             return Err(StateDivergence { index: theirs.index });
         }
 
-        // `store_summary_and_verification` stores this with the state.
+        // `store_summary_and_verification` later writes this index to the disk, together with the state.
         machine.verification.agreed = Some(theirs.index);
         Ok(())
     }
@@ -504,7 +507,7 @@ impl EntryApplier<'_> {
         self.applied.outcomes.push((id, outcome));
     }
 
-    /// Drops outcomes and tombstones that are too old to matter to any transaction that could still be accepted.
+    /// Drops old outcomes and tombstones. They cannot affect any transaction that is recent enough to be accepted.
     fn prune_outcomes_and_tombstones(&mut self) {
         let machine = &mut *self.machine;
         let Some(horizon) = machine.applied_state.txn_count.checked_sub(OUTCOME_RETENTION_TXNS) else { return };
@@ -570,5 +573,6 @@ impl StateMachine {
     }
 }
 
-/// How many entries back a checkpoint may refer to. For each, the state's two hashes of 2 KiB are kept: 2 MiB in total.
+/// Maximum age of the state that a checkpoint may describe, in log entries. For each of these entries, the node keeps the state's two
+/// hashes of 2 KiB each, which takes 2 MiB in total.
 pub(crate) const RECENT_ENTRIES: usize = 512;

@@ -1,4 +1,4 @@
-//! The outcomes of transactions, as long as a caller may still ask for them.
+//! Remembers the outcome of each transaction for as long as a caller may still ask for it.
 
 use claviger_core::name::TxnId;
 use claviger_core::txn::TxnOutcome;
@@ -8,7 +8,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 #[derive(Clone, Default)]
 pub(super) struct TxnOutcomes {
     by_id: BTreeMap<TxnId, TxnOutcome>,
-    /// Ordered by the `txn_count` at which they were decided.
+    /// The transaction ids, ordered by the `txn_count` at which each outcome was decided.
     by_txn_count: VecDeque<(u64, TxnId)>,
 }
 

@@ -1,4 +1,4 @@
-//! Finds the revision that log entries lead to, without applying them to the replica's state.
+//! Computes the revision that would result from log entries, without applying them to the replica's state.
 
 use super::{AppliedState, StateMachine, VersionIndex, VoterSets};
 use bytes::Bytes;
@@ -16,8 +16,8 @@ pub(crate) enum UnappliedEntry {
 }
 
 impl StateMachine {
-    /// The revision and cluster time after these entries. An entry that was applied meanwhile changes nothing, because the outcomes of
-    /// its transactions are remembered.
+    /// Returns the revision and cluster time that would result from these entries. An entry that was already applied in the meantime
+    /// has no second effect, because the outcomes of its transactions are remembered.
     pub fn preview_applied_state(&self, entries: Vec<UnappliedEntry>) -> AppliedState {
         let mut copy = self.copy_for_entries(&entries);
         for entry in entries {
@@ -39,7 +39,8 @@ impl StateMachine {
         });
 
         let index = VersionIndex::default();
-        // A transaction is accepted only with a precondition for each record that it writes.
+        // The preconditions name every record that is needed: a transaction is accepted only if it has a precondition for each record
+        // that it writes.
         for precondition in batches.flat_map(|signed| signed.batch.txns).flat_map(|txn| txn.preconditions) {
             if let Precondition::Exact(key, _) = precondition
                 && let Some(slot) = self.index.slot(&key)

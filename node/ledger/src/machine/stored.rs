@@ -27,9 +27,10 @@ use std::sync::Arc;
 const VERIFICATION_KEY: &[u8] = b"l";
 /// Domain separator of [`digest_bound_to_state`].
 const BESIDE_DOMAIN: &[u8] = b"claviger/v1/beside\0";
-/// Highest revision and `txn_count` that are accepted. No cluster gets that far, and adding one must not overflow.
+/// Highest accepted value for the revision and for `txn_count`. No real cluster reaches it. The limit ensures that an increment cannot
+/// overflow.
 const COUNT_MAX: u64 = 1 << 62;
-/// Pairs read at a time.
+/// Number of key-value pairs that are read at a time.
 const SCAN_PAIRS: usize = 1_024;
 /// Maximum number of threads that hash records. They take turns reading, so more threads would only wait.
 const LOAD_THREADS_MAX: usize = 4;
@@ -53,7 +54,7 @@ pub(crate) fn is_replicated_state_key(space: Space, key: &[u8]) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LoadFailed {
     Disk(DiskFailed),
-    /// It is not a valid state of this cluster. Names what is wrong.
+    /// The data is not a valid state of this cluster. The text says what is wrong.
     Damaged(String),
     /// This release cannot read states of this feature level.
     NewerRelease(FeatureLevel),
@@ -84,11 +85,12 @@ impl From<Malformed> for LoadFailed {
 /// A state that was read and hashed again.
 pub(crate) struct LoadedState {
     pub machine: StateMachine,
-    /// True if its hashes match the stored ones.
+    /// True if the recomputed hashes match the stored hashes.
     pub hashes_match: bool,
 }
 
-/// Names a stored entry by its database key. Database keys contain hashes and numbers, but no names.
+/// Describes an entry that cannot be decoded, by its database key. The key reveals no names, because it contains only hashes and
+/// numbers.
 pub(super) fn describe_undecodable_entry(key: &[u8], cause: Malformed) -> String {
     let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("the state entry with the key {key} cannot be decoded: {cause}")
@@ -113,7 +115,8 @@ impl StateMachine {
         }
     }
 
-    /// Reads a state, this replica's own or a received one. Fails if the config chain does not begin at the pinned lineage.
+    /// Reads a state, which is either this replica's own state or a received snapshot. Fails if the config chain does not begin at the
+    /// pinned lineage.
     pub fn read_state_and_compare_hashes(
         disk_reader: &dyn DiskReader,
         pinned: Option<Lineage>,
@@ -123,7 +126,7 @@ impl StateMachine {
         loader.load_config_chain(disk_reader)?;
 
         let pages = Mutex::new(Pages::of_space(disk_reader, Space::Records));
-        // The machine's own entries must be loaded in order, so the first thread takes all of them.
+        // The entries in `Space::Machine` must be loaded in order, so the first thread loads all of them.
         let untaken = Mutex::new(Some(&mut loader));
         let load = || {
             let taken = untaken.lock().take();
@@ -162,8 +165,8 @@ impl StateMachine {
         self.hashes.summarize(self.applied_state)
     }
 
-    /// Stores the position of the state with its hashes, and this replica's [`StateVerification`]. Returns the bytes to
-    /// which [`digest_bound_to_state`] binds other data.
+    /// Stores the state summary (position and hashes) and this replica's [`StateVerification`]. Returns the encoded summary, which
+    /// [`digest_bound_to_state`] uses to bind other data to this state.
     pub fn store_summary_and_verification(&self, writes: &mut disk::Batch) -> Vec<u8> {
         let state = self.encode_state_summary();
         writes.put(Space::Machine, STATE_KEY, state.clone());
@@ -185,7 +188,8 @@ impl StateMachine {
     }
 }
 
-/// The feature level of a state. Fails if this release cannot read it. Check it first: everything else may have unknown formats.
+/// Reads the feature level of a state. Fails if this release does not support that level. Call this first, because all other data may
+/// have unknown formats.
 pub(crate) fn read_supported_feature_level(disk_reader: &dyn DiskReader) -> Result<FeatureLevel, LoadFailed> {
     let Some(stored) = disk_reader.read(Space::Records, &FeatureLevel::record_key().to_array())? else {
         return Ok(FeatureLevel::FIRST);
@@ -211,7 +215,7 @@ struct StateLoader {
     member_list: Option<MemberList>,
 }
 
-/// Takes pages until none is left. Returns the slots and the hashes of their records.
+/// Processes pages of records until no page is left. Returns the index slots and the hashes of those records.
 fn index_and_hash_records(pages: &Mutex<Pages<'_>>) -> Result<(NewSlots, StateHashes), LoadFailed> {
     let mut slots = NewSlots::default();
     let mut hashes = StateHashes::default();
@@ -231,7 +235,7 @@ fn index_and_hash_records(pages: &Mutex<Pages<'_>>) -> Result<(NewSlots, StateHa
 }
 
 impl StateLoader {
-    /// Reads the only tables that the state machine interprets.
+    /// Loads the config chain. Its tables are the only tables that the state machine interprets.
     fn load_config_chain(&mut self, disk_reader: &dyn DiskReader) -> Result<(), LoadFailed> {
         let values =
             |table: Table| disk_reader.scan(Space::Records, &[table as u8], Some(&[table as u8 + 1]), usize::MAX);
@@ -279,7 +283,7 @@ impl StateLoader {
         }
     }
 
-    /// The hashes are compared after everything was read.
+    /// Loads the position from the summary. The summary's hashes are compared later, after the whole state has been read.
     fn load_state_summary(&mut self, sum: &StateSummary) -> Result<(), LoadFailed> {
         self.applied_state = sum.applied;
         if self.applied_state.revision.max(self.applied_state.txn_count) > COUNT_MAX {
@@ -291,7 +295,7 @@ impl StateLoader {
     fn load_verification(&mut self, mut v: Reader<'_>) -> Result<(), LoadFailed> {
         let mut position = || Ok::<_, Malformed>(if v.bool()? { Some(v.u64()?) } else { None });
         self.verification = StateVerification { agreed: position()?, installed: position()?, confirmed: None };
-        // `StateMachine::load_and_verify` compares the whole value, when the state is known.
+        // Skip the digest here. `StateMachine::load_and_verify` checks the whole value once the state is loaded.
         Digest::read(&mut v)?;
         Ok(v.expect_end()?)
     }
@@ -336,7 +340,7 @@ pub(crate) fn for_each_pair_in_space(
     Pages::of_space(disk_reader, space).try_for_each(|page| page?.into_iter().try_for_each(&mut each))
 }
 
-/// The pairs of a space in order, [`SCAN_PAIRS`] at a time. Ends after an error.
+/// Iterates over the key-value pairs of a space in order, [`SCAN_PAIRS`] at a time. The iteration ends after an error.
 struct Pages<'a> {
     disk_reader: &'a dyn DiskReader,
     space: Space,
@@ -412,7 +416,8 @@ pub(crate) fn read_encoded_state_summary(disk_reader: &dyn DiskReader) -> Result
     disk_reader.read(Space::Machine, STATE_KEY)
 }
 
-/// Binds data that is not part of a state to the state with which it was stored: SHA-256 over both.
+/// Returns a SHA-256 over `state` and `parts`. The digest binds data that is outside the state (`parts`) to the state that it was
+/// stored with.
 pub(crate) fn digest_bound_to_state(state: &[u8], parts: &[&[u8]]) -> Digest {
     let digests: Vec<u8> = parts.iter().flat_map(|part| crypto::sha256(&[part]).0).collect();
     crypto::sha256(&[BESIDE_DOMAIN, &crypto::sha256(&[state]).0, &digests])

@@ -1,4 +1,5 @@
-//! The records at one revision, for readers: a pinned view of the disk, and the index in memory, which avoids most disk reads.
+//! A read-only view of the records at one revision. It combines a pinned view of the disk with the in-memory index, which avoids most
+//! disk reads.
 
 use super::index::{IndexLookup, IndexSlot, SlotContent};
 use super::stored::describe_undecodable_entry;
@@ -26,7 +27,7 @@ pub(crate) struct PublishedState {
     pub applied_index: u64,
     /// The disk, pinned at this revision.
     pub pinned_disk: Arc<dyn DiskReader>,
-    /// The index may be ahead of this revision.
+    /// The in-memory version index. It may already contain changes that are newer than this revision.
     pub index: Arc<VersionIndex>,
     pub chain: Arc<ConfigChain>,
     pub feature_level: FeatureLevel,
@@ -34,7 +35,8 @@ pub(crate) struct PublishedState {
     pub halt: HaltHandle,
 }
 
-/// The records at one revision. Cheap to clone. Do not hold it for long: meanwhile the disk keeps the old versions of the data.
+/// A view of the records at one revision. It is cheap to clone. Do not hold a view for long, because the disk must keep old versions of
+/// the data while the view exists.
 ///
 /// # Panics
 /// If the disk fails, a read tells the node to stop and then panics. Reporting the record as absent instead could allow an operation
@@ -43,7 +45,7 @@ pub(crate) struct PublishedState {
 pub struct LedgerView(pub(crate) Arc<PublishedState>);
 
 impl LedgerView {
-    /// `started_at` is zero: a view alone says nothing about freshness.
+    /// Returns the position of this view. `started_at` is always zero, because a view does not know how fresh it is.
     pub fn applied_position(&self) -> AppliedPosition {
         let AppliedState { revision, txn_count, time } = self.0.applied_state;
         AppliedPosition {
@@ -81,7 +83,7 @@ impl LedgerView {
         matches!(self.lookup_in_index(key), IndexLookup::Slot(slot) if slot.content == content)
     }
 
-    /// What the index knows of `key` at this revision. The index has all records and tombstones.
+    /// Looks up `key` in the index, as of this view's revision. The index covers all records and tombstones.
     fn lookup_in_index(&self, key: &RecordKey) -> IndexLookup {
         self.0.index.lookup_at_state(key, &self.0.applied_state)
     }

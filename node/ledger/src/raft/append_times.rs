@@ -1,11 +1,11 @@
-//! When log entries were appended: this tells the age of the entries that another member lacks.
+//! Records when log entries were appended, in order to compute the age of the entries that another member lacks.
 
 use claviger_env::runtime::Instant;
 use std::time::Duration;
 
-/// Old times are merged when there are this many.
+/// When the list reaches this many timestamps, old timestamps are merged.
 const TIMES_MAX: usize = 4_096;
-/// Two times are merged if the time between them is less than their age divided by this.
+/// Two timestamps are merged if the gap between them is less than their age divided by this number.
 const AGE_PRECISION_DIVISOR: u32 = 64;
 
 /// For each append, the last log index and the time. Old times are merged to save memory, so an age can be up to 1/64 too high.

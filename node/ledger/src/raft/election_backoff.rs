@@ -13,24 +13,25 @@ use claviger_core::mutation;
 use claviger_env::runtime::{self, Instant};
 use std::time::Duration;
 
-/// Another node may need up to four syncs to vote: it makes two, and each may wait for an earlier sync. This node's vote may have
-/// taken only one sync.
+/// After a vote, a node pauses for this multiple of the time that it took to store the vote. Another node may need up to four syncs to
+/// vote: it makes two syncs, and each may wait for an earlier sync. This node's vote may have taken only one sync.
 const PAUSE_PER_STORE_TIME: u32 = 5;
 
 #[derive(Default)]
 pub(crate) struct ElectionBackoff {
-    /// The term of the last vote that was stored since the start.
+    /// The term of the last vote that this node has stored since it started.
     term: u64,
     /// The newest term that is known to have a committed entry.
     committed_term: u64,
     /// The number of consecutive terms before `term` that had no committed entry.
     failures: u32,
     pause_end: Option<Instant>,
-    /// The candidate of the last stored vote, unless it has won. A node also stores a vote that it has only seen in an answer.
+    /// The candidate in the last stored vote, or `None` if that candidate has won. This node may not have voted for the candidate,
+    /// because a node also stores a vote that it has only seen in a reply.
     candidate: Option<LeaderId>,
     /// The newest candidate that this node has refused.
     refused: Option<LeaderId>,
-    /// Until when this node leaves the election to others, because it has given up the lead.
+    /// After this node has transferred leadership, it does not campaign until this time.
     transfer_end: Option<Instant>,
 }
 
@@ -57,8 +58,8 @@ impl ElectionBackoff {
         self.committed_term = self.committed_term.max(entry.leader_id.term);
     }
 
-    /// Records a leadership transfer. Otherwise openraft would campaign again after one election timeout, while the successor is
-    /// still storing its vote.
+    /// Records a leadership transfer, so that this node does not campaign for a while. Otherwise openraft would campaign again after
+    /// one election timeout, while the successor is still storing its vote.
     pub fn record_transfer(&mut self) {
         self.transfer_end = Some(runtime::now() + SUCCESSOR_ELECTION_WAIT);
     }

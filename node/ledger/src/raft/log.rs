@@ -33,7 +33,7 @@ use tokio::sync::Notify;
 
 const VOTE_KEY: &[u8] = b"vote";
 const PURGED_KEY: &[u8] = b"purged";
-/// Maximum size of the entries in one append to a peer, or in one read by the state machine, in bytes: a frame without its overhead.
+/// Maximum bytes of entries in one append to a peer, or in one read by the state machine. It is a frame's size minus its overhead.
 const READ_BYTES_MAX: usize = BATCH_BYTES_MAX + (512 << 10);
 /// Number of entries that are read at a time during startup.
 const OPEN_PAIRS: usize = 16;
@@ -52,7 +52,7 @@ struct RaftLogState {
     applied_end: AtomicU64,
     /// Notified when more entries have become durable.
     durable_notify: Notify,
-    /// Notified when a new watermark may be due.
+    /// Notified when a new watermark may need to be written.
     watermark_notify: Notify,
 }
 
@@ -74,7 +74,7 @@ impl RaftLog {
         let durable_end = last.map_or(0, |l| l.index + 1);
         let mut cache =
             LogCache { durable_end, durable: last, last, purged, vote, first_batch, log_size, ..LogCache::default() };
-        // Append times are not stored, so ages count from this start.
+        // Append times are not stored on disk, so the age of existing entries is counted from now.
         if let Some(last) = last {
             cache.append_times.record_append(last.index, runtime::now());
         }
@@ -163,7 +163,8 @@ impl RaftLog {
         written.map_err(|failed| self.halt_on_disk_error(failed))
     }
 
-    /// Records that the state machine has applied everything up to `last`, and that the log or the state holds it durably.
+    /// Records that the state machine has applied all entries up to `last`, and that these entries are durable in the log or in the
+    /// state.
     pub fn set_applied(&self, last: LogId) {
         self.0.applied_end.fetch_max(last.index + 1, Ordering::Relaxed);
         self.0.cache.lock().set_applied(last);
@@ -181,7 +182,7 @@ impl RaftLog {
         self.0.watermark_notify.notify_one();
     }
 
-    /// Waits until an entry and everything before it are durable on this node: in the log, or as effects in the state.
+    /// Waits until all entries up to `id` are durable on this node: either the log stores them, or the state stores their effects.
     pub async fn wait_until_durable(&self, id: LogId) {
         loop {
             let mut durable_notify = pin!(self.0.durable_notify.notified());
@@ -285,7 +286,8 @@ impl RaftLog {
         error
     }
 
-    /// Entries `from..to`: as many as fit `READ_BYTES_MAX`, but at least one if there is any. Old entries come from disk, newer ones from memory.
+    /// Reads entries from the range `from..to`, up to a total of `READ_BYTES_MAX`. Returns at least one entry if the range has any. Old
+    /// entries come from disk, and newer entries from memory.
     pub(super) fn read_entries_up_to_byte_limit(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
         let cache = self.0.cache.lock();
         let in_memory = cache.entries.first_key_value().map_or(cache.durable_end, |(first, _)| *first);
@@ -472,7 +474,7 @@ impl RaftLogStorage<Types> for RaftLog {
             cache.truncation_count
         };
 
-        // The watermark comes before the truncation, because it must never claim more than the log contains.
+        // Write the watermark before truncating, because the watermark must never claim more than the log contains.
         self.write_watermark(WatermarkUrgency::Now).await?;
         let mut batch = Batch::default();
         batch.delete_range(Space::Log, entry_key(from), entry_key(u64::MAX));
@@ -497,7 +499,7 @@ impl RaftLogStorage<Types> for RaftLog {
             self.0.disk.write(batch)
         };
 
-        // Raft sends and answers no heartbeat until this call returns.
+        // Do not wait for a write that only frees space, because Raft neither sends nor answers heartbeats until this call returns.
         if only_frees_space {
             let log = self.clone();
             runtime::spawn(async move { written.await.map_err(|failed| log.halt_on_disk_error(failed)) });
@@ -510,12 +512,12 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 }
 
-/// Removes all entries up to `upto` from the log, and records that.
+/// Adds writes to `batch` that remove all log entries up to `upto`, and that record `upto` as the last purged entry.
 fn add_purge_to_batch(upto: &LogId, batch: &mut Batch) {
     batch.delete_range(Space::Log, entry_key(0), entry_key(upto.index + 1)).put(Space::Raft, PURGED_KEY, encode(upto));
 }
 
-/// The content of the log. All of it is read at startup, so that a damaged entry is found early, and not only when a peer needs it.
+/// The result of reading the whole log at startup. The scan finds a damaged entry early, and not only when a peer needs that entry.
 struct LogScan {
     last: Option<LogId>,
     /// Index of the first batch.
@@ -589,7 +591,7 @@ fn to_half_open_range(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end
 }
 
-/// Size of an entry in the log, in bytes. For a batch, without the few bytes around it.
+/// Returns the size of a log entry in bytes. For an entry that holds a batch, the few bytes of framing are not counted.
 pub(crate) fn entry_size_in_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len(),

@@ -19,14 +19,15 @@ pub(super) struct LogCache {
     pub durable_end: u64,
     /// The last durable entry.
     pub durable: Option<LogId>,
-    /// The last applied entry. It is durable in the log, or its effects are: a committed entry may be applied before this node's own log has stored it.
+    /// The last applied entry. Either the entry is durable in the log, or its effects are durable in the state. The second case occurs
+    /// because a committed entry may be applied before this node's own log has stored it.
     pub applied: Option<LogId>,
     /// Incremented by every truncation. An append from before a truncation must not mark the replacement entries as durable.
     pub truncation_count: u64,
     pub last: Option<LogId>,
     pub purged: Option<LogId>,
     pub vote: Option<Vote>,
-    /// Index of the first batch. All entries before it are blank or memberships.
+    /// Index of the first entry that holds a batch. All earlier entries are blank entries or membership entries.
     pub first_batch: Option<u64>,
     /// Size of the whole log, on disk and in memory.
     pub log_size: LogSize,
@@ -36,7 +37,8 @@ pub(super) struct LogCache {
 }
 
 impl LogCache {
-    /// Adds an entry of `size` bytes. The batch is copied: it may be a small part of a large receive buffer, all of which would stay in memory.
+    /// Adds an entry of `size` bytes. The entry's batch is copied, because it may be a small slice of a large receive buffer, and would
+    /// keep that whole buffer in memory.
     pub fn push(&mut self, mut entry: Entry, size: usize) {
         if let EntryPayload::Normal(Proposal(batch)) = &mut entry.payload {
             *batch = Bytes::copy_from_slice(batch);
@@ -99,7 +101,7 @@ impl LogCache {
         self.applied = self.applied.max(Some(last));
     }
 
-    /// The last entry that this node holds, in its log or as an effect in its state.
+    /// Returns the last entry that this node has either stored in its log or applied to its state.
     pub fn last_durable_or_applied(&self) -> Option<LogId> {
         self.durable.max(self.applied)
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// A size of the log. When used as a limit, it is exceeded if either of its two values is exceeded.
+/// An amount of log, in entries and in bytes. As a limit, it is exceeded if either number is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogExtent {
     pub entries: u64,
@@ -25,7 +25,7 @@ impl LogSize {
         LogSize { first, ..LogSize::default() }
     }
 
-    /// Adds an entry. If its index does not follow the last one, all previous entries are dropped.
+    /// Adds an entry. If `index` does not directly follow the last index, all previous entries are dropped.
     pub fn push(&mut self, index: u64, bytes: usize) {
         if index != self.next_index() {
             *self = LogSize::starting_at(index);

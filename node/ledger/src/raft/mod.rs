@@ -81,13 +81,15 @@ pub(crate) fn log_id_to_watermark_position(id: &LogId) -> WatermarkPosition {
     WatermarkPosition { leader: leader_id_to_ballot(&id.leader_id), index: id.index }
 }
 
-/// How long ago this leader sent the newest message that a majority has answered. `None` on other nodes, and before the first answer.
+/// Returns how long ago this leader sent the newest message that a majority has answered. Returns `None` if this node is not the
+/// leader, or if no majority has answered yet.
 pub(crate) fn quorum_answer_age(raft: &Raft) -> Option<Duration> {
     let sent_at = raft.metrics().borrow_watched().last_quorum_acked?;
     Some(openraft_rt::Instant::elapsed(&*sent_at))
 }
 
-/// Runs a call to `leader`, and gives it up as soon as another leader is known. A leader that is cut off or paused never answers.
+/// Runs a call to `leader`, and cancels the call as soon as another leader is known. This is needed because a leader that is cut off or
+/// paused never answers.
 pub(crate) async fn run_unless_leader_changes<T>(
     raft: &Raft,
     leader: NodeId,

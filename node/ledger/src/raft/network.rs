@@ -32,12 +32,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Longest wait for the answer to a heartbeat, in heartbeat intervals. openraft sends that node no other heartbeat meanwhile.
+/// Timeout for the answer to a heartbeat, in heartbeat intervals. While openraft waits for the answer, it sends no other heartbeat to
+/// that node.
 const HEARTBEAT_CALL_INTERVALS: u32 = 2;
 const UNREADABLE: &str = "the peer's answer cannot be read";
 
-/// Creates Raft's clients for other nodes. Heartbeats and snapshots have clients of their own, so that none of them
-/// waits for the calls of another.
+/// Creates Raft's clients for other nodes. Heartbeats and snapshots each use a separate client, so that one kind of call does not wait
+/// for another kind.
 pub(crate) struct RaftClientFactory {
     pub peers: Arc<Peers>,
     pub log: RaftLog,
@@ -79,8 +80,8 @@ pub(crate) struct RaftClient {
     shared_state: Arc<SharedState>,
     memory: Arc<DiskFactsStore>,
     target: NodeId,
-    /// A snapshot for which the other node holds a part that does not match. The transfer of this snapshot restarts from the
-    /// beginning.
+    /// Identifies a snapshot whose partial copy on the other node does not match this node's data. The transfer of this snapshot
+    /// restarts from the beginning.
     mismatched_snapshot: Option<Digest>,
     log: RaftLog,
     sends_heartbeats: bool,
@@ -203,7 +204,7 @@ impl RaftClient {
         lost
     }
 
-    /// Sends what the other node lacks of a snapshot, and waits until it has installed the snapshot.
+    /// Sends the parts of a snapshot that the other node lacks, and waits until that node has installed the snapshot.
     async fn send_snapshot(&mut self, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<Types>, RaftRpcError> {
         let SnapshotContent::Own(snapshot_sender) = snapshot.snapshot else { return Err(unreadable_reply_error()) };
         *self.shared_state.outgoing_snapshot.lock() = Some(snapshot_sender.clone());
@@ -314,7 +315,8 @@ impl RaftClient {
     }
 }
 
-/// Continues after the chunks that the other node already has. `None` if they do not match this snapshot.
+/// Returns a chunker that continues after the chunks that the other node already has. Returns `None` if those chunks do not match this
+/// snapshot.
 async fn chunker_to_resume_transfer(
     snapshot_sender: &Arc<SnapshotSender>,
     offer: &pb::SnapshotReply,
@@ -430,7 +432,7 @@ impl RaftNetworkV2<Types> for RaftClient {
     }
 }
 
-/// Returns the last entry up to which a follower's log matches the leader's log once the follower accepts this request.
+/// Returns the last entry that a follower is known to share with the leader after the follower accepts this request.
 pub(crate) fn last_log_id_of_request(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }

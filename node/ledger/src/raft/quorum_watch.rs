@@ -1,8 +1,8 @@
-//! Keeps a leader quiet for a while if no majority answers it. The followers that still hear it would otherwise never vote for another
-//! node.
+//! Stops a leader from sending appends for a while if no majority answers it. Otherwise the followers that still hear this leader would
+//! never vote for another node.
 //!
-//! openraft's `quorum_loss_probe_interval` does this as soon as the lease ends. With that setting, a leader loses its place if it is busy
-//! for 150 ms, or if its voters need that long to store their votes.
+//! openraft's `quorum_loss_probe_interval` does the same, but as soon as the lease ends. With that setting, a leader loses leadership
+//! if it is busy for 150 ms, or if its voters need that long to store their votes.
 
 use super::log::RaftLog;
 use super::{Raft, Vote, quorum_answer_age};
@@ -11,13 +11,15 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of consecutive checks that must find the lease expired. A paused leader misses only one check, however long the pause was.
+/// The leader stops sending after this many consecutive checks have found its lease expired. A pause of the process counts as only one
+/// check, however long the pause was.
 const MISSED_CHECKS_MAX: u32 = 4;
 const CHECKS_PER_LEASE: u32 = 4;
-/// A follower asks for votes after up to two leases, and may need several attempts.
+/// How long the leader stops sending, in leases. A follower waits up to two leases before it asks for votes, and may need several
+/// attempts.
 const QUIET_LEASES: u32 = 5;
 
-/// While this node's vote equals this vote, the node must not send appends.
+/// Holds the leader's vote while the leader must be quiet. The node must not send appends under that vote.
 #[derive(Clone, Default)]
 pub(crate) struct QuorumWatch(Arc<Mutex<Option<Vote>>>);
 
@@ -40,7 +42,7 @@ impl QuorumWatch {
             runtime::sleep(lease / CHECKS_PER_LEASE).await;
             missed = if lacks_quorum() { missed.wrapping_add(1) } else { 0 };
 
-            // In every second period the leader sends again, so that voters that have returned can answer.
+            // Quiet periods alternate with periods in which the leader sends, so that voters that have come back can answer.
             let period = missed.checked_sub(MISSED_CHECKS_MAX).map(|checks| checks / (QUIET_LEASES * CHECKS_PER_LEASE));
             let is_quiet = period.is_some_and(|period| period.is_multiple_of(2));
             *self.0.lock() = log.durable_vote().filter(|_| is_quiet);

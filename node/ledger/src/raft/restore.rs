@@ -49,7 +49,7 @@ pub enum RestoreFailed {
     Broken(SnapshotFileError),
     /// This node is configured for another cluster or region.
     OtherCluster,
-    /// The snapshot's cluster has no custodians who could sign a mandate, because a file opens its root key.
+    /// The snapshot's cluster has no custodians who could sign a mandate, because the cluster is unsealed with a file.
     NoCustodians,
     Disk(DiskFailed),
 }
@@ -78,7 +78,7 @@ impl From<SnapshotFileError> for RestoreFailed {
 pub struct SnapshotRestore {
     disk: Arc<dyn Disk>,
     shared_state: Arc<SharedState>,
-    /// Held so that nothing else is written to that copy of the state.
+    /// This lock prevents other writes to the unused copy of the state during the restore.
     staging: OwnedMutexGuard<SnapshotStaging>,
     state_copy: StateCopy,
     reader: SnapshotFileReader,
@@ -114,7 +114,7 @@ impl SnapshotRestore {
         Ok(())
     }
 
-    /// Call this after the last byte. The verified snapshot then waits for its mandate, as long as the node runs.
+    /// Call this after the last byte. The verified snapshot then waits for a mandate until the node stops.
     ///
     /// # Errors
     /// If the file ends too early, or its content does not match its header.

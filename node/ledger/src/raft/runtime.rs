@@ -68,7 +68,7 @@ impl AsyncRuntime for RaftRuntime {
         panic!("block_on is not supported: the node already runs inside a runtime")
     }
 
-    /// Runs `f` at once: a simulation must not use other threads, and this crate never blocks.
+    /// Runs `f` directly on the current thread. A simulation must not use other threads, and this crate never blocks.
     async fn spawn_blocking<F, T>(f: F) -> Result<T, io::Error>
     where
         F: FnOnce() -> T + Send + 'static,
@@ -88,7 +88,7 @@ impl openraft_rt::Instant for RaftInstant {
     }
 
     fn checked_add(&self, duration: Duration) -> Option<Self> {
-        // The operators saturate.
+        // `+` and `-` saturate for this type, so detect an overflow by subtracting again.
         Some(*self + duration).filter(|later| *later - *self == duration)
     }
 

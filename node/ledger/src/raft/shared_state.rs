@@ -26,15 +26,15 @@ pub(crate) struct SharedState {
     pub counters: LedgerCounters,
     /// Which copy of the state is the current one.
     pub state_copies: StateCopies,
-    /// The snapshot that is being sent. Kept between two attempts, so that the second one can continue where the first was interrupted.
+    /// The snapshot that is being sent. It is kept after an interrupted attempt, so that the next attempt can resume the transfer.
     pub outgoing_snapshot: Mutex<Option<Arc<SnapshotSender>>>,
     pub announced_commit: AnnouncedCommit,
     pub quorum_watch: QuorumWatch,
     pub divergence: DivergenceSigns,
 }
 
-/// The highest commit that this node has announced as leader since it started. A commit is recorded here before it is sent. So every
-/// entry that any node has applied is either covered by this commit or applied on this node.
+/// The highest commit that this node has announced as leader since it started. A commit is recorded here before it is sent. So if any
+/// node has applied an entry, then either this commit covers the entry, or this node has applied the entry too.
 #[derive(Default)]
 pub(crate) struct AnnouncedCommit(Mutex<Option<LogId>>);
 
@@ -81,7 +81,7 @@ impl OutcomeWaiters {
     /// Wakes all callers that wait for `id`.
     pub fn notify(&self, id: &TxnId, result: &ProposalResult) {
         for waiter in self.0.lock().remove(id).into_iter().flatten() {
-            // Fails if the caller gave up meanwhile, which does not matter.
+            // Sending fails if the caller has stopped waiting. That is harmless.
             let _ = waiter.send(result.clone());
         }
     }

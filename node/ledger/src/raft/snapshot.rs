@@ -1,6 +1,6 @@
-//! What the sender and the receiver of a snapshot share. A snapshot is never a copy in memory: the sender cuts a pinned view into chunks
-//! (`snapshot_sender.rs`). The receiver writes each chunk to the copy of the state that is not in use, verifies the whole, and makes it
-//! the current state with one small batch (`snapshot_receiver.rs`, `store.rs`).
+//! Types that the sender and the receiver of a snapshot share. A snapshot is never copied into memory as a whole. The sender splits a
+//! pinned view into chunks (`snapshot_sender.rs`). The receiver writes each chunk to the unused copy of the state, verifies the
+//! complete state, and then makes it the current state with one small batch (`snapshot_receiver.rs`, `store.rs`).
 
 use super::snapshot_receiver::SnapshotStaging;
 use super::snapshot_sender::SnapshotSender;
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
-/// The content of a snapshot, on either side.
+/// The content of a snapshot, on the sending node or on the receiving node.
 pub(crate) enum SnapshotContent {
     /// A view of this node's own state.
     Own(Arc<SnapshotSender>),

@@ -36,7 +36,8 @@ pub(crate) struct SnapshotReceiver(Arc<ReceiverState>);
 struct ReceiverState {
     disk: Arc<dyn Disk>,
     shared_state: Arc<SharedState>,
-    /// Held by each writer to the other copy of the state, and by a verified snapshot until it is installed or dropped.
+    /// Guards the unused copy of the state. Each writer holds this lock. A verified snapshot also holds it until the snapshot is
+    /// installed or dropped.
     staging: Arc<Mutex<SnapshotStaging>>,
 }
 
@@ -44,7 +45,7 @@ struct ReceiverState {
 /// highest vote.
 #[derive(Default)]
 pub(crate) struct SnapshotStaging {
-    /// The vote of the last offer since this node's start.
+    /// The vote of the leader that last offered a snapshot, or `None` if there was no offer since this node started.
     vote: Option<Vote>,
     staged: Option<StagedSnapshot>,
 }
@@ -62,7 +63,7 @@ impl SnapshotStaging {
     }
 }
 
-/// A snapshot that was received at least in part. Stored as: `FORMAT`, LP(header), progress.
+/// A snapshot that was received partly or completely. It is stored as `FORMAT`, then the length-prefixed header, then the progress.
 #[derive(Clone)]
 pub(crate) struct StagedSnapshot {
     pub header: SnapshotHeader,
@@ -84,7 +85,8 @@ impl StagedSnapshot {
     }
 }
 
-/// The snapshot that was staged before this start. Data that cannot be read is from another release, and counts as absent.
+/// Loads the snapshot that was staged before the node restarted. A record that cannot be decoded comes from another release, and is
+/// treated as absent.
 pub(crate) fn load_staged_snapshot(disk: &dyn DiskReader) -> Result<Option<StagedSnapshot>, DiskFailed> {
     Ok(disk.read(Space::Raft, STAGED_KEY)?.and_then(|bytes| StagedSnapshot::from_bytes(&bytes).ok()))
 }
@@ -105,14 +107,14 @@ impl Canonical for StagedSnapshot {
     }
 }
 
-/// How many chunks of a snapshot this node has, and the digest after them.
+/// The number of snapshot chunks that this node has received, and the digest after the last of these chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TransferPosition {
     pub chunks: u64,
     pub digest: Digest,
 }
 
-/// The result of taking a part.
+/// The result of receiving one part of a snapshot.
 pub(crate) enum ReceiveOutcome {
     /// More parts must follow, from this position on.
     NeedsMore(TransferPosition),
@@ -129,7 +131,7 @@ struct ReceivedPart {
 }
 
 impl SnapshotReceiver {
-    /// Continues with the snapshot that was staged before this start, or clears it if it is of no use any more.
+    /// Resumes the snapshot that was staged before the node restarted, or deletes it if it is no longer useful.
     pub async fn open(disk: Arc<dyn Disk>, shared_state: Arc<SharedState>) -> Result<SnapshotReceiver, DiskFailed> {
         let stored = disk.read(Space::Raft, STAGED_KEY)?;
         let staged = load_staged_snapshot(&*disk)?;
@@ -168,7 +170,7 @@ impl SnapshotReceiver {
         .await
     }
 
-    /// Takes a part of the snapshot that was offered last.
+    /// Receives one part of the most recently offered snapshot.
     pub async fn receive_part(
         &self,
         part: pb::SnapshotPart,
@@ -181,17 +183,17 @@ impl SnapshotReceiver {
             .await
     }
 
-    /// Deletes the staged snapshot if this node's state has overtaken it.
+    /// Deletes the staged snapshot if this node has already applied the snapshot's last entry.
     pub async fn delete_staged_snapshot_if_outdated(&self) {
         let applied = self.0.shared_state.view.read().0.applied_index;
         let Ok(mut staging) = self.try_lock_staging() else { return };
         if staging.staged.as_ref().is_some_and(|staged| staged.header.last.index <= applied) {
-            // If this fails, the node was already halted.
+            // Ignore an error here: the failure has already halted the node.
             let _ = self.delete_staged_snapshot(&mut staging).await;
         }
     }
 
-    /// Fails while another snapshot is handled. The sender tries again later.
+    /// Locks the staging area. Fails while another snapshot is being processed. The sender then tries again later.
     pub fn try_lock_staging(&self) -> Result<OwnedMutexGuard<SnapshotStaging>, FrameRejection> {
         self.0.staging.clone().try_lock_owned().map_err(|_| FrameRejection::BusyWithSnapshot)
     }
@@ -296,7 +298,8 @@ impl SnapshotReceiver {
         Ok(answer)
     }
 
-    /// All parts have arrived. From here on, only the content of the disk counts: it may differ from what was sent.
+    /// Verifies the snapshot after all parts have arrived. Reads it back from the disk, because the stored data may differ from what
+    /// was sent.
     async fn verify_complete_snapshot(
         &self,
         staging: OwnedMutexGuard<SnapshotStaging>,
@@ -417,7 +420,7 @@ pub(crate) fn verify_staged_snapshot(
     }
 
     let member_list = machine.config_chain().member_list();
-    // Use the member list of the snapshot: this node's own may be older or newer.
+    // Check against the snapshot's own member list, because this node's member list may be older or newer.
     let known = |id: &u64| member_list.is_some_and(|member_list| member_list.member(NodeId(*id)).is_some());
     if !header.members.nodes.0.iter().all(known) {
         return Err(LoadFailed::Damaged("its Raft membership does not match its member list".into()));
@@ -437,12 +440,12 @@ fn count_pairs(staged_state: &dyn DiskReader) -> Result<u64, LoadFailed> {
     Ok(pairs)
 }
 
-/// True if the part is a chunk that was taken before.
+/// Returns true if the part is a chunk that this node has already received.
 fn is_repeated_chunk(progress: &SnapshotProgress, part: &[u8]) -> bool {
     matches!(SnapshotPart::from_bytes(part), Ok(SnapshotPart::Chunk(chunk)) if chunk.number < progress.chunks)
 }
 
-/// True if the part is the end, and follows exactly the chunks that this node has.
+/// Returns true if the part is the snapshot's end part, and this node has exactly the chunks that precede it.
 fn is_end_part(progress: &SnapshotProgress, part: &[u8]) -> bool {
     matches!(SnapshotPart::from_bytes(part), Ok(SnapshotPart::End(end)) if end.chunks == progress.chunks)
 }

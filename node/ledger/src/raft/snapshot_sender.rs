@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Pairs read at a time. Each is at most as long as a batch.
+/// Number of key-value pairs that are read at a time. One pair can be as large as a batch.
 const SCAN_PAIRS: usize = 32;
 
 /// A view of the state that can be sent many times, with the same chunks each time.
@@ -24,9 +24,9 @@ pub(crate) struct SnapshotSender {
     meta: SnapshotMeta,
     header: SnapshotHeader,
     chunk_bytes: usize,
-    /// Progress after each chunk that was already cut. An interrupted transfer continues from there.
+    /// The progress after each chunk that was built so far. An interrupted transfer resumes from one of these points.
     progress_by_chunk: Mutex<Vec<SnapshotProgress>>,
-    /// True if the view was verified after another node had refused a part.
+    /// True once this node has verified the view. It does that when another node refuses a part of the snapshot.
     verified: AtomicBool,
 }
 
@@ -49,7 +49,7 @@ impl std::fmt::Display for ChunkingFailed {
 impl std::error::Error for ChunkingFailed {}
 
 impl SnapshotSender {
-    /// A snapshot of what `view` shows. `None` before the cluster init: there is nothing to send.
+    /// Creates a snapshot of `view`. Returns `None` before the cluster is initialized, because there is nothing to send.
     pub fn from_view(
         view: Arc<PublishedState>,
         meta: SnapshotMeta,
@@ -100,7 +100,8 @@ impl SnapshotSender {
         self.progress_by_chunk.lock().last().map_or(0, |progress| progress.bytes)
     }
 
-    /// Reads the whole view and verifies its hashes. Only the first call does so, however often the snapshot is refused.
+    /// Reads the whole view and verifies its hashes. Later calls do nothing, so repeated refusals of the snapshot cause only one
+    /// verification.
     pub fn verify_state_hashes_once(&self, pinned: Option<Lineage>) -> Result<(), LoadFailed> {
         if self.verified.swap(true, Ordering::Relaxed) {
             return Ok(());
@@ -126,7 +127,7 @@ impl SnapshotSender {
             if chunker.next_chunk()?.is_none() {
                 return Ok(None);
             }
-            // There may be gigabytes of chunks, and heartbeats must not wait for them.
+            // Yield after each chunk. There may be gigabytes of chunks, and they must not delay heartbeats.
             tokio::task::yield_now().await;
         }
 
@@ -143,7 +144,7 @@ impl SnapshotSender {
     }
 }
 
-/// Cuts a snapshot into parts, from some chunk on.
+/// Splits a snapshot into parts, starting at a given chunk.
 pub(crate) struct SnapshotChunker {
     snapshot_sender: Arc<SnapshotSender>,
     progress: SnapshotProgress,
@@ -151,7 +152,7 @@ pub(crate) struct SnapshotChunker {
 }
 
 impl SnapshotChunker {
-    /// The next part with its digest: the chunks, then the end, then `None`.
+    /// Returns the next part and its digest. The chunks come first, then the end part, and then `None`.
     pub fn next_part(&mut self) -> Result<Option<(Vec<u8>, Digest)>, ChunkingFailed> {
         if self.finished {
             return Ok(None);
@@ -162,7 +163,7 @@ impl SnapshotChunker {
         Ok(Some(chunk.unwrap_or_else(|| self.progress.encode_end())))
     }
 
-    /// True if the last part was the end.
+    /// Returns true if the end part has been returned.
     pub fn is_finished(&self) -> bool {
         self.finished
     }
@@ -184,7 +185,7 @@ impl SnapshotChunker {
         Ok(Some(given))
     }
 
-    /// The next pairs, as many as fit one chunk. A pair that is longer than a chunk gets one of its own.
+    /// Returns as many of the next pairs as fit into one chunk. A pair that exceeds the chunk size is returned alone.
     fn next_chunk_pairs(&self) -> Result<Vec<SnapshotPair>, DiskFailed> {
         let mut pairs = Vec::new();
         let mut bytes = 0;

@@ -38,7 +38,7 @@ const MEMBERSHIP_KEY: &[u8] = b"p/membership";
 const BOUND_BYTES: usize = 32;
 /// Maximum number of entries that one disk batch applies.
 const APPLY_ENTRIES_MAX: usize = 256;
-/// Size of the entries at which a batch is closed, in bytes.
+/// A disk batch takes no more entries once its entries reach this size, in bytes.
 const APPLY_BYTES_MAX: usize = 8 << 20;
 
 /// The state machine's position in Raft's log.
@@ -76,7 +76,7 @@ impl StoredLogPosition {
         })
     }
 
-    /// Binds the position to the state with which it is stored.
+    /// Adds writes to `batch` that store the position, with a digest that binds the position to `state`.
     pub fn write_bound_to_state(&self, state: &[u8], batch: &mut Batch) {
         let Some(last) = self.last.as_ref().map(encode) else { return };
         let membership = encode(&self.membership);
@@ -107,7 +107,7 @@ pub(crate) struct StateMachineStore {
     position: StoredLogPosition,
     /// Maximum size of the keys and values in one snapshot chunk, in bytes.
     chunk_bytes: usize,
-    /// The feature level with which the disk was marked since this start.
+    /// The feature level that this process has recorded on the disk.
     marked_level: FeatureLevel,
 }
 
@@ -124,8 +124,9 @@ struct PendingApply {
 }
 
 impl PendingApply {
-    /// True if a restarted node may act on these changes before it has a leader. Examples are members, slots, roles and audit heads.
-    /// Sealed records do not count, because no answer relies on them without a read index.
+    /// Returns true if a restarted node may act on these changes before it has a leader. Examples are changes to members, slots, roles
+    /// and audit heads. Changes to sealed records do not count, because the node gets a read index before it answers from those
+    /// records.
     fn is_needed_without_leader(&self) -> bool {
         let changes_clear_table = self.applied.changed.iter().any(|key| !key.table.is_sealed());
         self.changes_standing || (changes_clear_table && !mutation!(RolesNotSynced))
@@ -306,7 +307,7 @@ impl StateMachineStore {
         self.disk.write(writes).await.map_err(|failed| self.halt_on_disk_error(failed))
     }
 
-    /// Marks the disk before anything of this feature level is written, so that no older release can open it any more.
+    /// Records the feature level on the disk before any data of that level is written, so that older releases refuse to open the disk.
     async fn mark_disk_feature_level(&mut self, level: FeatureLevel) -> io::Result<()> {
         if level > self.marked_level {
             self.disk.mark_feature_level(level.0).await.map_err(|failed| self.halt_on_disk_error(failed))?;
@@ -354,7 +355,7 @@ impl StateMachineStore {
             drop(self.disk.write(writes));
         } else {
             self.write_to_disk_or_halt(writes).await?;
-            // Only now, because the watermark must never claim more than what is durable.
+            // Update the log only after the write has completed, because the watermark must never claim more than what is durable.
             if let Some(last) = position.last {
                 self.log.set_covered_by_snapshot(last);
             }
@@ -375,8 +376,8 @@ impl StateMachineStore {
         Ok(())
     }
 
-    /// Clears a copy of the state that is no longer in use, without waiting for it. If a crash leaves something, the next start or the next
-    /// snapshot clears it. Pinned views keep their data.
+    /// Clears the unused copy of the state in the background. If a crash leaves data in that copy, the next start or the next snapshot
+    /// clears it. Pinned views keep their data.
     fn clear_copy_in_background(&self, state_copy: StateCopy) {
         let mut writes = Batch::default();
         state_copy.clear(&mut writes);
@@ -389,7 +390,7 @@ impl StateMachineStore {
         });
     }
 
-    /// Outcomes that came with a snapshot, and for which a caller waits on this node.
+    /// Returns the outcomes in the installed snapshot that callers on this node are waiting for.
     fn awaited_outcomes_in_snapshot(&self) -> Vec<(TxnId, TxnOutcome)> {
         let machine = self.shared_state.machine.lock();
         let ids = self.shared_state.waiters.awaited_txn_ids().into_iter();
@@ -490,7 +491,8 @@ impl RaftStateMachine<Types> for StateMachineStore {
         Ok(())
     }
 
-    /// Before the cluster init there is nothing to take a snapshot of, and nothing is purged.
+    /// Returns `None` before the cluster is initialized, unless `force` is set. Until then there is no state for a snapshot, and the
+    /// log is not purged.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         let initialized = self.shared_state.machine.lock().config_chain().newest_config().is_some();
         if initialized || force { Some(self.get_snapshot_builder().await) } else { None }
@@ -513,9 +515,10 @@ impl RaftStateMachine<Types> for StateMachineStore {
     }
 }
 
-/// Holds the view for a requested snapshot. Raft remembers only where the snapshot ends, because a new view costs nothing.
+/// Holds the view for a snapshot that Raft has requested. Raft remembers only the snapshot's last entry, and not its data, because a
+/// new view is cheap to create.
 pub(crate) struct SnapshotBuilder {
-    /// Taken when the snapshot is built.
+    /// `build_snapshot` takes this value, and leaves `None`.
     snapshot_sender: Option<io::Result<Option<SnapshotSender>>>,
     shared_state: Arc<SharedState>,
 }

@@ -24,7 +24,7 @@ const APPEND_ENTRIES_MAX: usize = 4_096;
 /// Maximum size of a log entry on the wire or on disk: a batch and what surrounds it.
 const ENTRY_BYTES_MAX: usize = BATCH_BYTES_MAX + 4_096;
 
-/// A type that has a message as its counterpart.
+/// A type that converts to and from a protobuf message.
 pub(crate) trait WireFormat: Sized {
     type Message;
     fn to_wire(&self) -> Self::Message;
@@ -66,7 +66,7 @@ impl WireFormat for LogId {
     fn to_wire(&self) -> pb::RaftLogId {
         pb::RaftLogId { leader: Some(self.leader_id.to_wire()), index: self.index }
     }
-    /// The next index must be valid too, so that a hostile index cannot cause an overflow.
+    /// Refuses an index above `INDEX_MAX`, so that a hostile index cannot cause an overflow when the next index is computed.
     fn from_wire(m: pb::RaftLogId) -> Result<Self, InvalidMessage> {
         if m.index > INDEX_MAX {
             return Err(InvalidMessage);
@@ -145,8 +145,8 @@ impl WireFormat for AppendEntriesRequest<Types> {
             leader_commit: self.leader_commit.as_ref().map(WireFormat::to_wire),
         }
     }
-    /// The entries must follow `previous` without a gap. Their terms must neither decrease nor exceed the leader's: Raft itself checks only the
-    /// last entry.
+    /// Checks that the entries follow `previous` without a gap, and that their terms neither decrease nor exceed the leader's term.
+    /// This is needed because Raft itself checks only the last entry.
     fn from_wire(m: pb::RaftAppend) -> Result<Self, InvalidMessage> {
         if m.entries.len() > APPEND_ENTRIES_MAX {
             return Err(InvalidMessage);
@@ -174,7 +174,7 @@ pub(crate) enum AppendReply {
     Success,
     /// The follower has stored the log only up to this entry.
     Partial(Option<LogId>),
-    /// The follower lacks the previous entry, and has applied the log up to this one.
+    /// The follower lacks the entry that precedes the append. The value is the follower's last applied entry.
     Conflict(Option<LogId>),
     HigherVote(Vote),
 }
@@ -218,8 +218,8 @@ impl WireFormat for VoteRequest<Types> {
             leadership_transfer: self.leadership_transfer_from.is_some(),
         }
     }
-    /// The message does not say which leader transferred leadership. The candidate's vote is a placeholder until the receiver
-    /// replaces it.
+    /// The message does not say which leader transferred leadership. So `leadership_transfer_from` is set to the candidate's vote as a
+    /// placeholder, which the receiver replaces.
     fn from_wire(m: pb::RaftVoteRequest) -> Result<Self, InvalidMessage> {
         let mut request = VoteRequest::new(decode_required(m.vote)?, decode_optional(m.last)?);
         request.leadership_transfer_from = m.leadership_transfer.then_some(request.vote);

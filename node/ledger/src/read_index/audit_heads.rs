@@ -12,15 +12,17 @@ use claviger_core::txn::{Effect, SignedBatch, Txn};
 use openraft::entry::EntryPayload;
 use parking_lot::Mutex;
 
-/// A longer batch is not worth decoding, because a batch with one audit head and its closed records is always shorter.
+/// Larger batches are not decoded. A batch that holds only an audit head, and deletes the audit records that the head covers, is always
+/// smaller than this.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
-/// Remembers the last index and its count, because many rounds ask for the same index.
+/// Counts the audit head entries at the end of the log. It caches the last log index and the count for it, because many rounds ask
+/// about the same index.
 #[derive(Default)]
 pub(super) struct AuditHeadCounter(Mutex<(u64, u64)>);
 
 impl AuditHeadCounter {
-    /// The number of recent entries up to `committed` that change nothing but audit heads.
+    /// Counts backwards from `committed` the consecutive recent entries that change only audit heads.
     pub fn count_entries_up_to(&self, committed: u64, log: &RaftLog) -> u64 {
         let (last_index, last_count) = *self.0.lock();
         let is_recent = |index: u64| log.entry_age(index) < SKIPPED_HEAD_AGE_MAX;
@@ -48,7 +50,8 @@ fn changes_only_audit_heads(entry: &Entry) -> bool {
     }
 }
 
-/// A head also deletes the audit records that it covers.
+/// Returns true if the transaction only stores audit heads and deletes audit records. A head's transaction deletes the records that the
+/// head covers.
 fn is_audit_head(txn: &Txn) -> bool {
     txn.effect == Effect::Records
         && txn.puts.iter().all(|put| put.key.table == Table::AuditHead)

@@ -1,5 +1,5 @@
-//! What a node's disk is known to have held, as its peers have seen it. These facts stay true, and are compared with what the disk holds
-//! now.
+//! Facts that peers have observed about the contents of a node's disk. The facts never become outdated, so the rollback check can
+//! compare them with the disk's current contents.
 
 use crate::RollbackLoss;
 use crate::raft::wire::{InvalidMessage, decode_required};
@@ -22,14 +22,14 @@ pub(crate) struct NodeStart {
 /// What is known about one node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskFacts {
-    /// The start with the highest number.
+    /// The node's most recent start, which is the start with the highest number.
     pub start: Option<NodeStart>,
-    /// The highest vote that the node gave or followed.
+    /// The node's highest vote, whether it voted for that candidate or only followed it as leader.
     pub vote: Option<Ballot>,
-    /// The furthest committed log position that it held.
+    /// The furthest committed log position that the node has stored.
     pub held: Option<WatermarkPosition>,
-    /// The furthest log position that the node held under the newest leader to which it sent an acknowledgement. Another leader may
-    /// have truncated the log since.
+    /// The newest leader that the node sent an acknowledgement to, and the furthest log position that the node had stored under that
+    /// leader. Another leader may have truncated the log since then.
     pub acknowledged: Option<(Ballot, WatermarkPosition)>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct DiskState {
 }
 
 impl DiskFacts {
-    /// Adds what another node knows. Of two starts with the same number, the one that was known first stays.
+    /// Adds the facts that another node knows. If both know a start with the same number, the start in `self` is kept.
     pub fn merge(&mut self, other: &DiskFacts) {
         if other.start.map(|start| start.number) > self.start.map(|start| start.number) {
             self.start = other.start;
@@ -53,9 +53,9 @@ impl DiskFacts {
         self.acknowledged = self.acknowledged.max(other.acknowledged);
     }
 
-    /// Filters the facts from another node, and keeps only what this node could have seen itself. Starts are dropped, because each
-    /// node reports its own starts. Votes and log positions are kept only up to this node's own vote and position. Otherwise a node
-    /// that leads for a moment could send false facts that get every disk refused forever.
+    /// Filters the facts from another node, and keeps only what this node could have seen itself. Starts are dropped, because each node
+    /// reports its own starts. Votes and log positions are kept only up to this node's own vote and position. Without this filter, a
+    /// node that is the leader for a moment could send false facts, and every disk would fail the rollback check forever.
     pub fn limited_to_own_progress(&self, vote: Option<Ballot>, last: Option<WatermarkPosition>) -> DiskFacts {
         let reached = |place: &WatermarkPosition| last.is_some_and(|last| *place <= last && place.index <= last.index);
         let given = |ballot: &Ballot| Some(*ballot) <= vote;
@@ -68,7 +68,7 @@ impl DiskFacts {
         }
     }
 
-    /// What the disk has lost, compared with what is known about it.
+    /// Compares the disk's current state with these facts, and returns what the disk has lost.
     pub fn find_rollback_loss(&self, own: &DiskState) -> Option<RollbackLoss> {
         self.find_lost_start(own.start)
             .or(find_vote_loss(own.vote, self.vote))
@@ -87,7 +87,7 @@ impl DiskFacts {
         None
     }
 
-    /// The log position that a disk with this vote must still hold.
+    /// Returns the log position that the disk must still contain, given that its stored vote is `vote`.
     fn required_log_position(&self, vote: Option<Ballot>) -> Option<WatermarkPosition> {
         let acknowledged = self.acknowledged.filter(|(to, _)| vote == Some(*to)).map(|(_, position)| position);
         self.held.max(acknowledged)

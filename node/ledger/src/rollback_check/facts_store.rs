@@ -1,5 +1,6 @@
-//! What this node knows about the disks of other nodes, in memory and on its own disk: votes, log positions and starts. A start is durable
-//! before it is answered. Everything else is stored within a second, and no caller waits for it.
+//! Stores what this node knows about the disks of other nodes: their votes, log positions and starts. The facts are kept in memory and
+//! on this node's disk. When a node reports its start, the start is made durable before the reply is sent. All other facts are stored
+//! within a second, and no caller waits for that write.
 
 use super::disk_facts::{DiskFacts, DiskState};
 use crate::machine::{LoadFailed, for_each_pair_in_space};
@@ -20,7 +21,7 @@ const PREFIX_END: &[u8] = b"known0";
 pub(crate) struct DiskFactsStore {
     disk: Arc<dyn Disk>,
     cache: Mutex<CachedFacts>,
-    /// Held while data is being stored. Other callers wait for it.
+    /// Held while the facts are being written to disk, so that only one such write runs at a time.
     saving: tokio::sync::Mutex<()>,
 }
 
@@ -69,12 +70,12 @@ impl DiskFactsStore {
         self.cache.lock().known.iter().map(|(node, known)| (*node, *known)).collect()
     }
 
-    /// The node has voted for a candidate, or followed a leader.
+    /// Records that `node` has voted for a candidate, or has followed a leader.
     pub fn record_vote(&self, node: NodeId, vote: Ballot) {
         self.merge_facts(node, &DiskFacts { vote: Some(vote), ..DiskFacts::default() });
     }
 
-    /// The node holds the log up to `position`, and follows the leader `to`.
+    /// Records that `node` has stored the log up to `position`, and follows the leader `to`.
     pub fn record_acknowledgement(&self, node: NodeId, to: Ballot, position: WatermarkPosition) {
         let acknowledged = Some((to, position));
         self.merge_facts(node, &DiskFacts { vote: Some(to), acknowledged, ..DiskFacts::default() });
@@ -105,8 +106,8 @@ impl DiskFactsStore {
         }
     }
 
-    /// Records a start durably, but only if the disk holds everything that is known about it. Otherwise a rolled-back copy could
-    /// block the correct disk. Returns the facts that were known before.
+    /// Durably records a start of `node`, but only if that node's disk still has everything that it is known to have held. Otherwise
+    /// the start of a rolled-back copy could lock out the correct disk. Returns the facts that were known before this call.
     pub async fn record_start_unless_rolled_back(
         &self,
         node: NodeId,

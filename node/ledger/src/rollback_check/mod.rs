@@ -49,7 +49,7 @@ pub(crate) struct RollbackCheck {
 struct DiskReport {
     from: NodeId,
     known: DiskFacts,
-    /// Raft's membership, as that member has it.
+    /// Raft's membership, as the answering member knows it.
     membership: StoredMembership,
 }
 
@@ -59,16 +59,17 @@ impl RollbackCheck {
         (*self.passed.borrow() && !self.halt.is_halted()) || mutation!(HandshakeSkipped)
     }
 
-    /// Asks until all members have answered, so that each of them learns of this start. Once enough have answered, this node takes part in Raft. It
-    /// halts if an answer, even a late one, shows that the disk was rolled back.
+    /// Queries the members until all of them have answered, so that each member learns that this node has started. This node takes part
+    /// in Raft as soon as enough members have answered. The node halts if any answer, even a late one, shows that its disk was rolled
+    /// back.
     pub async fn query_members_and_check_own_disk(self: Arc<Self>) {
         let mut heard = BTreeSet::from([self.peers.own_node_id().0]);
         let Ok(mut membership) = self.effective_raft_membership().await else { return };
         let mut generation = self.peers.newest_chain().generation();
 
         loop {
-            // Custodians may have let other nodes continue without the previous voters. Only answers from after that recovery name
-            // the new voters.
+            // If the generation has changed, discard the earlier answers. A recovery may have replaced the voters, and only answers
+            // from after the recovery name the new voters.
             if self.peers.newest_chain().generation() != generation {
                 generation = self.peers.newest_chain().generation();
                 heard = BTreeSet::from([self.peers.own_node_id().0]);
@@ -107,8 +108,8 @@ impl RollbackCheck {
         }
     }
 
-    /// Stops taking part in Raft until the node has asked again ([`RollbackCheck::query_members_and_check_own_disk`]). Called when the
-    /// node joins a cluster, because it may have belonged to it before.
+    /// Stops taking part in Raft until the rollback check has passed again ([`RollbackCheck::query_members_and_check_own_disk`]). This
+    /// is called when the node joins a cluster, because the node may have been a member of that cluster before.
     pub fn suspend_participation(&self) {
         self.raft.runtime_config().elect(false);
         self.passed.replace(false);
@@ -126,7 +127,7 @@ impl RollbackCheck {
         }
     }
 
-    /// Stores what is known every second, and tells it to the others while this node leads.
+    /// Every second, stores the known facts about disks. The leader also sends these facts to the other nodes.
     pub async fn save_and_broadcast_facts_forever(self: Arc<Self>) {
         loop {
             runtime::sleep(BACKGROUND_INTERVAL).await;
@@ -163,7 +164,7 @@ impl RollbackCheck {
 
         let tell = || recall_request::Body::Tell(pb::RecallTell { known: known.clone() });
         let calls = self.peers.other_members().into_iter().map(|node| self.send_request_to_member(node, tell()));
-        // A node that cannot be reached is told again in a second.
+        // Ignore failures: the facts are sent again in a second.
         drop(futures_util::future::join_all(calls).await);
     }
 
@@ -189,7 +190,7 @@ impl RollbackCheck {
         DiskState { start: self.start, vote, last }
     }
 
-    /// Answers a node that asks, or learns from the leader.
+    /// Handles a node's query about its own disk, or a broadcast of facts from the leader.
     pub async fn handle_query_or_broadcast(
         &self,
         from: NodeId,
@@ -216,8 +217,8 @@ impl RollbackCheck {
             return Err(FrameRejection::Unreadable);
         }
 
-        // Only the current leader counts: an earlier one has already sent what it knew, and a node that only thinks
-        // that it leads is ignored.
+        // Accept facts only from the current leader. An earlier leader has already sent what it knew, and a node that wrongly thinks
+        // that it is the leader must be ignored.
         if self.raft.metrics().borrow_watched().current_leader != Some(from.0) {
             return Ok(());
         }
@@ -234,12 +235,12 @@ impl RollbackCheck {
         Ok(())
     }
 
-    /// True if this disk holds everything that is known about it. Otherwise the node halts.
+    /// Returns true if this node's disk has everything that it is known to have held. Otherwise halts the node.
     fn check_own_disk_or_halt(&self, known_by: Option<NodeId>, known: &DiskFacts) -> bool {
         let lost = known.find_rollback_loss(&self.own_disk_state()).filter(|_| !mutation!(HandshakeSkipped));
         let Some(lost) = lost else { return true };
 
-        // The node must not lead or stand for election any more, however long it takes to stop.
+        // Stopping can take a long time. During that time, the node must not lead or stand for election.
         self.raft.runtime_config().elect(false);
         self.raft.runtime_config().heartbeat(false);
         self.halt.halt(FatalError::RolledBack(DiskRollback { known_by, lost }));

@@ -1,4 +1,4 @@
-//! The audit log of the node that is asked: `claviger.v1.Audit`.
+//! Access to the audit log of the node that receives the call: `claviger.v1.Audit`.
 
 use super::{GrpcResult, convert::*, status, stream};
 use crate::audit_manager::{AuditFeed, AuditTailState};

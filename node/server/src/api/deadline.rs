@@ -1,4 +1,4 @@
-//! Reads how long a caller waits for an answer from the gRPC headers.
+//! Reads the caller's timeout from the gRPC headers.
 
 use std::time::Duration;
 use tonic::metadata::MetadataMap;

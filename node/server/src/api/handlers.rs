@@ -41,7 +41,7 @@ macro_rules! implement_service {
     };
 }
 
-/// Calls a method with the parsed request: as one argument, or as the named ones.
+/// Calls a method with the parsed request. The request is passed as one argument, or is split into the named arguments.
 macro_rules! call_with_parsed {
     ($part:expr, $method:ident, $ctx:ident, $parsed:expr) => {
         $part.$method($ctx, $parsed)

@@ -32,7 +32,8 @@ const DATA_PLANE: [&str; 7] = [
 const HSM: &str = "claviger.hsm";
 /// Reports the same status as the services that need keys, except that it also fails on a node that is cut off from the cluster.
 const CURRENT: &str = "claviger.current";
-/// Only `Check` supports this name. A client whose signing call is slow checks it before treating the node as unresponsive.
+/// A health check name that only `Check` supports. If a signing call is slow, the client checks this name before it treats the node as
+/// unresponsive.
 const WAITS_FOR_HSM: &str = "claviger.hsm.waiting";
 
 /// Which health checks pass.
@@ -89,8 +90,7 @@ impl GrpcHealth {
     }
 }
 
-/// Answers `Check` from the node's current health, not from the last report, which is out of date after the process was
-/// paused.
+/// Answers `Check` from the node's current health. The last report is not used, because it is out of date if the process was paused.
 pub(super) struct LiveHealth {
     reported: HealthService,
     service: Arc<Service>,

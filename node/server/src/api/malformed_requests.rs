@@ -78,7 +78,7 @@ where
 
 pub(super) struct CheckedResponseFuture {
     answer: BoxedResponseFuture,
-    /// None once the answer was replaced.
+    /// The data for replacing a refusal by tonic. It is None once the response has been replaced.
     request_info: Option<RequestInfo>,
 }
 

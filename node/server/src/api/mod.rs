@@ -91,7 +91,7 @@ impl GrpcApi {
         (ctx.with_options(options).with_confirmation(confirmation), req)
     }
 
-    /// As [`GrpcApi::begin_request`], without a confirmation: a stream cannot be signed.
+    /// Like [`GrpcApi::begin_request`], but reads no confirmation, because a security key cannot sign a stream.
     fn begin_request_without_confirmation<T>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let (metadata, extensions, req) = request.into_parts();
         let origin = origin_of_request(&extensions, metadata.as_ref());
@@ -124,7 +124,7 @@ fn origin_of_request(extensions: &Extensions, headers: &HeaderMap) -> Arc<CallOr
     }
 }
 
-/// Adds services with the usual limit on their requests.
+/// Adds services with the default limit on request size.
 macro_rules! serve {
     ($routes:ident, $api:ident: $($server:ident),*) => {
         $(
@@ -135,7 +135,7 @@ macro_rules! serve {
     };
 }
 
-/// Starts the routes with the health service and the services that programs call.
+/// Creates the routes for the health service and for the services that applications call.
 fn begin_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> (RoutesBuilder, GrpcApi) {
     let api = GrpcApi::new(unsealer);
 
@@ -146,7 +146,8 @@ fn begin_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> (RoutesBuilder
     (routes, api)
 }
 
-/// In the services `Roles` and `Credentials`, the policy allows a caller with a token to call only `GetCaller` and `Login`.
+/// Builds the routes for callers that authenticate with a token. In the services `Roles` and `Credentials`, the policy allows such a
+/// caller to call only `GetCaller` and `Login`.
 pub fn build_routes_for_tokens(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> Routes {
     let (routes, _) = begin_routes(unsealer, health);
     routes.routes()
@@ -184,7 +185,7 @@ fn reflection_service() -> impl tonic::server::NamedService
 + 'static {
     tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(DESCRIPTOR_SET)
-        // Clients such as grpcurl look up the types of an error's details, too.
+        // Also register the types of error details, because clients such as grpcurl look them up.
         .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()

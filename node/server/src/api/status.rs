@@ -51,7 +51,8 @@ pub(super) fn to_batch_or_stream_item_error(error: Error, operation: Operation) 
     v1::ItemError { code: code.into(), reason: reason.into(), message }
 }
 
-/// Released clients remove the prefix `broken: ` before they show a message, so gRPC keeps that prefix.
+/// Returns the message that is sent over gRPC. It keeps the prefix `broken: `, because released clients remove that prefix before they
+/// show a message.
 fn to_wire_message(error: &Error) -> String {
     match error {
         Error::Internal(cause) => format!("broken: {cause}"),
@@ -63,8 +64,8 @@ fn code_and_reason(error: &Error) -> (Code, &'static str) {
     match error {
         Error::Unauthenticated(_) => (Code::Unauthenticated, "unauthenticated"),
         Error::Denied => (Code::PermissionDenied, "denied"),
-        // These errors have no `InvalidRequestKind`, because the kinds are stored in audit records, and version 0.4.0 must be able to
-        // read those.
+        // These errors have no `InvalidRequestKind` of their own. The kinds are stored in audit records, and version 0.4.0 must be able
+        // to read those records.
         _ if [WAITS_FOR_BACKUP, WAITS_FOR_SECOND_REGION].contains(error) => {
             (Code::FailedPrecondition, "rotation_waiting")
         }
@@ -77,9 +78,9 @@ fn code_and_reason(error: &Error) -> (Code, &'static str) {
 
 fn invalid_request_code(invalid: &InvalidRequest) -> Code {
     match invalid {
-        // The same request never succeeds, whatever else changes.
+        // Retrying this request can never succeed.
         InvalidRequest::TooManyInRequest(_) => Code::InvalidArgument,
-        // The same request succeeds once something else has changed.
+        // Retrying this request can succeed after something else, such as the state of the cluster, has changed.
         InvalidRequest::FailedPrecondition(_)
         | InvalidRequest::BlockedByNode(..)
         | InvalidRequest::MissingPeerAddresses(_)

@@ -65,8 +65,8 @@ pub(super) fn parse_pipeline_frames(
     frames.map(move |frame| convert::parse_pipeline_item(frame.map_err(frame_error)?, &mut names))
 }
 
-/// The frames of a stream to encrypt. A broken connection is an error and not the end of the stream: otherwise a
-/// truncated plaintext would be encrypted as if it were complete.
+/// Parses the frames of a stream that is being encrypted. A broken connection is reported as an error, not as the end of the stream.
+/// Otherwise a truncated plaintext would be encrypted as if it were complete.
 pub(super) fn parse_encrypt_stream_frames(
     frames: Streaming<v1::EncryptStreamRequest>,
 ) -> impl Stream<Item = Result<StreamInput<EncryptStreamRequest>, Error>> + Unpin {

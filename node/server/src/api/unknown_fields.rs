@@ -18,7 +18,7 @@ use tonic::codegen::http::Request;
 
 /// gRPC puts a flag and the length before each message.
 const PREFIX_BYTES: usize = 5;
-/// prost has the same limit.
+/// Maximum nesting depth of messages. prost has the same limit.
 const NESTING_DEPTH_MAX: usize = 100;
 
 pub(super) const UNREADABLE_MESSAGE: InvalidRequest = InvalidRequest::BadRequest(
@@ -34,7 +34,7 @@ pub(super) static KNOWN_FIELDS: LazyLock<KnownFields> = LazyLock::new(|| {
 pub(super) struct KnownFields {
     /// Maps the path of an RPC to its request message, if that message is extensible.
     requests: BTreeMap<String, String>,
-    /// For each message, the type name of each field by its number. A scalar has an empty name.
+    /// For each message, maps each field number to the field's type name. The type name is empty for a scalar field.
     messages: BTreeMap<String, BTreeMap<u32, String>>,
 }
 

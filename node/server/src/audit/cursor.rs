@@ -20,12 +20,13 @@ pub(crate) struct FileOffset {
 pub(crate) struct FrameEnd {
     pub offset: FileOffset,
     pub position: AuditLogPosition,
-    /// The last bytes of the frame. They depend on all records before it, so they differ in a log that was replaced.
+    /// The last bytes of the frame. They depend on all earlier records, so they reveal whether the log was replaced.
     pub frame_hash: Digest,
 }
 
-/// A position in the audit log of one node, signed by that node. The node compares the cursor's hash with the bytes at the offset. So
-/// without the signature, a tenant's administrator could forge cursors to test guesses about other tenants' records.
+/// A position in the audit log of one node, signed by that node. The signature is needed because the node checks the cursor's hash
+/// against the bytes at the offset. A tenant's administrator could otherwise forge cursors to test guesses about other tenants'
+/// records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuditCursor {
     after: FrameEnd,
@@ -48,7 +49,8 @@ impl AuditCursor {
     }
 }
 
-/// The lineage is signed separately: the log's first file was begun before the node had a cluster.
+/// Returns the bytes that a cursor's signature covers. The lineage is added separately, because the log's first file was started before
+/// the node belonged to a cluster.
 fn signed_bytes(after: &FrameEnd, lineage: Option<Lineage>) -> Vec<u8> {
     let mut w = Writer::default();
     after.write(w.raw(SIGNATURE_DOMAIN).option(lineage.as_ref()));

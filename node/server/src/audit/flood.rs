@@ -8,8 +8,9 @@ use claviger_env::disk::DiskFailed;
 use claviger_env::watch;
 use parking_lot::Mutex;
 
-/// Once a caller has this many rate-limited records in a batch, the address is removed from further records. For a workload, the key hash
-/// is removed too. The reason is that one host may have any number of IPv6 addresses, and a workload any number of keys.
+/// Once a caller has this many rate-limited records in a batch, its further records lose their address, so that they can be merged. A
+/// workload's records also lose their key hash. This is needed because one host can have any number of IPv6 addresses, and a workload
+/// can have any number of keys.
 const RECORDS_WITH_ADDRESS_MAX: usize = 16;
 
 /// Audit records that were buffered since the last write.
@@ -18,8 +19,8 @@ pub(super) struct FloodBuffer(Mutex<Option<FloodBatch>>);
 
 /// Audit records that are written together, and the result of the write.
 struct FloodBatch {
-    /// Records of the items that succeeded in a batch that also had refused items. They are stored separately, so that merging the many
-    /// refusals does not have to search them.
+    /// Records that are not rate-limited: the successful items of a batch request that also had refused items. They are kept apart from
+    /// `stripped`, so that merging the many refusals does not have to search through them.
     complete: Vec<AuditRecord>,
     stripped: Vec<AuditRecord>,
     written: watch::Sender<Option<Result<(), AuditLogFailed>>>,

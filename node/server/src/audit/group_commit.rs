@@ -1,5 +1,5 @@
-//! Writes the audit records of requests that end at the same time in a single append: each separate write costs as much
-//! as an encryption.
+//! Group commit: requests that end at the same time write their audit records in a single append. This matters because each separate
+//! write costs as much as an encryption.
 
 use super::{AuditLog, AuditLogFailed, merge_or_push};
 use claviger_core::audit::AuditRecord;
@@ -47,7 +47,7 @@ impl GroupCommit {
         self.pending.load(Ordering::Relaxed) > 0
     }
 
-    /// Takes the audit records out of a group, and closes it: later ones go to a new group.
+    /// Closes a group and takes its audit records. Later records go to a new group.
     fn close_group_and_take_records(&self, group: &Arc<WriteGroup>) -> Vec<AuditRecord> {
         let mut current = self.current.lock();
         if Arc::ptr_eq(&current, group) {
@@ -58,7 +58,7 @@ impl GroupCommit {
 }
 
 impl PendingWrite<'_> {
-    /// Returns the result of writing the group. The first call writes it.
+    /// Writes the group if it has not been written yet, and returns the result of that write.
     pub fn write_group_unless_written(&self) -> Result<(), AuditLogFailed> {
         let write =
             || self.audit_log.append_records(self.audit_log.group_commit.close_group_and_take_records(&self.group));

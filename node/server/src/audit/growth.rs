@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 const HOUR: f64 = 1.0 / 24.0;
 const MINUTE: f64 = HOUR / 60.0;
 const WEEK: f64 = 7.0;
-/// Setting up a cluster writes less than this. Anything more counts as real load, even in the first hour.
+/// Setting up a cluster writes fewer bytes than this to the audit log. Any larger amount counts as real load, even in the first hour.
 const SETUP_BYTES_MAX: f64 = 512.0 * 1_024.0;
 
 /// Hourly values of the last week, oldest first.
@@ -49,8 +49,8 @@ impl Series {
         bytes / (now.day - start.day).max(span_min)
     }
 
-    /// Returns the loss per day if both halves of the series have lost more than `noise_bytes`. One large download does not count as a
-    /// trend.
+    /// Returns how many bytes the series loses per day. Returns 0 unless both halves of the series have lost more than `noise_bytes`,
+    /// so that one large download does not count as a trend.
     fn steady_loss(&self, noise_bytes: f64) -> f64 {
         let count = self.0.len();
         let [first, middle, last] = [0, count / 2, count - 1].map(|index| self.0[index]);
@@ -82,7 +82,7 @@ pub(crate) struct GrowthRates {
 }
 
 impl GrowthHistory {
-    /// `now` and `today` are the same moment, on the wall clock and in boottime.
+    /// Reconstructs the growth history from the audit files. `now` (wall clock) and `today` (days of boottime) must be the same moment.
     pub fn from_files(files: &[LogFile], written_bytes: u64, now: UnixMs, today: f64) -> GrowthHistory {
         let mut bytes = written_bytes as f64;
         let mut samples = VecDeque::from([Sample { day: today, bytes }]);
@@ -98,14 +98,16 @@ impl GrowthHistory {
         GrowthHistory { written: Series(samples), available: Series::default() }
     }
 
-    /// Other files may grow or shrink by `noise_bytes` without this counting as a trend.
+    /// Adds a sample and returns the growth rates. Other files on the disk may grow or shrink by up to `noise_bytes` without counting
+    /// as a trend.
     pub fn measure(&mut self, day: f64, written_bytes: u64, available_bytes: u64, noise_bytes: u64) -> GrowthRates {
         let now = Sample { day, bytes: written_bytes as f64 };
         self.written.add(now);
         self.available.add(Sample { day, bytes: available_bytes as f64 });
 
         GrowthRates {
-            // The daily average shows new load early. The weekly average keeps a quiet Sunday from hiding the load.
+            // Use the higher of two averages. The daily average shows new load early, and the weekly average keeps a quiet Sunday from
+            // hiding the usual load.
             audit_log: self.written.average_growth(now, 1.0).max(self.written.average_growth(now, WEEK)),
             other_files: self.available.steady_loss(noise_bytes as f64),
         }
@@ -113,7 +115,7 @@ impl GrowthHistory {
 }
 
 impl GrowthRates {
-    /// The days until `room_bytes` are used. Returns None if the growth stops before that.
+    /// Returns the number of days until the disk usage has grown by `room_bytes`. Returns None if the growth stops before that point.
     pub fn days_until_full(self, room_bytes: u64, log_bytes: u64, retention: AuditRetention) -> Option<f64> {
         let bytes_of_days = |days: u64| self.audit_log * days as f64;
         let by_age = retention.keep_days.map_or(f64::INFINITY, bytes_of_days);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU64;
 
-/// Records, merged if they have the same origin, subject, operation, outcome and period.
+/// A set of audit records in which records are merged if they have the same origin, subject, operation, outcome and period.
 ///
 /// A merged record has the sum of the counts, and the number and time of its last record. It lacks the fields that differ from
 /// call to call: revision, transaction, key versions, request id and context.
@@ -75,7 +75,8 @@ impl MergedRecords {
         self.groups.len()
     }
 
-    /// `record` may already be a merged record, if `period_ms` is a multiple of the record's period.
+    /// Adds a record. The record may already be a merged record, provided that `period_ms` is a multiple of the period that it was
+    /// merged with.
     pub fn add(&mut self, record: AuditRecord) {
         let single = if may_merge(&record) { 0 } else { record.number };
         let AuditRecord { node, caller, key_hash, resource, destination, operation, outcome, .. } = record;
@@ -107,7 +108,7 @@ impl MergedRecords {
         *total = Total { count: total.count.saturating_add(new.count), ..last };
     }
 
-    /// Sorted by number.
+    /// Returns the merged records, sorted by record number.
     pub fn to_records(&self) -> Vec<AuditRecord> {
         let origins = self.origins.by_index();
         let subjects = self.subjects.by_index();
@@ -160,8 +161,8 @@ pub(super) fn decode_merged_records(bytes: &[u8]) -> Result<Vec<AuditRecord>, Ma
     (0..count).map(read_record).collect()
 }
 
-/// Changes of access are not merged, because a report lists each of them. Removals are not merged, because their count is a total, not a
-/// number of calls.
+/// Returns false for records that must stay separate. Access changes are not merged, because a report lists each of them. Records about
+/// removed audit records are not merged, because their count is a running total, not a number of calls.
 fn may_merge(record: &AuditRecord) -> bool {
     match record.outcome {
         OutcomeCode::Ok => !record.operation.is_some_and(|operation| operation.audit_category().changes_access()),

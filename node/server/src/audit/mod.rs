@@ -64,7 +64,8 @@ const FRAME_BYTES: usize = 512;
 /// The audit log's files are named `audit-` and ten digits.
 const FILE_NAME_PREFIX: &str = "audit-";
 const FILE_NUMBER_DIGITS: usize = 10;
-/// A record that is probably unique is compared with only this many of the newest records in a batch.
+/// A record that is probably unique is compared only with this many of the newest records in a batch when the log looks for a record to
+/// merge it with.
 const UNIQUE_RECORD_COMPARISONS: usize = 8;
 
 /// Why the audit log cannot be used.
@@ -100,7 +101,7 @@ pub struct AuditLog {
     /// Held while old files are removed or opened, because an open file cannot be removed.
     old_files_lock: Mutex<()>,
     pub(crate) summaries: Summaries,
-    /// Changes when the result of [`AuditLog::is_unwritable`] or [`AuditLog::is_reserve_in_use`] does.
+    /// Signals each change in the result of [`AuditLog::is_unwritable`] or [`AuditLog::is_reserve_in_use`].
     writability_changed: watch::Sender<()>,
     group_commit: GroupCommit,
     flood: FloodBuffer,
@@ -126,7 +127,7 @@ struct WriterState {
     head: Option<(u64, Digest)>,
     /// Set by a failed sync. The contents of the disk are then unknown, so nothing is written until the node restarts.
     sync_failure: Option<DiskFailed>,
-    /// Set by a failed write that left nothing on the disk. The write is tried again.
+    /// Set after a write has failed without leaving any data on the disk. Such a write is retried.
     outage: Option<Outage>,
     /// The newest audit records, [`RECENT_RECORDS_MAX`] at most.
     recent: VecDeque<Arc<AuditRecord>>,
@@ -134,7 +135,7 @@ struct WriterState {
 }
 
 impl AuditLog {
-    /// Opens the audit log at its end. Cuts off what a crash left incomplete, and refuses files that were changed.
+    /// Opens the audit log for appending. Removes incomplete data that a crash left behind, and refuses files that were modified.
     pub fn open(
         disk: Arc<dyn Disk>,
         node: NodeId,
@@ -216,7 +217,8 @@ impl AuditLog {
         written.map(|_| ())
     }
 
-    /// Retries writing the audit records of an outage. Returns the accepted transactions whose outcomes this call wrote.
+    /// Retries writing the audit records that were kept during an outage. Returns the ids of the accepted transactions among the
+    /// records that were written.
     pub fn retry_unwritten_records(&self) -> Vec<TxnId> {
         let mut state = self.state.lock();
         let Some(mut outage) = state.outage.take() else { return Vec::new() };
@@ -243,10 +245,11 @@ impl AuditLog {
         self.writability_changed.subscribe()
     }
 
-    /// Writes the newest file again if it was removed. Returns its name in that case.
+    /// Recreates the current audit file if it was removed from the disk. Returns the file's name if it was recreated.
     ///
     /// # Errors
-    /// The file's name and the reason: another file has that name now, or another program changed the file's length.
+    /// Returns the file's name and the reason if a different file now has that name, or if another program has changed the file's
+    /// length.
     pub fn restore_current_file_if_removed(&self) -> Result<Option<String>, (String, DiskFailed)> {
         let (file, name) = {
             let state = self.state.lock();
@@ -377,7 +380,7 @@ impl AuditLog {
         state.finished_bytes + state.bytes
     }
 
-    /// Hashes of the intents that the files read at startup show as accepted.
+    /// Returns the hashes of the intents that are logged as accepted in the audit files that were read at startup.
     pub fn intents_found_accepted_at_startup(&self) -> BTreeSet<Digest> {
         self.state.lock().intents.clone()
     }
@@ -393,8 +396,8 @@ impl AuditLog {
         self.newest.subscribe()
     }
 
-    /// Audit records in memory from number `from` on, in order. The first may have a higher number: older ones are only
-    /// in the files.
+    /// Returns the audit records in memory, in order, starting at number `from`. The first record may have a higher number than `from`,
+    /// because older records are only in the files.
     pub fn in_memory_records_from(&self, from: u64) -> Vec<Arc<AuditRecord>> {
         self.state.lock().recent.iter().filter(|record| record.number >= from).cloned().collect()
     }
@@ -411,7 +414,7 @@ impl WriterState {
         let mut frame = Vec::new();
         let writer = AuditLogWriter::begin_file(position, &mut frame);
         if let Err(error) = file.append(&frame) {
-            // An empty file would be mistaken for the end of the audit log.
+            // Remove the new file, because an empty file would be mistaken for the end of the audit log.
             drop(file);
             disk.remove_file(&name)?;
             return Err(error.into());
@@ -456,7 +459,7 @@ impl WriterState {
         LogEnd { offset: FileOffset { file: self.file_number, byte: self.bytes }, position: *self.writer.position() }
     }
 
-    /// Appends audit records and returns the number of the last. If the append fails, they wait for
+    /// Appends audit records, and returns the number of the last record. If the append fails, the records are kept for
     /// [`AuditLog::retry_unwritten_records`].
     fn append_or_keep_for_retry(
         &mut self,
@@ -487,7 +490,7 @@ impl WriterState {
         Ok(written?)
     }
 
-    /// Numbers and appends audit records: all of them, or none.
+    /// Assigns numbers to the audit records and appends them. Either all records are appended, or none.
     fn append_atomically(&mut self, records: &mut [AuditRecord]) -> Result<u64, DiskFailed> {
         let before = self.writer.clone();
         let mut frames = Vec::with_capacity(FRAME_BYTES);
@@ -536,7 +539,7 @@ fn file_name(file_number: u64) -> String {
     format!("{FILE_NAME_PREFIX}{file_number:010}")
 }
 
-/// The ten digits after the prefix. Returns None if the name has another form.
+/// Parses the ten digits after the prefix of a file name. Returns None if the name has a different form.
 fn parse_file_number(prefix: &str, name: &str) -> Option<u64> {
     let digits = name.strip_prefix(prefix).filter(|rest| rest.len() == FILE_NUMBER_DIGITS)?;
     if digits.bytes().all(|b| b.is_ascii_digit()) { digits.parse().ok() } else { None }

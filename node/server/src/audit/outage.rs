@@ -6,8 +6,8 @@ use claviger_core::error::UnavailableKind;
 use claviger_core::name::TxnId;
 use claviger_env::disk::DiskFailed;
 
-/// Once this many audit records are waiting, the records of refused calls are dropped. All other records are still kept. There are few of
-/// those, because the node refuses calls during an outage.
+/// Once this many audit records are waiting, further records of refused calls are dropped. All other records are still kept. They are
+/// few, because the node refuses calls during an outage.
 const UNWRITTEN_MAX: usize = 4_096;
 
 /// A period in which the audit log cannot be written.
@@ -32,7 +32,7 @@ impl Outage {
         }
     }
 
-    /// The accepted transactions whose outcome is in these audit records.
+    /// Returns the ids of the transactions that the waiting audit records report as accepted.
     pub fn accepted_txns(&self) -> Vec<TxnId> {
         let is_accepted = |record: &&AuditRecord| record.outcome == OutcomeCode::Ok && record.intent.is_some();
         self.records.iter().filter(is_accepted).filter_map(|record| record.txn).collect()

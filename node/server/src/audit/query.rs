@@ -6,9 +6,11 @@ use claviger_core::record::TenantTag;
 use claviger_core::time::UnixMs;
 use std::num::NonZeroU64;
 
-/// A page ends after this many records, or a few more: it includes all matches of the last piece read.
+/// A page ends after this many records. It can have a few more, because it includes all matches from the last piece of the file that
+/// was read.
 const RECORDS_FOUND_MAX: usize = 1_000;
-/// Like [`RECORDS_FOUND_MAX`], but for bulk readers. A larger page has more records that are alike.
+/// Like [`RECORDS_FOUND_MAX`], but for bulk readers. The limit is higher because a larger page has more similar records, which can be
+/// sent in a shorter form.
 const BULK_RECORDS_FOUND_MAX: usize = 10_000;
 /// This many merged records fit into one message of 4 MiB, even with the longest names.
 const RECORDS_IN_MESSAGE_MAX: usize = 2_500;
@@ -23,7 +25,7 @@ pub(crate) struct RecordQuery<'a> {
     pub filter: &'a RecordFilter,
     /// Selects the records of this tenant, and hides the fields that belong to other tenants.
     pub tenant: Option<TenantTag>,
-    /// Allows merging similar records of each period of this length: see [`MergedRecords`].
+    /// If set, similar records may be merged within each period of this length: see [`MergedRecords`].
     pub merge_period_ms: Option<NonZeroU64>,
 }
 
@@ -38,7 +40,7 @@ impl RecordQuery<'_> {
     }
 }
 
-/// The matches of a bounded part of the log.
+/// The matching records from a bounded part of the log.
 pub(super) struct ResultPage<'a> {
     pub query: RecordQuery<'a>,
     records: Vec<AuditRecord>,
@@ -97,7 +99,7 @@ impl<'a> ResultPage<'a> {
         self.len() >= self.records_max || self.bytes_left == 0 || self.is_past_end
     }
 
-    /// Adds all merged records of a file, or none if they do not fit: a cursor cannot point between them.
+    /// Adds all merged records of a file. Adds nothing if they do not all fit, because a cursor cannot point into the middle of them.
     pub fn try_add_all(&mut self, mut records: Vec<AuditRecord>) -> bool {
         if let Some(period_ms) = self.query.merge_period_ms.filter(|_| self.is_one_message) {
             let mut merged = MergedRecords::new(period_ms);
@@ -125,7 +127,7 @@ impl<'a> ResultPage<'a> {
         self.merged.as_ref().map_or(self.records.len(), MergedRecords::len)
     }
 
-    /// Sorted by number.
+    /// Returns the records, sorted by record number.
     pub fn into_records(self) -> Vec<AuditRecord> {
         self.merged.map_or(self.records, |merged| merged.to_records())
     }

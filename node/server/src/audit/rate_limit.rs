@@ -14,11 +14,11 @@ use std::time::Duration;
 
 /// Records that a certificate may cause in a burst.
 pub(crate) const BURST_RECORDS_MAX: u32 = 1_000;
-/// A certificate may cause one more record after this time.
+/// A certificate's allowance grows by one record at this interval.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 const TRACKED_CERTIFICATES_MAX: usize = 4_096;
 
-/// For each certificate, the time until which its allowance is used up, in boottime.
+/// For each certificate, the point in time (in boottime) up to which it has spent its allowance of records.
 #[derive(Default)]
 pub(crate) struct RecordRateLimiter(Mutex<BTreeMap<Option<KeyHash>, Duration>>);
 
@@ -44,7 +44,7 @@ impl RecordRateLimiter {
 }
 
 impl AuditLog {
-    /// Writes the audit records of one caller's requests. The answers may be sent when this completes.
+    /// Writes the audit records of one caller's requests. The responses may be sent once this future completes.
     pub(crate) async fn write_rate_limited(
         &self,
         mut records: Vec<AuditRecord>,
@@ -115,8 +115,9 @@ pub(super) fn is_refused_or_needs_no_right(record: &AuditRecord) -> bool {
     record.txn.is_none() && (record.outcome != OutcomeCode::Ok || rule.is_some_and(AccessRule::needs_no_right))
 }
 
-/// Refusals that reveal a key's state or a wrong signature are not limited. Only a caller with a right to the key gets them, and that
-/// caller can already cause any number of records with successful calls. A limit would only delay the valid items of its batches.
+/// Returns true if the record counts against the rate limit. Refusals that reveal a key's state or a wrong signature do not count. Only
+/// a caller with a right to the key gets such refusals, and that caller can already cause any number of records with successful calls.
+/// A limit would only delay the valid items of its batches.
 pub(super) fn is_subject_to_rate_limit(record: &AuditRecord) -> bool {
     use InvalidRequestKind::{BadSignature, BelowMinimum, DestroyScheduled, Destroyed, Disabled};
 

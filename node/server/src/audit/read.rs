@@ -25,7 +25,7 @@ pub(crate) struct LogEnd {
 
 #[derive(Debug)]
 pub(crate) enum ReadFailed {
-    /// The files do not have the frame that the reader names: the log was replaced, or rolled back.
+    /// The frame that the reader names is not in the files, because the log was replaced or rolled back.
     NotInLog,
     Log(AuditLogFailed),
 }
@@ -70,7 +70,7 @@ impl AuditLog {
         *self.synced.borrow()
     }
 
-    /// The beginning of the oldest file that may have records from `since` on.
+    /// Returns the start of the oldest file that may contain records with a time of `since` or later.
     pub(crate) async fn find_start_by_time(
         &self,
         since: Option<UnixMs>,
@@ -153,8 +153,8 @@ impl AuditLog {
             let (position, byte) = scanned.after;
             let after = frame_end_in(&*file, FileOffset { file: number, byte }, position)?;
 
-            // Put several files into one part: each part costs a round trip to the leader, which takes longer than reading many
-            // summaries.
+            // Combine several files into one part. Each part costs a round trip to the leader, which takes longer than reading many
+            // file summaries.
             if scanned.has_skipped_to_end && after.offset != end.offset && page.wants_another_file() {
                 (file, start) = self.locate(after, end, key)?;
                 if start.position.next == position.next {

@@ -18,10 +18,11 @@ use std::sync::Arc;
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Read back until this many heads are found. There is a sync between two heads, so all files before them are durable. The size or the
-/// number of the files would not prove this.
+/// At startup, the node reads files backwards until it has found this many signed heads. There is always a sync between two heads, so
+/// all earlier files are durable. The size or the number of the files read would not prove that.
 const HEADS_MIN: u64 = 2;
-/// To find the outcomes of its last changes, the node also reads back until it reaches a long file or has read this many files.
+/// The node also needs the outcomes of its last changes. So it keeps reading backwards until it reaches a long file, or has read this
+/// many files.
 const FILES_ENOUGH: usize = 16;
 const LONG_FILE_BYTES: u64 = 1 << 20;
 
@@ -146,7 +147,7 @@ fn truncate_torn_tail_and_build_log_end(
 ) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
     let mut recent = VecDeque::new();
     let mut intents = BTreeSet::new();
-    // The audit records before the first file read were signed long ago.
+    // Assume that the audit records before the first scanned file were signed long ago.
     let mut last_signed_number = files.front().map_or(0, |file| file.summary.first - 1);
     let mut head = None;
 

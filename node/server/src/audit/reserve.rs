@@ -9,9 +9,11 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The database's write-ahead log takes up to 128 MiB, and a flush up to 64 MiB. The rest is for the calls of cluster roles.
+/// Base size of the disk reserve. The database's write-ahead log takes up to 128 MiB, and a flush up to 64 MiB. The rest is for calls
+/// from callers with a cluster role.
 const RESERVE_BYTES_BASE: u64 = 256 << 20;
-/// Beyond this number, totals name only the outcome. With [`WRITE_TOTALS_EVERY`], refusals take about 2 MB per day in the worst case.
+/// Maximum number of refusal totals that name a caller and an operation. Further refusals are counted only by outcome. Together with
+/// [`WRITE_TOTALS_EVERY`], this limits the records of refusals to about 2 MB per day.
 const DETAILED_TOTALS_MAX: usize = 64;
 const WRITE_TOTALS_EVERY: Duration = Duration::from_secs(600);
 
@@ -20,13 +22,14 @@ const WRITE_TOTALS_EVERY: Duration = Duration::from_secs(600);
 pub struct DiskUsage {
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// The part of `free_bytes` that the process normally holds for emergencies. It adds to the reserve.
+    /// Emergency space that the process normally keeps allocated, but has released. It is included in `free_bytes`, and is added to the
+    /// reserve.
     pub released_bytes: u64,
     pub database_bytes: u64,
 }
 
 impl DiskUsage {
-    /// Includes space for a rewrite of the database, unless the disk is small.
+    /// Returns the size of the reserve. It includes space for a rewrite of the database, unless the disk is small.
     pub fn reserve_bytes(&self) -> u64 {
         (RESERVE_BYTES_BASE + self.database_bytes).min(self.total_bytes / 4) + self.released_bytes
     }
@@ -36,12 +39,13 @@ impl DiskUsage {
 pub(super) struct Reserve {
     is_in_use: AtomicBool,
     totals: Mutex<Vec<AuditRecord>>,
-    /// In boottime.
+    /// When the totals were last written, in boottime.
     totals_written_at: Mutex<Duration>,
 }
 
 impl Reserve {
-    /// Requests for the status count as refusals here, because any certificate may repeat them.
+    /// Removes the records of refused calls from `records`, and adds them to the totals. Status requests are treated like refusals,
+    /// because any certificate holder can repeat them.
     pub fn move_refusals_to_totals(&self, records: &mut Vec<AuditRecord>) {
         let mut totals = self.totals.lock();
 
@@ -50,7 +54,7 @@ impl Reserve {
         {
             let anonymous =
                 AuditRecord { count: record.count, ..AuditRecord::new(record.node, record.time, record.outcome) };
-            // Unauthenticated callers and workloads can have any number of certificates.
+            // Do not count unauthenticated callers or workloads per certificate, because they can have any number of certificates.
             let has_own_certificate = record.caller.as_ref().is_some_and(|id| id.as_identity().is_some());
             let certificate_end = record.details.certificate_end.filter(|_| has_own_certificate);
             let detailed = AuditRecord {
@@ -67,13 +71,15 @@ impl Reserve {
     }
 }
 
-/// Returns true for records that a program cannot cause again and again while the reserve is in use.
+/// Returns true if the record is written in full even while the reserve is in use. This holds for records that a program cannot cause
+/// repeatedly.
 fn deserves_own_record(record: &AuditRecord) -> bool {
     let Some(rule) = record.operation.and_then(AccessRule::for_operation) else { return false };
 
-    // A consent needs no right, but it does need a share.
+    // A consent call needs no right, but only the holder of a share can make it succeed.
     let is_consent = matches!(rule.operation, Operation::ConsentToRecovery | Operation::ConsentToResharing);
-    // Only cluster roles, and calls that were already in flight, get as far as a decision.
+    // While the reserve is in use, these outcomes occur only for callers with a cluster role, and for calls that were already in
+    // flight.
     let was_decided = matches!(record.outcome, OutcomeCode::Denied | OutcomeCode::Refused(_));
 
     (is_consent && record.outcome == OutcomeCode::Ok) || (was_decided && !rule.needs_no_right())
@@ -85,11 +91,12 @@ impl AuditLog {
         self.reserve.is_in_use.load(Ordering::Relaxed)
     }
 
-    /// `now` is in boottime.
+    /// Decides from a new measurement whether the reserve is in use. `now` is in boottime.
     pub fn update_reserve(&self, usage: &DiskUsage, now: Duration) {
         let was_in_use = self.is_reserve_in_use();
         let reserve_bytes = usage.reserve_bytes();
-        // Without a margin, the node's health would flap for load balancers.
+        // Require some extra free space before leaving the reserve. Without this margin, load balancers would see the node's health
+        // flap.
         let margin_bytes = if was_in_use { reserve_bytes / 64 } else { 0 };
         let is_in_use = usage.free_bytes < reserve_bytes + margin_bytes;
 

@@ -1,4 +1,5 @@
-//! Tracks the intents whose outcomes are in the audit log, until a signed head allows their removal from the ledger.
+//! Tracks resolved intents until they can be removed from the ledger. An intent is resolved once its outcome is in the audit log, and
+//! can be removed once a signed head covers that outcome.
 
 use claviger_core::audit::SignedHead;
 use claviger_core::keyring::Keyring;
@@ -45,8 +46,8 @@ impl ResolvedIntents {
         }
     }
 
-    /// Adds an intent. Above the limit the oldest is dropped from this queue, and stays in the ledger until the node
-    /// opens again.
+    /// Adds an intent. If the queue is full, the oldest intent is dropped from it. A dropped intent stays in the ledger until the node
+    /// is next unsealed.
     pub(crate) fn add(&mut self, intent: ResolvedIntent) {
         if self.intents.len() == RESOLVED_INTENTS_MAX {
             self.intents.pop_front();

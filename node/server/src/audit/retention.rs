@@ -59,7 +59,8 @@ pub(crate) fn select_old_files(
     let excess = retention.keep_bytes.map_or(0, |bytes| count_files_above_limit(files, bytes));
     let count_max = expired.max(excess).min(count_older_than(retention.keep_days_min));
 
-    // The record of the removal must say where the rest of the log begins.
+    // Cut only before a file whose first record is known, because the audit record of the removal must say where the remaining log
+    // begins.
     (1..=count_max).rev().find_map(|count| {
         let rest = files[count].start.filter(|start| (2..=head).contains(&start.number))?;
         Some(OldFiles {
@@ -69,8 +70,8 @@ pub(crate) fn select_old_files(
     })
 }
 
-/// Dates a file by the first record of a later file, because all of its own records are older than that record. Ignores times that are in
-/// the future or that step back.
+/// Counts the files that are older than `days`. A file's age is taken from the first record of a later file, because all records in the
+/// file are older than that record. Ignores timestamps that are in the future or that go backwards.
 fn count_files_older_than(files: &[LogFile], days: u64, clock: RetentionClock) -> usize {
     let mut count = 0;
     let mut latest = UnixMs(0);
@@ -96,7 +97,8 @@ fn count_files_above_limit(files: &[LogFile], bytes_max: u64) -> usize {
 }
 
 impl AuditLog {
-    /// Checks the files on disk, because other programs may have moved some. A log without records begins at `now`.
+    /// Finds the oldest record of the log. Checks the files on disk, because other programs may have moved some of them. If the log has
+    /// no records, its start time is `now`.
     pub(crate) fn find_log_start(&self, now: UnixMs, key: &SigningKey) -> Result<LogStart, AuditLogFailed> {
         let next_number = self.position().next;
         let mut wanted = 0;
@@ -104,7 +106,7 @@ impl AuditLog {
         while let Some((file_number, _)) = self.open_file_from(wanted)? {
             match self.read_first_record(file_number, key) {
                 Ok(Some(record)) => return Ok(LogStart { number: record.number, time: record.time }),
-                // A damaged old file must not fail the searches that do not need it.
+                // Skip a damaged old file, so that searches that do not need it still work.
                 Ok(None) | Err(AuditLogFailed::Broken(_)) => wanted = file_number + 1,
                 Err(other) => return Err(other),
             }

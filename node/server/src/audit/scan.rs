@@ -27,7 +27,7 @@ pub(super) struct FilePart<'a> {
 pub(super) struct FrameRange {
     pub from: ResumePoint,
     pub end_byte: u64,
-    /// The position that the frames must lead to, if a summary names it.
+    /// The log position that must be reached at the end of these frames, if the file's summary provides it.
     pub end_position: Option<AuditLogPosition>,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct ScanEnd {
     pub after: ResumePoint,
     /// False if the page was complete before the end of the part.
     pub is_part_done: bool,
-    /// True if the part is done, and a summary determined which of its frames to read.
+    /// True if the scan reached the end of the part, and used a summary to select the frames to read.
     pub has_skipped_to_end: bool,
 }
 
@@ -67,7 +67,8 @@ impl AuditLog {
             }
         }
 
-        // Count this cost only now. Otherwise it could complete the page before the search has made any progress.
+        // Charge the cost of the plan only after the scan. Otherwise that cost could exhaust the page's byte limit before the search
+        // has made any progress.
         page.count_bytes_read(plan.cost_bytes);
         page.note_time(plan.latest_time);
         runtime::yield_now().await;
@@ -108,7 +109,7 @@ async fn scan_range(
 /// The end of the file's start frame. Returns None if the file is shorter than that frame.
 ///
 /// # Errors
-/// The frame is damaged, or does not continue the log at `previous`, which is the end of the file before.
+/// Fails if the frame is damaged, or if it does not continue the log at `previous`, which is the end of the previous file.
 pub(super) fn read_start_frame(
     file: &dyn AppendFile,
     previous: Option<ResumePoint>,
@@ -120,7 +121,7 @@ pub(super) fn read_start_frame(
         reader.begin_next_file().map_err(AuditLogFailed::Broken)?;
     }
 
-    // The shortest start frame and the shortest record together are longer than this, so no record is skipped.
+    // This read cannot skip a record: even the shortest start frame plus the shortest record is longer than `START_FRAME_BYTES_MAX`.
     reader.feed(&file.read_at(0, START_FRAME_BYTES_MAX)?, &mut |_| {}).map_err(AuditLogFailed::Broken)?;
     Ok(reader.resume_point())
 }

@@ -55,7 +55,7 @@ pub struct FoundRecords {
 }
 
 impl AuditLog {
-    /// Finds the next records that match, from `cursor` on. With `is_bulk`, it finds more at once.
+    /// Finds the next matching records, starting at `cursor`. If `is_bulk` is set, one call returns more records.
     ///
     /// # Errors
     /// If a file cannot be read or was changed.
@@ -124,7 +124,7 @@ impl AuditLog {
         Ok(FoundRecords { records: page.into_records(), records_scanned, next })
     }
 
-    /// The first file that may have records from `since` on.
+    /// Returns the first file that may contain records with a time of `since` or later.
     pub(super) async fn first_file_since(
         &self,
         since: Option<UnixMs>,

@@ -47,7 +47,7 @@ impl TagCache {
         self.keys.get_or_compute_tags(keyring, name)
     }
 
-    /// The tags of a text of [`claviger_core::decide::subject`].
+    /// Returns the tags of a subject text, as built by [`claviger_core::decide::subject`].
     pub fn tags_of_text(&self, keyring: &Keyring, text: &String) -> NameTags {
         self.others.get_or_compute_tags(keyring, text)
     }

@@ -24,7 +24,7 @@ impl CallerVolumes {
         let Some(newest) = records.last() else { return };
         let new_records = self.last_number.map_or(records.len() as u64, |last| newest.number - last) as f64;
 
-        // After a long pause, the few calls that ask for the status must not outweigh everything before.
+        // Apply at most one day of decay. Otherwise, after a long idle period, a few status calls would outweigh all earlier calls.
         let decay = 0.5_f64.powf((day - self.last_day).min(1.0));
         self.by_caller.values_mut().for_each(|count| *count *= decay);
         self.total = self.total * decay + new_records;
@@ -38,7 +38,7 @@ impl CallerVolumes {
         if self.by_caller.len() > TRACKED_CALLERS_MAX {
             let mut callers = Vec::from_iter(std::mem::take(&mut self.by_caller));
             callers.sort_by(|a, b| b.1.total_cmp(&a.1));
-            // Leave room, so that a new caller can accumulate a count.
+            // Keep only the top half of the callers, so that a new caller has room to accumulate a count.
             self.by_caller.extend(callers.into_iter().take(TRACKED_CALLERS_MAX / 2));
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 const SYNC_EVERY: Duration = Duration::from_millis(100);
 /// How often a new head of the audit log is stored in the ledger, if there are new records.
 const HEAD_EVERY: Duration = Duration::from_secs(1);
-/// How often merged records are written, a failed audit log is tried again, and its file is checked.
+/// How often the node writes merged records, retries failed writes to the audit log, and checks the current audit file.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
 /// Summaries leave this much disk space free for the log, in addition to the space needed to rewrite the database.
 const SUMMARY_RESERVE_BYTES: u64 = 1 << 30;
@@ -102,7 +102,8 @@ async fn summarize_finished_files(service: Weak<Service>) {
     }
 }
 
-/// Signs the first record after a pause at once, so that a new log can be verified. Signs later records in batches.
+/// Signs and stores heads of the audit log. The first record after an idle period is signed at once, so that a new log can be verified.
+/// Later records are signed in batches.
 async fn sign_and_store_heads_loop(audit: Weak<AuditManager>) {
     let Some(mut newest) = audit.upgrade().map(|audit| audit.service.audit_log.subscribe_to_newest_record_number())
     else {

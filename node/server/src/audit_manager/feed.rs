@@ -36,14 +36,14 @@ const LAST_RECORDS_SCANNED: u64 = 100_000;
 pub struct ReadAuditRequest {
     /// The conditions that each record must match. Its tags are computed from `subjects`.
     pub filter: RecordFilter,
-    /// If this list is not empty, each record must be about one of its texts.
+    /// If this list is not empty, each record must be about one of these subjects.
     pub subjects: Vec<String>,
-    /// None for the whole log.
+    /// The tenant whose records to read, or None to read the whole log.
     pub tenant: Option<Segment>,
     pub start: ReadStart,
     /// Whether to wait for new records at the end of the log.
     pub follow: bool,
-    /// Allows merging similar records of each period of this length.
+    /// If set, similar records may be merged within each period of this length.
     pub merge_period_ms: Option<NonZeroU64>,
 }
 
@@ -52,7 +52,7 @@ pub enum ReadStart {
     #[default]
     Oldest,
     After(AuditCursor),
-    /// The newest matching records: this many, and 1,000 at most.
+    /// Starts with this many of the newest matching records, up to 1,000.
     Last(usize),
 }
 
@@ -250,7 +250,8 @@ impl AuditFeed {
     async fn attach_names(&mut self, records: Vec<AuditRecord>) -> Result<Vec<NamedRecord>, Error> {
         let records: Vec<Arc<AuditRecord>> = records.into_iter().map(Arc::new).collect();
 
-        // The node has cached the names in new records, but not those in a backlog.
+        // The names in new records are usually cached, so a reader that has caught up rarely needs a lookup. The names in a backlog of
+        // older records are not cached.
         let is_recent = |at: Instant| runtime::now().since(at) < NAME_LOOKUP_EVERY;
         let may_look_up = !self.has_caught_up || !self.names_looked_up_at.is_some_and(is_recent);
         let unknown = self.names.add_cached_and_find_unknown(&self.audit.service, &records)?;

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 /// Intents that are read from the ledger at once when the node opens.
 const INTENTS_PER_READ: usize = 256;
 
-/// An intent in the ledger. Its transaction was accepted, or it would not be there.
+/// An intent that was found in the ledger. The ledger stores an intent only if its transaction was accepted.
 pub(super) struct StoredIntent {
     pub(super) record_key: RecordKey,
     /// The revision of the change.
@@ -58,7 +58,7 @@ impl AuditManager {
     /// intents whose outcomes the head covers.
     pub(crate) async fn sign_and_store_head(&self) -> Result<(), Error> {
         let log = &self.service.audit_log;
-        // Counts the resolved intents now: the head does not cover calls that end during the sync.
+        // Count the resolved intents before the sync, because the head does not cover calls that end during the sync.
         let mut covered = log.resolved_intents.lock().intents.len();
         if !self.service.seal.is_open() || (log.unsigned_record_count() == 0 && covered == 0) {
             return Ok(());

@@ -21,11 +21,12 @@ const KNOWN_TAGS_MAX: usize = 4_096;
 /// A record with the names for its tags, if they are known.
 pub struct NamedRecord {
     pub record: Arc<AuditRecord>,
-    /// The name for its `resource` tag.
+    /// The name that the record's `resource` tag stands for.
     pub resource: Option<String>,
-    /// The name for its `destination` tag.
+    /// The name that the record's `destination` tag stands for.
     pub destination: Option<String>,
-    /// The tenant for the record's first tenant tag. Only set if the name that contains the tenant is known.
+    /// The tenant that the record's first tenant tag stands for. It is taken from the resource or destination name, so it is set only
+    /// if that name is known.
     pub tenant: Option<Segment>,
 }
 
@@ -38,7 +39,7 @@ pub(super) struct KnownNames {
 }
 
 impl AuditManager {
-    /// The tags of these texts under every audit key.
+    /// Returns the tags of these texts, computed with each of the audit keys.
     pub(super) fn tags_of_texts(&self, texts: &[String]) -> Result<BTreeSet<ResourceTag>, Error> {
         let opened = self.service.seal.unsealed_keys()?;
         let keys: BTreeSet<u32> = opened.keyring.audit_key_numbers().collect();
@@ -87,7 +88,7 @@ impl KnownNames {
         Ok(unknown)
     }
 
-    /// Tries every name that the cluster knows. That reads the whole state if a tag has no name.
+    /// Resolves tags by computing the tag of every name in the cluster. If a tag matches no name, this reads the whole state.
     pub(super) async fn look_up(&mut self, service: &Service, mut unresolved: UnresolvedTags) -> Result<(), Error> {
         let nodes = service.ledger.member_list().map_or_else(Vec::new, |member_list| member_list.members);
         let mut after = None;
@@ -130,7 +131,7 @@ impl KnownNames {
             let tenant = match record.details.tenants {
                 [None, _] => None,
                 [Some(_), Some(_)] => tenant_in(&resource),
-                // The resource of a change of rights is the grantee.
+                // In a record about a change of rights, the resource is the grantee, so the tenant may be in the destination instead.
                 [Some(_), None] => tenant_in(&resource).or_else(|| tenant_in(&destination)),
             };
             NamedRecord { record, resource, destination, tenant }
@@ -149,12 +150,12 @@ fn tags_of_text<'a>(
     keys.iter().filter_map(tag)
 }
 
-/// Tags without a known name yet.
+/// The tags in audit records whose names have not been found yet.
 pub(super) struct UnresolvedTags {
     tags: BTreeSet<ResourceTag>,
     /// The audit keys that the tags were computed with.
     audit_keys: BTreeSet<u32>,
-    /// True if some tags may stand for rights. Each key has many such texts.
+    /// True if some tags may stand for rights on a key. Trying these is expensive, because each key has many possible texts for rights.
     may_be_rights: bool,
     /// True if some tags may stand for versions of keys.
     may_be_versions: bool,
@@ -162,7 +163,7 @@ pub(super) struct UnresolvedTags {
     may_be_settings: bool,
     /// True if some tags may stand for the old or new key of an alias.
     may_be_alias_targets: bool,
-    /// Tenants for which the texts of rights to all keys have already been tried.
+    /// The tenants whose wildcard texts (such as rights to all keys of the tenant) have already been tried.
     tried_tenants: BTreeSet<String>,
 }
 
@@ -198,7 +199,7 @@ impl UnresolvedTags {
         self.tags.is_empty()
     }
 
-    /// Tries the texts that do not come from stored names. These include the texts in `nodes`.
+    /// Matches the tags against the fixed texts, which do not depend on stored names, and against the texts in `nodes`.
     fn resolve_fixed_texts(&mut self, keyring: &Keyring, nodes: impl Iterator<Item = String>, names: &mut TagNames) {
         let mut texts: Vec<String> =
             subject::all_role_texts().chain(subject::all_token_texts()).chain(subject::all_backup_texts()).collect();
@@ -250,7 +251,8 @@ impl UnresolvedTags {
         }
     }
 
-    /// `all`: the text for all keys or all objects of a tenant.
+    /// Matches the tags against a tenant's wildcard, once per wildcard. `all` is the text that means all keys, or all objects, of the
+    /// tenant.
     fn resolve_tenant_wildcard_tags_once(&mut self, keyring: &Keyring, all: String, names: &mut TagNames) {
         if self.tried_tenants.insert(all.clone()) {
             self.resolve_tags_of_rights_on_key(keyring, &all, names);

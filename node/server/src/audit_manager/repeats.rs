@@ -1,12 +1,12 @@
-//! Finds the records of a page that repeat an earlier one, so that the node need not send their names and hashes again.
+//! Finds the records in a page that repeat an earlier record, so that the node does not have to send the same names and hashes again.
 
 use claviger_core::audit::{AuditRecord, AuditedRequestId, CallDetails};
 use claviger_core::time::UnixMs;
 use std::collections::BTreeMap;
 
-/// A record that equals an earlier one, except for these fields.
+/// A record that equals an earlier record in all fields except the fields listed here.
 pub struct RepeatedRecord {
-    /// The position of the earlier record among those that are sent in full.
+    /// The index of the earlier record in the list of records that are sent in full.
     pub like: u32,
     pub number: u64,
     pub time: UnixMs,
@@ -44,7 +44,8 @@ pub(super) fn split_off_repeats(records: Vec<AuditRecord>) -> (Vec<AuditRecord>,
     (full, repeats)
 }
 
-/// Compares the fields that a reader gets, and that neither the kind nor [`RepeatedRecord`] covers.
+/// Compares the remaining fields that a reader sees. It skips the fields in the `kind` key of `split_off_repeats`, and the fields that
+/// [`RepeatedRecord`] carries.
 fn has_same_details(one: &AuditRecord, other: &AuditRecord) -> bool {
     let CallDetails { address: _, request_id: _, certificate_end, key_versions, tenants, context, is_cut_off } =
         &one.details;

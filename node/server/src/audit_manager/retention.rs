@@ -14,16 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// Longest wait until a head in the ledger covers the record of the removal. After that, the removal is tried again
-/// later.
+/// Maximum time to wait until a signed head in the ledger covers the audit record that announces a removal. After a timeout, the
+/// removal is retried later.
 const HEAD_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Keeps a removal that fails again and again from filling the logs.
+/// Remembers the last removal attempt, so that repeated failures do not fill the logs with the same message.
 #[derive(Default)]
 pub(super) struct RemovalState {
-    /// The record count that the newest removal record announced.
+    /// The number of removed records that was announced in the newest removal record.
     announced_count: u64,
-    /// The number of the newest removal record, or a higher number.
+    /// The record number of the newest removal record. The value may be higher, but is never lower.
     announced_by: u64,
     last_failure: String,
 }
@@ -33,7 +33,7 @@ impl AuditManager {
         *self.retention.lock() = retention;
     }
 
-    /// Keeps the log within its limits, and tracks its growth. The process that measures the disk runs this.
+    /// Keeps the audit log within its limits, and tracks its growth. The process that measures the disk calls this.
     pub async fn enforce_budget_forever(self: Arc<Self>) {
         loop {
             if let Err(why) = self.remove_old_records().await {
@@ -61,13 +61,14 @@ impl AuditManager {
         let clock = RetentionClock { now: reading.now, earliest: reading.earliest_time().min(cluster_time) };
         if let Some(newest) = files.last() {
             log.rotate_file_when_due(newest, retention, clock.earliest).map_err(to_error)?;
-            // A file can be removed only once the next file has a record. On a full disk, few other records are written.
+            // A file can be removed only once the next file has a record. A full disk gets few records, so write the refusal totals now
+            // to give the newest file its first record.
             if newest.start.is_none() {
                 log.write_refusal_totals();
             }
         }
 
-        // When the node opens again, it must find the record that the head in the ledger names.
+        // Keep the record that the head in the ledger points to, because the node must find that record the next time it is unsealed.
         let head = self.record_number_of_head_in_ledger()?;
         let Some(old) = select_old_files(&files, retention, clock, head) else { return Ok(None) };
         let announced_by = self.announce_removal(old.last_record).map_err(to_error)?;
@@ -86,7 +87,8 @@ impl AuditManager {
         Ok(Some(count))
     }
 
-    /// Records that the first `count` records are gone. Returns a record number that a head must cover before they are removed.
+    /// Writes an audit record that announces the removal of the first `count` records. Returns the record number that a signed head
+    /// must cover before those records may be removed.
     fn announce_removal(&self, count: u64) -> Result<u64, AuditLogFailed> {
         let mut removal = self.removal.lock();
         if removal.announced_count < count {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// How often a node checks whether members were retired.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Members take turns, because any of them may be sealed or down. A turn is long enough to store a signed head.
+/// Members take turns to log the intents, because any one member may be sealed or down. A turn is long enough to store a signed head.
 const TURN: Duration = Duration::from_secs(10);
 
 /// Searches the ledger once after each retirement, and once after a start. Once is enough: a retirement replaces the transaction key, so
@@ -76,7 +76,7 @@ impl AuditManager {
         let service = &self.service;
         let log = &self.service.audit_log;
 
-        // Another member may just have removed the intents.
+        // Catch up with the leader first, because another member may have just removed the intents.
         service
             .ledger
             .wait_for_read_index(service.config.leader_wait)
@@ -112,7 +112,8 @@ impl AuditManager {
         let service = &self.service;
         let own = self.service.config.node;
 
-        // The audit log would keep the records of each failed attempt, and write them all later.
+        // Do not try to append while the audit log is unwritable. It would keep the records of each failed attempt, and later write
+        // them all as duplicates.
         if service.audit_log.is_unwritable() {
             return Err(UnavailableReason::AuditLogFull.into());
         }

@@ -31,11 +31,11 @@ pub enum TailRequest {
 pub struct SearchRequest {
     /// The conditions that each record must match. The search fills in the tags from `subjects`.
     pub filter: RecordFilter,
-    /// If this list is not empty, each record must be about one of its texts.
+    /// If this list is not empty, each record must be about one of these subjects.
     pub subjects: Vec<String>,
     /// Where the previous page of results ended.
     pub cursor: Option<SearchCursor>,
-    /// Allows merging similar records of each period of this length.
+    /// If set, similar records may be merged within each period of this length.
     pub merge_period_ms: Option<NonZeroU64>,
     /// Allows larger pages, which list similar records as repeats.
     pub allows_repeats: bool,
@@ -49,9 +49,9 @@ pub struct SearchProgress {
     pub records_scanned: u64,
     /// Where to continue, if there may be more.
     pub next: Option<SearchCursor>,
-    /// The matches that are not sent in full.
+    /// The matching records that repeat an earlier record, and are therefore sent in a short form.
     pub repeats: Vec<RepeatedRecord>,
-    /// Only on the first and the last page.
+    /// Where the audit log begins. This is set only on the first and the last page.
     pub log_start: Option<LogStart>,
 }
 
@@ -107,7 +107,7 @@ impl AuditManager {
         Ok(service.audit_log.find_log_start(service.env.clock.now(), &service.config.identity)?)
     }
 
-    /// Waits until the caller is below its limit of unsent search responses.
+    /// Waits until the caller is below its limit of concurrent searches. A search counts until its response is sent.
     pub(super) async fn await_callers_search_admission(&self, ctx: &RequestContext) -> Result<Admission, Error> {
         let entering = self.searches.await_admission(ctx.caller()?);
         Ok(runtime::timeout(self.service.config.request_wait, entering)

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 /// Records for a reader who follows the audit log, or searches it.
 pub struct AuditTailState {
-    /// Records that exist already.
+    /// The records that were already in the log when the request arrived.
     pub records: VecDeque<NamedRecord>,
     /// The number of the next record.
     pub next: u64,

@@ -23,9 +23,9 @@ pub(super) struct SignedJwt<'a> {
 pub(super) struct JwtValidity {
     not_before: UnixMs,
     expires: UnixMs,
-    /// Computed from the JWT's `iat` and the issuer's maximum age.
+    /// The time at which the JWT becomes too old, computed from its `iat` and the issuer's maximum age.
     too_old_at: UnixMs,
-    /// Applies to a JWT without `iat`. Before this time, the JWT's remaining lifetime exceeds the maximum age.
+    /// A JWT without `iat` is refused before this time, because its remaining lifetime still exceeds the issuer's maximum age.
     too_long_lived_until: UnixMs,
 }
 
@@ -81,7 +81,7 @@ impl SignedJwt<'_> {
         let age_ms = self.issuer.age_ms_max.saturating_add(LEEWAY_MS);
 
         Ok(JwtValidity {
-            // An `iat` in the future would get around the maximum age.
+            // Also refuse the JWT before its `iat`, because an `iat` in the future would bypass the maximum age.
             not_before: UnixMs(time("nbf")?.max(issued).map_or(0, |start| start.0.saturating_sub(LEEWAY_MS))),
             expires: expires.plus_ms(LEEWAY_MS),
             too_old_at: issued.map_or(UnixMs(u64::MAX), |issued| issued.plus_ms(self.issuer.age_ms_max)),
@@ -102,7 +102,8 @@ impl SignedJwt<'_> {
         self.claims.get(&self.issuer.subject_claim).and_then(claim_as_text).ok_or(TokenRefused::UnknownSubject)
     }
 
-    /// Returns the index of the subject's credential that the JWT matches. The error holds the credential that fits best.
+    /// Returns the index in `all` of the credential that the JWT matches. On failure, the error holds the index of the closest match,
+    /// if there is one.
     ///
     /// Expiry and denial are ignored here: a JWT must not fall back to a broader credential because its own credential is no longer
     /// valid.

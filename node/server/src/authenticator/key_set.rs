@@ -25,14 +25,14 @@ pub struct KeySet {
 pub struct SkippedKey {
     /// The entry's position in the list `keys`, starting at 1.
     pub position: u32,
-    /// Empty if it has no valid `kid`.
+    /// The entry's `kid`, or an empty string if the entry has no valid `kid`.
     pub id: String,
     pub reason: SkipReason,
 }
 
 #[derive(Clone, Copy)]
 pub struct SkipReason {
-    /// The rest of a sentence that begins with "the key".
+    /// Why the key was skipped, worded to follow "the key" in a sentence.
     pub text: &'static str,
     /// The error for a set that has no usable key.
     refusal: &'static str,
@@ -141,7 +141,8 @@ fn parse_key(jwk: &Map<String, Value>) -> Result<IssuerKey, SkipReason> {
     Ok(key)
 }
 
-/// RFC 7517 §4.2 and §4.3. Some issuers copy `sign` from the private key.
+/// Returns true if the key's `use` and `key_ops` allow verifying signatures (RFC 7517 §4.2 and §4.3). `sign` is accepted too, because
+/// some issuers copy it from the private key.
 fn is_for_signatures(jwk: &Map<String, Value>) -> bool {
     let operations = match jwk.get("key_ops") {
         Some(Value::Array(all)) => &all[..],

@@ -43,7 +43,7 @@ pub enum PresentedCredential<'a> {
     SigV4 { id: &'a str, session_token: Option<&'a str>, request: SigV4Request<'a> },
 }
 
-/// The result of verifying a token. It holds no secret, because a connection stays open after its node is sealed.
+/// The result of verifying a token. It must hold no secret, because a connection stays open after its node is sealed.
 #[derive(Clone, Debug)]
 pub(crate) struct VerifiedToken {
     pub credential: Arc<Credential>,
@@ -85,21 +85,23 @@ struct AcceptedJwt {
     /// The header and the claims, as they were signed. They prove nothing without the signature.
     message: Arc<str>,
     id: CredentialId,
-    /// Has the versions of the records that the JWT was checked against.
+    /// The authenticated caller. It includes the versions of the records that the JWT was checked against.
     caller: Caller,
-    /// The version of the whole credentials collection, because a new credential may match the JWT better.
+    /// The version of the whole credentials collection when the JWT was checked. Any change matters, because a new credential may match
+    /// the JWT better.
     credentials: Version,
     validity: JwtValidity,
 }
 
-/// The versions of the two collections (credentials and their uses), then the expiry and last use of each credential that has both.
+/// A cache of credential expiries. The array holds the versions of two collections: the credentials and their uses. The list holds the
+/// expiry and the last use of each credential that has both.
 type CredentialExpiries = ([Version; 2], Vec<(UnixMs, CredentialUse)>);
 
 #[derive(Default)]
 pub(crate) struct CredentialCache {
     credentials: RwLock<BTreeMap<CredentialId, Arc<OpenedCredential>>>,
     issuers: RwLock<(Version, Arc<Issuers>)>,
-    /// Keyed by the SHA-256 of the JWT's signature. Hashing a whole JWT takes about three times as long.
+    /// Accepted JWTs, keyed by the SHA-256 of the signature only, because hashing a whole JWT takes about three times as long.
     jwts: RwLock<BTreeMap<Digest, AcceptedJwt>>,
     unstored_uses: Mutex<CredentialUses>,
     pub expiries: Mutex<CredentialExpiries>,
@@ -186,7 +188,7 @@ impl Authenticator<'_> {
         Ok(Proof { opened: opened.ok_or(TokenRefused::Invalid)?, token_end: None, is_from_login: false })
     }
 
-    /// `end` is in seconds.
+    /// Verifies a login. `end` is the login's expiry, in seconds since the Unix epoch.
     fn verify_login(
         &self,
         id: CredentialId,

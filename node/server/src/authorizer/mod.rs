@@ -125,7 +125,8 @@ impl Authorizer {
         let rights = Rights::read(view, encrypted_records.as_ref(), caller)?;
 
         let mut cache = self.cache.write();
-        // Pods get new keys often. If only one entry were evicted, most of the cache would hold keys that are no longer used.
+        // Clear the whole cache when it is full. Pods change their keys often, so if only one entry were evicted, most of the cache
+        // would hold keys that are no longer used.
         if cache.len() >= CACHED_RIGHTS_MAX {
             cache.clear();
         }
@@ -141,7 +142,8 @@ impl CachedRights {
         self.is_current(view) && !buggify!("kept rights are read anew")
     }
 
-    /// Compares the records only once for each revision: every accepted transaction has a new revision.
+    /// Returns true if the records behind the cached rights are unchanged. They are compared only once per revision, which is enough
+    /// because every accepted transaction creates a new revision.
     fn is_current(&self, view: &LedgerView) -> bool {
         let revision = view.applied_position().revision.0;
         if self.current_at_revision.load(Ordering::Relaxed) == revision || mutation!(RightsSeenOnce) {

@@ -15,7 +15,7 @@ pub(in crate::api) fn parse_create_key_with_options(
     mut req: v1::CreateKeyWithOptionsRequest,
 ) -> ConvertResult<(CreateKeyParams, AnnotationChange)> {
     let key = req.key.as_mut().ok_or(bad_field("key", "is missing"))?;
-    // Libraries fill in the outer id. The inner one is the caller's own choice.
+    // Prefer the inner request id, which the caller has chosen. Client libraries fill in the outer id automatically.
     if !key.request_id.is_empty() {
         req.request_id = std::mem::take(&mut key.request_id);
     }

@@ -22,7 +22,7 @@ use tonic::metadata::MetadataMap;
 // These options are headers, because the request messages cannot gain fields. Older nodes ignore them, and send each record in full.
 const MERGE_HEADER: &str = "claviger-merge-seconds";
 const REPEATS_HEADER: &str = "claviger-repeats";
-/// Keeps a message far below 4 MiB.
+/// Maximum number of repeated records in one message. This keeps the message far below 4 MiB.
 const REPEATS_IN_MESSAGE_MAX: usize = 16_384;
 
 /// Pairs of operations: a search for the first also finds the second. The server adds the second operation to the search, because the
@@ -39,7 +39,7 @@ const ALSO_FOUND: [(Operation, Operation); 9] = [
     (Operation::SetRole, Operation::RemoveGrants),
 ];
 
-/// The shorter forms of records that a caller accepts.
+/// The headers with which a caller accepts records in a shorter form: merged, or listed as repeats.
 #[derive(Default, PartialEq, Eq)]
 pub(in crate::api) struct AuditHeaders {
     merge_period_ms: Option<NonZeroU64>,
@@ -209,7 +209,8 @@ fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedR
     }
 }
 
-/// Builds the messages that follow the records that were sent in full.
+/// Builds the last messages of a search response: the repeated records, and then the search progress. They follow the records that were
+/// sent in full.
 pub(in crate::api) fn audit_search_end_responses(progress: SearchProgress) -> Vec<v1::TailAuditResponse> {
     let next_page_token = progress.next.map(|cursor| cursor.to_bytes()).unwrap_or_default().into();
     let searched = v1::AuditSearched {

@@ -20,10 +20,11 @@ use claviger_proto::v1;
 use prost::Message;
 
 const SKIPPED_KEYS_NAMED_MAX: usize = 64;
-/// This limit applies to each call that waits for approval, so that a page of such calls fits into one message.
+/// Size limit for the replaced credentials that are listed with one call that waits for approval. It ensures that a page of such calls
+/// fits into one message.
 const REPLACED_CREDENTIALS_BYTES_MAX: usize = 16 << 10;
 
-/// Secrets and tokens are ASCII.
+/// Converts a secret to text. No data is lost, because secrets and tokens are ASCII.
 fn secret_to_text(secret: SecretBytes) -> String {
     String::from_utf8(secret.expose_owned()).unwrap_or_default()
 }
@@ -142,7 +143,8 @@ pub(in crate::api) fn set_issuer_response(skipped: Vec<SkippedKey>, revision: Re
     v1::SetIssuerResponse { skipped_keys, skipped, revision: revision.0 }
 }
 
-/// `body` is a `SetIssuerRequest`. Returns None if the request names no stored issuer.
+/// Describes the stored issuer that a request would replace. `body` is an encoded `SetIssuerRequest`. Returns None if the request names
+/// no stored issuer.
 pub(super) fn describe_replaced_issuer(
     body: &[u8],
     issuers: &Issuers,

@@ -21,8 +21,8 @@ fn require_nonzero_version(version: u32) -> ConvertResult<u32> {
     if version > 0 { Ok(version) } else { Err(bad_field("version", "must be given; versions count from 1")) }
 }
 
-/// Returns None for all versions. The request must set `all_versions` for this, so that a missing `version` cannot select all versions by
-/// accident.
+/// Returns None if the request selects all versions. The request must set `all_versions` for this, so that a missing `version` cannot
+/// select all versions by accident.
 fn parse_version_or_all(version: u32, all: bool) -> ConvertResult<Option<u32>> {
     match (version, all) {
         (0, true) => Ok(None),
@@ -200,7 +200,7 @@ pub(in crate::api) fn confirm_hsm_backup_response(key: KeyRecord, revision: Revi
     v1::ConfirmHsmBackupResponse { key: Some(key_to_proto(key, revision)), revision: revision.0 }
 }
 
-/// Requires exactly one block, so that custodians cannot be shown a different key from the one that is used.
+/// Parses a public key in PEM. Requires exactly one PEM block, so that the key that custodians are shown is also the key that is used.
 fn parse_one_pem_block(public_key: String) -> ConvertResult<Vec<u8>> {
     let text = parse_bounded_bytes("public_key", public_key.into(), VALUE_BYTES_MAX)?;
     let blocks = pem::parse_many(text).unwrap_or_default();

@@ -179,7 +179,7 @@ fn parse_bounded_bytes(field: &'static str, bytes: Bytes, bytes_max: usize) -> C
     if bytes.len() <= bytes_max { Ok(bytes.into()) } else { Err(InvalidRequest::FieldTooLong(field, bytes_max).into()) }
 }
 
-/// Rounds up, so that only 0 becomes 0.
+/// Converts a duration to milliseconds. Rounds up, so that a nonzero duration never becomes 0.
 fn parse_duration_ms(field: &'static str, given: Option<prost_types::Duration>) -> ConvertResult<Option<u64>> {
     let ms = |given: prost_types::Duration| {
         let seconds = u64::try_from(given.seconds).ok()?;

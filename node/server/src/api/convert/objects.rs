@@ -200,7 +200,7 @@ pub(super) fn parse_tenant_from_parent_field(name: &str) -> ConvertResult<Segmen
 
 fn parse_new_object(object: Option<v1::Object>) -> ConvertResult<NewObject> {
     let object = object.ok_or(bad_field("object", "is missing"))?;
-    // The other kinds need a format, which only KMIP can name.
+    // The other kinds of object need a key format, and only a KMIP request can specify a format.
     let Some(kind @ (ObjectKind::SymmetricKey | ObjectKind::SecretData | ObjectKind::Opaque)) =
         ObjectKind::from_number(object.kind.into())
     else {

@@ -29,7 +29,7 @@ pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResu
     Ok(SetRoleRequest { role, expected: req.expected_revision.map(Revision), idempotency_key })
 }
 
-/// Converts the raw enum number, because the generated accessor of the list would skip unknown numbers.
+/// Parses a role from its raw enum number, because the generated accessor for the list would silently skip unknown numbers.
 fn parse_role_kind(number: i32) -> ConvertResult<RoleKind> {
     match v1::RoleKind::try_from(number) {
         Err(_) | Ok(v1::RoleKind::Unspecified) => Err(bad_request(

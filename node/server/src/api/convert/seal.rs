@@ -219,7 +219,7 @@ pub(in crate::api) fn consent_to_recovery_response(recovery: RecoveryStatus) -> 
     v1::ConsentToRecoveryResponse { recovery: Some(recovery_to_proto(&recovery)) }
 }
 
-/// The custodians who have signed, and the identities of those who have not.
+/// Returns the custodians who have signed, and the identities of the custodians who have not signed yet.
 pub(super) fn signed_and_missing_to_proto(
     ConsentTally { signed, missing }: ConsentTally<'_>,
 ) -> (Vec<v1::Signer>, Vec<String>) {

@@ -13,11 +13,11 @@ use claviger_core::name::VerifyingKey;
 use claviger_env::disk::{AppendFile, DiskFailed};
 use std::num::NonZeroU64;
 
-/// The periods that merged records may have. Each period is a multiple of the previous one. They match the steps of the console's charts,
-/// up to one hour, which is the period that the search for unusual use needs.
+/// The period lengths that merged records may use. Each length is a multiple of the previous length. The lengths match the time steps
+/// of the console's charts. The longest is one hour, because the search for unusual use needs that period.
 const PERIODS_MS: [NonZeroU64; 5] = [minutes(1), minutes(5), minutes(15), minutes(30), minutes(60)];
-/// A summary uses the shortest period that splits its file into no more than this many parts. As a result, a chart of 60 bars covers at
-/// most eight files whose period is too long for the chart.
+/// A summary uses the shortest period length that divides its file into no more than this many periods. So in a chart of 60 bars, at
+/// most eight files have a period that is longer than one bar.
 const PERIODS_IN_FILE_MAX: u64 = 8;
 /// Minimum size of a merged record in a summary.
 const MERGED_RECORD_BYTES_MIN: u64 = 34;

@@ -9,10 +9,11 @@ use claviger_core::time::UnixMs;
 use claviger_env::disk::{AppendFile, DiskFailed};
 use std::sync::Arc;
 
-/// A node rebuilds a summary of any other format, so a new format needs no reader for this one.
+/// Format version of a summary. A node rebuilds any summary that has a different version, so a future version needs no code to read
+/// this version.
 const FORMAT: u16 = 1;
 const SIGNATURE_DOMAIN: &[u8] = b"claviger/v1/audit-summary\0";
-/// More than the longest header with its signature.
+/// Upper bound on the size of a header and its signature, in bytes.
 pub(super) const HEADER_BYTES_MAX: usize = 512;
 const FRAME_HASH_BYTES: usize = 32;
 
@@ -85,7 +86,7 @@ impl TimeSpan {
 /// Consecutive frames of an audit file. A block begins where the block before it ends.
 pub(super) struct Block {
     pub end_byte: u64,
-    /// The number of the next record, and the hash of the last one.
+    /// The state of the hash chain at the end of the block: the number of the next record, and the hash of the block's last record.
     pub end_of_chain: (u64, Digest),
     pub times: TimeSpan,
 }

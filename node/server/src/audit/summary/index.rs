@@ -14,7 +14,7 @@ pub(super) const BLOCKS_MAX: u64 = 1 << 15;
 /// Marks an entry as the last block of a run. The previous entry is the first block of the run.
 const RUN_END: u16 = 1 << 15;
 
-/// Something that a record can mention, as a short hash. If two terms collide, a search only reads more blocks.
+/// A short hash of a search term, such as a key or a caller. A collision is harmless: it only makes a search read more blocks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Term(u32);
 
@@ -49,7 +49,8 @@ pub(super) enum TermTable {
     Tags,
 }
 
-/// The conditions of a query, except its times. A matching record mentions at least one term of each condition.
+/// Converts the conditions of a query, except its time range, to lists of terms. A matching record mentions at least one term from each
+/// list.
 pub(super) fn conditions_of(query: &RecordQuery<'_>) -> Vec<(TermTable, Vec<Term>)> {
     let filter = query.filter;
     let operations = Vec::from_iter(filter.operations.iter().copied().map(Term::of_operation));
@@ -96,7 +97,7 @@ pub(super) struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Blocks must come in ascending order.
+    /// Adds the terms of a record to the index. Calls must come in ascending order of `block`.
     pub fn add(&mut self, record: &AuditRecord, block: u16) {
         let caller = record.caller.as_ref().map(|caller| match self.caller_terms.get(caller) {
             Some(term) => *term,

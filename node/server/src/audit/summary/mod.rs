@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Differs from the prefix of the log, so that `audit verify files/audit-*` gets only the log.
+/// This prefix differs from the prefix of the audit files, so that `audit verify files/audit-*` does not match summaries.
 const SUMMARY_NAME_PREFIX: &str = "summary-";
 /// Opening and verifying a summary takes about as long as reading this much of the log.
 const OPENING_COST_BYTES: usize = 32 << 10;
@@ -34,13 +34,15 @@ const OPENING_COST_BYTES: usize = 32 << 10;
 pub struct SummaryLimits {
     /// Shorter audit files get no summary.
     pub file_bytes_min: u64,
-    /// The part of a file that a search reads for one match.
+    /// Size of a block, which is the amount of the file that a search must read for one match.
     pub block_bytes: u64,
-    /// A summary has no merged records if they would make it larger than this.
+    /// Maximum size of a summary with merged records, as a percentage of its audit file. If the summary would be larger, the merged
+    /// records are left out.
     pub percent_of_file_max: u64,
 }
 
-/// A search reads a file of 1 MiB in a few milliseconds. The table of blocks takes 0.2 % of a file.
+/// The default limits. Files under 1 MiB get no summary, because a search reads them in a few milliseconds. With this block size, the
+/// table of blocks takes 0.2 % of a file's size.
 pub const SUMMARY_LIMITS: SummaryLimits =
     SummaryLimits { file_bytes_min: 1 << 20, block_bytes: 32 << 10, percent_of_file_max: 5 };
 
@@ -58,7 +60,7 @@ struct Backlog {
     is_being_worked_on: bool,
 }
 
-/// What a summary says about a query.
+/// The plan for scanning one audit file for a query, computed from the file's summary.
 pub(super) struct ScanPlan {
     pub ranges: Vec<FrameRange>,
     pub end_position: AuditLogPosition,
@@ -104,7 +106,7 @@ impl Summaries {
         Ok(())
     }
 
-    /// Notes that the node has begun the file after this one.
+    /// Records that audit file `number` is finished, because the node has started the next file.
     pub(super) fn note_finished_file(&self, number: u64, bytes: u64) {
         self.backlog.lock().unfinished_file = number + 1;
         self.request(number, bytes);
@@ -114,7 +116,7 @@ impl Summaries {
         bytes >= self.limits.file_bytes_min && number < self.backlog.lock().unfinished_file
     }
 
-    /// Returns true if this adds the file to the backlog.
+    /// Requests a summary for an audit file. Returns true if this call adds the file to the backlog.
     fn request(&self, number: u64, bytes: u64) -> bool {
         self.needs_summary(number, bytes) && self.backlog.lock().files.insert(number)
     }
@@ -172,15 +174,16 @@ impl Summaries {
         }
     }
 
-    /// Returns None if the file has no usable summary. May add the file's matches to the page directly. In that case the plan reads
-    /// nothing.
+    /// Plans the scan of an audit file. Returns None if the file has no usable summary. If the summary alone answers the query, adds
+    /// the matches to the page and returns a plan that reads nothing.
     pub(super) fn plan_scan(
         &self,
         part: &FilePart<'_>,
         page: &mut ResultPage<'_>,
         key: &VerifyingKey,
     ) -> Option<ScanPlan> {
-        // A reader's end may lie inside a file that was finished later.
+        // Use the summary only if the reader reads to the end of the file. The reader may stop earlier if the file was still being
+        // written when the reader began.
         let (_, from_byte) = part.from;
         let is_rest_of_file = from_byte < part.end_byte && part.file.len() == Ok(part.end_byte);
         if !is_rest_of_file || !self.needs_summary(part.number, part.end_byte) {

@@ -40,12 +40,14 @@ pub(super) fn find_ranges(
     let wanted_count = wanted.iter().filter(|is_wanted| **is_wanted).count();
     let wanted_bytes = audit_file.bytes * wanted_count as u64 / block_count.max(1) as u64;
 
-    // Merged records cover the whole file, and have only the time of their last record.
+    // Merged records can be used only if the query covers the whole file. They summarize all of the file, and each keeps only the time
+    // of its last record.
     let (from_position, _) = from;
     let may_use_merged = period_ms > 0 && is_within_times && from_position.next == first_record;
     if may_use_merged && wanted_bytes > summary.section_bytes(Section::MergedRecords) as u64 {
         let can_answer = fits_periods(&query, &summary.header);
-        // A busy key and a busy caller are in every block, even if that caller never uses that key.
+        // With several conditions, the merged records can prove that nothing matches. The block index often cannot: a busy key and a
+        // busy caller appear in every block, even if that caller never uses that key.
         if can_answer || conditions.len() > 1 {
             let matches = read_merged_matches(summary, &query)?;
             if matches.is_empty() || (can_answer && page.try_add_all(matches)) {
