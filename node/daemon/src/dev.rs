@@ -206,7 +206,7 @@ fn create_or_verify_dev_folder_marker(folder: &Path) -> Result<(), BoxError> {
         Err(e) if e.kind() == io::ErrorKind::NotFound && fs::read_dir(folder)?.next().is_none() => {}
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => return Err(not_ours(e).into()),
         Ok(_) | Err(_) => {
-            let what = "is in use for something else; name an empty or a new folder with --data";
+            let what = "is in use for something else; pass an empty or new folder to --data";
             return Err(format!("{}: {what}", folder.display()).into());
         }
     }

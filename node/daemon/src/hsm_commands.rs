@@ -71,7 +71,7 @@ fn load_config(file: &Path) -> CommandResult<(DaemonConfig, HsmSection)> {
 
 fn test_program(section: ProgramSection, pin_file: Option<&Path>) -> CommandResult<String> {
     if pin_file.is_some() {
-        return Err("[hsm] names a program, which has no PIN".into());
+        return Err("--pin-file does not apply: [hsm] names a program, which has no PIN".into());
     }
 
     let report = format!("the program `{}` has printed the same key twice\n", section.program);

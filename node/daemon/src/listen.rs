@@ -366,7 +366,8 @@ fn log_tls_incompatibility(port: ListenerKind, address: IpAddr, error: &io::Erro
             _ => "it does not support TLS 1.3, which this port needs",
         },
         NoSignatureSchemesInCommon => {
-            "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens], or RSA in [tls.kmip]"
+            "it does not support the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens], or \
+             RSA in [tls.kmip]"
         }
         // If a client supports only RSA key exchange, it sends no key exchange groups. rustls reports the missing groups before it
         // compares the cipher suites.

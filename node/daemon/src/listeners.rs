@@ -268,7 +268,7 @@ fn spawn_peer_listener(
         service: None,
         admit: Box::new(move |leaf, _| parse_peer_certificate(&leaf, &domain).ok()),
         close_reason: Box::new(move |peer: &PeerCertificate| {
-            members.is_key_of_retired_member(&peer.key).then_some("the node of this connection has left the cluster")
+            members.is_key_of_retired_member(&peer.key).then_some("the peer on this connection has left the cluster")
         }),
         more_follows: Box::new(|| false),
         clock: Arc::new(MachineClock),

@@ -247,7 +247,7 @@ impl PeerConnectionPool {
 
         *cause = DialFailure::UntrustedCertificate;
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let leaf = leaf.ok_or_else(|| io::Error::other("the peer showed no certificate"))?;
+        let leaf = leaf.ok_or_else(|| io::Error::other("the peer presented no certificate"))?;
         let from = parse_peer_certificate(leaf, &configs.domain).map_err(io::Error::other)?;
         let expires_at = parse_leaf_certificate(leaf).map_or(UnixMs(0), |f| f.expires_at);
         let chain = ProvenChain::new(stream.get_ref().1, self.tls.clone(), ListenerKind::Peers, generation);

@@ -78,7 +78,7 @@ impl OutgoingBody {
 fn resource_exhausted_trailers() -> HeaderMap {
     let mut trailers = HeaderMap::new();
     let status = Status::resource_exhausted(
-        "this node has too many large responses that clients have not read yet; read yours, then try again",
+        "this node has too many large responses that clients have not read yet; read your pending responses, then try again",
     );
     status.add_header(&mut trailers).expect("plain words");
     trailers

@@ -48,7 +48,7 @@ impl PinSource {
 
         let from = "standard input".to_owned();
         if read.is_err() || kept.size_bytes() == 0 {
-            return Err(format!("{from}: there is no PIN in it"));
+            return Err(format!("{from}: no PIN could be read"));
         }
         Ok(PinSource { from, read: Box::new(move || Ok(SecretBytes::from_vec(kept.expose().to_vec()))) })
     }

@@ -60,7 +60,9 @@ pub fn build_runtime_and_run_node(
     hardening::try_lock_memory_and_log();
     hardening::check_open_files_limit(config.limits.connections.saturating_add(config.limits.handshakes));
     // Install the TLS crypto provider explicitly. Otherwise a library might choose a different provider.
-    aws_lc_rs::default_provider().install_default().map_err(|_| "a TLS provider was installed before ours")?;
+    aws_lc_rs::default_provider()
+        .install_default()
+        .map_err(|_| "cannot install the TLS crypto provider: another provider is already installed")?;
 
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if config.limits.threads > 0 {
@@ -248,7 +250,7 @@ fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartEr
 /// Aborts the process without a graceful shutdown. After a failed write, the disk's contents are unknown, so the node must not send
 /// another response.
 fn abort_on_disk_failure(failure: &claviger_env::disk::DiskFailed) {
-    tracing::error!(error = %failure, "the disk failed; the process ends at once, so that no answer depends on that \
+    tracing::error!(error = %failure, "the disk failed; the process exits at once, so that no response depends on the failed \
                                        write");
     notify_systemd(&[NotifyState::Status(&format!("ended: {failure}"))]);
     std::process::abort();

@@ -107,7 +107,7 @@ impl fmt::Display for CompactionFailed {
                 let needed = needed_bytes.div_ceil(1 << 20);
                 write!(
                     f,
-                    "rewriting the tables needs {needed} MiB of free space, and the disk has {free} MiB: make room"
+                    "rewriting the tables needs {needed} MiB of free space, and the disk has {free} MiB: free some disk space"
                 )
             }
             CompactionFailed::OldFilesRemain(count) => {

@@ -50,7 +50,7 @@ impl SoftHsm {
 
     fn check_connected(&self) -> Result<(), HsmFailed> {
         if self.disconnected.load(Ordering::Relaxed) {
-            Err(HsmFailed::Unavailable("it was taken out".into()))
+            Err(HsmFailed::Unavailable("the HSM is disconnected".into()))
         } else {
             Ok(())
         }

@@ -94,7 +94,7 @@ impl HsmKeyFailed {
             }
             HsmKeyFailed::Doubled => "the HSM's token has several keys with this ID: delete all but the right one",
             HsmKeyFailed::Extractable => {
-                "the key could leave the HSM, so it is not used: it must be sensitive, and not extractable unless it is attached with \
+                "the key could leave the HSM, so it is not used: it must be sensitive, and may be extractable only if it is attached with \
                  --exportable-under-wrap"
             }
             HsmKeyFailed::WrongSignature => {
@@ -139,7 +139,7 @@ pub enum HsmFailed {
 impl fmt::Display for HsmFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            HsmFailed::CannotDecrypt => f.write_str("its key cannot decrypt this"),
+            HsmFailed::CannotDecrypt => f.write_str("the HSM's key cannot decrypt this data"),
             HsmFailed::Unavailable(why) | HsmFailed::NeedsOperator(why) => f.write_str(why),
         }
     }

@@ -78,7 +78,8 @@ pub async fn generate_random_bytes(
 ) -> CallResult<v1::GenerateRandomBytesResponse> {
     call!(session, GenerateRandomBytes, |service, ctx| {
         if ![UNSPECIFIED, SOFTWARE].contains(&req.protection_level) {
-            let why = "must be SOFTWARE: random bytes come from the node, not from an HSM, as with `claviger random`";
+            let why =
+                "must be SOFTWARE: as with `claviger random`, random bytes come from the node and not from an HSM";
             return Err(BadField("protection_level", why).into());
         }
         let Ok(length @ 1..=RANDOM_BYTES_MAX) = usize::try_from(req.length_bytes) else {

@@ -247,7 +247,7 @@ pub async fn update_crypto_key_version(
     req: v1::UpdateCryptoKeyVersionRequest,
 ) -> CallResult<v1::CryptoKeyVersion> {
     if req.update_mask.unwrap_or_default().paths != ["state"] {
-        return Err(BadField("update_mask", "must name state, and nothing else").into());
+        return Err(BadField("update_mask", "must contain only the field `state`").into());
     }
 
     let version = req.crypto_key_version.unwrap_or_default();

@@ -94,7 +94,9 @@ fn alternative_for_method(method: &str) -> &'static str {
             "names are never deleted; `claviger key destroy` destroys the material"
         }
         "GetRetiredResource" | "ListRetiredResources" => "destroyed keys stay in `claviger key list`",
-        "ListKeyRings" => "every key ring exists; `claviger key list` shows the keys of all rings as RING.KEY",
+        "ListKeyRings" => {
+            "key rings are not stored, so every ring name is valid; `claviger key list` shows the keys of all rings as RING.KEY"
+        }
         "SetIamPolicy" => "use `claviger role grant` and `claviger role revoke`",
         "GetIamPolicy" | "TestIamPermissions" => "use `claviger role list`",
         "GetLocation" | "ListLocations" => "locations are ignored; `claviger operator status` shows the nodes",

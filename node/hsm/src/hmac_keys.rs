@@ -53,7 +53,8 @@ fn generate_locked_key(session: &Session, template: &[Attribute]) -> Result<Obje
     }
 
     tracing::warn!(
-        "the HSM cannot make a key both unmodifiable and uncopyable; check in its manual that a user with the PIN cannot set CKA_DERIVE"
+        "the HSM cannot make a key both unmodifiable and uncopyable; check in the HSM's manual that a user with the PIN \
+         cannot set CKA_DERIVE"
     );
     for lock in all {
         match generate(&[lock]) {
@@ -74,7 +75,7 @@ pub(crate) fn read_check_value(session: &Session, key: ObjectHandle) -> Result<V
     }
     if session.get_attributes(key, &[AttributeType::Derive])?.contains(&Attribute::Derive(true)) {
         return Err(HsmKeyFailed::Unsupported(
-            "the key has CKA_DERIVE, which can reveal it; set CKA_DERIVE to false".into(),
+            "the key has CKA_DERIVE set, so derived keys could reveal it; set CKA_DERIVE to false".into(),
         )
         .into());
     }
@@ -103,6 +104,12 @@ pub(crate) fn derive(
 
 fn compute_hmac(session: &Session, key: ObjectHandle, input: &[u8]) -> Result<Secret32, Failure> {
     let output = SecretBytes::from_vec(session.sign(&Mechanism::Sha256Hmac, key, input)?);
-    let wrong_length = || HsmKeyFailed::Unsupported(format!("its HMAC has {} bytes", output.size_bytes())).into();
+    let wrong_length = || {
+        HsmKeyFailed::Unsupported(format!(
+            "the HSM returned an HMAC of the wrong length: {} bytes",
+            output.size_bytes()
+        ))
+        .into()
+    };
     Secret32::copy_from(output.expose()).ok_or_else(wrong_length)
 }

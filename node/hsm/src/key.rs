@@ -115,7 +115,7 @@ impl TokenKey {
     pub fn check_still_decrypts(&self, session: &Raw) -> SessionResult<()> {
         let unlocked = self.decrypt_or_unwrap_secret(session, &self.witness, WITNESS)?;
         if !constant_time_eq(unlocked.expose(), &sha256(&[WITNESS]).0) {
-            return Err(SessionFailed::Module("it does not decrypt to the data that it encrypted".into()));
+            return Err(SessionFailed::Module("the decrypted test data differs from the original".into()));
         }
         Ok(())
     }
@@ -183,7 +183,8 @@ impl TokenKey {
             return Err(SessionFailed::Module("the device does not return the nonce that it used".into()));
         }
 
-        let length = u8::try_from(nonce.len()).map_err(|_| SessionFailed::Module("its nonce is too long".into()))?;
+        let length =
+            u8::try_from(nonce.len()).map_err(|_| SessionFailed::Module("the device's nonce is too long".into()))?;
         let head = if nonce.len() == NONCE_BYTES { vec![GCM] } else { vec![GCM_OTHER_NONCE, length] };
         Ok([&head, nonce, &sealed].concat())
     }
@@ -250,7 +251,7 @@ impl TokenKey {
 }
 
 fn other_mechanism_error() -> SessionFailed {
-    SessionFailed::Module("it was encrypted with another mechanism".into())
+    SessionFailed::Module("the data was encrypted with another mechanism".into())
 }
 
 /// PKCS #11 gives the length of the tag in bits.

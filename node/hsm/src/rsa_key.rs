@@ -70,7 +70,7 @@ impl OaepHash {
 fn read_public_key(session: &Session, private_key: ObjectHandle) -> SessionResult<OaepPublicEncryptingKey> {
     let attributes = session.get_attributes(private_key, &[AttributeType::Modulus, AttributeType::PublicExponent])?;
     let [Attribute::Modulus(modulus), Attribute::PublicExponent(exponent)] = &attributes[..] else {
-        return Err(SessionFailed::Module("the RSA key does not show its modulus and exponent".into()));
+        return Err(SessionFailed::Module("the token does not return the RSA key's modulus and exponent".into()));
     };
 
     let numbers = PublicKeyAttributes::Rsa { modulus, exponent };

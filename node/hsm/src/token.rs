@@ -166,7 +166,7 @@ impl Pkcs11Library {
             [slot] => Ok(slot),
             [] if failures.is_empty() => Err(SessionFailed::Module(format!("there is no token {label:?}"))),
             [] => Err(SessionFailed::Module(format!("the token {label:?} was not found: {}", join_distinct(failures)))),
-            [..] => Err(SessionFailed::Module(format!("there are several tokens {label:?}"))),
+            [..] => Err(SessionFailed::Module(format!("there are several tokens labelled {label:?}"))),
         }
     }
 
@@ -202,22 +202,21 @@ fn check_login_is_safe(tries: &PinFlags, just_started: bool) -> SessionResult<()
         return Err(SessionFailed::Locked(LOCKED_MESSAGE));
     }
     if tries.final_try {
-        let message = "one more wrong PIN would lock the token: log in by hand, which resets the count";
+        let message = "one more wrong PIN would lock the token: log in by hand with the correct PIN to reset the count of wrong PINs";
         return Err(SessionFailed::Locked(message));
     }
     if tries.one_was_wrong && just_started {
         // This node itself may have sent the wrong PIN, if a supervisor keeps restarting it. Wait, so that the restarts do not
         // quickly lock the token.
-        let message =
-            "a wrong PIN was tried at the token, so the node waits a minute after its start before it logs in";
+        let message = "a wrong PIN was tried at the token, so the node waits a minute after startup before logging in";
         return Err(SessionFailed::Module(message.into()));
     }
     Ok(())
 }
 
 /// Used only for a wrong PIN, because `TokenWorker` recognizes a wrong PIN by this message.
-pub(crate) const PIN_REFUSED_MESSAGE: &str = "the token refused the PIN, and the node does not try it again: write the right one \
-                                  into its file";
+pub(crate) const PIN_REFUSED_MESSAGE: &str = "the token refused the PIN, and the node does not try it again: write the correct PIN \
+                                  into the PIN file";
 
 const LOCKED_MESSAGE: &str =
     "the token is locked, because too many wrong PINs were tried: unlock it with the vendor's tools";
@@ -263,7 +262,7 @@ impl TokenSession {
     }
 }
 
-pub(crate) const LOGGED_OUT_MESSAGE: &str = "the token has ended the node's login";
+pub(crate) const LOGGED_OUT_MESSAGE: &str = "the token has logged the node out";
 
 pub(crate) fn is_logged_in(raw: &Raw) -> Result<bool, Error> {
     Ok(matches!(raw.get_session_info()?.session_state(), SessionState::RwUser | SessionState::RoUser))
@@ -301,7 +300,9 @@ pub(crate) fn generate_and_test_key(
         Ok(key) => Ok((key, objects)),
         Err(error) => Err(match destroy_objects(raw, &objects) {
             Ok(()) => error,
-            Err(other) => SessionFailed::Module(format!("{error}; and the token cannot remove that key: {other}")),
+            Err(other) => {
+                SessionFailed::Module(format!("{error}; deleting the new key from the token also failed: {other}"))
+            }
         }),
     }
 }
@@ -333,10 +334,10 @@ pub(crate) fn load_tested_key(raw: &Raw, label: &str, entropy: &dyn Entropy) -> 
     match find_slot_keys(raw, label)?[..] {
         [key] => check_and_test_key(raw, key, entropy),
         [] => Err(SessionFailed::Module(format!(
-            "the token has no AES key {label:?}, and no such RSA key: make one with `clavigerd hsm-key`, or remove `key` if the \
-             token only holds HSM keys"
+            "the token has no AES key {label:?}, and no RSA key with that label: create a key with `clavigerd hsm-key`, or \
+             remove `key` if the token only holds HSM keys"
         ))),
-        [..] => Err(SessionFailed::Module(format!("the token has several keys {label:?}"))),
+        [..] => Err(SessionFailed::Module(format!("the token has several keys labelled {label:?}"))),
     }
 }
 
@@ -354,7 +355,7 @@ fn check_and_test_key(raw: &Raw, key: ObjectHandle, entropy: &dyn Entropy) -> Se
         return TokenKey::with_working_cipher(raw, key, entropy);
     }
     Err(SessionFailed::Module(
-        "the key can leave the token, so it is not used: make another with `clavigerd hsm-key`".into(),
+        "the key can leave the token, so it is not used: create a non-extractable key with `clavigerd hsm-key`".into(),
     ))
 }
 

@@ -120,8 +120,9 @@ impl<'a> Attribute<'a> {
 
         match self.name {
             NAME => Ok(StoredAttribute::Name(self.value.required_field(Tag::NameValue)?.as_text()?.into())),
-            name if forbids_export => Err(ResultReason::FeatureNotSupported
-                .with_message(format!("the attribute {name} cannot forbid Get: withhold the right `export` instead"))),
+            name if forbids_export => Err(ResultReason::FeatureNotSupported.with_message(format!(
+                "the attribute {name} cannot forbid Get: to prevent export, do not grant the `export` right"
+            ))),
             name if NOT_ENFORCED.contains(&name) => Err(ResultReason::FeatureNotSupported
                 .with_message(format!("this server does not enforce {name}: use Activate and Revoke"))),
             name if minor_version_that_added_attribute(name).is_some() => {

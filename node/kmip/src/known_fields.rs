@@ -24,7 +24,7 @@ pub fn check_batch_item(operation: KmipOperation, item: &TtlvItem) -> Result<()>
     };
     if payload.fields_with_tag(single).count() > 1 {
         return Err(KmipFailure::invalid_message(format!(
-            "this operation takes one {single}: send a batch item for each"
+            "this operation takes one {single} only: send a separate batch item for each one"
         )));
     }
 

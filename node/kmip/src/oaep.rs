@@ -44,7 +44,7 @@ pub fn parse_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<OaepInput> {
     parameters.refuse_unknown_fields(CRYPTOGRAPHIC_PARAMETERS)?;
     if parameters.optional_field(Tag::PaddingMethod, TtlvItem::as_enumeration)? != Some(OAEP) {
         return Err(ResultReason::FeatureNotSupported.with_message(
-            "RSA needs the PaddingMethod OAEP: with PKCS #1 v1.5 or none, errors would help an attacker to decrypt",
+            "RSA needs the PaddingMethod OAEP: with PKCS #1 v1.5 or no padding, error responses would help an attacker decrypt data",
         ));
     }
 

@@ -354,7 +354,7 @@ fn parse_id_or(req: &TtlvItem, placeholder: Option<ObjectId>) -> Result<ObjectId
     match (req.find_field(Tag::UniqueIdentifier), placeholder) {
         (None, Some(id)) => Ok(id),
         (None, None) => Err(ResultReason::MissingData.with_message(
-            "no earlier operation of this batch has found or made exactly one object: send a UniqueIdentifier",
+            "send a UniqueIdentifier: no earlier operation of this batch has found or created exactly one object",
         )),
         (Some(id), _) => Ok(id.as_text()?.parse().unwrap_or(ObjectId([0; 16]))),
     }

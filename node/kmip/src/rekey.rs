@@ -85,7 +85,7 @@ impl ReplacementRequest for RekeyRequest {
 
         let mut new = self.0.clone().with_defaults(&inherited).into_new_object(ObjectKind::SymmetricKey);
         if new.spec.algorithm != old.spec.algorithm || new.spec.length_bits != old.spec.length_bits {
-            let why = "must match the old key; for another kind of key, use Create";
+            let why = "must match those of the old key; for another kind of key, use Create";
             return Err(InvalidRequest::BadField("the algorithm and the length", why));
         }
 

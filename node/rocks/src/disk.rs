@@ -46,7 +46,7 @@ impl RocksDisk {
         let tables = Arc::new(Tables::open(folder)?);
         let writer =
             GroupCommitWriter::start(SyncedTables { tables: tables.clone(), times: sync_times.clone() }, fatal);
-        let writer = writer.map_err(|e| system_error(path, "cannot start the writer of", &e))?;
+        let writer = writer.map_err(|e| system_error(path, "cannot start the writer thread for", &e))?;
 
         // These are our own lock file and RocksDB's lock file.
         let sentinel_files = [SentinelFile::new(path.join("lock"))?, SentinelFile::new(path.join("tables/LOCK"))?];
@@ -102,7 +102,7 @@ fn run_on_own_thread<E: From<DiskFailed> + Send + 'static>(
     Box::pin(async move {
         let failed = |cause: String| DiskFailed { operation, cause };
         started.map_err(|e| failed(e.to_string()))?;
-        receiver.await.unwrap_or_else(|_| Err(failed("the thread has ended".into()).into()))
+        receiver.await.unwrap_or_else(|_| Err(failed("the disk worker thread has ended".into()).into()))
     })
 }
 

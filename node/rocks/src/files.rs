@@ -286,7 +286,7 @@ impl AppendFile for OpenAppendFile {
         if state.is_still_at_path(&self.path).map_err(|e| to_disk_error(DOING, &e))? {
             return Ok(false);
         }
-        state.restore_to_path(&self.path).map(|()| true).map_err(|e| to_disk_error("writing a removed file again", &e))
+        state.restore_to_path(&self.path).map(|()| true).map_err(|e| to_disk_error("restoring a deleted file", &e))
     }
 }
 

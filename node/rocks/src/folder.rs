@@ -37,7 +37,7 @@ impl fmt::Display for OpenFailed {
             OpenFailed::Damaged { folder, cause } => write!(
                 f,
                 "the data folder {} is damaged or was written by a newer release ({cause}); \
-                 if an older release was started on it, start the newer one again; else do not repair it: replace the node",
+                 if an older release was started on it, start the newer one again; otherwise do not repair it: replace the node",
                 folder.display()
             ),
             OpenFailed::System { path, operation, cause } => write!(f, "{operation} {}: {cause}", path.display()),

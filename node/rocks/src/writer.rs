@@ -104,7 +104,7 @@ fn batch_size_bytes(batch: &Batch) -> usize {
 }
 
 fn writer_ended_error() -> DiskFailed {
-    DiskFailed { operation: "writing a batch", cause: "the writer has ended".into() }
+    DiskFailed { operation: "writing a batch", cause: "the writer thread has ended".into() }
 }
 
 #[cfg(test)]

@@ -431,7 +431,7 @@ fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Optio
         r.reject_value(
             "protocols",
             "allow_stale_ms",
-            "this applies only to Transit, AWS, Google and KMIP, which are all off; turn one on, or remove this",
+            "this applies only to Transit, AWS, Google and KMIP, which are all off; enable one of them, or remove this setting",
         );
     }
 
@@ -450,7 +450,7 @@ fn read_token_certificate(r: &mut ConfigReader, protocols: Option<&Protocols>) -
     r.require_absent("tls.tokens", "ca", "the ports for tokens never ask for a client's certificate; remove this");
 
     let is_unused = protocols.is_some_and(|protocols| protocols.tokens == TokenPorts::default());
-    let problem = "no port shows this certificate; set transit, grpc or aws under [tokens], or remove it";
+    let problem = "no port shows this certificate; set transit, grpc or aws under [tokens], or remove this section";
     read_optional_certificate(r, "tls.tokens", is_unused.then_some(problem))
 }
 
@@ -458,7 +458,7 @@ fn read_kmip_certificate(r: &mut ConfigReader, protocols: Option<&Protocols>) ->
     r.require_absent("tls.kmip", "ca", "KMIP clients need a certificate from the CA in [tls.clients]; remove this");
 
     let is_unused = protocols.is_some_and(|protocols| protocols.kmip.is_none());
-    let problem = "no port shows this certificate; set listen under [kmip], or remove it";
+    let problem = "no port shows this certificate; set listen under [kmip], or remove this section";
     read_optional_certificate(r, "tls.kmip", is_unused.then_some(problem))
 }
 

@@ -61,7 +61,7 @@ pub async fn run_and_read_stdout(settings: &ProgramSection, limit: Duration) -> 
     let failure = match ended {
         Ok(Ok(status)) if status.success() => return Ok(stdout),
         Ok(Ok(status)) => format!("failed ({status})"),
-        Ok(Err(error)) => format!("cannot be waited for: {error}"),
+        Ok(Err(error)) => format!("was started, but waiting for it to exit failed: {error}"),
         Err(_) => format!("did not end within {} s, and was killed", limit.as_secs()),
     };
     let message = summarize_stderr(&stderr);

@@ -91,7 +91,10 @@ impl CallerVerifier {
         if let Err(fault) = check_key_usage(&*self.any_name, leaf, &intermediates, now) {
             let uri = parse_leaf_certificate(leaf).map(|leaf| leaf.uris.join(" ")).unwrap_or_default();
             if self.warned.is_first(uri.clone()) {
-                tracing::warn!(?uri, "accepted a certificate under [tls.clients], although {fault}; issue it again");
+                tracing::warn!(
+                    ?uri,
+                    "accepted a certificate under [tls.clients], although {fault}; reissue the certificate"
+                );
             }
         }
         Ok(verified)

@@ -68,7 +68,7 @@ impl OwnExpiryWarnings {
 
         let runbook = "deploy/runbooks/renew-certificates.md";
         if has_expired {
-            tracing::error!(setting, %expires_at, runbook, "this node's own certificate or CA has expired; renew it, without a restart");
+            tracing::error!(setting, %expires_at, runbook, "this node's own certificate or CA has expired; renew it (no restart is needed)");
         } else {
             let days_left = left_ms / DAY_MS;
             tracing::warn!(setting, %expires_at, days_left, runbook, "this node's own certificate or CA expires soon; renew it");

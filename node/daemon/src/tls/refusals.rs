@@ -85,11 +85,11 @@ impl RefusalLoggingVerifier {
         } else {
             let section = self.section;
             let workloads = if section == "tls.clients" {
-                ", and [tls.workloads] those for the workloads of a trust domain"
+                ", and [tls.workloads] lists the CAs for the workloads of each trust domain"
             } else {
                 ""
             };
-            tracing::warn!(?uri, ?issuer, %why, "refused a certificate of this issuer; `ca` under [{section}] names the authorities that are accepted{workloads}");
+            tracing::warn!(?uri, ?issuer, %why, "refused a certificate of this issuer; `ca` under [{section}] lists the accepted CAs{workloads}");
         }
     }
 

@@ -41,7 +41,7 @@ pub(super) fn parse_node_identity(cert_info: &LeafCertificate) -> Result<(Segmen
     let [uri] = cert_info.uris.as_slice() else { return Err("a node's certificate needs exactly one URI name") };
     let identity: Identity = uri.parse().map_err(|_| "its URI is not spiffe://{domain}/claviger/node/{number}")?;
     if identity.kind != IdentityKind::Node {
-        return Err("the certificate is not a node's");
+        return Err("the certificate is not a node's certificate");
     }
     let number = parse_node_id(identity.name.as_str()).ok_or("its URI does not end in a node's number")?;
     Ok((identity.domain, number))
