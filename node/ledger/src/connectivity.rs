@@ -265,7 +265,7 @@ impl Connectivity {
             tracing::warn!(
                 lost = ?lost.iter().map(|node| node.0).collect::<Vec<_>>(),
                 successor = successor.0,
-                "this leader cannot call these members, or they cannot call it: it transfers the lead to a better connected node"
+                "transferring leadership to a better connected node, because calls between this leader and these members fail"
             );
             successor
         } else if is_witness && let Some(successor) = choose_open_voter(&replication, own.len(), &reports) {

@@ -130,7 +130,7 @@ impl HandOver {
         }
         let Some(successor) = self.find_successor(None, limit).await else { return false };
 
-        tracing::warn!(successor, "the disk of this leader hangs or is slow: it transfers the lead");
+        tracing::warn!(successor, "transferring leadership, because the disk of this leader hangs or is slow");
         // This call fails only if Raft has stopped. If the transfer message is lost, the other voters still elect a leader, because
         // this node stops sending heartbeats.
         let _ = self.raft.trigger().transfer_leader(successor).await;

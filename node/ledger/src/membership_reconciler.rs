@@ -71,7 +71,7 @@ impl MembershipReconciler {
 
         tracing::info!(?step, "changing Raft's membership to match the member list");
         let taken = runtime::timeout(SLOW_DISKS_WAIT, self.execute_step(step.clone(), lead)).await;
-        taken.map_err(|_| "it has not been confirmed yet")?.map(|()| Some(step))
+        taken.map_err(|_| "the change was not confirmed before the timeout")?.map(|()| Some(step))
     }
 
     /// Executes one membership change. If it fails, the leader tries again after a pause.

@@ -234,7 +234,7 @@ impl NodeFiles {
         reader.expect_end().map_err(|cause| damaged(&cause))?;
 
         if signed_genesis.genesis != genesis {
-            return Err(damaged(&"it begins with another genesis"));
+            return Err(damaged(&"it does not begin with the pinned genesis"));
         }
 
         let chain = ConfigChain::verify_from_genesis(signed_genesis, configs.clone(), member_list)

@@ -117,7 +117,7 @@ impl OldKeyRemover {
             // Drop the cached outgoing snapshot, because it pins a view. A running transfer continues, but if it is interrupted, it
             // restarts with a new snapshot.
             *self.shared_state.outgoing_snapshot.lock() = None;
-            self.warn_if_due(&mut next_warning, "a snapshot that contains them is still being sent or saved");
+            self.warn_if_due(&mut next_warning, "a snapshot that contains the old keys is still being sent or saved");
             runtime::sleep(BACKGROUND_INTERVAL).await;
         }
         Ok(())

@@ -67,7 +67,7 @@ impl fmt::Display for FrameRejection {
             FrameRejection::OtherKey => "the certificate's key is not the one in the member list",
             FrameRejection::OtherDisk => "the sender's disk is not the one in the member list",
             FrameRejection::OlderRelease => {
-                "the sender's release does not read the cluster's feature level: install a newer one on it"
+                "the sender's release does not support the cluster's feature level: upgrade the sender"
             }
             FrameRejection::UnexpectedMembership => "a membership names nodes that are not in the member list",
             FrameRejection::Unsigned => "the batch is not signed by this cluster",

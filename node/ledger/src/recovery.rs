@@ -88,7 +88,7 @@ pub(crate) async fn carry_out_stored_mandate(
     if !in_time || !add_recovery_writes_if_source_exists(disk, node, log, pinned, &stored_mandate.signed, &mut batch)? {
         tracing::error!(
             in_time,
-            "the custodians' mandate has expired, or does not match this node, and was deleted: ask for another"
+            "deleted the custodians' mandate, because it has expired or does not match this node: request a new mandate"
         );
         let mut batch = Batch::default();
         delete_mandate(&mut batch);

@@ -58,13 +58,13 @@ impl fmt::Display for RollbackLoss {
         match self {
             RollbackLoss::Start { held, known } => write!(f, "it records {held} starts, but there were {known}"),
             RollbackLoss::DuplicateStart { start } => {
-                write!(f, "it has no data from another start with the number {start}")
+                write!(f, "the node has already made start number {start} on another copy of this disk")
             }
             RollbackLoss::Vote { held, known } => {
                 let held = held.map_or(0, |held| held.term);
                 write!(
                     f,
-                    "its last vote is of term {held}, but it voted for node {} in term {}",
+                    "its last stored vote is in term {held}, but the node voted for node {} in term {}",
                     known.node, known.term
                 )
             }

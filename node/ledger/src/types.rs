@@ -269,9 +269,11 @@ impl fmt::Display for PinRefused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PinRefused::OtherGenesis => f.write_str("another genesis is pinned on this node"),
-            PinRefused::OtherCluster => f.write_str("the genesis is of another cluster than the configuration"),
+            PinRefused::OtherCluster => {
+                f.write_str("the genesis names a different cluster than this node's configuration")
+            }
             PinRefused::NotMember => f.write_str("the genesis does not list this node with this disk"),
-            PinRefused::InitBegun => f.write_str("the log has begun"),
+            PinRefused::InitBegun => f.write_str("this node's Raft log is already in use"),
             PinRefused::Disk(failed) => failed.fmt(f),
         }
     }
@@ -305,7 +307,9 @@ pub enum InitializeFailed {
 impl fmt::Display for InitializeFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            InitializeFailed::NotInitialized => "no pinned genesis lists these voters",
+            InitializeFailed::NotInitialized => {
+                "no genesis is pinned, or the pinned genesis does not list all of these voters"
+            }
             InitializeFailed::AlreadyInitialized => "the cluster was initialised before",
             InitializeFailed::Stopped => "the ledger has stopped",
         })
@@ -397,13 +401,13 @@ impl fmt::Display for FatalError {
             FatalError::Diverged { index, checkpoint } => {
                 write!(
                     f,
-                    "this node's state differs from the cluster's as of entry {checkpoint}, as the checkpoint at entry \
-                     {index} shows: keep its disk, and replace the node"
+                    "this node's state differs from the cluster's as of entry {checkpoint}, according to the checkpoint at entry \
+                     {index}: keep its disk, and replace the node"
                 )
             }
             FatalError::Outvoted { index } => write!(
                 f,
-                "this node's state differs from the cluster's as of entry {index}, as most nodes report: keep its \
+                "this node's state differs from the cluster's as of entry {index}, according to most voters: keep its \
                  disk, and replace the node"
             ),
             FatalError::TruncatedApplied { index } => write!(f, "this node has applied changes that the cluster does not have, from log entry {index} on: keep its disk, and \
@@ -434,7 +438,7 @@ impl fmt::Display for FatalError {
             ),
             FatalError::Rehearsal => f.write_str(
                 "this node only rehearses a restore, and has reached the real cluster: destroy its disk, and rehearse on a \
-                 host that reaches none of its nodes",
+                 host that cannot reach any node of the real cluster",
             ),
             FatalError::Abandoned => f.write_str("the initialization was abandoned: start the node again"),
             FatalError::Mandated => f.write_str("the custodians have given their mandate: start the node again"),

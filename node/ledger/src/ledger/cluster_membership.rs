@@ -178,7 +178,8 @@ impl Ledger {
             stored
         });
 
-        let ended = || DiskFailed { operation: "keeping the custodians' mandate", cause: "the node is ending".into() };
+        let ended =
+            || DiskFailed { operation: "storing the custodians' mandate", cause: "the node is shutting down".into() };
         storing.await.unwrap_or_else(|_| Err(ended()))
     }
 
@@ -346,6 +347,6 @@ impl LedgerParts {
 async fn run_uncancellable<T: Send + 'static>(
     work: impl Future<Output = Result<T, PinRefused>> + Send + 'static,
 ) -> Result<T, PinRefused> {
-    let ended = DiskFailed { operation: "changing the genesis", cause: "the node is ending".into() };
+    let ended = DiskFailed { operation: "changing the genesis", cause: "the node is shutting down".into() };
     runtime::spawn(work).await.unwrap_or(Err(PinRefused::Disk(ended)))
 }

@@ -349,7 +349,7 @@ async fn halt_when_raft_stops(
 
     let reason = match died.map(|m| m.running_state) {
         Ok(Err(fatal)) => fatal.to_string(),
-        Ok(Ok(())) | Err(_) => "its task is gone".into(),
+        Ok(Ok(())) | Err(_) => "the Raft task has exited".into(),
     };
     halt.halt(FatalError::Raft(reason));
 }

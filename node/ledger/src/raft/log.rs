@@ -427,7 +427,7 @@ impl RaftLogStorage<Types> for RaftLog {
         let (stored, truncation_count) = {
             let mut cache = self.0.cache.lock();
             if cache.closed {
-                return Err(io::Error::other("the founding is being abandoned"));
+                return Err(io::Error::other("cannot append: the cluster init is being abandoned"));
             }
             for entry in entries {
                 let bytes = encode(&entry);
@@ -465,7 +465,7 @@ impl RaftLogStorage<Types> for RaftLog {
         let from = last.map_or(0, |l| l.index + 1);
         if from < self.0.applied_end.load(Ordering::Relaxed) && !mutation!(TruncationKeepsApplied) {
             self.0.halt.halt(FatalError::TruncatedApplied { index: from });
-            return Err(io::Error::other("Raft wants to truncate what was applied"));
+            return Err(io::Error::other("Raft tried to truncate log entries that are already applied"));
         }
 
         let truncation_count = {

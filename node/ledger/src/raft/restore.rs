@@ -60,7 +60,9 @@ impl fmt::Display for RestoreFailed {
             RestoreFailed::NotEmpty => f.write_str("the node belongs to a cluster, or is receiving a snapshot already"),
             RestoreFailed::Broken(why) => why.fmt(f),
             RestoreFailed::OtherCluster => f.write_str("the node is configured for another cluster or region"),
-            RestoreFailed::NoCustodians => f.write_str("that cluster has no custodians who could give a mandate"),
+            RestoreFailed::NoCustodians => {
+                f.write_str("the snapshot's cluster has no custodians who could sign a mandate")
+            }
             RestoreFailed::Disk(failed) => failed.fmt(f),
         }
     }

@@ -258,7 +258,7 @@ impl SnapshotReceiver {
             Ok(SnapshotPart::Chunk(chunk)) => self.store_chunk(staging, progress, chunk).await,
             Ok(SnapshotPart::End(_)) => self.verify_complete_snapshot(staging, received.vote, pinned).await,
             Err(_) if is_end_part(&staged.progress, &received.part) => {
-                self.delete_invalid_snapshot_and_fail(staging, "its end does not fit what came before it").await
+                self.delete_invalid_snapshot_and_fail(staging, "its end part does not match the chunks received").await
             }
             // A chunk that this node already has was sent again, because its sender got no answer.
             Err(_) if is_repeated_chunk(&staged.progress, &received.part) => {
@@ -282,7 +282,7 @@ impl SnapshotReceiver {
             let position = space == Space::Machine && StoredLogPosition::is_position_key(&pair.key);
             if !position && !is_replicated_state_key(space, &pair.key) {
                 return self
-                    .delete_invalid_snapshot_and_fail(staging, "it holds an entry that no state can have")
+                    .delete_invalid_snapshot_and_fail(staging, "it contains an entry that is not allowed in a state")
                     .await;
             }
             writes.put(space, pair.key, pair.value);
@@ -405,7 +405,7 @@ pub(crate) fn verify_staged_snapshot(
             "its revision or transaction count does not match its header",
         ),
         (sum.applied.time == header.time, "its time does not match its header"),
-        ((sum.shared, sum.local) == (header.shared, header.local), "its header names another state hash"),
+        ((sum.shared, sum.local) == (header.shared, header.local), "its state hash does not match its header"),
         (
             machine.config_chain().newest_config().is_some_and(|h| h.config.generation == header.generation),
             "its generation does not match its header",

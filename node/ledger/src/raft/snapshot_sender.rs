@@ -41,7 +41,7 @@ impl std::fmt::Display for ChunkingFailed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             ChunkingFailed::Disk(failed) => failed.fmt(f),
-            ChunkingFailed::TooLong => f.write_str("the state is longer than a snapshot may be"),
+            ChunkingFailed::TooLong => f.write_str("the state exceeds the maximum size of a snapshot"),
         }
     }
 }

@@ -66,7 +66,7 @@ impl StoredLogPosition {
         let bound = last.slice(at..);
         let last = last.slice(..at);
         if bound[..] != digest_bound_to_state(&state, &[&last, &membership]).0 {
-            return Err(damaged("it was stored with another state"));
+            return Err(damaged("it was stored together with a different state"));
         }
 
         let last = Some(decode::<LogId>(last).map_err(|cause| damaged(&cause))?);
@@ -237,7 +237,7 @@ impl StateMachineStore {
                         pending.applied.outcomes.extend(applied.outcomes);
                     }
                     Err(why) => {
-                        tracing::warn!(index, ?why, "an entry has no effect, and was skipped");
+                        tracing::warn!(index, ?why, "skipped a log entry that cannot be applied");
                         let suggests_later_generation = why == SkipReason::LaterGeneration;
                         let sign = DivergenceSign { index, witness: None, suggests_later_generation };
                         self.shared_state.divergence.record(sign);
@@ -329,7 +329,7 @@ impl StateMachineStore {
         verified: ReceivedSnapshot,
     ) -> io::Result<()> {
         if self.log.is_closed_for_appends() {
-            return Err(io::Error::other("the founding is being abandoned"));
+            return Err(io::Error::other("cannot install a snapshot: the cluster init is being abandoned"));
         }
         let ReceivedSnapshot { mut machine, mut staging } = verified;
         self.mark_disk_feature_level(machine.feature_level()).await?;
@@ -506,7 +506,9 @@ impl RaftStateMachine<Types> for StateMachineStore {
         let position = StoredLogPosition { last: meta.last_log_id, membership: meta.last_membership.clone() };
         match image {
             SnapshotContent::Verified(proven) => self.install_verified_snapshot(position, *proven).await,
-            SnapshotContent::Own(_) => Err(io::Error::other("a node does not install its own state")),
+            SnapshotContent::Own(_) => {
+                Err(io::Error::other("cannot install a snapshot that this node has created itself"))
+            }
         }
     }
 
@@ -528,7 +530,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let snapshot_sender = self.snapshot_sender.take().transpose()?.flatten().map(Arc::new);
-        let snapshot_sender = snapshot_sender.ok_or_else(|| io::Error::other("there is no founding yet"))?;
+        let snapshot_sender = snapshot_sender
+            .ok_or_else(|| io::Error::other("cannot build a snapshot: the cluster is not initialized"))?;
 
         self.shared_state.counters.count_snapshot_taken();
         Ok(Snapshot { meta: snapshot_sender.meta().clone(), snapshot: SnapshotContent::Own(snapshot_sender) })

@@ -133,7 +133,7 @@ impl http_body::Body for CheckedBody {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose()? {
                 Some(frame) => self.received.extend_from_slice(&frame.into_data().unwrap_or_default()),
                 None if self.received.is_empty() => return Poll::Ready(None),
-                None => return Poll::Ready(Some(Err(Status::internal("the body ends inside a message")))),
+                None => return Poll::Ready(Some(Err(Status::internal("the body ends with a partial message")))),
             }
         }
     }

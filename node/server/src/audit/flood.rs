@@ -68,7 +68,7 @@ impl AuditLog {
         };
 
         async move {
-            let ended = DiskFailed { operation: "writing the audit log", cause: "the node is ending".into() };
+            let ended = DiskFailed { operation: "writing the audit log", cause: "the node is shutting down".into() };
             written.wait_for(Clone::clone).await.unwrap_or(Err(ended.into()))
         }
     }

@@ -89,7 +89,9 @@ async fn scan_range(
         let piece_bytes = PIECE_BYTES.min(page.bytes_left).min((range.end_byte - byte) as usize);
         let piece = file.read_at(byte, piece_bytes)?;
         if piece.is_empty() {
-            return Err(DiskFailed { operation: "reading a file", cause: "it ends too early".into() }.into());
+            return Err(
+                DiskFailed { operation: "reading a file", cause: "the file is shorter than expected".into() }.into()
+            );
         }
 
         byte += piece.len() as u64;

@@ -66,15 +66,15 @@ async fn flush_retry_and_restore_log_loop(service: Weak<Service>) {
             Ok(Some(file)) => tracing::error!(
                 file,
                 "a file of the audit log was removed while this node writes it: the node writes the whole file again; find out what \
-                 removes files there, and keep it out of the data folder"
+                 removes files in the data folder, and stop it"
             ),
             Err(_) if last_logged == restored.as_ref().err().cloned() => {}
             Err((file, why)) => tracing::error!(
                 file,
                 %why,
                 "a file of the audit log was replaced or changed while this node writes it: keep a copy of the folder, and find \
-                 out what changes files there; if another file has its name, move that file away while this node runs, and \
-                 the node will write its own file again"
+                 out what changes files there; if a different file now has the audit file's name, move it away \
+                 while this node runs, and the node will write its own file again"
             ),
         }
         last_logged = restored.err();

@@ -145,7 +145,7 @@ impl AuditManager {
                         Some(_) => {}
                         None => tracing::error!(
                             record = ?record_key,
-                            "the audit record of a change cannot be read from the state, so the audit logs may lack it"
+                            "the audit record of a change cannot be read from the state, so the change may be missing from the audit logs"
                         ),
                     }
                 }

@@ -74,7 +74,7 @@ impl KeySet {
                 Ok(key) if keys.iter().any(|kept| kept.id == key.id) => reason!("has the `kid` of an earlier key"),
                 Ok(key) if is_taken(&key.id) => reason!("has a `kid` of another issuer with the same `iss`"),
                 Ok(_) if keys.len() >= keys_max => {
-                    reason!("is over the limit of 64 signing keys, or of 16 below feature level 8")
+                    reason!("is over the limit of 64 signing keys (16 if the feature level is below 8)")
                 }
                 Ok(key) => {
                     keys.push(key);
@@ -102,7 +102,7 @@ fn has_secret(entry: &Value) -> bool {
 fn parse_key(jwk: &Map<String, Value>) -> Result<IssuerKey, SkipReason> {
     let text = |name| text_member(jwk, name);
     if !is_for_signatures(jwk) {
-        return Err(reason!("is not for signing JWTs, by its `use` or `key_ops`"));
+        return Err(reason!("is not for signing JWTs, according to its `use` or `key_ops`"));
     }
 
     let key_type = match (text("kty"), text("crv")) {

@@ -65,7 +65,7 @@ pub(in crate::api) fn parse_confirm_snapshot(req: v1::ConfirmSnapshotRequest) ->
         Ok(v1::BackupProblem::Unspecified) => None,
         Ok(v1::BackupProblem::LostChanges) => Some(BackupProblem::LostChanges),
         Ok(v1::BackupProblem::EarlierBackupsGone) => Some(BackupProblem::EarlierBackupsGone),
-        Err(_) => return Err(bad_request("problem must be a known problem")),
+        Err(_) => return Err(bad_request("`problem` has a value that this node does not know")),
     };
 
     Ok(SnapshotConfirmation { lineage, point, problem })

@@ -105,7 +105,7 @@ pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> Convert
     let version_id = if req.version_id.is_empty() || sample.is_some() {
         None
     } else {
-        let expected = "must be the 36 bytes from the export, 28 bytes if release 0.2.0 made the export, or a sample";
+        let expected = "must be the 36-byte id from the export (28 bytes if release 0.2.0 made the export), or a ciphertext sample";
         Some(VersionId::from_bytes(&req.version_id).map_err(|_| bad_field("version_id", expected))?)
     };
 

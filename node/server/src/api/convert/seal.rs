@@ -263,12 +263,12 @@ fn member_probe_result_to_proto(member: &MemberAnswer) -> v1::MemberAnswer {
             "no answer: the host is off, or cannot be reached from this node".to_owned()
         }
         MemberProbeResult::NoAnswer(PortState::NoListener) => {
-            "the host is there, and refuses the connection".to_owned()
+            "the host is reachable, but refuses the connection".to_owned()
         }
         MemberProbeResult::NoAnswer(PortState::NoTls) => {
-            "accepts the connection, but speaks no TLS: a proxy, or a node that hangs".to_owned()
+            "accepts the connection, but does not answer with TLS: it may be a proxy, or a node that hangs".to_owned()
         }
-        MemberProbeResult::NoAnswer(PortState::Tls) => "speaks TLS, but does not talk to this node".to_owned(),
+        MemberProbeResult::NoAnswer(PortState::Tls) => "a TLS server answers, but this node cannot query it".to_owned(),
     };
 
     v1::MemberAnswer { node: member.node.0, address: member.address.clone(), answer }

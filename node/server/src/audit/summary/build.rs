@@ -33,7 +33,7 @@ pub(super) fn summarize_file(
     key: VerifyingKey,
 ) -> Result<(Header, Sections), AuditLogFailed> {
     let audit_file = FileIdentity::read(number, file)?;
-    let too_short = || DiskFailed { operation: "reading a file", cause: "it ends too early".into() };
+    let too_short = || DiskFailed { operation: "reading a file", cause: "the file is shorter than expected".into() };
     let start = read_start_frame(file, None, key)?.ok_or_else(too_short)?;
     let (start_position, start_byte) = start;
     let block_bytes = limits.block_bytes.max(audit_file.bytes.div_ceil(BLOCKS_MAX));
