@@ -99,8 +99,7 @@ async fn finish_resharing_loop(unsealer: Weak<Unsealer>) {
             && (notified || is_leader || was_pending)
             && let Err(why) = unsealer.activate_new_shares_if_agreed().await
         {
-            tracing::warn!(%why, "new shares that all holders accepted could not replace the old ones yet; the node \
-                                  tries again");
+            tracing::warn!(%why, "all holders have accepted the new shares, but activating them failed; the node will retry");
         }
 
         was_pending = is_pending;

@@ -136,7 +136,7 @@ impl ScheduleScan<'_> {
             );
 
             for (record_key, _) in found.iter().filter(|(_, one)| one.is_none()) {
-                tracing::error!(record = ?record_key, "the record of a destroyed object cannot be read, so its material stays");
+                tracing::error!(record = ?record_key, "the record of a destroyed object cannot be read, so its material is not deleted");
             }
             for due in found.iter().filter_map(|(_, one)| one.as_ref()).filter(|one| one.until <= now) {
                 let clocks = self.cached_voter_clocks().await?;
@@ -180,7 +180,7 @@ impl ScheduleScan<'_> {
         let leapt = self.service.clock_watch.read_and_detect_jump().since_jump.is_some()
             || self.clocks.is_some_and(|voters| voters.jumped);
         if leapt && !mutation_ignores_clock_leaps() {
-            return Some("a day after the last leap of a clock");
+            return Some("one day after the last clock jump");
         }
         (!self.may_destroy).then_some("within an hour")
     }

@@ -23,7 +23,7 @@ impl LedgerObserver {
     /// Sets the unsealer. Earlier transactions need no update, because the node is sealed and has no cached keys.
     pub(crate) fn set_unsealer(&self, unsealer: &Arc<Unsealer>) {
         let bound = self.unsealer.set(Arc::downgrade(unsealer));
-        assert!(bound.is_ok(), "a watcher serves one node");
+        assert!(bound.is_ok(), "the observer's unsealer must be set only once");
     }
 
     fn unsealer(&self) -> Option<Arc<Unsealer>> {
@@ -73,8 +73,7 @@ impl Unsealer {
             Ok(false) => {}
             Ok(true) => crate::task::spawn_detached(self.clone().send_root_to_nodes_that_missed_it()),
             Err(why) => {
-                tracing::warn!(%why, "the cluster has a new root key, which this node did not receive: it seals \
-                                      itself");
+                tracing::warn!(%why, "this node seals itself, because it did not receive the cluster's new root key");
                 crate::task::spawn_detached(self.seal_for_missing_root());
             }
         }

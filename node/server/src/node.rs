@@ -55,7 +55,7 @@ impl fmt::Display for NodeStartFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             NodeStartFailed::Ledger(why) => why.fmt(f),
-            NodeStartFailed::Matrix(rpc) => write!(f, "no line of the policy's matrix says who may call {rpc}"),
+            NodeStartFailed::Matrix(rpc) => write!(f, "the access policy has no rule for who may call {rpc}"),
             NodeStartFailed::AuditLog(why) => write!(f, "the audit log: {why}"),
             NodeStartFailed::IdentityKeyMismatch => f.write_str(
                 "the key in [tls.peers] is not the key of this data folder, and a node cannot change its key: put the old key back, \

@@ -68,7 +68,7 @@ impl UnsealedKeys {
             return Err(UnavailableReason::Contended.into());
         }
         if root.number() != config.root || root.commitment(&config.lineage) != config.root_commitment {
-            return Err(Error::Internal(InternalError("the root key is not the one that the cluster config names")));
+            return Err(Error::Internal(InternalError("the root key does not match the cluster config")));
         }
         check_records_match_config(config, view)?;
 

@@ -25,8 +25,8 @@ const REACH_WAIT: Duration = Duration::from_secs(3);
 const NO_MAJORITY: &str = "after this change no majority of the voters could be reached, and the cluster would stop: bring a lost node back \
                            first, or replace it";
 /// The error for a change after which most voters would answer too slowly for heartbeats.
-const VOTERS_TOO_SLOW: &str = "after this change most voters would answer too late to keep a leader: first set \
-     round_trip_ms in [raft] on every node, to more than the round-trip time between the voters";
+const VOTERS_TOO_SLOW: &str = "after this change most voters would answer too late to keep a leader: on every node, first set \
+    round_trip_ms in [raft] to more than the round-trip time between the voters";
 /// Pause before a node that has not confirmed is asked again.
 const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(100);
 

@@ -96,7 +96,7 @@ impl Membership {
 
         if !led_at_first && !leads() {
             return Err(InvalidRequest::FailedPrecondition(
-                "this node does not lead: ask the leader, which the cluster status names",
+                "this node is not the leader: find the leader in the cluster status, and send the request there",
             )
             .into());
         }
@@ -118,7 +118,7 @@ impl Membership {
         let problem = match status.member {
             _ if status.votes != Some(true) => "does not vote; choose a voter",
             Some(member) if member.disk.is_witness() => {
-                "is a witness, which would hand the leadership on to another node; choose another voter"
+                "is a witness, and a witness does not keep the leadership; choose another voter"
             }
             _ if status.report.is_none() => "does not answer; choose another voter",
             _ => return Ok(()),

@@ -88,14 +88,14 @@ impl Membership {
     ) -> Result<(), String> {
         let member = discovered.member_list().and_then(|member_list| member_list.member(seed.node));
         if member.is_none_or(|m| m.key != seed.key || m.role == MemberRole::Retired) {
-            return Err("it is not a member any more".into());
+            return Err("the contacted node is not a member any more".into());
         }
 
         let response =
             self.service.env.network.call(&seed.address, empty_discovery_frame(ticket.lineage), ANSWER_WAIT).await;
         let listener = response.map_err(|why| why.to_string())?.from;
         if listener.key != seed.key || listener.claimed_id != seed.node {
-            return Err("another node listens there".into());
+            return Err("another node listens at that member's address".into());
         }
 
         let frame = Frame { kind: FrameKind::Join, body: self.signed_join_request(ticket).encode_to_vec().into() };
@@ -133,8 +133,8 @@ impl Membership {
         let supported = FeatureLevel::from_reported(request.feature_level);
         if supported < level {
             return Err(format!(
-                "the cluster has feature level {level}, and the release on the joining node reads levels up to {supported}: install the \
-                 release that the members run"
+                "the cluster has feature level {level}, but the release on the joining node only supports levels up to \
+                 {supported}: install the release that the members run"
             ));
         }
 

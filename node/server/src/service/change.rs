@@ -23,7 +23,7 @@ pub(super) const CHANGE_ATTEMPTS_MAX: usize = 64;
 /// The error with which a rehearsal node refuses changes. A change on that node would be lost with the node's disk. For example, a new
 /// key would be lost, and with it all data that the key encrypted.
 const REHEARSAL_REFUSAL: &str =
-    "this node only rehearses a restore, and takes no changes: name the nodes of the real cluster in CLAVIGER_ADDR";
+    "this node only rehearses a restore, and takes no changes: set CLAVIGER_ADDR to the nodes of the real cluster";
 
 /// The idempotency key of a call, together with the content of its request. None if the caller sent no key.
 pub type OptionalIdempotencyKey = Option<IdempotencyKey>;

@@ -56,8 +56,8 @@ impl Service {
             return Err(PeerCallFailed::Refused("another node answers at that address".into()));
         }
 
-        let response =
-            A::decode(answer.body).map_err(|_| PeerCallFailed::Refused("its answer cannot be read".into()))?;
+        let response = A::decode(answer.body)
+            .map_err(|_| PeerCallFailed::Refused("the peer's answer cannot be decoded".into()))?;
         Ok((answer.from, response))
     }
 

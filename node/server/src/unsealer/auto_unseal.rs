@@ -121,10 +121,10 @@ impl<F: Into<Error>> From<F> for AutoUnsealBlocked {
 }
 
 pub(super) const BLOCKED_BY_MANUAL_SEAL: &str = "it was sealed by hand: custodians must open it";
-const BLOCKED_DURING_RECOVERY: &str =
-    "custodians must open it: it was sealed by hand, or other nodes answered when it should go on without them";
-const BLOCKED_BY_OLD_MANDATE: &str =
-    "its mandate to continue alone is old: check that the other nodes are still lost, and then let custodians open it";
+const BLOCKED_DURING_RECOVERY: &str = "custodians must open it: it was sealed by hand, or other nodes answered just as it was \
+    about to recover without them";
+const BLOCKED_BY_OLD_MANDATE: &str = "its mandate to continue alone is too old: check that the other nodes are still lost, and \
+    then let custodians open it";
 const BLOCKED_BY_TWO_FACTOR_SLOTS: &str = "only custodians and an HSM together open this cluster";
 const BLOCKED_BY_SEAL_ALL: &str = "the cluster was sealed as a whole: custodians must open it first";
 
@@ -161,7 +161,9 @@ pub(crate) async fn probe_hsm_loop(unsealer: Weak<Unsealer>) {
         unsealer.auto_unseal.record_probe_result(probed, runtime::now() - began);
 
         if unsealer.service.seal.is_open() && unsealer.is_required_hsm_lost() {
-            tracing::error!("the node seals itself until its HSM answers again, as its configuration says");
+            tracing::error!(
+                "the node seals itself until its HSM answers again, because its configuration requires the HSM"
+            );
             unsealer.seal_for_lost_hsm().await;
         }
 

@@ -335,7 +335,7 @@ impl Unsealer {
         let slot = decide::read_slots(view)?
             .into_iter()
             .find(|s| s.kind == kind)
-            .ok_or(InternalError("no slot is locked by these shares"))?;
+            .ok_or(InternalError("no key slot can be unlocked with these shares"))?;
 
         let slot_kek = SlotKek::from_unsealing_secret(unsealing, &context, slot.number);
         let root = match by_hsm {

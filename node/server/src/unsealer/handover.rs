@@ -288,11 +288,11 @@ impl Unsealer {
         let root_response::Step::Key(response) =
             self.call_peer_with_root_protocol_step(member, hello, HELLO_WAIT).await?
         else {
-            return Err("it answered with something else".into());
+            return Err("the peer sent an unexpected response".into());
         };
 
         let key = verify_one_time_key(&response, lineage, seal_epoch, member, nonce)
-            .ok_or("its one-time key is not signed by it")?;
+            .ok_or("the peer's one-time key does not have the peer's signature")?;
         if reason.requires_possession_proof()
             && !self.service.seal.is_valid_possession_proof(&key, response.root, &response.holding)
         {
@@ -324,7 +324,7 @@ impl Unsealer {
             root_response::Step::Key(_)
             | root_response::Step::Unlocked(_)
             | root_response::Step::HsmKeyTested(_)
-            | root_response::Step::HsmGenerates(_) => Err("it answered with something else".into()),
+            | root_response::Step::HsmGenerates(_) => Err("the peer sent an unexpected response".into()),
         }
     }
 
@@ -347,7 +347,7 @@ impl Unsealer {
             return Err("it has left the cluster".into());
         }
         if !may_get_root(member) {
-            return Err("it is a witness".into());
+            return Err("the peer is a witness".into());
         }
         if opened.seal_epoch != key.seal_epoch {
             return Err("the region was sealed meanwhile".into());
@@ -356,7 +356,7 @@ impl Unsealer {
         let root = if let TransferReason::NextRoot(next) = reason { next } else { &opened.root };
         let sealed =
             key_transport::seal_root_to_one_time_key(root, key, &mut entropy::new_drbg(&*self.service.env.entropy));
-        sealed.ok_or_else(|| "its one-time key is not a valid public key".into())
+        sealed.ok_or_else(|| "the peer's one-time key is not a valid public key".into())
     }
 
     pub(crate) async fn call_peer_with_root_protocol_step(
@@ -371,9 +371,9 @@ impl Unsealer {
         let (from, response) = result.map_err(|e| e.to_string())?;
 
         if from.key != member.key {
-            return Err("its certificate does not belong to the member".into());
+            return Err("the peer's certificate does not belong to the expected member".into());
         }
-        response.step.ok_or_else(|| "its answer is empty".into())
+        response.step.ok_or_else(|| "the peer's answer is empty".into())
     }
 
     /// Answers a peer's message about the root key.
@@ -426,7 +426,7 @@ impl Unsealer {
             (seal_history.seals_since_start(), self.service.seal.is_open())
         };
         let lineage = self.service.ledger.lineage().ok_or("this node belongs to no cluster yet")?;
-        let nonce: [u8; 32] = hello.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
+        let nonce: [u8; 32] = hello.nonce.as_ref().try_into().map_err(|_| "the nonce is not 32 bytes long")?;
 
         let now = self.service.env.clock.boottime();
         // The sender measured the ages when it sent this message. Add the longest time that the message may have been in transit.
@@ -439,11 +439,14 @@ impl Unsealer {
         let late =
             !open && asked.is_none() && self.seal_history.lock().was_sealed_or_started_after_shares(share_age, now);
         if late {
-            return Err("this node was sealed, or started, after those shares were brought".into());
+            return Err("this node was sealed or started after the custodians offered their shares".into());
         }
 
         if !open && hello.after_restart && self.auto_unseal.requires_custodians() {
-            return Err("an operator has sealed this node, and the custodians came for another one".into());
+            return Err(
+                "an operator has sealed this node, and the custodians offered their shares to open a different node"
+                    .into(),
+            );
         }
 
         let secret = KemSecret::from_seed(Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
@@ -478,7 +481,8 @@ impl Unsealer {
         }
 
         let root = key_transport::open_root(&give.sealed_root, &pending_transfer.key, &pending_transfer.secret);
-        let root = root.ok_or("the root key was sealed for another moment")?;
+        let root =
+            root.ok_or("the received root key cannot be decrypted: it was encrypted for a different transfer")?;
         if !pending_transfer.requested
             && root.commitment(&signed_config.config.lineage) == signed_config.config.root_commitment
         {

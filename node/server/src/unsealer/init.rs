@@ -42,10 +42,9 @@ const INITIALIZED: &str = "; that cluster was initialized";
 const IN_A_CLUSTER: &str = "belongs to a cluster that was initialized. If this node was a member of it, check that its \
                             disk is mounted; if the data is lost, follow the runbook lost-node.md. For a new cluster, \
                             take that node out of [peers] here";
-const EARLIER_DATA: &str = "has data already. If an initialization did not finish there, `claviger operator init \
-                            --abandon` clears it. If it belongs to a cluster that is still needed, take it out of \
-                            [peers] here. Only if its data is not needed, empty its data folder, start it and try \
-                            again";
+const EARLIER_DATA: &str = "has data already. If an initialization did not finish there, `claviger operator init --abandon` clears \
+    it. If it belongs to a cluster that is still needed, take it out of [peers] here. If you are sure that its data is not needed, \
+    empty its data folder, start it and try again";
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct InitRequest {
@@ -203,7 +202,7 @@ impl Unsealer {
                 Err(InvalidRequest::BlockedByNode(node, why).into())
             }
             Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => {
-                tracing::warn!(node = node.0, "a configured node cannot be reached to initialize it");
+                tracing::warn!(node = node.0, "cannot initialize the cluster: a configured node is unreachable");
                 let reason = match self.service.find_dial_failure(node) {
                     Some(failure) => UnavailableReason::NodeUnreachable(node, failure.describe()),
                     None => UnavailableReason::NoQuorum,
@@ -313,7 +312,7 @@ impl Unsealer {
     /// Answers the node that initializes the cluster.
     pub(crate) async fn handle_init_step_from_peer(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, String> {
         if !self.service.config.addresses.contains_key(&from.claimed_id) {
-            return Err("the founder is not in this node's configuration".into());
+            return Err("the node that initializes the cluster is not in this node's configuration".into());
         }
 
         let step = decode_body::<peer::FoundRequest>(body)?.step.ok_or("the frame is empty")?;
@@ -336,14 +335,14 @@ impl Unsealer {
             return Err(format!("{HAS_DATA}{initialized}"));
         }
         if self.restored_snapshot().is_some() {
-            return Err("this node waits for the custodians' mandate to continue from a restored snapshot".into());
+            return Err("this node holds a restored snapshot, and waits for custodians to sign a mandate for it".into());
         }
         if enrol.cluster != self.service.config.cluster.as_str() || enrol.region != self.service.config.region.as_str()
         {
             return Err("this node is configured for another cluster or region".into());
         }
 
-        let nonce: [u8; 32] = enrol.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
+        let nonce: [u8; 32] = enrol.nonce.as_ref().try_into().map_err(|_| "the nonce is not 32 bytes long")?;
         let member = self.service.own_member_entry();
         let signature = crypto::sign(&self.service.config.identity, &enrolment_bytes_to_sign(&nonce, &member));
         Ok(peer::Enrolment {
@@ -373,7 +372,7 @@ impl Unsealer {
             genesis.member_list.members.iter().map(|m| &m.node).eq(self.service.config.addresses.keys());
         let fits_config = names_this_node && names_sender && is_same_cluster && has_same_nodes;
         if !fits_config || !crypto::verify(&from.key, &bytes, &signature) {
-            return Err("the genesis does not say what this node's configuration says".into());
+            return Err("the genesis does not match this node's configuration".into());
         }
 
         self.service.ledger.pin_genesis(&genesis).await.map_err(|e| e.to_string())?;
@@ -385,7 +384,7 @@ impl Unsealer {
         match self.service.ledger.lineage() {
             None => Ok(()),
             Some(_) if self.service.ledger.has_init_begun() => {
-                Err("the log of this node holds an initialization already".into())
+                Err("this node's log already contains an initialization".into())
             }
             Some(lineage) if lineage.0[..] == request.lineage[..] && request.ask => Ok(()),
             Some(lineage) if lineage.0[..] == request.lineage[..] => {

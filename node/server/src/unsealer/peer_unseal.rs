@@ -213,7 +213,7 @@ impl Unsealer {
             return Err("only custodians open nodes in this cluster".into());
         }
         if !self.service.seal.is_open() {
-            return Err("this node is sealed itself".into());
+            return Err("the node that was asked is also sealed".into());
         }
 
         let view = self.service.ledger.view();
@@ -222,7 +222,7 @@ impl Unsealer {
         // wait for custodians.
         let was_open = view.record(&RecordKey::from_number(Table::AuditHead, node.0)).is_some();
         if !was_open || member.is_none_or(|member| member.role == MemberRole::Retired) {
-            return Err("it has never been open, or has left".into());
+            return Err("it has never been open, or has left the cluster".into());
         }
 
         if decide::requires_custodians_and_hsm(&decide::read_slots(&view).map_err(|e| e.to_string())?) {

@@ -28,10 +28,10 @@ use std::collections::BTreeSet;
 
 const NOTHING_TO_REHEARSE: &str =
     "this node has no snapshot to rehearse with: give it one with `claviger operator snapshot restore`";
-const IS_REHEARSAL: &str = "this node asks its custodians for a rehearsal: add --rehearsal, or, to restore the cluster for good, give it the \
-                            snapshot again";
+const IS_REHEARSAL: &str = "this node has already asked its custodians for a rehearsal: add --rehearsal. For a real restore, give \
+    the node the snapshot again";
 const IS_REAL: &str =
-    "this node asks its custodians to restore the cluster for good: to rehearse it, give it the snapshot again";
+    "this node has already asked its custodians for a real restore. For a rehearsal, give the node the snapshot again";
 
 /// The options of a request to begin a recovery.
 #[derive(Clone, Debug, Default)]
@@ -380,9 +380,9 @@ fn has_signatures_for_other_staying_nodes(pending: &PendingRecovery, now: &Manda
 const OTHERS_STAY: &str = "custodians are signing a mandate that names other nodes to stay: name the same nodes \
                            after --with, or start this node again to ask for another mandate";
 const NOT_WITH_A_SNAPSHOT: &str =
-    "a node that continues from a snapshot continues alone: leave --with out, and let other nodes join afterwards";
-const OLD_RELEASES: &str = "some members may run a release that cannot read such a mandate: leave --with out, and let other nodes join \
-                            afterwards";
+    "a node that recovers from a snapshot must recover alone: leave --with out, and let other nodes join afterwards";
+const OLD_RELEASES: &str = "some members may run a release that cannot read a mandate in which other nodes stay: leave --with out, \
+    and let other nodes join afterwards";
 
 #[cfg(test)]
 mod tests;

@@ -369,7 +369,7 @@ impl Unsealer {
         let cut = |_| "a field of the share offer has the wrong length".to_string();
         let offer = ShareOffer {
             ceremony: CeremonyId(message.ceremony.as_ref().try_into().map_err(cut)?),
-            index: message.index.try_into().map_err(|_| "there is no share of that number")?,
+            index: message.index.try_into().map_err(|_| "the share index is out of range")?,
             sealed_share: message.sealed_share.into(),
             proofs: PossessionProof::from_bytes(&message.shown)
                 .map_err(|_| "a field of the share offer has the wrong length")?,
@@ -400,7 +400,7 @@ impl Unsealer {
             }
             Err(Error::Unavailable(why)) => Ok(not_opened_response(why.kind().as_str())),
             Err(Error::Internal(cause)) => {
-                tracing::error!(%cause, "a share that another node has passed on is not valid");
+                tracing::error!(%cause, "a share that another node forwarded is not valid");
                 Ok(not_opened_response(""))
             }
             Err(other) => Err(other.to_string()),
@@ -428,8 +428,9 @@ fn is_authentic_ceremony(running_ceremony: &RunningCeremony, from: &PeerCertific
 }
 
 const UNEXPECTED_RESPONSE: Error = Error::Internal(InternalError("the ceremony's host sent an unexpected response"));
-const HOST_BROKEN: Error =
-    Error::Internal(InternalError("the ceremony's host cannot open with the shares; its log says why"));
+const HOST_BROKEN: Error = Error::Internal(InternalError(
+    "the node that hosts the ceremony could not be opened with the shares; see that node's log",
+));
 
 fn not_opened_response(why: &str) -> ceremony_response::Step {
     ceremony_response::Step::NotOpened(peer::NotOpened { why: why.to_owned() })

@@ -200,7 +200,7 @@ impl Service {
             self.build_audit_record(&AuditRecordFields::new(Some(Operation::BeginUnseal), OutcomeCode::Opened(by)));
 
         if let Err(why) = self.audit_log.append_record(record) {
-            tracing::error!(%why, "the opening of the node is not in the audit log yet");
+            tracing::error!(%why, "the node was opened, but this could not be written to the audit log yet");
         }
     }
 }

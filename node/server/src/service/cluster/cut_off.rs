@@ -60,7 +60,10 @@ impl Service {
 
         if is_cut_off && !was_cut_off {
             let seconds = self.time_left_without_leader().unwrap_or_default().as_secs();
-            tracing::warn!(seconds, "this node is cut off from the leader, and keeps using keys for this long");
+            tracing::warn!(
+                seconds,
+                "this node is cut off from the leader, and keeps using keys for the given number of seconds"
+            );
             self.cut_off.began.notify_waiters();
         } else if was_cut_off && !is_cut_off && self.probe.current_failure().is_some() {
             tracing::warn!("this node no longer uses keys without a leader");

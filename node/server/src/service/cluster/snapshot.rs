@@ -50,7 +50,7 @@ impl Service {
         // Refuse on a rehearsal node, because its snapshot would look like the newest backup.
         if self.ledger.is_restore_rehearsal() {
             return Err(InvalidRequest::FailedPrecondition(
-                "this node only rehearses a restore: save the real cluster",
+                "this node only rehearses a restore: save the real cluster instead",
             )
             .into());
         }

@@ -7,8 +7,8 @@ use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{KeyName, Revision};
 use claviger_core::policy::Action;
 
-const MAY_STILL_ENCRYPT: &str = "is unreachable, and may still encrypt with this key version under the rule serve_cut_off: wait until it is back or \
-     its time is over. If the version has leaked, add --leaked";
+const MAY_STILL_ENCRYPT: &str = "is unreachable, and may still encrypt with this key version under the rule serve_cut_off: wait \
+    until it is back or its lease has expired. If the version has leaked, add --leaked";
 
 /// The learners that have not confirmed the state of a key.
 #[derive(Default)]

@@ -90,7 +90,7 @@ impl Service {
             (_, Some(named)) if exists(named) => {
                 ctx.set_audit_subject(subject::for_tenant_objects(named));
                 unmet(
-                    "the user name names a tenant in which you have no rights to objects: send your own tenant's name",
+                    "the user name selects a tenant in which you have no rights to objects: send your own tenant's name",
                 )
             }
             ([only], _) => Ok(only.clone()),

@@ -44,11 +44,11 @@ const SILENT: &str = "does not answer: start it, or leave it out of --with";
 const NOT_LOST: &str = "most nodes of the cluster still answer, so there is nothing to recover";
 
 /// The error for a node of the real cluster that is reachable from a rehearsal.
-const REAL_CLUSTER_REACHABLE: &str = "belongs to the real cluster, and this node reaches it: rehearse a restore only on a host that reaches none of its \
-                    nodes, and leave them out of [peers]";
+const REAL_CLUSTER_REACHABLE: &str = "belongs to the real cluster, and this node reaches it: rehearse a restore only on a host \
+    that cannot reach the real cluster's nodes, and leave those nodes out of [peers]";
 
 /// The error for another surviving node that has a longer log.
-const HAS_LONGER_LOG: &str = "has a longer log: recover that one";
+const HAS_LONGER_LOG: &str = "has a longer log: recover that node instead";
 
 /// How often the members that stay are asked again if they had a leader a moment ago.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -188,7 +188,7 @@ impl Unsealer {
         let (why, node) = match recovery_blocker {
             RecoveryBlocker::MajorityReachable => return Err(InvalidRequest::FailedPrecondition(NOT_LOST).into()),
             RecoveryBlocker::LongerLog(node) => (HAS_LONGER_LOG, node),
-            RecoveryBlocker::BetterSurvivor(node) => ("still runs and has its disk: recover that one", node),
+            RecoveryBlocker::BetterSurvivor(node) => ("still runs and has its disk: recover that node instead", node),
             RecoveryBlocker::VoterReturned(node) => {
                 ("has come back, and may have found other voters: check the cluster's status there", node)
             }
@@ -197,9 +197,7 @@ impl Unsealer {
                 ("belongs to a later generation: the cluster continues without this node", node)
             }
             RecoveryBlocker::StayingNodeSilent(node) => (SILENT, node),
-            RecoveryBlocker::UnlistedMember(node) => {
-                ("still answers: name it after --with, too, or switch it off", node)
-            }
+            RecoveryBlocker::UnlistedMember(node) => ("still answers: add it to --with, or switch it off", node),
             RecoveryBlocker::UnverifiedTlsListener(node) => (TLS_WITHOUT_ANSWER, node),
             RecoveryBlocker::LeaderAlive(node) => (STILL_HAS_LEADER, node),
             RecoveryBlocker::LongerChain(node) => {

@@ -79,7 +79,7 @@ impl Unsealer {
                 let node = self.service.config.node.0;
                 tracing::warn!(
                     node,
-                    "a new generation has begun: all nodes that its mandate does not name have left the cluster"
+                    "a new generation has begun: all nodes that are not named in the mandate have left the cluster"
                 );
                 Ok(())
             }

@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt};
 fn reword_initialized_error_for_restore(error: Error) -> Error {
     match error {
         Error::InvalidRequest(InvalidRequest::AlreadyInitialized) => InvalidRequest::FailedPrecondition(
-            "this node belongs to a cluster already: restore onto one that was never initialized",
+            "this node belongs to a cluster already: restore onto a node that was never initialized",
         )
         .into(),
         other => other,
